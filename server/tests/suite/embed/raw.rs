@@ -100,21 +100,18 @@ pub async fn exchange(address: &str, bytes: &[u8]) -> Vec<u8> {
     answer
 }
 
-/// Sends an HTTP/1.1 request.
+/// Sends an HTTP/1.1 request, for tests of what then happens on the connection.
 pub async fn begin_http1(address: &str, method: &str, target: &str, headers: &[&str], body: &str) -> TcpStream {
-    begin(address, method, &format!("{target} HTTP/1.1"), headers, body).await
-}
-
-async fn begin(address: &str, method: &str, target: &str, headers: &[&str], body: &str) -> TcpStream {
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
     let length = body.len();
-    let request = format!("{method} {target}\r\nHost: member\r\nContent-Length: {length}\r\n{headers}\r\n{body}");
+    let request =
+        format!("{method} {target} HTTP/1.1\r\nHost: member\r\nContent-Length: {length}\r\n{headers}\r\n{body}");
     let mut socket = TcpStream::connect(address).await.expect("the port is open");
     socket.write_all(request.as_bytes()).await.expect("the peer reads");
     socket
 }
 
-/// Sends an HTTP/1 request and returns status code, head and body.
+/// Sends an HTTP/1 request and returns status code, headers and body.
 pub async fn http1(address: &str, method: &str, target: &str) -> (u16, String, String) {
     http1_with(address, method, target, &[], "").await
 }
@@ -127,11 +124,14 @@ pub async fn http1_with(
     headers: &[&str],
     body: &str,
 ) -> (u16, String, String) {
-    // The response to an older client ends with the connection, and has no chunks.
-    let mut socket = begin(address, method, &format!("{target} HTTP/1.0"), headers, body).await;
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).await.expect("an answer");
+    let [address, target, body] = [address.to_owned(), format!("{method} {target}"), body.to_owned()];
+    let headers: Vec<String> = ["Host: member"].iter().chain(headers).map(|header| (*header).to_owned()).collect();
+    let exchange = move || {
+        let headers: Vec<&str> = headers.iter().map(String::as_str).collect();
+        let (code, response) = kvorum_testkit::http::send(&address, &target, &headers, &body).expect("an answer");
+        (code, std::io::read_to_string(response).expect("a whole answer"))
+    };
+    let (code, answer) = tokio::task::spawn_blocking(exchange).await.expect("the exchange succeeds");
     let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
-    let code = head.split(' ').nth(1).expect("a status line").parse().expect("a number");
-    (code, head.to_ascii_lowercase(), body.to_owned())
+    (code, format!("\r\n{}", head.to_ascii_lowercase()), body.to_owned())
 }

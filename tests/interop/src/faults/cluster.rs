@@ -9,6 +9,7 @@ use kvorum_api::{EtcdError, etcdserverpb as pb};
 use kvorum_testkit::network::{Network, source_address};
 use kvorum_testkit::process::{Signal, form_cluster, prepare_to_join};
 use kvorum_testkit::profile::Profile;
+use kvorum_testkit::wait::try_until;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -26,9 +27,6 @@ pub const QUESTION: Duration = Duration::from_secs(10);
 const STATUS: Duration = Duration::from_millis(500);
 
 const PAUSE: Duration = Duration::from_millis(100);
-
-/// Polling interval while waiting for a process to exit.
-const EXIT_CHECK: Duration = Duration::from_millis(20);
 
 /// What all members are started with.
 #[derive(Clone, Debug)]
@@ -92,13 +90,7 @@ impl Cluster {
     /// From now on all connections present a token, which a task replaces whenever a member refuses it.
     pub async fn enable_authentication(&mut self) -> Result<(), String> {
         let channels: Vec<_> = self.urls().iter().map(|url| channel(url)).collect();
-        let until = Instant::now() + RECOVERY;
-        while let Err(status) = self.login.enable(&channels[0]).await {
-            if Instant::now() >= until {
-                return Err(format!("authentication cannot be enabled: {status}"));
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
+        try_until("authentication is enabled", RECOVERY, async || self.login.enable(&channels[0]).await).await?;
         tokio::spawn(self.login.clone().keep_valid(channels));
         self.wait_until_all_serve().await
     }
@@ -163,14 +155,11 @@ impl Cluster {
     }
 
     pub async fn wait_for_exit(&mut self, member: usize) -> Result<(), String> {
-        let until = Instant::now() + RECOVERY;
-        while Instant::now() < until {
-            if self.members[member].condition == Condition::Down || self.members[member].ended().is_some() {
-                return Ok(());
-            }
-            tokio::time::sleep(EXIT_CHECK).await;
-        }
-        Err(format!("{} does not stop", self.members[member].name()))
+        let member = &mut self.members[member];
+        let what = format!("{} stops", member.name());
+        let has_ended =
+            async || (member.condition == Condition::Down || member.ended().is_some()).then_some(()).ok_or("it runs");
+        try_until(&what, RECOVERY, has_ended).await
     }
 
     pub async fn status(&self, member: usize) -> Option<pb::StatusResponse> {
@@ -255,18 +244,17 @@ impl Cluster {
 
     /// Waits until no proposal of a member waits for its result.
     pub async fn wait_until_idle(&self, member: usize) -> Result<(), String> {
-        let until = Instant::now() + RECOVERY;
-        while Instant::now() < until {
-            let url = self.members[member].client_url();
-            let metrics = tokio::task::spawn_blocking(move || crate::http::get(&url, "/metrics").1);
-            if let Ok(Ok(metrics)) = tokio::time::timeout(QUESTION, metrics).await
-                && metrics.contains("\netcd_server_proposals_pending 0\n")
-            {
-                return Ok(());
+        let member = &self.members[member];
+        try_until(&format!("{} has no pending proposals", member.name()), RECOVERY, async || {
+            let url = member.client_url();
+            let pending =
+                tokio::task::spawn_blocking(move || crate::http::metric(&url, "etcd_server_proposals_pending"));
+            match tokio::time::timeout(QUESTION, pending).await {
+                Ok(Ok(Some(0.0))) => Ok(()),
+                other => Err(format!("{other:?}")),
             }
-            tokio::time::sleep(PAUSE).await;
-        }
-        Err(format!("{} has pending proposals after all clients have ended", self.members[member].name()))
+        })
+        .await
     }
 
     pub async fn hash_kv(&self, member: usize, revision: i64) -> Result<pb::HashKvResponse, String> {
