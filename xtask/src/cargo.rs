@@ -1,12 +1,25 @@
 //! Runs cargo and other programs, and finds the workspace's folders.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The cargo that built this program, in the root of the workspace.
 pub fn cargo(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO"));
+    let mut command = clean_command(env!("CARGO"));
     command.current_dir(workspace_root()).args(arguments);
+    command
+}
+
+/// A command without the variables in which `cargo run` describes this package. ring's build script watches them: a cargo
+/// that inherits them builds ring and all that depends on it again, and so does the next one that does not.
+pub fn clean_command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|start| name.to_string_lossy().starts_with(start)) {
+            command.env_remove(name);
+        }
+    }
     command
 }
 

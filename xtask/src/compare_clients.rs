@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cargo::{succeed, target_folder, workspace_root};
+use crate::cargo::{clean_command, succeed, target_folder, workspace_root};
 use crate::compare::build;
 
 /// Passes all arguments after the command's name to `kvorum-bench compare-clients`.
@@ -31,10 +31,10 @@ pub fn run(arguments: &[&str]) -> Result<(), String> {
 /// The names and programs of the clients that ours is compared with, unless `--client` names others.
 fn build_others(target: &Path) -> Result<Vec<(&'static str, PathBuf)>, String> {
     // Replaces `protoc`, which the build of `etcd-client` requires.
-    succeed(Command::new(env!("CARGO")).args(["build", "--package", "kvorum-interop", "--bin", "interop-protoc"]))?;
+    succeed(clean_command(env!("CARGO")).args(["build", "--package", "kvorum-interop", "--bin", "interop-protoc"]))?;
     let theirs = target.join("etcd-client");
     let manifest = workspace_root().join("tests/clients/etcd-client/Cargo.toml");
-    let mut cargo = Command::new(env!("CARGO"));
+    let mut cargo = clean_command(env!("CARGO"));
     cargo.args(["build", "--release", "--locked", "--bin", "load", "--manifest-path"]).arg(manifest);
     succeed(cargo.env("CARGO_TARGET_DIR", &theirs).env("PROTOC", target.join("debug/interop-protoc")))?;
     let go = target.join("go/load");

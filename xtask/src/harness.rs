@@ -1,9 +1,7 @@
 //! `cargo xtask faults`, `migrate`, `year` and `simulate`: each builds a program with optimizations and runs it, with all
 //! arguments after the command's name. The program does all checks.
 
-use std::process::Command;
-
-use crate::cargo::succeed;
+use crate::cargo::{clean_command, succeed};
 
 /// Runs a harness of `interop`.
 pub fn run(name: &str, arguments: &[&str]) -> Result<(), String> {
@@ -16,5 +14,5 @@ pub fn simulate(arguments: &[&str]) -> Result<(), String> {
 
 /// Stays in the current folder, to which paths among the arguments are relative.
 fn run_program(program: &[&str], arguments: &[&str]) -> Result<(), String> {
-    succeed(Command::new(env!("CARGO")).args(["run", "--quiet"]).args(program).arg("--").args(arguments))
+    succeed(clean_command(env!("CARGO")).args(["run", "--quiet"]).args(program).arg("--").args(arguments))
 }

@@ -2,7 +2,7 @@
 //! any release of etcd. With `--minutes`, it runs only the test at full speed, as a release build. It only
 //! sets the binaries and runs the tests.
 
-use std::process::Command;
+use crate::cargo::clean_command;
 
 const TESTS: &[&str] = &["mixed::", "refusals::", "corruption::", "hostile::"];
 
@@ -18,7 +18,7 @@ const OPERATIONS: &str = "10000";
 /// Runs with the arguments after the command's name.
 pub fn run(arguments: &[&str]) -> Result<(), String> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut tests = Command::new(cargo);
+    let mut tests = clean_command(cargo);
     tests.args(["test", "--package", "kvorum-interop", "--test", "load"]);
     if arguments.contains(&"--minutes") {
         tests.args(["--release", "--"]);

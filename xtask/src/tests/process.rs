@@ -4,10 +4,11 @@ use std::fmt;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use super::list::Test;
+use crate::cargo::clean_command;
 
 /// A test that runs for longer hangs, and is killed.
 const TIME_MAX: Duration = Duration::from_secs(20 * 60);
@@ -70,7 +71,7 @@ pub fn run(test: &Test, log: &Path) -> Outcome {
 }
 
 fn execute(test: &Test, log: &Path, time_max: Duration) -> io::Result<ExitStatus> {
-    let mut command = Command::new(&test.program);
+    let mut command = clean_command(&test.program);
     command.args(&test.arguments).current_dir(&test.folder).envs(test.variables.iter().cloned());
     for (name, _) in std::env::vars_os() {
         if SETTINGS.iter().any(|beginning| name.to_string_lossy().starts_with(beginning)) {
