@@ -244,7 +244,7 @@ async function opensWithTheLatestFacts(page) {
   });
   await sentence.getByText("2 of 3 members answer").waitFor();
   assert.match(await sentence.textContent(), /^Something may be wrong/);
-  assert.match(await page.locator(".quota").first().textContent(), /^ 1(\.0)? MB of 2/);
+  assert.equal(await page.locator(".quota").first().textContent(), " 1.00 MB of 2.00 MB");
   await page.getByRole("cell", { name: "spaced\\x20" }).waitFor();
   await page.route("**/v3/diagnostics/activity", (route) => route.abort());
   await sentence.waitFor({ state: "detached" });
