@@ -23,6 +23,7 @@ use super::unexamined;
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, Failure};
 use crate::ctl::advertised::{is_local, is_on_this_machine, is_same, is_worth_asking, url_of, wants_tls};
 use crate::ctl::global::{Credentials, Settings, with_host};
+use crate::ctl::line::{Line, Voters};
 use crate::ctl::session::{self, is_refusal};
 
 /// How long a port may take to accept a connection. A lost packet is sent again after a second.
@@ -188,7 +189,8 @@ impl<'a> Asking<'a> {
     }
 
     fn logging_in(&self, endpoint: &str) -> Option<Client> {
-        Client::lazy(self.settings.config_at(&[endpoint.to_owned()]).ok()?).ok()
+        let config = self.settings.config_at(&[endpoint.to_owned()]).ok()?;
+        Some(Line::open(config, &Voters::among_endpoints(self.settings).ok()?).ok()?.client)
     }
 
     fn connect(&mut self, endpoint: &str) -> Result<(String, Diagnostics), Failure> {

@@ -66,9 +66,7 @@ async fn a_learner_among_the_endpoints_with_a_password(program: Program) {
     site.endpoints = site.cluster.urls().join(",");
     site.spawn_until("member wait-ready m-2", "m-2 is ready").finish().check(0, &[]);
     site.spawn_until("snapshot save file", "of m-1 at").finish().check(0, &[]);
-    site.spawn_until("support-bundle file", &format!("{} answered", site.cluster.members[learner].url()))
-        .finish()
-        .check(0, &[]);
+    assert_eq!(site.spawn_until("support-bundle file", "answered").next_line(), "Support bundle saved at file");
     let bundle = std::fs::read(site.home.join("file")).expect("the bundle is saved");
     let bundle: serde_json::Value = serde_json::from_slice(&bundle).expect("it is JSON");
     assert_eq!(bundle["members"][learner]["status"]["isLearner"], true, "{}", bundle["members"][learner]["status"]);
