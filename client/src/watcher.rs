@@ -136,7 +136,7 @@ impl Watcher {
 
     /// Requests a progress notification: once all watches of the stream have caught up, each of them gets a
     /// [`WatchResponse`] without events. Needs etcd 3.4. Before 3.4.31 and 3.5.13, that may overtake events, which are
-    /// still delivered.
+    /// still delivered, except a deletion whose revision is then compacted while the connection is lost.
     pub fn request_progress(&self) {
         // The task lives as long as this sender.
         drop(self.commands.commands.send(Command::Progress));

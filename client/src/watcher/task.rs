@@ -275,8 +275,12 @@ impl Owner for Task {
             self.end(number, WatchError::Failed(Error::new(ErrorKind::Unavailable, Code::Unavailable, text)));
         }
         for served in channel.served.values() {
-            if let Some(entry) = self.entries.get_mut(&served.number).filter(|_| channel.progress.is_ordered()) {
+            let Some(entry) = self.entries.get_mut(&served.number) else { continue };
+            if channel.progress.is_ordered() {
                 entry.next_revision = entry.next_revision.max(served.reported_revision + 1);
+            } else if served.reported_revision >= entry.next_revision {
+                // The consumer knows of progress through this revision, so it may have compacted there.
+                entry.request.start_revision = entry.next_revision;
             }
             self.create(served.number);
         }

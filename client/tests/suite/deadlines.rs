@@ -334,10 +334,11 @@ const SHORTCUTS: [&str; 6] = [
 const WITHOUT_ANSWER: [&str; 3] = ["connection::ready", "connect::open_socket", "forward::forward_stream"];
 
 /// Files, and single futures, that users of the library cannot reach although they say `pub`.
-const INTERNAL: [&str; 13] = [
+const INTERNAL: [&str; 15] = [
     "cache/source.rs",
     "cache/task.rs",
     "lease/life.rs",
+    "lease/own_keys.rs",
     "login.rs",
     "recipes/entry.rs",
     "recipes/keeper.rs",
@@ -348,6 +349,7 @@ const INTERNAL: [&str; 13] = [
     "transport/connect/http_proxy.rs",
     "transport/http2.rs",
     "transport/io.rs",
+    "watcher/versions.rs",
 ];
 
 #[test]
