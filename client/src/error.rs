@@ -28,6 +28,9 @@ const HISTORY_CHANGED: &str = "the cluster has another history, as after a resto
 
 /// Why a call failed.
 ///
+/// The errors common to all calls are [`ErrorKind::Unavailable`], [`ErrorKind::DeadlineExceeded`], [`ErrorKind::TooLarge`],
+/// and a member's refusals, such as [`EtcdError::NoLeader`], [`EtcdError::PermissionDenied`] or a failed login.
+///
 /// ```
 /// # fn handle(error: kvorum_client::Error) {
 /// use kvorum_client::{ErrorKind, EtcdError};

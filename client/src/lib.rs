@@ -6,13 +6,15 @@
 //!
 //! #[tokio::main(flavor = "current_thread")]
 //! async fn main() -> kvorum_client::Result<()> {
-//!     let config = Config::new(["localhost:2379", "localhost:22379"]).dial_timeout(Duration::from_secs(3));
+//!     let config = Config::new(["localhost:2379", "localhost:22379"])
+//!         .dial_timeout(Duration::from_secs(3));
 //!     let client = Client::connect_with(config).await?;
 //!     for member in client.cluster().members().await?.members {
 //!         println!("{:x} {} {:?}", member.id, member.name, member.client_urls);
 //!     }
 //!     // The six modules share this connection.
-//!     let _ = (client.cluster(), client.kv(), client.lease(), client.watcher(), client.auth(), client.maintenance());
+//!     let _ = (client.cluster(), client.kv(), client.lease());
+//!     let _ = (client.watcher(), client.auth(), client.maintenance());
 //!     Ok(())
 //! }
 //! ```
