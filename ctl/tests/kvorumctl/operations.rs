@@ -91,7 +91,7 @@ impl Site {
     /// timeouts meanwhile fails the test, which is less patient.
     fn spawn_until(&self, line: &str, text: &str) -> RunningCommand {
         let command = RunningCommand::start(self.command(line));
-        while !command.next_error_line().contains(text) {}
+        command.skip_errors_until(text);
         command
     }
 

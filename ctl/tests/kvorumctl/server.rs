@@ -121,6 +121,16 @@ impl RunningCommand {
         self.errors.recv_timeout(OUTPUT_TIMEOUT).expect("the command must print an error")
     }
 
+    pub fn skip_errors_until(&self, text: &str) {
+        let deadline = std::time::Instant::now() + 2 * OUTPUT_TIMEOUT;
+        let mut seen = String::new();
+        while !seen.contains(text) {
+            let line = self.errors.recv_timeout(deadline.saturating_duration_since(std::time::Instant::now()));
+            seen += &line.unwrap_or_else(|error| panic!("awaited {text:?}, but {error} after:\n{seen}"));
+            seen.push('\n');
+        }
+    }
+
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).expect("the command must still run");
     }

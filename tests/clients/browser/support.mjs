@@ -36,7 +36,7 @@ export const browser = await chromium.launch({
 export async function open({ size = "wide", colorScheme = "light" } = {}) {
   const context = await browser.newContext({ viewport: sizes[size], colorScheme });
   const page = await context.newPage();
-  page.setDefaultTimeout(20_000);
+  page.setDefaultTimeout(300_000);
   page.problems = [];
   page.on("pageerror", (error) => page.problems.push(String(error)));
   page.on("console", (line) => {

@@ -348,7 +348,7 @@ async fn members_of_etcd_are_told_apart() {
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let member = Member::start(&etcd, &[]).expect("etcd starts");
     for command in ["why", "top"] {
-        let output = command::kvorumctl_with_default_timeouts().args(["--endpoints", member.url(), command]).output();
+        let output = command::kvorumctl().args(["--endpoints", member.url(), command]).output();
         let output = output.expect("kvorumctl runs");
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(error.contains("runs etcd") && error.contains("endpoint status"), "{error}");

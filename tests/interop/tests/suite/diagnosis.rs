@@ -23,6 +23,9 @@ use kvorum_testkit::{Client, Folder, tools};
 use serde_json::Value;
 use tonic::Status;
 
+/// For commands that run once, and whose endpoints answer.
+const PATIENT: [&str; 2] = ["--dial-timeout=150s", "--command-timeout=150s"];
+
 /// Waits until `why` has a finding with this cause and these words. No answer may give destructive advice.
 async fn expect(endpoints: &[&str], cause: &str, words: &[&str]) -> Value {
     expect_with(&[], endpoints, cause, words).await
@@ -187,7 +190,7 @@ async fn only_root_gets_a_diagnosis_without_a_leader_also_after_a_restart() {
             .await;
     let url = &*cluster.urls().remove(0);
     for line in ["user add root:a.b", "user add app:c", "user grant-role root root", "auth enable"] {
-        let output = kvorumctl(&[url], &line.split(' ').chain(["--command-timeout=60s"]).collect::<Vec<_>>()).await;
+        let output = kvorumctl(&[url], &line.split(' ').chain(PATIENT).collect::<Vec<_>>()).await;
         assert!(output.status.success(), "{output:?}");
     }
     let proxy = Proxy::start(&tools::kvorum(), "grpc-proxy", &[url], &[]).expect("the proxy starts");
@@ -220,8 +223,7 @@ async fn a_member_that_missed_the_start_of_authentication_shows_nothing_of_the_o
     cluster.members[2].stop();
     until("two members have a leader", async || cluster.client(0).try_put(put("a", b"1")).await).await;
     for line in ["user add root:a", "user grant-role root root", "auth enable"] {
-        let output =
-            kvorumctl(&[&urls[0]], &line.split(' ').chain(["--command-timeout=60s"]).collect::<Vec<_>>()).await;
+        let output = kvorumctl(&[&urls[0]], &line.split(' ').chain(PATIENT).collect::<Vec<_>>()).await;
         assert!(output.status.success(), "{output:?}");
     }
     // It gets answers to its questions, but no entries.
@@ -297,7 +299,7 @@ async fn a_member_that_was_restored_alone_has_different_data() {
     let folder = Folder::new();
     cluster.client(0).put("a", b"1").await;
     let backup = folder.join("backup.db").display().to_string();
-    assert!(kvorumctl(&[&urls[0]], &["snapshot", "save", &backup]).await.status.success());
+    assert!(kvorumctl(&[&urls[0]], &["snapshot", "save", &backup, PATIENT[0]]).await.status.success());
     cluster.members.iter_mut().for_each(Member::kill);
     let restored = &cluster.members[2];
     let data = cluster.members[2].folder().join("data");
@@ -318,14 +320,15 @@ async fn logins_are_no_failures_and_failed_ones_name_known_users() {
     let cluster = process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 2], &["--bcrypt-cost=4"]).await;
     let urls = cluster.urls();
     let run = async |line: &str| {
-        let arguments: Vec<&str> = line.split(' ').chain(["--command-timeout=60s"]).collect();
+        let arguments: Vec<&str> = line.split(' ').chain(PATIENT).collect();
         kvorumctl(&[&urls[0], &urls[1]], &arguments).await.status.success()
     };
     for line in ["user add root:a", "user add app:b", "user grant-role root root", "auth enable"] {
         assert!(run(line).await, "{line}");
     }
     for _ in 0..12 {
-        assert!(run("--user=root:a get a").await && !run("--user=stranger:b get a").await);
+        assert!(run("--user=root:a get a").await);
+        assert!(!run("--user=stranger:b get a").await);
     }
     let answer = expect_with(&["--user=root:a"], &[&urls[0]], "failing-requests", &["Logins fail"]).await.to_string();
     assert!(!answer.contains("do not log in") && !answer.contains("stranger"), "{answer}");

@@ -190,7 +190,7 @@ impl Stage {
         restored.set_flags(self.token_flags.clone());
         let snapshot = restored.folder().join("snapshot.db");
         let before = self.tokens.len();
-        let mut save = command::kvorumctl_with_default_timeouts();
+        let mut save = command::kvorumctl();
         save.args(["--endpoints", self.cluster.members[REFERENCE].url(), "--user=root:root", "snapshot", "save"]);
         tools::run(save.arg(&snapshot)).expect("a snapshot is saved");
         let refused = self.refused_by_reference().await;

@@ -82,7 +82,7 @@ fn restores_copies_and_forced_clusters_begin_timelines_and_leave_the_old_one() {
         let mut member = start(&[&store.flag()]);
         let data = member.folder().join("data");
         put_and_archive(&member, "common").await;
-        let mut save = command::kvorumctl_with_default_timeouts();
+        let mut save = command::kvorumctl();
         save.args(["--endpoints", member.url(), "snapshot", "save", &saved.file("snapshot")]);
         tools::run(&mut save).expect("the snapshot is saved");
         member.stop();
