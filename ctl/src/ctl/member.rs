@@ -1,5 +1,6 @@
 //! `member`: lists and changes the members of the cluster.
 
+mod changes;
 pub mod names;
 mod replace;
 mod restart;

@@ -7,16 +7,17 @@ mod plan;
 
 use std::time::{Instant, SystemTime};
 
-use futures_util::future::join_all;
 use kvorum_base::golang::printable;
+use kvorum_client::MemberId;
 use kvorum_client::response::Member;
-use kvorum_client::{Client, Error, EtcdError, MemberId};
-use kvorum_cluster::reconfiguration::majority;
 
-use self::plan::{Plan, normal_urls};
-use super::waiting::{EXIT_REFUSED, Hold, TIMEOUT, Waiting, require_others, require_quorum};
+use self::plan::Plan;
+use super::changes::{
+    add_learner, check_removal, is_connected, new_member, normal_urls, promote, refusal, remove, require_healthy,
+};
+use super::waiting::{Hold, TIMEOUT, Waiting, require_quorum};
 use super::{PEER_URLS, names, operand, peer_urls, start_settings};
-use crate::command::{Action, Command, EXIT_ERROR, Failure, Flag, Parsed};
+use crate::command::{Action, Command, Failure, Flag, Parsed};
 use crate::ctl::global::Settings;
 use crate::ctl::output::print_bytes;
 use crate::ctl::probe::{Roster, Trouble};
@@ -75,10 +76,6 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
         waiting.until(async |roster| require_healthy(roster, id).map(drop)).await?;
         print_bytes(format!("Member {} is replaced: {id} votes and has caught up\n", printable(&plan.name)).as_bytes())
     })
-}
-
-fn refusal(reason: String, hint: impl Into<String>) -> Hold {
-    Failure::new(EXIT_REFUSED, format!("nothing was changed: {reason}")).with_detail(hint).into()
 }
 
 /// Makes the plan, checks all that can be checked before the removal, and saves it.
@@ -166,11 +163,6 @@ fn unknown(roster: &Roster, operand: &str) -> Failure {
     failure.with_detail(detail)
 }
 
-pub async fn is_connected(settings: &Settings, roster: &Roster, id: MemberId) -> bool {
-    let peers = join_all(roster.healthy_voters().map(|seen| seen.peers(settings))).await;
-    peers.iter().flatten().any(|peers| peers.contains(&id))
-}
-
 fn check_addition(roster: &Roster, old: &Member, plan: &Plan) -> Result<(), Hold> {
     let urls = normal_urls(&plan.peer_urls);
     for other in roster.members.iter().filter(|member| member.id != old.id) {
@@ -187,50 +179,12 @@ fn check_addition(roster: &Roster, old: &Member, plan: &Plan) -> Result<(), Hold
     Ok(())
 }
 
-async fn check_removal(settings: &Settings, roster: &Roster, old: &Member) -> Result<(), Hold> {
-    let id = MemberId(old.id);
-    match roster.voters().count() {
-        _ if old.is_learner => Ok(()),
-        1 => Err(refusal(format!("{} is the only voter", roster.name(id)), "add and promote another member first")),
-        voters => require_others(settings, roster, id, majority(voters - 1)).await,
-    }
-}
-
-pub async fn remove(settings: &Settings, roster: &Roster, id: MemberId) -> Result<(), Hold> {
-    require_quorum(roster)?;
-    let Some(old) = roster.member(id) else { return Ok(()) };
-    check_removal(settings, roster, old).await?;
-    let name = roster.name(id);
-    let others = roster.healthy_voters().filter(|seen| seen.id() != id);
-    let other = others.max_by_key(|seen| seen.leads()).expect("the check has found another voter");
-    // A leader that is removed hands over to nobody.
-    if let Some(leader) = roster.seen(id).filter(|seen| seen.leads() && seen.is_healthy_voter()) {
-        let maintenance = leader.client.maintenance().at(&leader.endpoint);
-        maintenance.move_leader(other.id()).await.map_err(|error| hold(roster, "the transfer of leadership", error))?;
-        eprintln!("Moved the leadership from {name} to {}", roster.name(other.id()));
-    }
-    other.client.cluster().remove(id).await.map_err(|error| hold(roster, "the removal", error))?;
-    eprintln!("Removed {name} ({id})");
-    Ok(())
-}
-
 async fn add(roster: &Roster, plan: &Plan) -> Result<MemberId, Hold> {
     require_quorum(roster)?;
     match roster.members.iter().find(|member| plan.is_met_by(member)) {
         Some(member) => Ok(MemberId(member.id)),
         None => add_learner(roster, &plan.peer_urls).await,
     }
-}
-
-pub fn at_urls<'a>(roster: &'a Roster, peer_urls: &[String]) -> Option<&'a Member> {
-    roster.members.iter().find(|member| normal_urls(&member.peer_urls) == normal_urls(peer_urls))
-}
-
-pub async fn add_learner(roster: &Roster, peer_urls: &[String]) -> Result<MemberId, Hold> {
-    let added = leader(roster)?.cluster().add_learner(peer_urls).await;
-    let id = MemberId(added.map_err(|error| hold(roster, "the addition", error))?.member.map_or(0, |member| member.id));
-    eprintln!("Added the learner {id}");
-    Ok(id)
 }
 
 fn print_start(roster: &Roster, plan: &Plan, id: MemberId) -> Result<(), Hold> {
@@ -240,50 +194,4 @@ fn print_start(roster: &Roster, plan: &Plan, id: MemberId) -> Result<(), Hold> {
         print_bytes(start_settings(&plan.name, &member.peer_urls.join(","), id, &roster.members).as_bytes())?;
     }
     Ok(())
-}
-
-/// The cluster promotes a learner whose log has nine tenths of the entries, even if it is down or has applied none.
-pub async fn promote(roster: &Roster, id: MemberId) -> Result<(), Hold> {
-    if require_healthy(roster, id)?.is_learner {
-        let needed = majority(roster.voters().count() + 1);
-        if roster.healthy_voters().count() + 1 < needed {
-            return Err(Hold::Wait(format!("the quorum will need {needed} healthy voters: {}", roster.troubles())));
-        }
-        leader(roster)?.cluster().promote(id).await.map_err(|error| hold(roster, "the promotion", error))?;
-        eprintln!("Promoted {}", roster.name(id));
-    }
-    Ok(())
-}
-
-fn require_healthy(roster: &Roster, id: MemberId) -> Result<&Member, Hold> {
-    let member = new_member(roster, id)?;
-    roster.trouble(member).map_or(Ok(member), |trouble| Err(Hold::Wait(trouble)))
-}
-
-fn new_member(roster: &Roster, id: MemberId) -> Result<&Member, Hold> {
-    require_quorum(roster)?;
-    let removed = || Failure::new(EXIT_ERROR, format!("the new member {id} was removed meanwhile"));
-    Ok(roster.member(id).ok_or_else(removed)?)
-}
-
-/// Or any healthy voter, if the leader cannot be reached from here.
-fn leader(roster: &Roster) -> Result<&Client, Hold> {
-    require_quorum(roster)?;
-    Ok(&roster.healthy_voters().max_by_key(|seen| seen.leads()).expect("a quorum has a healthy voter").client)
-}
-
-/// Waits after an error that time cures, or that means that the roster is out of date.
-fn hold(roster: &Roster, change: &str, error: Error) -> Hold {
-    use EtcdError as E;
-    let too_early = [E::MemberNotEnoughStarted, E::LearnerNotReady, E::TooManyLearners];
-    let outdated = [E::MemberNotFound, E::MemberExist, E::MemberNotLearner, E::NotLeader, E::BadLeaderTransferee];
-    if !error.is_transient() && !too_early.into_iter().chain(outdated).any(|known| error.is(known)) {
-        return Hold::Fail(error.into());
-    }
-    let cause = match roster.troubles() {
-        troubles if !troubles.is_empty() => format!(": {troubles}"),
-        _ if error.is(E::Unhealthy) => ": members must have been connected for five seconds".to_owned(),
-        _ => String::new(),
-    };
-    Hold::Wait(format!("{change} is not accepted yet ({}){cause}", session::error_text(&error)))
 }

@@ -3,8 +3,8 @@
 use kvorum_base::golang::printable;
 use kvorum_client::MemberId;
 
+use super::changes::{at_urls, remove};
 use super::names;
-use super::replace::{at_urls, remove};
 use super::waiting::{Hold, TIMEOUT, Waiting, require_quorum};
 use crate::command::{Action, Command, Failure, Flag, Parsed};
 use crate::ctl::global::Settings;

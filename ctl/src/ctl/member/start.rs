@@ -15,7 +15,7 @@ use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::lmdb::LmdbBackend;
 use kvorum_disk::wal::Wal;
 
-use super::replace::{add_learner, at_urls, is_connected, promote, remove};
+use super::changes::{add_learner, at_urls, is_connected, promote, remove};
 use super::waiting::{Hold, Waiting, require_quorum};
 use super::{PEER_URLS, initial_cluster, peer_urls};
 use crate::command::{Action, Command, EXIT_ERROR, EXIT_INTERRUPTED, EXIT_IO, Failure, Flag, Parsed};

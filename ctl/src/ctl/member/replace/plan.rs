@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use kvorum_base::golang::parse_uint;
-use kvorum_base::urls::Url;
 use kvorum_client::MemberId;
 use kvorum_client::response::Member;
 use serde::{Deserialize, Serialize};
 
+use crate::ctl::member::changes::normal_urls;
 use crate::print::write_private_file;
 
 /// For so long, the same command counts as a repetition, and not as the wish to replace the new member too.
@@ -57,14 +57,6 @@ impl Plan {
     pub fn is_met_by(&self, member: &Member) -> bool {
         Some(member.id) != self.old_id && normal_urls(&member.peer_urls) == normal_urls(&self.peer_urls)
     }
-}
-
-/// In a form that can be compared.
-pub fn normal_urls(urls: &[String]) -> Vec<String> {
-    let normal = |text: &String| Url::parse(text).map_or_else(|_| text.clone(), |url| url.to_string());
-    let mut urls: Vec<String> = urls.iter().map(normal).collect();
-    urls.sort();
-    urls
 }
 
 /// A file that is missing or damaged has no plans: the command then does only what the member list justifies.
