@@ -159,19 +159,19 @@ impl Seen {
     /// The request for the alarms passes through the log, and changes nothing.
     async fn confirm(&self) -> Result<(), Trouble> {
         let answer = self.client.maintenance().alarms().await.map_err(Trouble::Unconfirmed)?;
+        let is_own_or_none = |id: u64| id == 0 || self.id() == Some(MemberId(id));
         // etcd 3.4 leaves this header empty.
-        if ![0, self.id().0].contains(&answer.header().member_id) {
+        if !is_own_or_none(answer.header().member_id) {
             return Err(Trouble::Proxy);
         }
         // An alarm without a member means that no majority has the same data.
-        let is_corrupt =
-            |alarm: &AlarmMember| alarm.alarm() == AlarmType::Corrupt && [0, self.id().0].contains(&alarm.member_id);
+        let is_corrupt = |alarm: &AlarmMember| alarm.alarm() == AlarmType::Corrupt && is_own_or_none(alarm.member_id);
         if answer.alarms.iter().any(is_corrupt) { Err(Trouble::Corrupt) } else { Ok(()) }
     }
 
-    /// 0 if no member answered.
-    pub fn id(&self) -> MemberId {
-        MemberId(self.status.as_ref().map_or(0, |status| status.header().member_id))
+    /// `None` if no member answered.
+    pub fn id(&self) -> Option<MemberId> {
+        self.status.as_ref().map(|status| MemberId(status.header().member_id))
     }
 
     fn cluster_id(&self) -> u64 {
@@ -179,7 +179,7 @@ impl Seen {
     }
 
     pub fn leads(&self) -> bool {
-        self.status.as_ref().is_some_and(|status| status.leader == self.id().0)
+        self.status.as_ref().is_some_and(|status| status.leader == status.header().member_id)
     }
 
     pub fn is_healthy_voter(&self) -> bool {
@@ -241,7 +241,7 @@ impl Roster {
 
     /// The best answer of a member, which may have several endpoints.
     pub fn seen(&self, id: MemberId) -> Option<&Seen> {
-        self.seen.iter().filter(|seen| seen.id() == id).min_by_key(|seen| seen.trouble.is_some())
+        self.seen.iter().filter(|seen| seen.id() == Some(id)).min_by_key(|seen| seen.trouble.is_some())
     }
 
     /// Each one once.

@@ -82,7 +82,8 @@ async fn healthy_member(settings: &Settings) -> Result<Client, Failure> {
     loop {
         let roster = prober.round().await?;
         if let Some(chosen) = roster.healthy_voters().min_by_key(|seen| seen.leads()) {
-            eprintln!("Saving the snapshot of {} at {}", roster.name(chosen.id()), chosen.shown_endpoint());
+            let name = roster.name(chosen.id().expect("a member that is chosen has answered"));
+            eprintln!("Saving the snapshot of {name} at {}", chosen.shown_endpoint());
             return Ok(chosen.client.clone());
         }
         // An election may be under way.

@@ -43,13 +43,14 @@ pub async fn remove(settings: &Settings, roster: &Roster, id: MemberId) -> Resul
     let Some(old) = roster.member(id) else { return Ok(()) };
     check_removal(settings, roster, old).await?;
     let name = roster.name(id);
-    let others = roster.healthy_voters().filter(|seen| seen.id() != id);
+    let others = roster.healthy_voters().filter(|seen| seen.id() != Some(id));
     let other = others.max_by_key(|seen| seen.leads()).expect("the check has found another voter");
     // A leader that is removed hands over to nobody.
     if let Some(leader) = roster.seen(id).filter(|seen| seen.leads() && seen.is_healthy_voter()) {
+        let successor = other.id().expect("a healthy voter has answered");
         let maintenance = leader.client.maintenance().at(&leader.endpoint);
-        maintenance.move_leader(other.id()).await.map_err(|error| hold(roster, "the transfer of leadership", error))?;
-        eprintln!("Moved the leadership from {name} to {}", roster.name(other.id()));
+        maintenance.move_leader(successor).await.map_err(|error| hold(roster, "the transfer of leadership", error))?;
+        eprintln!("Moved the leadership from {name} to {}", roster.name(successor));
     }
     other.client.cluster().remove(id).await.map_err(|error| hold(roster, "the removal", error))?;
     eprintln!("Removed {name} ({id})");

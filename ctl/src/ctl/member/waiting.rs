@@ -78,7 +78,7 @@ pub fn require_quorum(roster: &Roster) -> Result<(), Hold> {
 /// Requires so many healthy voters besides this member, and that one of them reaches that many: until now, they may all
 /// have followed the member that leaves.
 pub async fn require_others(settings: &Settings, roster: &Roster, id: MemberId, needed: usize) -> Result<(), Hold> {
-    let others: Vec<&Seen> = roster.healthy_voters().filter(|seen| seen.id() != id).collect();
+    let others: Vec<&Seen> = roster.healthy_voters().filter(|seen| seen.id() != Some(id)).collect();
     let name = roster.name(id);
     if others.len() < needed {
         let healthy = others.len();
@@ -87,7 +87,9 @@ pub async fn require_others(settings: &Settings, roster: &Roster, id: MemberId, 
             "without {name}, the quorum needs {needed} healthy voters and has {healthy}: {troubles}"
         )));
     }
-    let reached = |peers: &Vec<MemberId>| others.iter().filter(|seen| peers.contains(&seen.id())).count();
+    let reached = |peers: &Vec<MemberId>| {
+        others.iter().filter_map(|seen| seen.id()).filter(|other| peers.contains(other)).count()
+    };
     let peers = join_all(others.iter().map(|seen| seen.peers(settings))).await;
     if peers.iter().any(|peers| peers.as_ref().is_none_or(|peers| 1 + reached(peers) >= needed)) {
         return Ok(());
