@@ -29,8 +29,8 @@ auth:
   rootPasswordSecret: ""
 
 volume:
-  # The default quota is 2 GiB. A defragmentation and a new member need further copies of the database.
-  size: 10Gi
+  # Five times the quota, which is 2 GiB by default, plus the log (docs/size.md).
+  size: 12Gi
   # Empty: the cluster's default.
   storageClass: ""
 
