@@ -1,5 +1,6 @@
 //! `snapshot status`: checks a snapshot file and prints its hash, revision, number of keys, size and version.
 
+use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use kvorum_disk::database_file::{self, DatabaseFile, Format};
 use serde::Serialize;
 
 use super::{OutputFormat, check_exists, log_warning, open_locked, output_format, replay, to_failure};
-use crate::command::{EXIT_BAD_ARGUMENTS, Failure, Parsed};
+use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_INVALID_INPUT, Failure, Parsed};
 use crate::print;
 
 /// Serializes to the same JSON as etcdutl.
@@ -35,7 +36,7 @@ pub(super) fn status(parsed: &Parsed) -> Result<String, Failure> {
     let _lock = open_locked(path)?;
     let file = DatabaseFile::open(path).map_err(|error| to_failure(&error))?;
     let status = file.status().map_err(|error| to_failure(&error))?;
-    warn_of_wrong_checksum(path);
+    let is_damaged = warn_of_wrong_checksum(path);
     let entries = replay::missing_entries(path, &file);
     if let (Format::Lmdb(database), false) = (file.format, entries.is_empty()) {
         let revision = replay::open_store(Arc::new(database), &entries).map(|store| store.revision().to_string());
@@ -44,15 +45,21 @@ pub(super) fn status(parsed: &Parsed) -> Result<String, Failure> {
             &[("entries", entries.len().to_string()), ("revision", revision.unwrap_or_else(|failure| failure.message))],
         );
     }
-    Ok(render(&status, format))
+    let text = render(&status, format);
+    if is_damaged {
+        // etcdutl succeeds, so a script would keep a backup that no restore takes.
+        std::io::stdout().write_all(text.as_bytes()).ok();
+        return Err(Failure::silent(EXIT_INVALID_INPUT));
+    }
+    Ok(text)
 }
 
-/// etcdutl does not look at the checksum where this is called, so it is no failure.
-pub(super) fn warn_of_wrong_checksum(path: &Path) {
+/// Returns whether it has warned.
+pub(super) fn warn_of_wrong_checksum(path: &Path) -> bool {
     let has_digest = path.metadata().is_ok_and(|metadata| has_digest(metadata.len()));
-    if has_digest && let Err(error) = verify_digest(&RealFileSystem, path) {
-        log_warning("this snapshot is damaged, and may hold wrong data; take another", &[("error", error.to_string())]);
-    }
+    let Some(Err(error)) = has_digest.then(|| verify_digest(&RealFileSystem, path)) else { return false };
+    log_warning("this snapshot is damaged, and may hold wrong data; take another", &[("error", error.to_string())]);
+    true
 }
 
 fn render(status: &SnapshotStatus, format: OutputFormat) -> String {
