@@ -65,7 +65,7 @@ impl Tls {
 
 /// Why a certificate was refused, with Go's text; None if rustls's says enough.
 pub fn explain(refusal: &CertificateError) -> Option<String> {
-    let text = trust::explain(refusal, Purpose::Server, "--cacert or `Tls::ca_file`")?;
+    let text = trust::explain(refusal, Purpose::Server, "--certs-dir, --cacert or `Tls::ca_file`")?;
     let summary = match refusal {
         CertificateError::UnknownIssuer => "UnknownIssuer; ",
         CertificateError::NotValidForNameContext { .. } => "certificate not valid for name; ",

@@ -289,7 +289,10 @@ impl Settings {
     /// The variables, without their prefix, with which another command reaches the same cluster as the flags of this command line.
     /// They contain no login.
     pub fn connection_variables(&self, command_line: &Parsed) -> Vec<(String, String)> {
-        let value = |flag: &Flag| self.parsed.value(flag).to_owned();
+        let value = |flag: &Flag| match self.parsed.value(flag) {
+            endpoints if flag.name == ENDPOINTS.name => without_passwords(&endpoints.into_addresses()).join(","),
+            other => other.to_owned(),
+        };
         let path = |flag: &Flag| std::path::absolute(value(flag)).unwrap_or_default().display().to_string();
         let files = [&CACERT, &CERT, &KEY, &CERTS_DIR].map(|flag| (flag, path(flag)));
         let others = [&ENDPOINTS, &DISCOVERY_SRV, &DISCOVERY_SRV_NAME, &INSECURE_DISCOVERY];

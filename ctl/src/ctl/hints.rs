@@ -21,7 +21,7 @@ pub fn hint(error: EtcdError) -> Option<&'static str> {
         EtcdError::UserEmpty => "authentication is on: log in with --user name[:password]",
         EtcdError::PermissionDenied => {
             "no role of this user allows it: root sees them with `user get NAME --detail`, and adds to them with \
-             `role grant-permission`"
+             `role grant-permission`. Backups, users and members need the role root"
         }
         EtcdError::RootUserNotExist => "add it first: `user add root`",
         EtcdError::AuthFailed => {

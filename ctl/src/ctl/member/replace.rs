@@ -190,7 +190,10 @@ async fn add(roster: &Roster, plan: &Plan) -> Result<MemberId, Hold> {
 fn print_start(roster: &Roster, plan: &Plan, id: MemberId) -> Result<(), Hold> {
     let member = new_member(roster, id)?;
     if member.name.is_empty() {
-        eprintln!("Start it on an empty data directory, with its usual flags and these settings:");
+        eprintln!(
+            "Start it on an empty data directory with these settings. Either export them, and leave out the flags --name, \
+             --initial-cluster, --initial-advertise-peer-urls and --initial-cluster-state; or give the values to those flags:"
+        );
         print_bytes(start_settings(&plan.name, &member.peer_urls.join(","), id, &roster.members).as_bytes())?;
     }
     Ok(())

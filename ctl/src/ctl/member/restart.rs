@@ -99,7 +99,7 @@ fn wait_ready(parsed: &Parsed) -> Result<(), Failure> {
         require_quorum(roster)?;
         if !is_restarted {
             is_restarted = start_time(&settings, roster, id).await.map_err(Hold::Wait)? > after;
-            let state = if is_restarted { "has restarted" } else { "has not restarted yet" };
+            let state = if is_restarted { "has restarted, and is asked once more" } else { "has not restarted yet" };
             return Err(Hold::Wait(format!("{name} {state}")));
         }
         eprintln!("{name} is ready");
