@@ -7,9 +7,12 @@ imagePullSecrets: []
 # 1, 3 or 5.
 members: 3
 
-# Only for tools that render the chart without asking the cluster, such as `helm template` and Argo CD. When you change
-# `members`, set this to the old number, and keep it set: it tells that a cluster exists, and which members must leave.
+# Only for tools that render the chart without asking the cluster, such as `helm template` and Argo CD. After the first
+# start, set it to `members`: it tells that a cluster exists. When you change `members`, it is the old number.
 previousMembers: 0
+
+# Upgrade although so many members are down that the restart of another costs the quorum.
+allowDowntime: false
 
 tls:
   # Mutual TLS for clients and members. It cannot be changed after the installation.
@@ -26,6 +29,7 @@ auth:
   # Adds the user root and turns authentication on. Only `kvorumctl auth disable` turns it off again.
   enabled: false
   # A secret of yours with the key `password`, for root. Without TLS it is required; with TLS, root has its certificate.
+  # Root gets this password when it is added. To change it, use `kvorumctl user passwd`, and change the secret too.
   rootPasswordSecret: ""
 
 volume:

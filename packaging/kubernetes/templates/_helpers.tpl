@@ -32,7 +32,12 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 - {name: KVORUMCTL_CACERT, value: /etc/kvorum/root/ca.crt}
 - {name: KVORUMCTL_CERT, value: /etc/kvorum/root/tls.crt}
 - {name: KVORUMCTL_KEY, value: /etc/kvorum/root/tls.key}
+{{- else }}
+{{- include "kvorum.rootPassword" . }}
 {{- end }}
+{{- end }}
+
+{{- define "kvorum.rootPassword" -}}
 {{- with .Values.auth.rootPasswordSecret }}
 - {name: KVORUMCTL_USER, value: root}
 - name: KVORUMCTL_PASSWORD
@@ -60,9 +65,10 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
-{{/* The `spec` of a job that runs kvorumctl as root until it succeeds. It takes `chart` and `arguments`. */}}
+{{/* The `spec` of a job that runs kvorumctl as root until it succeeds. It takes `chart`, `arguments` and `setsPassword`. */}}
 {{- define "kvorum.job" -}}
 {{- $arguments := .arguments }}
+{{- $setsPassword := .setsPassword }}
 {{- with .chart -}}
 backoffLimit: 1000
 template:
@@ -83,6 +89,9 @@ template:
           - name: KVORUMCTL_ENDPOINTS
             value: {{ include "kvorum.scheme" . }}://{{ include "kvorum.service" . }}:2379
           {{- include "kvorum.rootEnvironment" . | trim | nindent 10 }}
+          {{- if and $setsPassword .Values.tls.enabled }}
+          {{- include "kvorum.rootPassword" . | trim | nindent 10 }}
+          {{- end }}
         {{- if .Values.tls.enabled }}
         volumeMounts:
           - {name: root, mountPath: /etc/kvorum/root, readOnly: true}

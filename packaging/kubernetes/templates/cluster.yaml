@@ -15,18 +15,33 @@
 {{- if and .Values.archive.url .Values.archive.claim }}
   {{- fail "set either archive.url or archive.claim" }}
 {{- end }}
-{{- range untilStep $previous $members 1 }}
+
+{{- $claims := list }}
+{{- range until 5 }}
   {{- $claim := printf "data-%s-%d" $.Release.Name . }}
-  {{- if and $installed (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim) }}
-    {{- fail (printf "the claim %s is that of a removed member, which can never start again: delete it first" $claim) }}
+  {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim }}
+    {{- $claims = append $claims $claim }}
+    {{- if and $installed (ge . $previous) (lt . $members) }}
+      {{- fail (printf "the claim %s is that of a removed member, which can never start again: delete it first" $claim) }}
+    {{- else if and (not $installed) (ge . $members) }}
+      {{- fail (printf "the claim %s may hold a member: install with the earlier number of members, or delete it" $claim) }}
+    {{- end }}
   {{- end }}
 {{- end }}
 
-{{- /* Members without data must never form another cluster while theirs is down. So there are no founders any more once an
-       upgrade has seen that a cluster exists: by a member that is ready, or by a change of size. */}}
-{{- $isReady := dig "status" "readyReplicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name) }}
+{{- /* A rollout ends the last pod whatever the others do. One that is under way is stuck at that pod, and may go on. */}}
+{{- $status := (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name).status | default dict }}
+{{- $ready := int $status.readyReplicas }}
+{{- $isAtQuorum := and (lt $ready $previous) (eq $ready (int (add1 (div $previous 2)))) }}
+{{- if and $isAtQuorum (eq (toString $status.currentRevision) (toString $status.updateRevision)) (not .Values.allowDowntime) }}
+  {{- fail (printf "only %d of %d members are ready, so a restart would cost the quorum: mend the others, or set allowDowntime" $ready $previous) }}
+{{- end }}
+
+{{- /* Members without data must never form another cluster while theirs is down. So there are founders only as long as
+       nothing shows that a cluster exists: claims before the installation, a ready member, or a change of size. */}}
+{{- $mayFound := ternary (not (empty $installed.founders)) (empty $claims) (not (empty $installed)) }}
 {{- $founders := list }}
-{{- if and (eq $previous $members) (not $isReady) (or (not $installed) $installed.founders) }}
+{{- if and $mayFound (not $ready) (eq $previous $members) (not .Values.previousMembers) }}
   {{- range until $members }}
     {{- $pod := printf "%s-%d" $.Release.Name . }}
     {{- $founders = append $founders (printf "%s=%s://%s.%s:2380" $pod $scheme $pod (include "kvorum.domain" $)) }}

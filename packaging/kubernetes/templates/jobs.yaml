@@ -1,6 +1,6 @@
 {{- if .Values.auth.enabled }}
 {{- $arguments := list "auth" "enable" "--add-root" (printf "--no-password=%t" (empty .Values.auth.rootPasswordSecret)) }}
-{{- $spec := include "kvorum.job" (dict "chart" . "arguments" $arguments) }}
+{{- $spec := include "kvorum.job" (dict "chart" . "arguments" $arguments "setsPassword" true) }}
 apiVersion: batch/v1
 kind: Job
 metadata:

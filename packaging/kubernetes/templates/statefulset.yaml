@@ -1,5 +1,10 @@
 {{- $scheme := include "kvorum.scheme" . }}
 {{- $own := printf "%s://$(POD_NAME).%s" $scheme (include "kvorum.domain" .) }}
+{{- /* Not the service: it leads nowhere while no member is ready, and may still lead to a pod that is gone. */}}
+{{- $endpoints := list }}
+{{- range until 5 }}
+  {{- $endpoints = append $endpoints (printf "%s://%s-%d.%s:2379" $scheme $.Release.Name . (include "kvorum.domain" $)) }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -47,7 +52,7 @@ spec:
             - member
             - start
             - $(POD_NAME)
-            - --endpoints={{ $scheme }}://{{ include "kvorum.service" . }}:2379
+            - --endpoints={{ join "," $endpoints }}
             - --peer-urls={{ $own }}:2380
             - --data-dir=/var/lib/kvorum/data
             - --founders=$(FOUNDERS)

@@ -81,6 +81,21 @@ impl Release {
         self.node.exec(pod, "kvorumctl get greeting --consistency=l").check(0, &["hello"]);
     }
 
+    fn create_claim(&self, name: &str) {
+        let spec = "{accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}";
+        let claim =
+            format!("---\n{{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {{name: {name}}}, spec: {spec}}}");
+        write(self.node.kubernetes.folder.path(), "claim.yaml", claim);
+        self.node.kubernetes.kubectl("create -f claim.yaml");
+    }
+
+    fn report_ready(&self, count: usize) {
+        let status = serde_json::json!({"status": {"replicas": count, "readyReplicas": count}});
+        self.node
+            .kubernetes
+            .kubectl(&format!("patch statefulset db --subresource=status --type=merge --patch={status}"));
+    }
+
     fn founders(&self) -> &str {
         self.node.object("ConfigMap", "db")["data"]["founders"].as_str().expect("the key exists")
     }
@@ -95,8 +110,9 @@ fn id_of<'a>(list: &'a str, name: &str) -> &'a str {
 async fn three_members_with_tls_start_lose_a_volume_grow_and_shrink() {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let Some(mut release) = Release::prepare().await else { return };
-    let first = release.set("auth.enabled=true").await;
-    release.node.exec("db-0", "kvorumctl put greeting hello").check(0, &[]);
+    release.node.kubernetes.kubectl("create secret generic root --from-literal=password=secret");
+    let first = release.set("auth.enabled=true,auth.rootPasswordSecret=root").await;
+    release.node.exec("db-0", "kvorumctl --user=root:secret put greeting hello").check(0, &[]);
 
     // While the founders are still named.
     release.lose_volume("db-0");
@@ -115,16 +131,17 @@ async fn three_members_with_tls_start_lose_a_volume_grow_and_shrink() {
     assert_eq!(release.set("members=3").await, second);
     assert_eq!(release.node.process_id("db-1"), process_id, "a change of size restarts no member");
 
-    let claim = "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-db-3},
-        spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}";
-    write(release.node.kubernetes.folder.path(), "claim.yaml", format!("---\n{claim}"));
-    release.node.kubernetes.kubectl("create -f claim.yaml");
+    release.create_claim("data-db-3");
     for (values, refusal) in
         [("members=5", "data-db-3 is that of a removed member"), ("tls.enabled=false", "cannot be changed")]
     {
         let error = release.try_set(values).await.expect_err(values);
         assert!(error.contains(refusal), "{error}");
     }
+    release.report_ready(2);
+    let error = release.try_set("extraFlags={--log-level=warn}").await.expect_err("one member is down");
+    assert!(error.contains("a restart would cost the quorum"), "{error}");
+    release.report_ready(3);
     assert_eq!(release.set("extraFlags={--log-level=warn}").await, second);
     assert_ne!(release.node.process_id("db-1"), process_id);
     release.check_key("db-1");
@@ -135,14 +152,12 @@ async fn one_member_with_a_password_is_restored_grows_and_shrinks() {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let Some(mut release) = Release::prepare().await else { return };
     release.node.kubernetes.kubectl("create secret generic root --from-literal=password=se:cret");
-    release
-        .set("members=1,tls.enabled=false,auth.enabled=true,auth.rootPasswordSecret=root,archive.claim=backups")
-        .await;
+    let values = "tls.enabled=false,auth.enabled=true,auth.rootPasswordSecret=root,archive.claim=backups";
+    release.set(&format!("members=1,{values}")).await;
     release.node.exec("db-0", "kvorumctl put greeting hello").check(0, &[]);
     release.node.exec("db-0", "kvorumctl --password=wrong get greeting").check(2, &["authentication failed"]);
 
-    let ready = r#"{"status":{"replicas":1,"readyReplicas":1}}"#;
-    release.node.kubernetes.kubectl(&format!("patch statefulset db --subresource=status --type=merge --patch={ready}"));
+    release.report_ready(1);
     let first = release.set("members=1").await;
     assert_eq!(release.founders(), "");
 
@@ -151,16 +166,19 @@ async fn one_member_with_a_password_is_restored_grows_and_shrinks() {
     let is_archived = |node: &Node| node.exec("db-0", diff).output.contains("hello").then_some(());
     release.until("the archive has the key", |node| is_archived(node).ok_or_else(String::new)).await;
     let url = first.split(", ").nth(3).expect("the list has the peer URL");
+    tools::run(&mut release.node.kubernetes.client(&release.helm, "uninstall db")).expect("it is uninstalled");
     release.lose_volume("db-0");
     let mut restore = command::kvorumutl();
     restore.args(["snapshot", "restore", "--at=latest", "--name=db-0", &format!("--initial-cluster=db-0={url}")]);
     restore.args(["--initial-advertise-peer-urls", url]).arg("--archive").arg(release.node.volume("backups"));
     restore.arg("--data-dir").arg(release.node.volume("data-db-0").join("data"));
     command::finish(restore, "").check(0, &[]);
-    let restored = release.members().await;
+    release.create_claim("data-db-0");
 
-    release.set("members=3").await;
+    // The two members without data must join, and form no cluster of their own.
+    let grown = release.set(&format!("members=3,{values}")).await;
+    assert_eq!(release.founders(), "");
     release.check_key("db-2");
-    assert_eq!(release.set("members=1").await, restored);
+    assert_eq!(id_of(&release.set("members=1").await, "db-0"), id_of(&grown, "db-0"));
     release.check_key("db-0");
 }

@@ -59,6 +59,11 @@ fn the_chart_is_valid_with_all_its_options() {
         assert!(error.split_once("stderr:").is_some_and(|(_, printed)| printed.contains(refusal)), "{error}");
     }
 
+    for (previous, has_founders) in [(0, true), (1, false), (3, false)] {
+        let rendered = helm(&format!("template --set=image=kvorum,tls.enabled=false,previousMembers={previous} db"));
+        assert_eq!(rendered.expect("it is rendered").contains("founders: \"db-0="), has_founders, "{previous}");
+    }
+
     let alerts = helm("template --set=image=kvorum,alerts.enabled=true -n shop db").expect("it is rendered");
     let rules = std::fs::read_to_string(folder().join("alerts.yaml")).expect("the rules exist");
     assert_eq!(alerts.matches(r#"{job="db", namespace="shop""#).count(), rules.matches("{job=").count() + 1);
