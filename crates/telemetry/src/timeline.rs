@@ -324,7 +324,7 @@ mod tests {
         }
 
         fn microseconds(&self, index: u64) -> Option<u64> {
-            self.passed_at(LogIndex(index)).map(|passed| u64::try_from((passed - at(0)).as_micros()).unwrap())
+            self.passed_at(LogIndex(index)).map(|passed| u64::try_from((passed - at(0)).as_micros()).expect("it fits"))
         }
     }
 
