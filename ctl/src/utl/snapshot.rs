@@ -11,7 +11,7 @@ use kvorum_disk::database_file::{self, DatabaseFile, Format};
 use serde::Serialize;
 
 use super::{OutputFormat, check_exists, log_warning, open_locked, output_format, replay, to_failure};
-use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_INVALID_INPUT, Failure, Parsed};
+use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, Parsed};
 use crate::print;
 
 /// Serializes to the same JSON as etcdutl.
@@ -49,7 +49,7 @@ pub(super) fn status(parsed: &Parsed) -> Result<String, Failure> {
     if is_damaged {
         // etcdutl succeeds, so a script would keep a backup that no restore takes.
         std::io::stdout().write_all(text.as_bytes()).ok();
-        return Err(Failure::silent(EXIT_INVALID_INPUT));
+        return Err(Failure::silent(EXIT_ERROR));
     }
     Ok(text)
 }

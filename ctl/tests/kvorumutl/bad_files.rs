@@ -207,7 +207,7 @@ async fn kvorumutl_names_damaged_files() {
             let output = run(kvorumutl(), arguments);
             let stderr = String::from_utf8_lossy(&output.stderr);
             // Without the checksum, a changed bit in a value is not detected.
-            let is_undetected = matches!(damage, Damage::FlipBit(_)) && !arguments.contains(&"restore");
+            let is_undetected = matches!(damage, Damage::FlipBit(_)) && arguments.contains(&"hashkv");
             let skips_checksum = matches!(damage, Damage::FlipBit(_)) && arguments.contains(&"--skip-hash-check");
             if output.status.success() && (is_undetected || skips_checksum) {
                 fs::remove_dir_all(&target).ok();

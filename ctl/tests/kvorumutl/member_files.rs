@@ -95,7 +95,7 @@ async fn a_stale_or_damaged_file_is_not_taken_in_silence() {
     assert!(is_restored && errors.contains("this snapshot is damaged"), "{errors}");
     let status = run(kvorumutl(), &["snapshot", "status", text(&backup)]);
     assert!(String::from_utf8_lossy(&status.stderr).contains("this snapshot is damaged"), "{status:?}");
-    assert!(status.status.code() == Some(3) && !status.stdout.is_empty(), "{status:?}");
+    assert!(status.status.code() == Some(1) && !status.stdout.is_empty(), "{status:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
