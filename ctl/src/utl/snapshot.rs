@@ -6,13 +6,15 @@ use std::sync::Arc;
 
 use kvorum_base::units;
 use kvorum_disk::RealFileSystem;
-use kvorum_disk::bolt::snapshot::{SnapshotStatus, has_digest, verify_digest};
+use kvorum_disk::bolt::snapshot::{SnapshotStatus, verify_digest};
 use kvorum_disk::database_file::{self, DatabaseFile, Format};
 use serde::Serialize;
 
 use super::{OutputFormat, check_exists, log_warning, open_locked, output_format, replay, to_failure};
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, Parsed};
 use crate::print;
+
+const PAGE_BYTES_MIN: u64 = 512;
 
 /// Serializes to the same JSON as etcdutl.
 #[derive(Serialize)]
@@ -56,8 +58,9 @@ pub(super) fn status(parsed: &Parsed) -> Result<String, Failure> {
 
 /// Returns whether it has warned.
 pub(super) fn warn_of_wrong_checksum(path: &Path) -> bool {
-    let has_digest = path.metadata().is_ok_and(|metadata| has_digest(metadata.len()));
-    let Some(Err(error)) = has_digest.then(|| verify_digest(&RealFileSystem, path)) else { return false };
+    // What follows the last whole page is a checksum, or what is left of one.
+    let has_rest = path.metadata().is_ok_and(|metadata| metadata.len() % PAGE_BYTES_MIN != 0);
+    let Some(Err(error)) = has_rest.then(|| verify_digest(&RealFileSystem, path)) else { return false };
     log_warning("this snapshot is damaged, and may hold wrong data; take another", &[("error", error.to_string())]);
     true
 }

@@ -96,6 +96,11 @@ async fn a_stale_or_damaged_file_is_not_taken_in_silence() {
     let status = run(kvorumutl(), &["snapshot", "status", text(&backup)]);
     assert!(String::from_utf8_lossy(&status.stderr).contains("this snapshot is damaged"), "{status:?}");
     assert!(status.status.code() == Some(1) && !status.stdout.is_empty(), "{status:?}");
+
+    let bytes = fs::read(&backup).expect("the backup");
+    fs::write(&backup, &bytes[..bytes.len() - 1]).expect("it is cut off");
+    let status = run(kvorumutl(), &["snapshot", "status", text(&backup)]);
+    assert_eq!(status.status.code(), Some(1), "{status:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
