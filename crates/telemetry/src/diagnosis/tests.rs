@@ -202,7 +202,8 @@ fn a_corrupt_member_is_replaced_only_if_the_others_suffice() {
     };
     assert!(advice(&[2], &[]).contains("If it confirms that only m2 differs, run `kvorumctl member replace 2`"));
     for advice in [advice(&[0], &[]), advice(&[2], &[2]), advice(&[2, 3], &[])] {
-        assert!(advice.contains("keep all of them") && !advice.contains("replace"), "{advice}");
+        assert!(advice.contains("keep all of them"), "{advice}");
+        assert!(!advice.contains("remove") && !advice.contains("replace"), "{advice}");
     }
     assert!(advice(&[9], &[]).starts_with("That member has left the cluster."));
 }
