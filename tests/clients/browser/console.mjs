@@ -6,7 +6,22 @@
 
 import assert from "node:assert/strict";
 import { setTimeout as pause } from "node:timers/promises";
-import { address, base64, browser, check, logIn, logInto, open, picture, post, put, sizes, users, visit } from "./support.mjs";
+import {
+  address,
+  base64,
+  browser,
+  check,
+  LASTING,
+  logIn,
+  logInto,
+  open,
+  picture,
+  post,
+  put,
+  sizes,
+  users,
+  visit,
+} from "./support.mjs";
 
 // Data
 
@@ -50,7 +65,7 @@ async function fill() {
   for (const name of ["web-1", "web-2", "worker-7"]) await put(`/registry/pods/default/${name}`, pod(name));
   for (let number = 1; number <= 250; number++) await put(`jobs/${String(number).padStart(4, "0")}`, `job ${number}`);
   for (const [key, value] of Object.entries(hostile)) await put(key, value);
-  await post("lease/grant", { ID: "7587", TTL: "600" });
+  await post("lease/grant", { ID: "7587", TTL: LASTING });
   await post("kv/put", { key: base64("services/web/10.0.0.7"), value: base64("ready"), lease: "7587" });
   for (const [name, password] of Object.entries(users)) await post("auth/user/add", { name, password });
   for (const name of ["root", "jobs"]) await post("auth/role/add", { name });

@@ -15,6 +15,7 @@ import {
   base64,
   browser,
   check,
+  LASTING,
   logIn,
   logInto,
   open,
@@ -211,7 +212,7 @@ test("the command has the same bytes as the fields", async () => {
 
 test("the commands to save and delete spare a newer revision, and keep the lease", async () => {
   const key = Buffer.from("command/\xff\0", "latin1");
-  const { ID: lease } = await post("lease/grant", { TTL: 600 });
+  const { ID: lease } = await post("lease/grant", { TTL: LASTING });
   const putLeased = (text) => post("kv/put", { key: base64(key), value: base64(text), lease });
   const commands = async () => {
     await go("keys/command/%ff%00");

@@ -13,6 +13,9 @@ const { source: axe } = require("axe-core");
 export const sizes = { wide: { width: 1440, height: 900 }, narrow: { width: 390, height: 844 } };
 export const users = { root: "correct horse", reader: "battery staple" };
 
+/** The time to live of a lease that must not expire, however slow the machine is: a week, in seconds. */
+export const LASTING = "604800";
+
 export const base64 = (text) => Buffer.from(text).toString("base64");
 
 /** Calls the gateway directly, as another client. */

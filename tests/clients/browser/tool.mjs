@@ -11,7 +11,7 @@ import { createServer } from "node:http";
 import { connect, createServer as createRelay } from "node:net";
 import { dirname } from "node:path";
 import { after, test } from "node:test";
-import { address, base64, browser, check, open, picture, post, put, visit } from "./support.mjs";
+import { address, base64, browser, check, LASTING, open, picture, post, put, visit } from "./support.mjs";
 
 const link = new URL(process.env.LINK);
 const page = await open();
@@ -118,7 +118,7 @@ test("leases, users and members work", async () => {
     await press(name);
     await page.getByRole("dialog").waitFor({ state: "detached" });
   };
-  await post("lease/grant", { ID: "171", TTL: "600" });
+  await post("lease/grant", { ID: "171", TTL: LASTING });
   await post("kv/put", { key: base64("leased"), lease: "171" });
   await visit(page, "leases");
   await page.getByRole("link", { name: "ab", exact: true }).click();
