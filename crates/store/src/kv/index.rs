@@ -5,7 +5,7 @@ use std::ops::{Bound, ControlFlow};
 pub(crate) use super::key_entry::KeyEntry;
 pub(crate) use super::stamps::Stamp;
 
-use super::key_entry::{Compacted, encode_key_only};
+use super::key_entry::Compacted;
 use super::key_table::{Counted, Entries, KeyTable, Verdict};
 use crate::keyspace::key_value::put_frame;
 use crate::revision::{KvBytes, Revision};
@@ -102,8 +102,7 @@ impl Index {
                 let stamp = Stamp { revision, create_revision: revision.main, version: 1 };
                 let value = encode(&stamp);
                 let kept = keep_within_budget(value_bytes, *value_bytes_max, &value);
-                let holds_value = kept.is_some();
-                let entry = KeyEntry::new(kept.unwrap_or_else(|| encode_key_only(key)), holds_value, stamp, lease);
+                let entry = KeyEntry::new(key, kept, stamp, lease);
                 *live_keys_so_far += 1;
                 return (Some(entry), (value, None));
             };
@@ -114,8 +113,7 @@ impl Index {
             let value = encode(&stamp);
             *value_bytes -= entry.value_bytes();
             let kept = keep_within_budget(value_bytes, *value_bytes_max, &value);
-            let holds_value = kept.is_some();
-            let old_value = entry.push(stamp, kept.unwrap_or_else(|| encode_key_only(key)), holds_value);
+            let old_value = entry.push(stamp, kept);
             let old_lease = entry.lease();
             entry.set_lease(lease);
             if !existed {
@@ -139,7 +137,7 @@ impl Index {
             let previous = entry.latest();
             self.value_bytes -= entry.value_bytes();
             let tombstone = encode();
-            let value = entry.push(Stamp::tombstone(revision), tombstone.clone(), false);
+            let value = entry.push(Stamp::tombstone(revision), None);
             let lease = entry.lease();
             entry.set_lease(0);
             self.live_keys_so_far -= 1;

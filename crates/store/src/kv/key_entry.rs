@@ -5,13 +5,13 @@
 //! results are the same. Example: put at 2, put at 3, delete at 5, put at 7 is `2 v1, 3 v2, 5 v0, 7 v1`.
 //!
 //! There is one entry for each key of the store, so its size determines the memory cost of the index. The key is not
-//! stored next to the value: it is read from the encoded `KeyValue`, or from one that contains only the key.
+//! stored next to the value: it is read from the encoded `KeyValue`.
 
-use std::sync::Arc;
+mod content;
 
+use self::content::Content;
+pub(crate) use self::content::head_of;
 use super::stamps::{Stamp, Stamps};
-use crate::event::key_of;
-use crate::keyspace::key_value::{KeyValueParts, frame_len};
 use crate::revision::{KvBytes, Revision};
 
 /// A revision at which a key was put or deleted.
@@ -24,34 +24,14 @@ pub struct KeyRevision {
     pub last_revision: i64,
 }
 
-/// Number of bits below the head in [`KeyEntry::head_and_flags`].
-const HEAD_SHIFT: u32 = 8;
-
-/// `kv` holds the value of the latest revision.
-const HOLDS_VALUE: u32 = 1;
-
-/// The latest revision is a tombstone that is not in [`ColdFields::stamps`]. The fields `create_revision` and `version`
-/// hold the put before it: see [`KeyEntry::delete_in_place`].
-const DELETED_IN_PLACE: u32 = 2;
-
-/// The head of a key: the three bytes after the first `skipped`, as a number, padded with zeros.
-#[inline]
-pub(crate) fn head_of(key: &[u8], skipped: usize) -> u32 {
-    let byte = |position: usize| key.get(skipped + position).map_or(0, |byte| u32::from(*byte));
-    byte(0) << 16 | byte(1) << 8 | byte(2)
-}
-
 #[derive(Debug)]
 pub(crate) struct KeyEntry {
-    /// The encoded `KeyValue` of the latest put, or one that contains only the key.
-    kv: KvBytes,
+    /// The key, and perhaps the value of the latest put. Also the sub revision, and the head of the key as chosen by the
+    /// table: a search mostly reads heads and not keys, which are elsewhere in memory.
+    content: Content,
     main: i64,
     create_revision: i64,
     version: i64,
-    sub: u32,
-    /// The lowest byte holds flags. Above it is the head of the key, as chosen by the table. A search mostly reads heads
-    /// and not keys, which are elsewhere in memory.
-    head_and_flags: u32,
     /// Fields that most keys do not need, so that those keys pay only for a pointer.
     cold: Option<Box<ColdFields>>,
 }
@@ -67,14 +47,12 @@ struct ColdFields {
 }
 
 impl KeyEntry {
-    /// Creates the entry of a key at its first known revision. If `holds_value`, `kv` is the complete encoded
-    /// `KeyValue`; otherwise it may contain only the key.
+    /// Creates the entry of a key at its first known revision. `value` is the encoded `KeyValue`, if that stays in memory.
     ///
     /// # Panics
     /// If a single transaction made 2^32 changes.
-    pub(crate) fn new(kv: KvBytes, holds_value: bool, latest: Stamp, lease: i64) -> Self {
-        let head_and_flags = u32::from(holds_value);
-        let mut entry = Self { kv, main: 0, create_revision: 0, version: 0, sub: 0, head_and_flags, cold: None };
+    pub(crate) fn new(key: &[u8], value: Option<KvBytes>, latest: Stamp, lease: i64) -> Self {
+        let mut entry = Self { content: Content::new(key, value), main: 0, create_revision: 0, version: 0, cold: None };
         entry.set_latest(latest);
         entry.set_lease(lease);
         entry
@@ -82,33 +60,35 @@ impl KeyEntry {
 
     #[inline]
     pub(crate) fn key(&self) -> &[u8] {
-        key_of(&self.kv)
+        self.content.key()
     }
 
     /// The result of [`head_of`] at the last [`Self::set_head`].
     #[inline]
     pub(crate) fn head(&self) -> u32 {
-        self.head_and_flags >> HEAD_SHIFT
+        self.content.numbers().head()
     }
 
     pub(crate) fn set_head(&mut self, skipped: usize) {
-        self.head_and_flags =
-            head_of(self.key(), skipped) << HEAD_SHIFT | self.head_and_flags & (HOLDS_VALUE | DELETED_IN_PLACE);
+        let head = head_of(self.key(), skipped);
+        self.content.numbers_mut().set_head(head);
     }
 
-    #[inline]
-    fn holds_value(&self) -> bool {
-        self.head_and_flags & HOLDS_VALUE != 0
-    }
-
+    /// The latest revision is a tombstone that is not in [`ColdFields::stamps`]. The fields `create_revision` and `version`
+    /// hold the put before it: see [`Self::delete_in_place`].
     #[inline]
     fn is_deleted_in_place(&self) -> bool {
-        self.head_and_flags & DELETED_IN_PLACE != 0
+        self.content.numbers().is_deleted_in_place()
+    }
+
+    #[inline]
+    fn sub(&self) -> i64 {
+        self.content.numbers().sub().into()
     }
 
     #[inline]
     pub(crate) fn latest(&self) -> Stamp {
-        let revision = Revision::new(self.main, i64::from(self.sub));
+        let revision = Revision::new(self.main, self.sub());
         if self.is_deleted_in_place() {
             return Stamp::tombstone(revision);
         }
@@ -123,13 +103,13 @@ impl KeyEntry {
     /// The encoded `KeyValue` of the latest revision, if that is a put and its value is in memory.
     #[inline]
     pub(crate) fn value(&self) -> Option<&KvBytes> {
-        self.holds_value().then_some(&self.kv)
+        self.content.value().filter(|_| self.is_live())
     }
 
     /// The value of the revision with this stamp, if that is the latest one and its value is in memory.
     #[inline]
     pub(crate) fn value_at(&self, stamp: &Stamp) -> Option<&KvBytes> {
-        self.value().filter(|_| stamp.revision.main == self.main && stamp.revision.sub == i64::from(self.sub))
+        self.value().filter(|_| stamp.revision.main == self.main && stamp.revision.sub == self.sub())
     }
 
     /// Bytes of the value in memory.
@@ -191,12 +171,10 @@ impl KeyEntry {
     }
 
     /// Adds a newer revision. Returns the previous value if it was in memory.
-    pub(crate) fn push(&mut self, stamp: Stamp, kv: KvBytes, holds_value: bool) -> Option<KvBytes> {
+    pub(crate) fn push(&mut self, stamp: Stamp, value: Option<KvBytes>) -> Option<KvBytes> {
+        let was_live = self.is_live();
         self.push_stamp(stamp);
-        let old = std::mem::replace(&mut self.kv, kv);
-        let held = self.holds_value();
-        self.head_and_flags = self.head_and_flags & !HOLDS_VALUE | u32::from(holds_value);
-        held.then_some(old)
+        self.content.replace_value(value).filter(|_| was_live)
     }
 
     /// Deletes a live key without allocating or freeing memory: its value stays until [`Self::free_deleted_value`], and
@@ -207,15 +185,14 @@ impl KeyEntry {
         let pack = |high: i64, low: i64| {
             Some(i64::from(u32::try_from(high).ok()?) << 32 | i64::from(u32::try_from(low).ok()?))
         };
-        let when = pack(revision.main.wrapping_sub(self.main), i64::from(self.sub));
+        let when = pack(revision.main.wrapping_sub(self.main), self.sub());
         match when.zip(pack(self.main.wrapping_sub(self.create_revision), self.version)) {
             Some((create_revision, version)) => {
                 self.set_latest(Stamp { revision, create_revision, version });
-                self.head_and_flags |= DELETED_IN_PLACE;
+                self.content.numbers_mut().set_deleted_in_place(true);
             }
             None => self.push_stamp(Stamp::tombstone(revision)),
         }
-        self.head_and_flags &= !HOLDS_VALUE;
         if let Some(cold) = &mut self.cold {
             cold.lease = 0;
         }
@@ -234,8 +211,8 @@ impl KeyEntry {
 
     /// Frees what [`Self::delete_in_place`] has left.
     pub(crate) fn free_deleted_value(&mut self) {
-        if !self.is_live() && self.kv.len() > frame_len(self.key().len()) {
-            self.kv = encode_key_only(self.key());
+        if !self.is_live() {
+            self.content.replace_value(None);
         }
         self.drop_empty_cold_fields();
     }
@@ -244,16 +221,15 @@ impl KeyEntry {
     /// their cache misses at the same time.
     #[inline]
     pub(crate) fn prefetch(&self) -> i64 {
-        i64::from(self.kv[0]) ^ self.lease()
+        i64::from(self.content.first_byte()) ^ self.lease()
     }
 
     /// Adds a later revision of the same key, given as an entry of its own.
-    pub(crate) fn append(&mut self, next: Self) {
-        let stamp = next.latest();
-        let lease = next.lease();
-        let holds_value = next.holds_value();
-        self.push(stamp, next.kv, holds_value);
-        self.set_lease(lease);
+    pub(crate) fn append(&mut self, mut next: Self) {
+        self.push_stamp(next.latest());
+        self.set_lease(next.lease());
+        *next.content.numbers_mut() = self.content.numbers();
+        self.content = next.content;
     }
 
     /// Drops the revisions that a compaction at `at` makes unreachable, oldest first and at most `limit`; `on_dropped`
@@ -321,7 +297,7 @@ impl KeyEntry {
     fn unpack_deleted_put(&mut self) {
         if let Some(put) = self.deleted_put() {
             let tombstone = self.latest();
-            self.head_and_flags &= !DELETED_IN_PLACE;
+            self.content.numbers_mut().set_deleted_in_place(false);
             self.cold.get_or_insert_default().stamps.push(&put, &tombstone);
             self.set_latest(tombstone);
         }
@@ -329,7 +305,8 @@ impl KeyEntry {
 
     fn set_latest(&mut self, stamp: Stamp) {
         self.main = stamp.revision.main;
-        self.sub = u32::try_from(stamp.revision.sub).expect("fewer than 2^32 changes in one transaction");
+        let sub = u32::try_from(stamp.revision.sub).expect("fewer than 2^32 changes in one transaction");
+        self.content.numbers_mut().set_sub(sub);
         self.create_revision = stamp.create_revision;
         self.version = stamp.version;
     }
@@ -351,18 +328,10 @@ pub(crate) enum Compacted {
     Removed,
 }
 
-/// Encodes a `KeyValue` with only the key: what is stored for a tombstone, and kept for a key whose value is not in
-/// memory.
-pub(crate) fn encode_key_only(key: &[u8]) -> KvBytes {
-    let parts = KeyValueParts { key, ..KeyValueParts::default() };
-    let mut encoded = Vec::with_capacity(parts.encoded_len());
-    parts.encode(&mut encoded);
-    Arc::from(encoded)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::keyspace::key_value::KeyValueParts;
 
     #[test]
     fn a_deletion_in_place_keeps_the_put_whatever_its_numbers() {
@@ -372,12 +341,12 @@ mod tests {
                 let put = Stamp { revision: Revision::new(2 + age, u32::MAX.into()), create_revision: 2, version };
                 let mut kv = Vec::new();
                 KeyValueParts { key: b"k", version, value: b"value", ..KeyValueParts::default() }.encode(&mut kv);
-                let mut entry = KeyEntry::new(kv.into(), true, put, 7);
+                let mut entry = KeyEntry::new(b"k", Some(kv.into()), put, 7);
                 let deleted = Revision::new(put.revision.main + distance, 3);
                 entry.delete_in_place(deleted);
                 assert_eq!((entry.is_live(), entry.value(), entry.lease()), (false, None, 0));
                 entry.free_deleted_value();
-                assert_eq!(entry.kv, encode_key_only(b"k"));
+                assert_eq!((entry.key(), entry.content.value()), (&b"k"[..], None));
                 assert_eq!(entry.newest_first().collect::<Vec<_>>(), [Stamp::tombstone(deleted), put]);
                 assert_eq!((entry.stamp_before(deleted), entry.stamp_before(put.revision)), (Some(put), None));
             }

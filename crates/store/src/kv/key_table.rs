@@ -411,7 +411,6 @@ impl<'a> Iterator for Entries<'a, '_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::key_entry::encode_key_only;
     use crate::kv::stamps::Stamp;
     use crate::revision::Revision;
     use proptest::prelude::*;
@@ -435,7 +434,7 @@ mod tests {
     }
 
     fn entry(key: &[u8]) -> KeyEntry {
-        KeyEntry::new(encode_key_only(key), false, Stamp::tombstone(Revision::new(1, 0)), 0)
+        KeyEntry::new(key, None, Stamp::tombstone(Revision::new(1, 0)), 0)
     }
 
     fn insert(table: &mut KeyTable, model: &mut BTreeSet<Vec<u8>>, key: &[u8]) {
@@ -539,11 +538,10 @@ mod tests {
         const KEYS: usize = (SKIPPED_CHUNKS_MAX + 100) * CHUNK_KEYS;
         let stamp = |main, version| Stamp { revision: Revision::new(main, 0), create_revision: 1, version };
         let name = |number: usize| number.to_be_bytes();
-        let created = |number| KeyEntry::new(encode_key_only(&name(number)), false, stamp(1, 1), 0);
+        let created = |number| KeyEntry::new(&name(number), None, stamp(1, 1), 0);
         let mut table = KeyTable::from_sorted((0..KEYS).map(created));
         for (number, main) in [(70, 5), (KEYS - 1, 6), (7_000, 9)] {
-            let kv = encode_key_only(&name(number));
-            table.update(&name(number), |entry| (None, entry.expect("it exists").push(stamp(main, 2), kv, false)));
+            table.update(&name(number), |entry| (None, entry.expect("it exists").push(stamp(main, 2), None)));
         }
         for (at, chunks) in [(4, 0), (6, 2), (8, 0), (9, 1)] {
             let mut visited = 0;

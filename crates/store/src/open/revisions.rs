@@ -8,7 +8,6 @@ use crate::error::OpenError;
 use crate::event::KEY_TAG;
 use crate::keyspace::key_value::KeyValueParts;
 use crate::kv::index::{Index, KeyEntry, Stamp};
-use crate::kv::key_entry::encode_key_only;
 use crate::kv::key_order::key_order;
 use crate::revision::Revision;
 
@@ -95,7 +94,7 @@ fn restore_revision(
         return Err("the KeyValue has no key");
     }
     if tombstone {
-        return Ok((revision, Some(KeyEntry::new(encode_key_only(parts.key), false, Stamp::tombstone(revision), 0))));
+        return Ok((revision, Some(KeyEntry::new(parts.key, None, Stamp::tombstone(revision), 0))));
     }
     let stamp = Stamp { revision, create_revision: parts.create_revision, version: parts.version };
     if stamp.is_tombstone() {
@@ -109,6 +108,5 @@ fn restore_revision(
     if kept {
         *value_bytes_free -= length;
     }
-    let kv = if kept { value.into() } else { encode_key_only(parts.key) };
-    Ok((revision, Some(KeyEntry::new(kv, kept, stamp, parts.lease))))
+    Ok((revision, Some(KeyEntry::new(parts.key, kept.then(|| value.into()), stamp, parts.lease))))
 }

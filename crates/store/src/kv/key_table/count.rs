@@ -107,11 +107,18 @@ mod tests {
     use kvorum_base::random::Random;
 
     use super::*;
+    use crate::keyspace::key_value::KeyValueParts;
     use crate::kv::index::{DeletedKeys, Index, Interval};
-    use crate::kv::key_entry::encode_key_only;
+    use crate::revision::KvBytes;
 
     fn key(number: u64) -> [u8; 8] {
         number.to_be_bytes()
+    }
+
+    fn encode_key_only(key: &[u8]) -> KvBytes {
+        let mut encoded = Vec::new();
+        KeyValueParts { key, ..KeyValueParts::default() }.encode(&mut encoded);
+        encoded.into()
     }
 
     fn put(index: &mut Index, number: u64, revision: Revision) {

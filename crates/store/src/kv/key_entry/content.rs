@@ -1,0 +1,151 @@
+//! The key of an entry, inside its value or by itself, and the entry's small numbers. Those share a word with the tag of the
+//! enum, which would otherwise cost a word for each key.
+
+use crate::event::key_of;
+use crate::revision::KvBytes;
+
+/// In [`Numbers::head_and_flag`].
+const DELETED_IN_PLACE: u32 = 1;
+
+/// The head of a key: the three bytes after the first `skipped`, padded with zeros, as a number of 23 bits. The third counts
+/// only as far as it is ASCII. Of two keys that agree in the skipped bytes, the later never has the smaller head.
+#[inline]
+pub(crate) fn head_of(key: &[u8], skipped: usize) -> u32 {
+    let byte = |position: usize| key.get(skipped + position).map_or(0, |byte| u32::from(*byte));
+    byte(0) << 15 | byte(1) << 7 | byte(2).min(0x7f)
+}
+
+#[derive(Debug)]
+pub(super) enum Content {
+    /// An encoded `KeyValue`.
+    Value(KvBytes, Numbers),
+    /// Without the counters of an `Arc`, which take a quarter as much as a usual key.
+    Key(Box<[u8]>, Numbers),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Numbers {
+    head_and_flag: [u8; 3],
+    sub: [u8; 4],
+}
+
+impl Content {
+    pub(super) fn new(key: &[u8], value: Option<KvBytes>) -> Self {
+        match value {
+            Some(value) => Self::Value(value, Numbers::default()),
+            None => Self::Key(key.into(), Numbers::default()),
+        }
+    }
+
+    #[inline]
+    pub(super) fn key(&self) -> &[u8] {
+        match self {
+            Self::Value(value, _) => key_of(value),
+            Self::Key(key, _) => key,
+        }
+    }
+
+    #[inline]
+    pub(super) fn value(&self) -> Option<&KvBytes> {
+        match self {
+            Self::Value(value, _) => Some(value),
+            Self::Key(..) => None,
+        }
+    }
+
+    /// Returns the previous value. The new one must have the same key.
+    #[inline]
+    pub(super) fn replace_value(&mut self, value: Option<KvBytes>) -> Option<KvBytes> {
+        let new = match (value, &*self) {
+            (Some(value), _) => Self::Value(value, self.numbers()),
+            (None, Self::Value(old, numbers)) => Self::Key(key_of(old).into(), *numbers),
+            (None, Self::Key(..)) => return None,
+        };
+        match std::mem::replace(self, new) {
+            Self::Value(old, _) => Some(old),
+            Self::Key(..) => None,
+        }
+    }
+
+    /// A byte of the memory in which the key lies.
+    #[inline]
+    pub(super) fn first_byte(&self) -> u8 {
+        let bytes: &[u8] = match self {
+            Self::Value(value, _) => value,
+            Self::Key(key, _) => key,
+        };
+        bytes.first().copied().unwrap_or_default()
+    }
+
+    #[inline]
+    pub(super) fn numbers(&self) -> Numbers {
+        let (Self::Value(_, numbers) | Self::Key(_, numbers)) = self;
+        *numbers
+    }
+
+    #[inline]
+    pub(super) fn numbers_mut(&mut self) -> &mut Numbers {
+        let (Self::Value(_, numbers) | Self::Key(_, numbers)) = self;
+        numbers
+    }
+}
+
+impl Numbers {
+    #[inline]
+    pub(super) fn sub(self) -> u32 {
+        u32::from_le_bytes(self.sub)
+    }
+
+    #[inline]
+    pub(super) fn set_sub(&mut self, sub: u32) {
+        self.sub = sub.to_le_bytes();
+    }
+
+    #[inline]
+    pub(super) fn head(self) -> u32 {
+        let [low, middle, high] = self.head_and_flag;
+        u32::from_le_bytes([low, middle, high, 0]) >> 1
+    }
+
+    pub(super) fn set_head(&mut self, head: u32) {
+        self.pack(head, self.is_deleted_in_place());
+    }
+
+    #[inline]
+    pub(super) fn is_deleted_in_place(self) -> bool {
+        u32::from(self.head_and_flag[0]) & DELETED_IN_PLACE != 0
+    }
+
+    #[inline]
+    pub(super) fn set_deleted_in_place(&mut self, is_deleted_in_place: bool) {
+        self.pack(self.head(), is_deleted_in_place);
+    }
+
+    #[inline]
+    fn pack(&mut self, head: u32, is_deleted_in_place: bool) {
+        let [low, middle, high, _] = (head << 1 | u32::from(is_deleted_in_place)).to_le_bytes();
+        self.head_and_flag = [low, middle, high];
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn heads_follow_the_order_of_keys_and_survive_packing(mut keys: [Vec<u8>; 2], same in 0..3usize, sub: u32, flag: bool) {
+            keys.iter_mut().for_each(|key| _ = key.splice(..0, vec![0xff; same]));
+            keys.sort();
+            let [lower, higher] = keys.map(|key| head_of(&key, 0));
+            prop_assert!(lower <= higher);
+            let mut numbers = Numbers::default();
+            numbers.set_deleted_in_place(flag);
+            numbers.set_sub(sub);
+            numbers.set_head(higher);
+            prop_assert_eq!((numbers.head(), numbers.sub(), numbers.is_deleted_in_place()), (higher, sub, flag));
+        }
+    }
+}
