@@ -88,7 +88,7 @@ impl Transport for Route {
         let Some(voters) = self.voters.0.clone().filter(|_| is_login) else { return answer };
         Box::pin(async move {
             match answer.await {
-                Err(failure) if failure.text == EtcdError::NotSupportedForLearner.text() => {
+                Err(failure) if Error::from(failure.clone()).is(EtcdError::NotSupportedForLearner) => {
                     voters.unary(head, message).await
                 }
                 answer => answer,
