@@ -33,7 +33,11 @@ pub async fn check_removal(settings: &Settings, roster: &Roster, old: &Member) -
     let id = MemberId(old.id);
     match roster.voters().count() {
         _ if old.is_learner => Ok(()),
-        1 => Err(refusal(format!("{} is the only voter", roster.name(id)), "add and promote another member first")),
+        // Not a `refusal`: `member retire` may have removed others.
+        1 => {
+            let failure = Failure::new(EXIT_REFUSED, format!("{} is the only voter, so it stays", roster.name(id)));
+            Err(failure.with_detail("add and promote another member first").into())
+        }
         voters => require_others(settings, roster, id, majority(voters - 1)).await,
     }
 }

@@ -53,7 +53,7 @@ async fn a_member_joins_loses_its_data_and_retires(program: Program) {
     let retire = format!("member retire {} m-2", new.peer_url());
     site.run(&retire).check(0, &["Removed new", "Removed m-2"]);
     site.run(&retire).check(0, &["m-2 is not a member"]);
-    site.run("member retire m-1").check(11, &["m-1 is the only voter"]);
+    site.run("member retire m-1").check(11, &["Error: m-1 is the only voter, so it stays"]);
     assert_eq!(site.cluster.client(0).get("key").await.as_deref(), Some("value"));
 }
 
