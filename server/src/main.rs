@@ -57,6 +57,16 @@ fn save_address_space() {
     }
 }
 
+/// The allocator returns freed memory to the system during later allocations, and an idle member makes too few.
+#[allow(unsafe_code)]
+fn return_freed_memory() {
+    // SAFETY: this is the declaration in `mimalloc.h`, and any thread may call it at any time.
+    unsafe extern "C" {
+        safe fn mi_collect(force: bool);
+    }
+    mi_collect(true);
+}
+
 fn run_command() -> ExitCode {
     let arguments: Vec<String> = std::env::args_os().skip(1).map(|text| text.to_string_lossy().into_owned()).collect();
     let environment: Vec<(String, String)> = std::env::vars_os()
@@ -180,6 +190,7 @@ fn serve(config: &Config, notices: &[Notice], stop_requests: StopRequests) -> Ex
             greeting::show_when_ready(&running, config);
             let member = ("local-member-id", Value::Text(to_hex(running.core().config.member_id)));
             log::emit(Level::Info, "now serving peer/client/metrics", &[vec![member], config.url_fields()].concat());
+            return_freed_memory();
             run(running, config, stop_requests)
         }
         Err(error) => {

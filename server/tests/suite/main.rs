@@ -8,5 +8,6 @@ mod findings;
 mod grpc_options;
 mod limits;
 mod log_lines;
+mod memory;
 mod outlook;
 mod tls;
