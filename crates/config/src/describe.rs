@@ -7,8 +7,7 @@ use kvorum_base::units;
 use kvorum_base::urls::without_credentials;
 use kvorum_telemetry::log::{Level, Value};
 
-/// The largest quota and request for which etcd does not warn.
-const QUOTA_BYTES_RECOMMENDED: u64 = 8 << 30;
+/// The largest request for which etcd does not warn.
 const REQUEST_BYTES_RECOMMENDED: u64 = 10 << 20;
 
 type Fields = Vec<(&'static str, Value)>;
@@ -127,10 +126,6 @@ impl Config {
             return lines;
         };
         let fields = [name, sizes("quota-size-bytes", "quota-size", quota)].concat();
-        if quota > QUOTA_BYTES_RECOMMENDED {
-            let most = sizes("quota-maximum-size-bytes", "quota-maximum-size", QUOTA_BYTES_RECOMMENDED);
-            lines.push(Notice::new(Level::Warn, "quota exceeds the maximum value", [fields.clone(), most].concat()));
-        }
         let message = match quota {
             DEFAULT_QUOTA_BYTES => "enabled backend quota with default value",
             _ => "enabled backend quota",

@@ -29,7 +29,7 @@ fn line(text: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn normal_operation_logs_no_warnings() {
-    let mut member = Member::prepare(&tools::kvorum(), &["--snapshot-count=20"]);
+    let mut member = Member::prepare(&tools::kvorum(), &["--snapshot-count=20", "--quota-backend-bytes=40000000000"]);
     // A member with the default name logs a warning.
     member.name = "one".to_owned();
     member.restart().expect("the member starts");
