@@ -14,6 +14,7 @@ pub(crate) mod format_record;
 mod generations;
 mod long_keys;
 mod map_size;
+mod mapped_pages;
 mod open_reads;
 mod read_only;
 mod record_stream;
@@ -24,7 +25,7 @@ mod truncation;
 
 use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write};
-use std::ops::{Bound, ControlFlow, Range};
+use std::ops::{Bound, ControlFlow};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -53,15 +54,13 @@ pub(crate) use truncation::{is_lmdb, live_file};
 
 use damage::{Found, damage_of};
 use long_keys::{InKeyOrder, original_record, stored_key, stored_value};
+use mapped_pages::ScannedPages;
 use open_reads::OpenRead;
 use shrink::Mirror;
 use sizes::{page_bytes, stored_bytes};
 
 /// Maximum number of concurrent read transactions, in all processes that have the file open.
 pub const READERS_MAX: u32 = 1024;
-
-/// Scans release the mapped pages each time they have read this many bytes of values.
-const RELEASED_BYTES_MIN: usize = 16 * 1024 * 1024;
 
 /// Largest memory page of the systems we support.
 const PAGE_BYTES_MAX: usize = 64 * 1024;
@@ -403,7 +402,7 @@ impl Generation {
     fn add_scanned(&self, scan: &ScannedPages) {
         let mut scanned = self.scanned.lock();
         scanned.merge(scan);
-        if scanned.bytes >= RELEASED_BYTES_MIN {
+        if scanned.is_due() {
             std::mem::take(&mut *scanned).release();
         }
     }
@@ -613,49 +612,6 @@ impl ReadTransaction for Reader<'_> {
         self.generation.add_scanned(&scanned);
         Ok(())
     }
-}
-
-/// The range of the memory map that scans have read. Mapped pages count as the process's memory until the system needs
-/// it, and a scan of all revisions maps the whole file, so scans regularly release what they have read. The pages stay
-/// in the system's cache.
-#[derive(Default)]
-struct ScannedPages {
-    /// The addresses of the values; empty if none was read.
-    addresses: Range<usize>,
-    bytes: usize,
-}
-
-impl ScannedPages {
-    fn merge(&mut self, other: &Self) {
-        if other.bytes > 0 {
-            let begin = if self.bytes == 0 { other.addresses.start } else { self.addresses.start };
-            self.addresses = begin.min(other.addresses.start)..self.addresses.end.max(other.addresses.end);
-            self.bytes += other.bytes;
-        }
-    }
-
-    fn add(&mut self, value: &[u8]) {
-        let begin = value.as_ptr().addr();
-        let end = begin + value.len();
-        let Range { start, end: until } = self.addresses;
-        self.addresses = if self.bytes == 0 { begin..end } else { start.min(begin)..until.max(end) };
-        self.bytes += value.len();
-    }
-
-    #[cfg(target_os = "linux")]
-    #[allow(unsafe_code)]
-    fn release(self) {
-        let begin = self.addresses.start.next_multiple_of(PAGE_BYTES_MAX);
-        let length = (self.addresses.end & !(PAGE_BYTES_MAX - 1)).saturating_sub(begin);
-        // SAFETY: all values of a read transaction lie in the environment's only mapping, so everything between two of
-        // them does too, and the mapping lives as long as the generation. It is a shared mapping of a file and nobody
-        // writes through it: released pages are loaded again, unchanged, when any thread touches them. An error is
-        // ignored, since failing to release memory is no reason to fail a read.
-        unsafe { libc::madvise(std::ptr::without_provenance_mut(begin), length, libc::MADV_DONTNEED) };
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    fn release(self) {}
 }
 
 #[cfg(test)]

@@ -1,0 +1,55 @@
+//! Tells the system which pages of the mapped file to load, and which to release.
+
+use std::ops::Range;
+
+use super::PAGE_BYTES_MAX;
+
+/// Scans release the mapped pages each time they have read this many bytes of values.
+const RELEASED_BYTES_MIN: usize = 16 * 1024 * 1024;
+
+/// The range of the memory map that scans have read. Mapped pages count as the process's memory until the system needs
+/// it, and a scan of all revisions maps the whole file, so scans regularly release what they have read. The pages stay
+/// in the system's cache.
+#[derive(Default)]
+pub(super) struct ScannedPages {
+    /// The addresses of the values; empty if none was read.
+    addresses: Range<usize>,
+    bytes: usize,
+}
+
+impl ScannedPages {
+    pub(super) fn merge(&mut self, other: &Self) {
+        if other.bytes > 0 {
+            let begin = if self.bytes == 0 { other.addresses.start } else { self.addresses.start };
+            self.addresses = begin.min(other.addresses.start)..self.addresses.end.max(other.addresses.end);
+            self.bytes += other.bytes;
+        }
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        self.bytes >= RELEASED_BYTES_MIN
+    }
+
+    pub(super) fn add(&mut self, value: &[u8]) {
+        let begin = value.as_ptr().addr();
+        let end = begin + value.len();
+        let Range { start, end: until } = self.addresses;
+        self.addresses = if self.bytes == 0 { begin..end } else { start.min(begin)..until.max(end) };
+        self.bytes += value.len();
+    }
+
+    #[cfg(target_os = "linux")]
+    #[allow(unsafe_code)]
+    pub(super) fn release(self) {
+        let begin = self.addresses.start.next_multiple_of(PAGE_BYTES_MAX);
+        let length = (self.addresses.end & !(PAGE_BYTES_MAX - 1)).saturating_sub(begin);
+        // SAFETY: all values of a read transaction lie in the environment's only mapping, so everything between two of
+        // them does too, and the mapping lives as long as the generation. It is a shared mapping of a file and nobody
+        // writes through it: released pages are loaded again, unchanged, when any thread touches them. An error is
+        // ignored, since failing to release memory is no reason to fail a read.
+        unsafe { libc::madvise(std::ptr::without_provenance_mut(begin), length, libc::MADV_DONTNEED) };
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(super) fn release(self) {}
+}
