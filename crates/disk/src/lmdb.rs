@@ -498,8 +498,7 @@ fn delete(database: BucketDatabase, transaction: &mut RwTxn<'_>, key: &[u8]) -> 
 /// be working on.
 const CLOSING_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Opens an LMDB environment. Read-ahead stays on: hashes and copies need it, and it costs random
-/// reads little.
+/// Opens an LMDB environment. Read-ahead stays on, since hashes and copies need it; see [`mapped_pages::announce`].
 fn open_environment(directory: &Path, options: LmdbOptions) -> Result<Env<WithoutTls>, heed::Error> {
     // If a program restarts a member immediately, a thread of the old one may still be reading.
     if let Some(closing) = heed::env_closing_event(directory) {
@@ -582,6 +581,7 @@ impl ReadTransaction for Reader<'_> {
         let key = stored_key(key);
         let value = self.generation.database(bucket).get(&self.transaction, &key).map_err(|error| self.error(error))?;
         if let Some(value) = value {
+            mapped_pages::announce(value);
             receive(original_record(&key, value).1);
         }
         Ok(value.is_some())

@@ -118,7 +118,8 @@ pub struct CommitBatch {
 
 /// A consistent view of the backend, held for a bounded time.
 pub trait ReadTransaction {
-    /// Passes the value to `receive` if the key exists, and returns whether it does.
+    /// Passes the value to `receive` if the key exists, and returns whether it does. The value may still be on its way
+    /// from the disk: `receive` waits for it only if it reads the bytes.
     fn fetch(&self, bucket: Bucket, key: &[u8], receive: &mut dyn FnMut(&[u8])) -> Result<bool, BackendError>;
 
     /// Visits records with `from <= key < until` in key order until `visit` breaks. Without `until`, the scan runs to

@@ -7,6 +7,19 @@ use super::PAGE_BYTES_MAX;
 /// Scans release the mapped pages each time they have read this many bytes of values.
 const RELEASED_BYTES_MIN: usize = 16 * 1024 * 1024;
 
+/// Begins to load a value that has pages of its own, and does not wait for them. If they were touched first, the system
+/// would read all of its read-ahead around them: 40 times the bytes of a pod, with a read-ahead of 512 KiB.
+#[allow(unsafe_code)]
+pub(super) fn announce(value: &[u8]) {
+    let page_bytes = rustix::param::page_size();
+    if value.len() > page_bytes / 2 {
+        let offset = value.as_ptr().addr() % page_bytes;
+        let begin = value.as_ptr().wrapping_sub(offset).cast_mut();
+        // SAFETY: this advice changes no memory. Without it, the read is only slower.
+        unsafe { libc::madvise(begin.cast(), offset + value.len(), libc::MADV_WILLNEED) };
+    }
+}
+
 /// The range of the memory map that scans have read. Mapped pages count as the process's memory until the system needs
 /// it, and a scan of all revisions maps the whole file, so scans regularly release what they have read. The pages stay
 /// in the system's cache.

@@ -15,7 +15,7 @@ use super::encoded_keys::EncodedKeys;
 use super::go_sort::go_sort;
 use super::index::{Index, Interval, IntervalEnd, KeyEntry, Stamp};
 use super::measure::{RangeMeasurement, RemainingRange};
-use crate::backend::{BackendError, Bucket};
+use crate::backend::{BackendError, Bucket, ReadTransaction};
 use crate::error::ReadError;
 use crate::keyspace::key_value::{KeyValueParts, put_frame};
 use crate::reply::RangeReply;
@@ -652,6 +652,7 @@ fn fetch_values(
         return Ok(fetched);
     }
     shared.backend.read(&mut |transaction| {
+        begin_loading(transaction, &items[fetched..], bytes_max - bytes)?;
         for found in &mut items[fetched..] {
             if found.value.is_none() {
                 let key = found.stamp.revision.to_key();
@@ -667,6 +668,23 @@ fn fetch_values(
         Ok(())
     })?;
     Ok(fetched)
+}
+
+/// Fetches the missing values of about the first `bytes_max` without reading them, so that the disk loads them all at once.
+fn begin_loading(transaction: &dyn ReadTransaction, items: &[Match], bytes_max: usize) -> Result<(), BackendError> {
+    let mut bytes = 0;
+    for found in items {
+        match &found.value {
+            Some(value) => bytes += value.len(),
+            None => {
+                _ = transaction.fetch(Bucket::Key, &found.stamp.revision.to_key(), &mut |value| bytes += value.len())?
+            }
+        }
+        if bytes >= bytes_max {
+            break;
+        }
+    }
+    Ok(())
 }
 
 fn index_parts<'a>(key: &'a [u8], stamp: &Stamp) -> KeyValueParts<'a> {
