@@ -1,5 +1,5 @@
 //! The tables of `docs/performance.md`, in its order. Their times and sizes are chosen so that all of them together take
-//! less than a quarter of an hour on two cores.
+//! about half an hour on two cores.
 
 use crate::figures::Figure::{self, *};
 
@@ -108,6 +108,22 @@ pub const ALL: &[Table] = &[
         cases: &["many-keys"],
         columns: &[ResidentMemory, AnonymousMemory, UntilAnswer],
         keys: 200_000,
+        ..USUAL
+    },
+    Table {
+        name: "large-kubernetes",
+        cases: &["large-kubernetes"],
+        columns: &[P50, P99, Errors],
+        seconds: 90.0,
+        keys: 300_000,
+        ..USUAL
+    },
+    Table {
+        name: "growth",
+        cases: &["growth"],
+        columns: &[P50, UntilFinished, UntilReady, AnonymousMemory],
+        seconds: 10.0,
+        keys: 3_000_000,
         ..USUAL
     },
     Table {
