@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+#[cfg(target_os = "linux")]
 use super::PAGE_BYTES_MAX;
 
 /// Scans release the mapped pages each time they have read this many bytes of values.
