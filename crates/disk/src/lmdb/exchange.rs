@@ -14,6 +14,7 @@ use kvorum_store::keyspace::meta;
 use kvorum_store::{Membership, membership_of};
 
 use super::long_keys::{InKeyOrder, stored_key, stored_value};
+use super::mapped_pages::MappedRange;
 use super::{BucketDatabase, Generation, LmdbOptions, Reader, append, backend_error, initialize, open_environment};
 use crate::bolt::{BoltError, BoltFile, BoltWriter, Layout, Walk};
 use crate::file::{RealFileSystem, create_durable_directories};
@@ -24,10 +25,6 @@ const IMPORT_TRANSACTION_BYTES: usize = 4 << 20;
 
 /// Bytes of keys and values between two progress reports.
 const PROGRESS_BYTES: u64 = 32 << 20;
-
-/// Bytes of keys and values that are read from the memory map before it is released. The system maps up to 16 pages
-/// around each one.
-const MAPPED_BYTES_MAX: usize = 2 << 20;
 
 /// Import transactions between two releases of the memory map. Each maps the pages that lead to the end of the tree.
 const IMPORT_TRANSACTIONS_MAPPED_MAX: usize = 32;
@@ -522,52 +519,6 @@ impl Digest {
     fn add_bytes(&mut self, bytes: &[u8]) {
         self.crc = crc32c::crc32c_append(self.crc, &bytes.len().to_le_bytes());
         self.crc = crc32c::crc32c_append(self.crc, bytes);
-    }
-}
-
-/// The part of the memory map that was read but not released yet.
-#[derive(Default)]
-pub(super) struct MappedRange {
-    bytes: usize,
-    lowest: usize,
-    highest: usize,
-}
-
-impl MappedRange {
-    /// Adds `bytes`, which must lie in the memory map.
-    pub(super) fn add(&mut self, bytes: &[u8]) {
-        if bytes.is_empty() {
-            return;
-        }
-        let begin = bytes.as_ptr() as usize;
-        let end = bytes.as_ptr() as usize + bytes.len();
-        self.lowest = if self.bytes == 0 { begin } else { self.lowest.min(begin) };
-        self.highest = self.highest.max(end);
-        self.bytes += bytes.len();
-        if self.bytes >= MAPPED_BYTES_MAX {
-            self.release();
-        }
-    }
-
-    #[allow(unsafe_code)]
-    fn release(&mut self) {
-        let begin = self.lowest - self.lowest % rustix::param::page_size();
-        // SAFETY: everything between two addresses in LMDB's map belongs to that map, which is shared, read-only and
-        // backed by a file: released pages are loaded again, with the same contents, when they are touched.
-        let result = unsafe { libc::madvise(begin as *mut libc::c_void, self.highest - begin, libc::MADV_DONTNEED) };
-        // Errors are ignored: without the release the process only appears larger.
-        let _ = result;
-        self.bytes = 0;
-        self.lowest = 0;
-        self.highest = 0;
-    }
-}
-
-impl Drop for MappedRange {
-    fn drop(&mut self) {
-        if self.bytes > 0 {
-            self.release();
-        }
     }
 }
 

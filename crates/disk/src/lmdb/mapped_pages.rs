@@ -8,6 +8,10 @@ use super::PAGE_BYTES_MAX;
 /// Scans release the mapped pages each time they have read this many bytes of values.
 const RELEASED_BYTES_MIN: usize = 16 * 1024 * 1024;
 
+/// Bytes of keys and values that are read from the memory map before it is released. The system maps up to 16 pages
+/// around each one.
+const MAPPED_BYTES_MAX: usize = 2 << 20;
+
 /// Begins to load a value that has pages of its own, and does not wait for them. If they were touched first, the system
 /// would read all of its read-ahead around them: 40 times the bytes of a pod, with a read-ahead of 512 KiB.
 #[allow(unsafe_code)]
@@ -66,4 +70,50 @@ impl ScannedPages {
 
     #[cfg(not(target_os = "linux"))]
     pub(super) fn release(self) {}
+}
+
+/// The part of the memory map that was read but not released yet.
+#[derive(Default)]
+pub(super) struct MappedRange {
+    bytes: usize,
+    lowest: usize,
+    highest: usize,
+}
+
+impl MappedRange {
+    /// Adds `bytes`, which must lie in the memory map.
+    pub(super) fn add(&mut self, bytes: &[u8]) {
+        if bytes.is_empty() {
+            return;
+        }
+        let begin = bytes.as_ptr() as usize;
+        let end = bytes.as_ptr() as usize + bytes.len();
+        self.lowest = if self.bytes == 0 { begin } else { self.lowest.min(begin) };
+        self.highest = self.highest.max(end);
+        self.bytes += bytes.len();
+        if self.bytes >= MAPPED_BYTES_MAX {
+            self.release();
+        }
+    }
+
+    #[allow(unsafe_code)]
+    pub(super) fn release(&mut self) {
+        let begin = self.lowest - self.lowest % rustix::param::page_size();
+        // SAFETY: everything between two addresses in LMDB's map belongs to that map, which is shared, read-only and
+        // backed by a file: released pages are loaded again, with the same contents, when they are touched.
+        let result = unsafe { libc::madvise(begin as *mut libc::c_void, self.highest - begin, libc::MADV_DONTNEED) };
+        // Errors are ignored: without the release the process only appears larger.
+        let _ = result;
+        self.bytes = 0;
+        self.lowest = 0;
+        self.highest = 0;
+    }
+}
+
+impl Drop for MappedRange {
+    fn drop(&mut self) {
+        if self.bytes > 0 {
+            self.release();
+        }
+    }
 }

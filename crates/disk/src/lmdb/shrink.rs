@@ -20,9 +20,9 @@ use heed::{EnvFlags, FlagSetMode, PutFlags, RwTxn};
 use kvorum_store::backend::{BackendError, Bucket, CommitBatch, Operation};
 use parking_lot::Mutex;
 
-use super::exchange::MappedRange;
 use super::generations::PreparedGeneration;
 use super::long_keys::stored_key;
+use super::mapped_pages::MappedRange;
 use super::{BucketDatabase, DATA_FILE, Generation, LmdbBackend, LmdbOptions};
 use crate::file::{RealFileSystem, available_bytes, write_out};
 use crate::{DiskError, FileSystem};
