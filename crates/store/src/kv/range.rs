@@ -652,7 +652,8 @@ fn fetch_values(
         return Ok(fetched);
     }
     shared.backend.read(&mut |transaction| {
-        begin_loading(transaction, &items[fetched..], bytes_max - bytes)?;
+        // The first is read at once.
+        begin_loading(transaction, &items[fetched + 1..], bytes_max - bytes)?;
         for found in &mut items[fetched..] {
             if found.value.is_none() {
                 let key = found.stamp.revision.to_key();
