@@ -13,7 +13,6 @@ mod sampler;
 mod symbols;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::time::{Duration, SystemTime};
 
@@ -22,7 +21,7 @@ use futures_util::{Stream, StreamExt};
 use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex, MutexGuard, oneshot};
 
 use encoding::{Profile, Unit};
 use limits::{PROFILE_SECONDS_MAX, SYMBOL_REQUEST_BYTES_MAX, SYMBOL_REQUEST_TIME};
@@ -36,8 +35,10 @@ const GO_PPROF: HeaderName = HeaderName::from_static("x-go-pprof");
 const TEXT: &str = "text/plain; charset=utf-8";
 const PROFILE_SECONDS_DEFAULT: u64 = 30;
 
-/// There is one timer for profiles in a process, and symbol tables are large: one request at a time.
-static IS_RUNNING: AtomicBool = AtomicBool::new(false);
+/// There is one timer for profiles in a process, so a second profile is refused.
+static TIMER: Mutex<()> = Mutex::const_new(());
+/// Symbol tables are large, so requests for names take turns.
+static SYMBOL_TABLES: Mutex<()> = Mutex::const_new(());
 
 /// Why a page cannot be made.
 #[derive(Debug, thiserror::Error)]
@@ -55,21 +56,6 @@ enum ProfileError {
     NoThread(std::io::Error),
     #[error("the profiler's thread panicked; this is a bug")]
     Panicked,
-}
-
-struct Running;
-
-impl Running {
-    fn begin() -> Result<Running, ProfileError> {
-        let is_free = !IS_RUNNING.swap(true, Ordering::AcqRel);
-        is_free.then_some(Running).ok_or(ProfileError::Busy)
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        IS_RUNNING.store(false, Ordering::Release);
-    }
 }
 
 /// Whether `path` is one of these pages, or below them.
@@ -90,7 +76,8 @@ pub async fn respond<E>(request: &Parts, body: impl Stream<Item = Result<Bytes, 
     match path.trim_start_matches('/') {
         "" => answer("text/html; charset=utf-8", INDEX),
         "profile" => cpu_profile(parameter("seconds")).await,
-        "goroutine" | "threadcreate" => in_thread(|_| Ok(thread_counts())).await.map_or_else(fail, |threads| {
+        "goroutine" | "threadcreate" => {
+            let threads = thread_counts();
             if parameter("debug").is_some_and(|debug| debug != "0") {
                 let lines: String = threads.iter().map(|(name, count)| format!("{count} {name}\n")).collect();
                 return answer(TEXT, format!("threads by name:\n{lines}"));
@@ -100,7 +87,7 @@ pub async fn respond<E>(request: &Parts, body: impl Stream<Item = Result<Bytes, 
                 profile.add_named(&name, count);
             }
             download("goroutine", profile)
-        }),
+        }
         "cmdline" => {
             let arguments: Vec<String> = std::env::args_os().map(|text| text.to_string_lossy().into_owned()).collect();
             answer(TEXT, arguments.join("\0"))
@@ -108,7 +95,8 @@ pub async fn respond<E>(request: &Parts, body: impl Stream<Item = Result<Bytes, 
         "symbol" => {
             let addresses = if request.method == Method::POST { &body } else { query.as_bytes() };
             let addresses = String::from_utf8_lossy(addresses).into_owned();
-            in_thread(move |_| Ok(symbol_names(&addresses))).await.map_or_else(fail, |names| answer(TEXT, names))
+            let names = in_thread("symbols", SYMBOL_TABLES.lock().await, move |_| Ok(symbol_names(&addresses)));
+            names.await.map_or_else(fail, |names| answer(TEXT, names))
         }
         "heap" | "allocs" => refuse(
             "this server does not record which code allocates memory; see process_resident_memory_bytes in /metrics",
@@ -153,7 +141,9 @@ async fn cpu_profile(seconds: Option<&str>) -> Response<Bytes> {
     if seconds > PROFILE_SECONDS_MAX {
         return failure(StatusCode::BAD_REQUEST, &format!("a profile may take at most {PROFILE_SECONDS_MAX} seconds"));
     }
-    in_thread(move |wait| record(seconds, wait)).await.map_or_else(fail, |profile| download("profile", profile))
+    let Ok(timer) = TIMER.try_lock() else { return fail(ProfileError::Busy) };
+    let profile = in_thread("profiler", timer, move |wait| record(seconds, wait));
+    profile.await.map_or_else(fail, |profile| download("profile", profile))
 }
 
 fn record(seconds: u64, wait: &dyn Fn(Duration)) -> Result<Profile, ProfileError> {
@@ -174,11 +164,13 @@ fn record(seconds: u64, wait: &dyn Fn(Duration)) -> Result<Profile, ProfileError
     Ok(profile)
 }
 
-/// Runs work that takes long on a thread of its own. Its argument waits, but not longer than the client does.
+/// Runs work that takes long on a thread of its own, which holds `turn` until it is done. The argument of `work` waits, but not
+/// longer than the client does.
 async fn in_thread<T: Send + 'static>(
+    name: &str,
+    turn: MutexGuard<'static, ()>,
     work: impl FnOnce(&dyn Fn(Duration)) -> Result<T, ProfileError> + Send + 'static,
 ) -> Result<T, ProfileError> {
-    let running = Running::begin()?;
     let (done, result) = oneshot::channel();
     let (_request, client) = sync_channel::<()>(0);
     let run = move || {
@@ -187,11 +179,11 @@ async fn in_thread<T: Send + 'static>(
             let _ended = client.recv_timeout(time);
         };
         let result = work(&wait);
-        drop(running);
+        drop(turn);
         // An error means that the client is gone.
         let _gone = done.send(result);
     };
-    std::thread::Builder::new().name("profiler".to_owned()).spawn(run).map_err(ProfileError::NoThread)?;
+    std::thread::Builder::new().name(name.to_owned()).spawn(run).map_err(ProfileError::NoThread)?;
     result.await.unwrap_or(Err(ProfileError::Panicked))
 }
 

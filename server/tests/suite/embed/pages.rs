@@ -135,19 +135,20 @@ fn profiles_are_served_if_they_are_enabled() {
             let (code, _, body) = http1(&address, "GET", target).await;
             assert!(code == expected && body.contains(text), "{target}: {code} {body}");
         }
-        // While one client waits for its profile, others are refused. It ends when the client disconnects.
+        // A second CPU profile is refused, but no other page: profilers request several at once.
         let waiting = raw::begin_http1(&address, "GET", "/debug/pprof/profile?seconds=120", &[], "").await;
-        until("the profile has begun", async || match http1(&address, "GET", "/debug/pprof/goroutine?debug=1").await {
-            (500, _, body) if body.contains("already in use") => Ok(()),
-            other => Err(tonic::Status::unavailable(format!("{other:?}"))),
-        })
-        .await;
+        let is_recording = async |awaited: bool| {
+            let (code, _, threads) = http1(&address, "GET", "/debug/pprof/goroutine?debug=1").await;
+            assert_eq!(code, 200, "{threads}");
+            (threads.contains(" profiler\n") == awaited).then_some(()).ok_or(threads)
+        };
+        until("the profile has begun", async || is_recording(true).await).await;
+        assert_eq!(http1(&address, "GET", "/debug/pprof/symbol").await.0, 200);
+        let (code, _, body) = http1(&address, "GET", "/debug/pprof/profile?seconds=1").await;
+        assert!(code == 500 && body.contains("already in use"), "{code} {body}");
         drop(waiting);
-        until("the profile has ended", async || match http1(&address, "GET", "/debug/pprof/goroutine?debug=1").await {
-            (200, ..) => Ok(()),
-            other => Err(tonic::Status::unavailable(format!("{other:?}"))),
-        })
-        .await;
+        until("the profile has ended", async || is_recording(false).await).await;
+        assert_eq!(http1(&address, "GET", "/debug/pprof/profile?seconds=1").await.0, 200);
     });
 }
 
