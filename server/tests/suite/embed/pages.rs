@@ -148,7 +148,7 @@ fn profiles_are_served_if_they_are_enabled() {
         assert!(code == 500 && body.contains("already in use"), "{code} {body}");
         drop(waiting);
         until("the profile has ended", async || is_recording(false).await).await;
-        assert_eq!(http1(&address, "GET", "/debug/pprof/profile?seconds=1").await.0, 200);
+        assert_eq!(kvorum_testkit::http::begin(&address, "GET", "/debug/pprof/profile?seconds=1", "").0, 200);
     });
 }
 
