@@ -403,7 +403,7 @@ impl Generation {
         let mut scanned = self.scanned.lock();
         scanned.merge(scan);
         if scanned.is_due() {
-            std::mem::take(&mut *scanned).release();
+            scanned.release();
         }
     }
 

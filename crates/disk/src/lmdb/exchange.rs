@@ -440,7 +440,6 @@ impl Import<'_> {
                 mapped.add(key);
             }
         }
-        mapped.release();
         Ok(())
     }
 
