@@ -12,8 +12,8 @@ use std::time::Duration;
 use crate::DiskError;
 
 pub use real::RealFileSystem;
-pub(crate) use real::write_out;
 pub use real::{available_bytes, sync_written};
+pub(crate) use real::{begin_write_out, write_out};
 pub use simulated::SimulatedFileSystem;
 
 /// How to open a file. Files are created with mode 0600, folders with 0700, as in etcd.

@@ -83,20 +83,32 @@ pub fn available_bytes(path: &Path) -> io::Result<u64> {
 
 /// Writes a file's dirty pages to the disk and waits, without making them durable. Unlike fsync, this commits nothing
 /// to the file system's journal, so other files' syncs do not have to wait for it.
-#[allow(unsafe_code)]
 pub(crate) fn write_out(file: &fs::File) -> io::Result<()> {
     #[cfg(target_os = "linux")]
-    {
-        let whole = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-        // SAFETY: the call takes an open file descriptor and plain numbers; length 0 means up to the end of the file.
-        let result = unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, whole) };
-        if result != 0 {
-            return Err(io::Error::last_os_error());
-        }
-        Ok(())
-    }
+    return write_dirty_pages(file, libc::SYNC_FILE_RANGE_WAIT_AFTER);
     #[cfg(not(target_os = "linux"))]
     file.sync_data()
+}
+
+/// Like [`write_out`], but waits only for the pages of the previous call, so the disk works while the caller does.
+#[cfg(target_os = "linux")]
+pub(crate) fn begin_write_out(file: &fs::File) -> io::Result<()> {
+    write_dirty_pages(file, 0)
+}
+
+#[cfg(not(target_os = "linux"))]
+#[allow(clippy::unnecessary_wraps, reason = "it can fail on Linux")]
+pub(crate) fn begin_write_out(_: &fs::File) -> io::Result<()> {
+    Ok(())
+}
+
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code)]
+fn write_dirty_pages(file: &fs::File, further_flags: libc::c_uint) -> io::Result<()> {
+    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | further_flags;
+    // SAFETY: the call takes an open file descriptor and plain numbers; length 0 means up to the end of the file.
+    let result = unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Makes what was written to a file durable: for files that are written in other ways than through [`File`].

@@ -17,7 +17,7 @@ use super::long_keys::{InKeyOrder, stored_key, stored_value};
 use super::mapped_pages::MappedRange;
 use super::{BucketDatabase, Generation, LmdbOptions, Reader, append, backend_error, initialize, open_environment};
 use crate::bolt::{BoltError, BoltFile, BoltWriter, Layout, Walk};
-use crate::file::{RealFileSystem, create_durable_directories};
+use crate::file::{RealFileSystem, begin_write_out, create_durable_directories};
 use crate::{DiskError, FileSystem};
 
 /// Bytes of keys and values per transaction during an import.
@@ -301,6 +301,7 @@ pub(super) fn import_with_progress(
     // No syncs during the import, since an incomplete environment is never used.
     let environment = open_environment(directory, LmdbOptions { unsafe_no_fsync: true }).map_err(fail)?;
     let (databases, other) = initialize(&environment).map_err(fail)?;
+    let copy = environment.try_clone_inner_file().map_err(fail)?;
 
     let mut import = Import {
         environment: &environment,
@@ -319,6 +320,10 @@ pub(super) fn import_with_progress(
     file.visit(&mut |step| {
         import.import_step(step)?;
         if matches!(step, Walk::Entry { .. }) && import.transaction.is_none() {
+            if !options.unsafe_no_fsync {
+                // Otherwise the final sync writes gigabytes at once, and all other syncs of the disk wait for it.
+                begin_write_out(&copy).map_err(|error| fail(error.into()))?;
+            }
             progress(ImportStep::Copied { bytes: import.record_bytes });
         }
         Ok(())
