@@ -159,7 +159,7 @@ impl Index {
         deleted.records.clear();
         deleted.leases.clear();
         self.keys.change_slices(interval.from, interval.end_bound(), |entries| {
-            std::hint::black_box(entries.iter().take(limit).fold(0, |all, entry| all ^ entry.prefetch()));
+            KeyEntry::prefetch(&entries[..limit.min(entries.len())]);
             for entry in entries {
                 if limit == 0 {
                     return ControlFlow::Break(entry.key().into());
@@ -189,7 +189,7 @@ impl Index {
     /// Frees the values that [`Self::delete_some`] has left, from key `first` to key `last`.
     pub(crate) fn free_deleted_values(&mut self, first: &[u8], last: &[u8]) {
         self.keys.change_slices::<()>(first, Bound::Included(last), |entries| {
-            std::hint::black_box(entries.iter().fold(0, |all, entry| all ^ entry.prefetch()));
+            KeyEntry::prefetch(entries);
             entries.iter_mut().for_each(KeyEntry::free_deleted_value);
             ControlFlow::Continue(())
         });
@@ -224,27 +224,26 @@ impl Index {
     /// Builds the index from revisions, each given as the entry of a key that has no other. `order` contains their
     /// positions, sorted by key and then by revision.
     pub(crate) fn from_sorted(mut restored: Vec<Option<KeyEntry>>, order: &[usize], value_bytes_max: u64) -> Self {
-        let mut order = order.iter();
-        let mut pending: Option<KeyEntry> = None;
-        let entries = std::iter::from_fn(|| {
-            loop {
-                let Some(position) = order.next() else { return pending.take() };
-                let next = restored[*position].take().expect("each position occurs once");
-                match &mut pending {
-                    Some(entry) if entry.key() == next.key() => entry.append(next),
-                    _ => {
-                        if let Some(complete) = pending.replace(next) {
-                            return Some(complete);
-                        }
-                    }
-                }
-            }
+        const PREFETCHED_ENTRIES: usize = 128;
+        let mut revisions = order.chunks(PREFETCHED_ENTRIES).flat_map(|positions| {
+            let take = |position: &usize| restored[*position].take().expect("each position occurs once");
+            let entries: Vec<KeyEntry> = positions.iter().map(take).collect();
+            KeyEntry::prefetch(&entries);
+            entries
         });
-        let mut index = Self { keys: KeyTable::from_sorted(entries), ..Self::new(value_bytes_max) };
-        for entry in index.keys.iter() {
+        let mut index = Self::new(value_bytes_max);
+        let mut next = revisions.next();
+        index.keys = KeyTable::from_sorted(std::iter::from_fn(|| {
+            let mut entry = next.take()?;
+            next = revisions.next();
+            while let Some(later) = next.take_if(|later| later.key() == entry.key()) {
+                entry.append(later);
+                next = revisions.next();
+            }
             index.live_keys_so_far += u64::from(entry.is_live());
             index.value_bytes += entry.value_bytes();
-        }
+            Some(entry)
+        }));
         index.complete();
         index
     }

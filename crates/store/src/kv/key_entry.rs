@@ -217,11 +217,12 @@ impl KeyEntry {
         self.drop_empty_cold_fields();
     }
 
-    /// Reads a byte of the key and the lease. A loop over many entries that does only this lets the processor wait for
-    /// their cache misses at the same time.
+    /// Reads a byte of each key and its lease. A loop that does only this lets the processor wait for all cache misses at
+    /// the same time.
     #[inline]
-    pub(crate) fn prefetch(&self) -> i64 {
-        i64::from(self.content.first_byte()) ^ self.lease()
+    pub(crate) fn prefetch(entries: &[Self]) {
+        let read = |entry: &Self| i64::from(entry.content.first_byte()) ^ entry.lease();
+        std::hint::black_box(entries.iter().fold(0, |all, entry| all ^ read(entry)));
     }
 
     /// Adds a later revision of the same key, given as an entry of its own.

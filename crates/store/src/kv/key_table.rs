@@ -74,13 +74,14 @@ impl KeyTable {
             assert!(chunk.entries.last().is_none_or(|last| last.key() < entry.key()), "keys must be ascending");
             if chunk.entries.len() == CHUNK_KEYS {
                 chunk.summarize();
-                chunks.push((entry.key().into(), Chunk::default()));
+                let next = Chunk { entries: Vec::with_capacity(CHUNK_KEYS), ..Chunk::default() };
+                chunks.push((entry.key().into(), next));
             }
             let (_, chunk) = chunks.last_mut().expect("there is always a chunk");
-            chunk.grow();
             chunk.entries.push(entry);
         }
         let (_, chunk) = chunks.last_mut().expect("there is always a chunk");
+        chunk.entries.shrink_to_fit();
         chunk.summarize();
         let chunks = BTreeMap::from_iter(chunks);
         Self { spans: Spans::of(&chunks), chunks }
@@ -232,7 +233,8 @@ impl KeyTable {
         self.chunks.values_mut().flat_map(|chunk| &mut chunk.entries)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &KeyEntry> {
+    #[cfg(test)]
+    fn iter(&self) -> impl Iterator<Item = &KeyEntry> {
         self.chunks.values().flat_map(|chunk| &chunk.entries)
     }
 
