@@ -6,14 +6,17 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum_api::etcdserverpb::{CompactionRequest, RangeRequest};
+use kvorum_api::etcdserverpb::request_op::Request;
+use kvorum_api::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
 use kvorum_base::random::mix;
 
 use super::{Case, beside, recovery};
 use crate::api_server::next_page;
 use crate::control::Control;
 use crate::figures::{Figure, Row};
-use crate::requests::{self, COMPACT, PUT};
+use crate::requests::{self, COMPACT, PUT, TXN};
 use crate::server::Server;
 use crate::streams::Channel;
 use crate::trial::{Running, Trial};
@@ -45,8 +48,9 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
 
     rows.push(pages(trial, &server, label("first page of 500, with its count"), Pages::First, |_| None)?);
     rows.push(pages(trial, &server, label("pages of a list"), Pages::InTurn, |_| None)?);
-    let puts = |control: &_| Some(paced::spawn_calls(&server, control, paced::PUTS_PER_SECOND, PUT, None, put));
-    rows.push(pages(trial, &server, label("pages at an old revision, under writes"), Pages::InTurn, puts)?);
+    let replace = move |number| replacement(number * 7_919 % keys, keys + number);
+    let writes = |control: &_| Some(paced::spawn_calls(&server, control, paced::PUTS_PER_SECOND, TXN, None, replace));
+    rows.push(pages(trial, &server, label("pages at an old revision, while keys come and go"), Pages::InTurn, writes)?);
 
     server.kill();
     let until_ready = server.resume_within(recovery::RECOVERY_TIME_MAX)?;
@@ -68,6 +72,15 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
 fn compact(trial: &Trial, server: &Server) -> Result<(), String> {
     let revision = beside::revision(trial, server)?;
     trial.call(server, COMPACT, wire::frame(&CompactionRequest { revision, physical: true })).map(drop)
+}
+
+/// A transaction that deletes one key and creates another.
+fn replacement(old: u64, new: u64) -> Bytes {
+    let delete = DeleteRangeRequest { key: key(old), ..Default::default() };
+    let put = PutRequest { key: key(new), value: requests::value(VALUE_BYTES, new), ..Default::default() };
+    let requests = [Request::RequestDeleteRange(delete), Request::RequestPut(put)];
+    let success = requests.map(|request| RequestOp { request: Some(request) }).into();
+    wire::frame(&TxnRequest { success, ..Default::default() })
 }
 
 fn key(number: u64) -> Bytes {

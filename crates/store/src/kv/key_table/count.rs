@@ -179,7 +179,7 @@ mod tests {
                     }
                 }
                 for _ in 0..4 {
-                    let age = random.below(20).min(random.below(300)) as i64;
+                    let age = random.below(80).min(random.below(300)) as i64;
                     let before = Revision::new((main + 1 - age).max(compacted + 1), random.below(2) as i64 * 5);
                     let from = key(random.below(KEYS / 2));
                     let end = key(random.below(2 * KEYS));
@@ -205,5 +205,16 @@ mod tests {
         }
         let (keys, effort) = count(&index, Interval::new(&[0], &[0]), Revision::after(2));
         assert!(keys == 20_000 && effort < 500, "{keys} keys with an effort of {effort}");
+    }
+
+    #[test]
+    fn a_count_at_an_old_revision_reads_no_keys_although_new_keys_have_split_all_spans() {
+        let mut index = Index::new(0);
+        (0..20_480).for_each(|number| put(&mut index, number * 2, Revision::new(2, number as i64)));
+        (0..1_280).for_each(|number| put(&mut index, number * 32 + 1, Revision::new(3 + number as i64, 0)));
+        for (revision, expected) in [(2, 20_480), (642, 21_120)] {
+            let (keys, effort) = count(&index, Interval::new(&[0], &[0]), Revision::after(revision));
+            assert!(keys == expected && effort < 500, "{keys} keys with an effort of {effort}");
+        }
     }
 }

@@ -4,14 +4,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
-use super::Chunk;
+use super::{Chunk, KeyEntry};
 use crate::revision::Revision;
 
 /// A count visits all chunks of the two spans at its ends. Tests have small spans, so that they have many.
 const SPAN_CHUNKS_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
-/// How many revisions that created or deleted keys a span lists.
-const CHANGES_MAX: usize = if cfg!(test) { 8 } else { 64 };
+/// How many revisions that created or deleted keys a span lists, in 16 bytes each. A count from before them visits the span's
+/// keys: at most eight for each of these changes.
+const CHANGES_MAX: usize = SPAN_CHUNKS_MAX * super::CHUNK_KEYS / 8;
 
 type Chunks = BTreeMap<Box<[u8]>, Chunk>;
 
@@ -23,8 +24,8 @@ pub(super) struct Spans(BTreeMap<Box<[u8]>, Span>);
 pub(super) struct Span {
     chunks: usize,
     live: usize,
-    /// Oldest first: a main revision, and the keys that it added, or with a negative number deleted.
-    changes: VecDeque<(i64, isize)>,
+    /// Oldest first: a main revision, and the number of keys before it.
+    changes: VecDeque<(i64, usize)>,
     /// All changes after this main revision are listed.
     unlisted: i64,
 }
@@ -32,7 +33,7 @@ pub(super) struct Span {
 impl Spans {
     pub(super) fn of(chunks: &Chunks) -> Self {
         let mut spans = Self(BTreeMap::new());
-        spans.regroup(chunks, &[]);
+        spans.regroup(chunks, &[], i64::MAX);
         spans
     }
 
@@ -44,15 +45,7 @@ impl Spans {
 
     /// The newest revision has created or deleted keys in the chunk of `key`.
     pub(super) fn note(&mut self, key: &[u8], main: i64, added: isize) {
-        let span = self.span_of(key);
-        span.live = span.live.checked_add_signed(added).expect("only keys that exist are deleted");
-        if let Some((_, sum)) = span.changes.back_mut().filter(|(last, _)| *last == main) {
-            return *sum += added;
-        }
-        if span.changes.len() == CHANGES_MAX {
-            span.unlisted = span.changes.pop_front().map_or(0, |(oldest, _)| oldest).max(span.unlisted);
-        }
-        span.changes.push_back((main, added));
+        self.span_of(key).note(main, added);
     }
 
     /// The chunk with this bound was split off the one before it.
@@ -60,30 +53,29 @@ impl Spans {
         let span = self.span_of(bound);
         span.chunks += 1;
         if span.chunks > SPAN_CHUNKS_MAX {
-            self.regroup(chunks, bound);
+            let unlisted = span.unlisted;
+            self.regroup(chunks, bound, unlisted);
         }
     }
 
     /// The chunk with this bound has become part of the one before it.
     pub(super) fn remove_chunk(&mut self, chunks: &Chunks, bound: &[u8]) {
         match self.0.remove(bound) {
-            Some(_) => self.regroup(chunks, bound),
+            Some(removed) => {
+                let unlisted = removed.unlisted.max(self.span_of(bound).unlisted);
+                self.regroup(chunks, bound, unlisted);
+            }
             None => self.span_of(bound).chunks -= 1,
         }
     }
 
-    /// Replaces the span of `key` by as few spans as can hold its chunks.
-    fn regroup(&mut self, chunks: &Chunks, key: &[u8]) {
+    /// Replaces the span of `key` by as few spans as can hold its chunks, which list the changes after `unlisted`.
+    fn regroup(&mut self, chunks: &Chunks, key: &[u8], unlisted: i64) {
         let next = self.0.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded)).next();
         let end = next.map_or(Bound::Unbounded, |(bound, _)| Bound::Excluded(&**bound));
         let covered: Vec<_> = chunks.range::<[u8], _>((Bound::Included(self.bound_of(key)), end)).collect();
         for group in covered.chunks(covered.len().div_ceil(covered.len().div_ceil(SPAN_CHUNKS_MAX))) {
-            let mut span = Span { chunks: group.len(), ..Span::default() };
-            for (_, chunk) in group {
-                span.live += chunk.live.count;
-                span.unlisted = span.unlisted.max(chunk.live.changed);
-            }
-            self.0.insert(group[0].0.clone(), span);
+            self.0.insert(group[0].0.clone(), Span::of(group.iter().map(|(_, chunk)| *chunk), unlisted));
         }
     }
 
@@ -98,16 +90,59 @@ impl Spans {
 }
 
 impl Span {
+    fn of<'c>(chunks: impl Iterator<Item = &'c Chunk>, unlisted: i64) -> Self {
+        let mut span = Self::default();
+        let mut changes = Vec::new();
+        for chunk in chunks {
+            span.chunks += 1;
+            span.live += chunk.live.count;
+            span.unlisted = span.unlisted.max(chunk.live.changed.min(unlisted));
+            if chunk.live.changed > unlisted {
+                chunk.entries.iter().for_each(|entry| find_changes(entry, unlisted, &mut changes));
+            }
+        }
+        let added: isize = changes.iter().map(|(_, added)| added).sum();
+        span.live = span.live.checked_add_signed(-added).expect("keys that were added and not deleted exist");
+        changes.sort_unstable();
+        changes.into_iter().for_each(|(main, added)| span.note(main, added));
+        span
+    }
+
+    fn note(&mut self, main: i64, added: isize) {
+        if self.changes.back().is_none_or(|(last, _)| *last != main) {
+            if self.changes.len() == CHANGES_MAX {
+                self.unlisted = self.changes.pop_front().map_or(0, |(oldest, _)| oldest).max(self.unlisted);
+            }
+            self.changes.push_back((main, self.live));
+        }
+        self.live = self.live.checked_add_signed(added).expect("only keys that exist are deleted");
+    }
+
     /// The keys that existed just before a revision, if it knows that.
     pub(super) fn live_before(&self, before: Revision) -> Option<usize> {
-        let mut live = (self.unlisted < before.main).then_some(self.live)?;
-        for (main, added) in self.changes.iter().rev().take_while(|(main, _)| *main >= before.main) {
-            // A transaction reads some of its own changes.
-            if *main == before.main && before.sub > 0 {
-                return None;
-            }
-            live = live.checked_add_signed(-added)?;
+        if before.main <= self.unlisted {
+            return None;
         }
-        Some(live)
+        if self.changes.back().is_none_or(|(last, _)| *last < before.main) {
+            return Some(self.live);
+        }
+        let (main, live) = self.changes[self.changes.partition_point(|(main, _)| *main < before.main)];
+        // A transaction reads some of its own changes.
+        (main > before.main || before.sub == 0).then_some(live)
+    }
+}
+
+/// Adds the main revisions after `unlisted` that created (1) or deleted (-1) a key, or both (0). Skips its other puts.
+fn find_changes(entry: &KeyEntry, unlisted: i64, changes: &mut Vec<(i64, isize)>) {
+    let mut latest = Some(entry.latest());
+    while let Some(stamp) = latest {
+        let main = stamp.revision.main;
+        let changed = if stamp.is_tombstone() { main } else { stamp.create_revision.min(main) };
+        if changed <= unlisted {
+            return;
+        }
+        latest = entry.stamp_at(changed - 1);
+        let was_live = latest.is_some_and(|earlier| !earlier.is_tombstone());
+        changes.push((changed, isize::from(!stamp.is_tombstone()) - isize::from(was_live)));
     }
 }
