@@ -1,9 +1,11 @@
 //! `compaction`: removes the history before a revision.
 
+use super::endpoint::long_call;
 use super::output::print_bytes;
 use super::session;
 use crate::command::{Action, Command, EXIT_ERROR, Failure, Flag, Parsed};
 use kvorum_base::golang;
+use kvorum_client::Client;
 
 const PHYSICAL: Flag = Flag::switch("physical", "wait until the old revisions are removed from the database");
 
@@ -23,10 +25,10 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     let [revision] = &parsed.operands[..] else { return Err(Failure::usage("compaction command needs 1 argument")) };
     let revision = golang::parse_int(revision, 10).map_err(|error| Failure::new(EXIT_ERROR, error))?;
     session::run(parsed, async |session| {
-        let compact = session.client.compact(revision);
+        let physical = async |client: Client| client.compact(revision).physical().await;
         match parsed.is_set(&PHYSICAL) {
-            true => compact.physical().await?,
-            false => compact.await?,
+            true => long_call(&session.settings, &session.client, physical).await?,
+            false => session.client.compact(revision).await?,
         };
         // The same text in every output format.
         print_bytes(format!("compacted revision {revision}\n").as_bytes())

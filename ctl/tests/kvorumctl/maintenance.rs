@@ -299,3 +299,16 @@ fn long_calls_give_up_on_a_member_that_is_down() {
         }
     });
 }
+
+#[test]
+fn a_physical_compaction_may_take_longer_than_a_short_command() {
+    // It removes one revision a second.
+    let server = TestServer::start_with_flags(&["--compaction-batch-limit=8", "--compaction-sleep-interval=8s"]);
+    for _ in 0..6 {
+        server.output("put a 1");
+    }
+    let mut command = kvorum_testkit::command::kvorumctl_with_default_timeouts();
+    command.args(["--endpoints", &server.address(), "compaction", "--physical", "7"]);
+    let outcome = kvorum_testkit::command::finish(command, "");
+    assert_eq!((outcome.code, outcome.output.as_str()), (0, "compacted revision 7\n"), "{}", outcome.errors);
+}
