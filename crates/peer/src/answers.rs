@@ -13,7 +13,7 @@ use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use super::SharedTransport;
-use super::contract::LeaseRefusal;
+use super::contract::{HashKvQuestion, LeaseRefusal};
 use super::http_client::{BodyError, collect};
 use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH};
 use super::reply::{Reply, answer, failure, with_cluster_id, wrong_method};
@@ -43,13 +43,6 @@ pub const DIAGNOSTICS_PREFIX: &str = "/kvorum/diagnostics/";
 pub struct LeaseNumbers {
     #[prost(sfixed64, repeated, tag = "1")]
     pub numbers: Vec<i64>,
-}
-
-/// The request body of `/members/hashkv`.
-#[derive(Serialize, Deserialize)]
-pub struct HashKvQuestion {
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub revision: i64,
 }
 
 /// The response body of `/members/hashkv`. Fields that are 0 are omitted, as in Go.
@@ -162,11 +155,13 @@ async fn hash_kv_page(shared: &SharedTransport, request: &mut Request<Incoming>)
     let Ok(question) = serde_json::from_slice::<HashKvQuestion>(&body) else {
         return failure(StatusCode::BAD_REQUEST, "error unmarshalling request");
     };
-    match shared.answers.hash_kv(question.revision).await {
+    match shared.answers.hash_kv(question).await {
         Ok(response) => with_cluster_id(shared, answer(StatusCode::OK, JSON, json(&hash_kv_json(&response)))),
         Err(refusal) => {
             let text = refusal.to_string();
-            tracing::warn!(requested_revision = question.revision, error = text, "failed to get hashKV");
+            if !question.of_compaction {
+                tracing::warn!(requested_revision = question.revision, error = text, "failed to get hashKV");
+            }
             failure(StatusCode::BAD_REQUEST, &text)
         }
     }

@@ -9,6 +9,7 @@ use kvorum_api::etcdserverpb::{HashKvResponse, LeaseTimeToLiveRequest, LeaseTime
 use kvorum_api::raftpb;
 use kvorum_api::{EtcdError, MemberId, Term};
 use kvorum_store::Member;
+use serde::{Deserialize, Serialize};
 
 use crate::database::IncomingSnapshot;
 use kvorum_cluster::versions::Versions;
@@ -64,6 +65,23 @@ pub trait PeerEvents: Send + Sync + 'static {
     fn removed_by_peer(&self, sender: MemberId);
 }
 
+/// The request body of `/members/hashkv`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct HashKvQuestion {
+    /// 0 for the current one.
+    #[serde(default)]
+    pub revision: i64,
+    /// Only the hash that the compaction at this revision has made is of use, so no data should be read. etcd ignores this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub of_compaction: bool,
+}
+
+impl HashKvQuestion {
+    pub fn at(revision: i64) -> Self {
+        Self { revision, of_compaction: false }
+    }
+}
+
 /// An asynchronous answer.
 pub type Answer<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -90,8 +108,8 @@ pub trait PeerAnswers: Send + Sync + 'static {
     /// `token` is the client's.
     fn promote(&self, member_id: MemberId, token: Option<String>) -> Answer<Result<Vec<Member>, EtcdError>>;
 
-    /// The hash of the store at a revision, 0 for the current one.
-    fn hash_kv(&self, revision: i64) -> Answer<Result<HashKvResponse, HashRefusal>>;
+    /// The hash of the store at a revision.
+    fn hash_kv(&self, question: HashKvQuestion) -> Answer<Result<HashKvResponse, HashRefusal>>;
 
     /// Whether a downgrade is in progress, after a linearizable wait.
     fn downgrade_enabled(&self) -> Answer<Result<bool, EtcdError>>;

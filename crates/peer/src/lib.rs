@@ -50,7 +50,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
 
-pub use contract::{Answer, Arrival, LeaseRefusal, PeerAnswers, PeerEvents};
+pub use contract::{Answer, Arrival, HashKvQuestion, LeaseRefusal, PeerAnswers, PeerEvents};
 pub use database::{DatabaseFormat, IncomingSnapshot, SnapshotSource};
 pub use dialer::Dialer;
 

@@ -22,7 +22,8 @@ use kvorum_api::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use kvorum_net::failure::{ConnectionFailure, FailureKind};
 use prost::Message as _;
 
-use super::answers::{self, HashKvJson, HashKvQuestion, LeaseNumbers};
+use super::answers::{self, HashKvJson, LeaseNumbers};
+use super::contract::HashKvQuestion;
 use super::contract::{HASH_COMPACTED, HASH_FUTURE, LeaseRefusal};
 use super::dialer::Dialer;
 use super::http_client::{collect, request};
@@ -183,10 +184,10 @@ pub async fn hash_kv(
     dialer: &Dialer,
     url: &Url,
     cluster_id: u64,
-    revision: i64,
+    question: HashKvQuestion,
     deadline: Duration,
 ) -> Result<HashKvResponse, HashUnanswered> {
-    let body = serde_json::to_vec(&HashKvQuestion { revision }).expect("a number always serializes");
+    let body = serde_json::to_vec(&question).expect("a number and a flag always serialize");
     let mut peer_request = PeerRequest { body: body.into(), ..PeerRequest::get(answers::HASH_KV) };
     peer_request.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     peer_request.headers.insert(CLUSTER_ID, identity::hex_value(cluster_id));

@@ -296,7 +296,7 @@ impl Writer {
         self.compactions.skip_hash_unless_due();
     }
 
-    /// How many revisions the running compaction has removed, and how many it has found to remove.
+    /// The work of the running compaction so far, and an estimate of all of it.
     pub fn compaction_progress(&self) -> (u64, u64) {
         self.compactions.progress()
     }
@@ -315,6 +315,18 @@ impl Writer {
     /// The revision of the last compaction that was completed.
     pub fn finished_compaction(&self) -> Option<i64> {
         self.compactions.finished
+    }
+
+    /// Succeeds if the compaction at `revision` has left a hash, with which `HashKV` answers at once.
+    ///
+    /// # Errors
+    /// `FutureRevision` while it still may, and `Compacted` if it made none, or a restart has lost it.
+    pub fn check_compaction_hash(&self, revision: i64) -> Result<(), ReadError> {
+        match self.shared.hashes.read().at(revision) {
+            Some(_) => Ok(()),
+            None if self.compactions.finished < Some(revision) => Err(ReadError::FutureRevision),
+            None => Err(ReadError::Compacted),
+        }
     }
 
     /// Sets the size that the quota is compared with; called after each commit.

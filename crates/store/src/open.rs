@@ -25,7 +25,7 @@ use crate::reader::Reader;
 use crate::shared::SharedStore;
 use crate::{Position, RecordError};
 
-pub use revisions::StoredRevisions;
+pub use revisions::{StoredIndex, StoredRevisions};
 
 /// The store's revision before the first write.
 const FIRST_REVISION: i64 = 1;
@@ -89,16 +89,16 @@ pub fn has_client_data(backend: &dyn Backend) -> Result<bool, BackendError> {
 /// Opens the store over a backend, which may be empty.
 pub fn open(config: StoreConfig, backend: Arc<dyn Backend>) -> Result<(Writer, Reader, Restored), OpenError> {
     let revisions = StoredRevisions::read(&*backend, config.value_budget_bytes)?;
-    open_with(config, backend, revisions)
+    open_with(config, backend, revisions.into_index()?)
 }
 
 /// Like [`open`], for a caller who has seen all revisions of the backend.
 pub fn open_with(
     config: StoreConfig,
     backend: Arc<dyn Backend>,
-    revisions: StoredRevisions,
+    index: StoredIndex,
 ) -> Result<(Writer, Reader, Restored), OpenError> {
-    let loaded = Loaded::read(&config, &*backend, revisions)?;
+    let loaded = Loaded::read(&config, &*backend, index)?;
     let shared = Arc::new(SharedStore::new(backend.clone(), Index::new(config.value_budget_bytes)));
     let compactions = loaded.compactions(&shared, 0);
     let applied = loaded.applied();
@@ -159,7 +159,7 @@ impl Writer {
         &self.config
     }
 
-    /// Like [`Self::restore`], for a store that was read before. Takes no longer than `switch`.
+    /// Like [`Self::restore`], for a store that was read before. Takes the time of `switch`, and that for freeing the old index.
     pub fn install(
         &mut self,
         received: Received,
@@ -196,7 +196,7 @@ impl Received {
 
     /// Like [`Self::read`], for a caller who has seen all revisions of the backend.
     pub fn with(config: &StoreConfig, backend: &dyn Backend, revisions: StoredRevisions) -> Result<Self, OpenError> {
-        Ok(Self(Loaded::read(config, backend, revisions)?))
+        Ok(Self(Loaded::read(config, backend, revisions.into_index()?)?))
     }
 
     /// The last entry whose effects are included.
@@ -219,9 +219,9 @@ struct Loaded {
 }
 
 impl Loaded {
-    fn read(config: &StoreConfig, backend: &dyn Backend, revisions: StoredRevisions) -> Result<Self, OpenError> {
+    fn read(config: &StoreConfig, backend: &dyn Backend, stored: StoredIndex) -> Result<Self, OpenError> {
         let meta = read_meta(backend)?;
-        let (mut index, last_revision) = revisions.into_index()?;
+        let StoredIndex { mut index, last_revision } = stored;
         let leases = read_leases(backend, config.lease_ttl_seconds_min)?;
         // A compaction may have removed the newest revisions.
         let revision = last_revision.max(meta.compact_revision()).max(FIRST_REVISION);

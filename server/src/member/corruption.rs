@@ -22,6 +22,7 @@ mod view;
 pub use view::CoreView;
 
 use kvorum_base::ids::to_hex;
+use kvorum_peer::HashKvQuestion;
 use kvorum_peer::questions::{HashUnanswered, Unanswered};
 
 /// Pause between a comparison that blames a member and the one that must confirm it.
@@ -46,7 +47,11 @@ pub trait View {
     fn finished_hashes(&self) -> Vec<FinishedHash>;
     /// This member's hash; 0 means the current revision.
     fn own_hash(&self, revision: i64) -> impl Future<Output = Result<HashKv, String>>;
-    fn peer_hash(&self, peer: &Member, revision: i64) -> impl Future<Output = Result<PeerHash, HashUnanswered>>;
+    fn peer_hash(
+        &self,
+        peer: &Member,
+        question: HashKvQuestion,
+    ) -> impl Future<Output = Result<PeerHash, HashUnanswered>>;
     /// Returns once this member has applied everything that was committed anywhere when it was called.
     fn linearize(&self) -> impl Future<Output = Result<(), String>>;
     /// Raises the CORRUPT alarm for a member; 0 means the whole cluster.
@@ -61,18 +66,21 @@ struct Answer {
 
 /// Asks all members at once, except those in `silent`, which did not answer an earlier question. Members without URLs
 /// are skipped, as in etcd.
-async fn ask_all<V: View>(view: &V, revision: i64, silent: &BTreeSet<MemberId>) -> Vec<Answer> {
+async fn ask_all<V: View>(view: &V, question: HashKvQuestion, silent: &BTreeSet<MemberId>) -> Vec<Answer> {
     let peers = view.peers().into_iter().filter(|peer| !peer.peer_urls.is_empty());
     join_all(peers.map(async |peer| {
         if silent.contains(&peer.id) {
             let reason = Unanswered::Unreachable("it did not answer an earlier question".to_owned());
             return Answer { member_id: peer.id, result: Err(HashUnanswered::Unanswered(reason)) };
         }
-        let result = view.peer_hash(&peer, revision).await;
-        if let Err(reason) = &result {
+        let result = view.peer_hash(&peer, question).await;
+        // A member may not have finished its compaction yet, or have been restarted since.
+        let is_usual =
+            question.of_compaction && matches!(result, Err(HashUnanswered::FutureRevision | HashUnanswered::Compacted));
+        if let (Err(reason), false) = (&result, is_usual) {
             tracing::warn!(
                 local_member_id = %to_hex(view.member_id()),
-                requested_revision = revision,
+                requested_revision = question.revision,
                 remote_peer_id = %to_hex(peer.id),
                 remote_peer_endpoints = %peer.peer_urls.join(","),
                 member = %peer,
@@ -105,7 +113,7 @@ pub async fn check_at_start<V: View>(view: &V) -> Result<(), String> {
     tracing::info!(local_member_id = %own_id, "starting initial corruption check");
     let own = view.own_hash(0).await.map_err(|error| format!("{own_id} failed to fetch hash ({error})"))?;
     let mut differs = false;
-    for Answer { member_id, result } in ask_all(view, own.hash_revision, &BTreeSet::new()).await {
+    for Answer { member_id, result } in ask_all(view, HashKvQuestion::at(own.hash_revision), &BTreeSet::new()).await {
         let Ok(peer) = result else { continue };
         if peer.hash == own.hash || !own.is_comparable {
             continue;
@@ -211,7 +219,7 @@ impl<V: View> Checks<V> {
     async fn suspect(&self) -> Result<Option<MemberId>, String> {
         let own_id = self.view.member_id();
         let before = self.view.own_hash(0).await?;
-        let answers = ask_all(&self.view, before.hash_revision, &BTreeSet::new()).await;
+        let answers = ask_all(&self.view, HashKvQuestion::at(before.hash_revision), &BTreeSet::new()).await;
         self.view.linearize().await?;
         let after = self.view.own_hash(0).await?;
         let mut suspect = None;
@@ -316,7 +324,8 @@ impl<V: View> Checks<V> {
 
     /// Returns `None` if there is no member to compare with.
     async fn compare(&self, hash: &FinishedHash, silent: &mut BTreeSet<MemberId>) -> Option<Compared> {
-        let answers = ask_all(&self.view, hash.revision, silent).await;
+        let question = HashKvQuestion { revision: hash.revision, of_compaction: true };
+        let answers = ask_all(&self.view, question, silent).await;
         let unanswered = answers.iter().filter(|answer| matches!(answer.result, Err(HashUnanswered::Unanswered(_))));
         silent.extend(unanswered.map(|answer| answer.member_id));
         (!answers.is_empty()).then(|| compare(&self.view, hash, &answers))

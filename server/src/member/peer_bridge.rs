@@ -34,7 +34,9 @@ use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::versions::Versions;
 use kvorum_peer::contract::HashRefusal;
 use kvorum_peer::metrics::PeerMetrics;
-use kvorum_peer::{Answer, Arrival, IncomingSnapshot, LeaseRefusal, PeerAnswers, PeerEvents, PeerTransport};
+use kvorum_peer::{
+    Answer, Arrival, HashKvQuestion, IncomingSnapshot, LeaseRefusal, PeerAnswers, PeerEvents, PeerTransport,
+};
 
 /// How long a removed member keeps running, so that the others learn that its removal is committed; as in etcd.
 const REMOVED_GRACE: Duration = Duration::from_secs(1);
@@ -442,14 +444,23 @@ impl PeerAnswers for PeerBridge {
         })
     }
 
-    fn hash_kv(&self, revision: i64) -> Answer<Result<HashKvResponse, HashRefusal>> {
+    fn hash_kv(
+        &self,
+        HashKvQuestion { revision, of_compaction }: HashKvQuestion,
+    ) -> Answer<Result<HashKvResponse, HashRefusal>> {
         let core = self.core.upgrade();
         let bridge = self.weak_self.upgrade();
         Box::pin(async move {
             let refused = |error: EtcdError| HashRefusal::Other(error.text().to_owned());
             let (core, bridge) = core.zip(bridge).ok_or_else(|| refused(EtcdError::Stopped))?;
-            let reader = core.reader.clone();
-            let hashed = bridge.hashes.run(move |is_wanted| reader.hash_kv_while(revision, is_wanted)).await;
+            let hashing = Arc::clone(&core);
+            let hash = move |is_wanted: &dyn Fn() -> bool| {
+                if of_compaction {
+                    hashing.machine().writer().check_compaction_hash(revision)?;
+                }
+                hashing.reader.hash_kv_while(revision, is_wanted)
+            };
+            let hashed = bridge.hashes.run(hash).await;
             let hashed = hashed.map_err(refused)?.map_err(|error| hash_refusal(&error))?;
             Ok(HashKvResponse {
                 header: core.response_header(hashed.revision),

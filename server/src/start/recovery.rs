@@ -99,9 +99,10 @@ pub fn open(config: &Config, dialer: &Dialer, tasks: &Tasks) -> Result<Opened, S
     let lmdb_options = LmdbOptions { unsafe_no_fsync: config.files.unsafe_no_fsync };
     let reading = tasks.begin(TaskKind::Opening);
     let (backend, revisions) = open_backend(config, lmdb_options, &reading)?;
-    drop(reading);
     check_stored_versions(&*backend.generation(), &backend.generation().path()).map_err(StartError::of)?;
     crate::huge_pages::allow_if_large(backend.size_in_use_bytes());
+    let index = revisions.into_index().map_err(StartError::of)?;
+    drop(reading);
     let backend = Arc::new(backend);
     defragmentation::shrink_at_start(&backend, config.files.bootstrap_defrag_threshold_megabytes)
         .map_err(StartError::of)?;
@@ -139,7 +140,7 @@ pub fn open(config: &Config, dialer: &Dialer, tasks: &Tasks) -> Result<Opened, S
     let store_config = StoreConfig { member_id: log.metadata.node_id, ..store_config };
     let store_backend: Arc<dyn Backend> = Arc::clone(&backend) as Arc<dyn Backend>;
     let (writer, reader, restored) =
-        kvorum_store::open_with(store_config, store_backend, revisions).map_err(StartError::of)?;
+        kvorum_store::open_with(store_config, store_backend, index).map_err(StartError::of)?;
     check_membership(&restored.membership, config)?;
     let newest_snapshot = log.snapshot.index;
     let start = log.into_start(&restored, config, &backend)?;

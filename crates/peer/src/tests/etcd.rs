@@ -13,6 +13,7 @@ use kvorum_testkit::tools;
 use parking_lot::Mutex;
 
 use super::world::{Node, append, dialer, entry};
+use crate::HashKvQuestion;
 use crate::framing::StreamKind;
 use crate::questions::{
     HashUnanswered, LeaseUnanswered, downgrade_enabled, hash_kv, members_of, renew_lease, renew_leases, version_of,
@@ -118,10 +119,16 @@ fn send_all_requests(url: &Url, cluster: u64, our_id: u64, their_id: u64) {
         );
         let renewed = renew_leases(&dialer(), std::slice::from_ref(url), &[98, 99], DEADLINE).await;
         assert_eq!(renewed, Err(LeaseUnanswered::Refused(LeaseRefusal::NotFound)));
-        let hash = hash_kv(&dialer(), url, cluster, 0, DEADLINE).await.expect("answered");
+        let hash = hash_kv(&dialer(), url, cluster, HashKvQuestion::at(0), DEADLINE).await.expect("answered");
         assert_eq!(hash.header.map(|header| header.revision), Some(1));
-        assert_eq!(hash_kv(&dialer(), url, cluster, 1000, DEADLINE).await, Err(HashUnanswered::FutureRevision));
-        assert_eq!(hash_kv(&dialer(), url, 1, 0, DEADLINE).await, Err(HashUnanswered::ClusterIdMismatch));
+        assert_eq!(
+            hash_kv(&dialer(), url, cluster, HashKvQuestion::at(1000), DEADLINE).await,
+            Err(HashUnanswered::FutureRevision)
+        );
+        assert_eq!(
+            hash_kv(&dialer(), url, 1, HashKvQuestion::at(0), DEADLINE).await,
+            Err(HashUnanswered::ClusterIdMismatch)
+        );
     });
 }
 

@@ -4,6 +4,7 @@ use kvorum_api::etcdserverpb::LeaseTimeToLiveRequest;
 use kvorum_api::{EtcdError, MemberId};
 
 use super::world::{CLUSTER, Node, ask, dialer, members};
+use crate::HashKvQuestion;
 use crate::LeaseRefusal;
 use crate::questions::{
     HashUnanswered, HttpPeers, LeaseUnanswered, Unanswered, downgrade_enabled, hash_kv, lease_times, members_of,
@@ -43,12 +44,21 @@ async fn requests_get_the_expected_responses() {
     let unknown = promote(&dialer(), &url, MemberId(3), None, DEADLINE).await.expect("answered");
     assert!(matches!(unknown, Promotion::Unknown(text) if text.contains("Internal Server Error")));
 
-    let hash = hash_kv(&dialer(), &url, CLUSTER, 5, DEADLINE).await.expect("answered");
+    let hash = hash_kv(&dialer(), &url, CLUSTER, HashKvQuestion::at(5), DEADLINE).await.expect("answered");
     assert_eq!((hash.hash, hash.hash_revision, hash.compact_revision), (0xdead_beef, 5, 0));
     assert_eq!(hash.header.map(|header| header.revision), Some(9));
-    assert_eq!(hash_kv(&dialer(), &url, CLUSTER, 1, DEADLINE).await, Err(HashUnanswered::Compacted));
-    assert_eq!(hash_kv(&dialer(), &url, CLUSTER, 1000, DEADLINE).await, Err(HashUnanswered::FutureRevision));
-    assert_eq!(hash_kv(&dialer(), &url, 1, 5, DEADLINE).await, Err(HashUnanswered::ClusterIdMismatch));
+    assert_eq!(
+        hash_kv(&dialer(), &url, CLUSTER, HashKvQuestion::at(1), DEADLINE).await,
+        Err(HashUnanswered::Compacted)
+    );
+    assert_eq!(
+        hash_kv(&dialer(), &url, CLUSTER, HashKvQuestion::at(1000), DEADLINE).await,
+        Err(HashUnanswered::FutureRevision)
+    );
+    assert_eq!(
+        hash_kv(&dialer(), &url, 1, HashKvQuestion::at(5), DEADLINE).await,
+        Err(HashUnanswered::ClusterIdMismatch)
+    );
 }
 
 #[tokio::test]

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use super::snapshots::snapshot;
 use super::world::{CLUSTER, Node, dialer, heartbeat};
+use crate::HashKvQuestion;
 use crate::questions::{
     HashUnanswered, LeaseUnanswered, Unanswered, downgrade_enabled, hash_kv, lease_times, members_of, promote,
     renew_lease, version_of,
@@ -99,7 +100,7 @@ async fn etcd_3_5_11_questions_follow_no_redirect() {
         assert_eq!(renew_lease(&dialer, &urls, 7, DEADLINE).await, Err(other()));
         let request = LeaseTimeToLiveRequest { id: 7, keys: true };
         assert_eq!(lease_times(&dialer, &urls, request, DEADLINE).await, Err(other()));
-        let hash = hash_kv(&dialer, &url, CLUSTER, 5, DEADLINE).await;
+        let hash = hash_kv(&dialer, &url, CLUSTER, HashKvQuestion::at(5), DEADLINE).await;
         assert!(matches!(hash, Err(HashUnanswered::Unanswered(Unanswered::Unclear(_)))), "{hash:?}");
         let promotion = promote(&dialer, &url, MemberId(3), Some("a token"), DEADLINE).await;
         assert!(matches!(promotion, Ok(Promotion::Unknown(_))), "{promotion:?}");

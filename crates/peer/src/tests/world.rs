@@ -203,7 +203,10 @@ impl PeerAnswers for Answers {
         })
     }
 
-    fn hash_kv(&self, revision: i64) -> Answer<Result<HashKvResponse, HashRefusal>> {
+    fn hash_kv(
+        &self,
+        crate::HashKvQuestion { revision, .. }: crate::HashKvQuestion,
+    ) -> Answer<Result<HashKvResponse, HashRefusal>> {
         Box::pin(async move {
             match revision {
                 1 => Err(HashRefusal::Compacted),

@@ -208,11 +208,14 @@ impl Compactions {
         }
     }
 
-    /// How many revisions the running compaction has removed, and how many it has found to remove.
+    /// The work of the running compaction so far, and in all: each revision is first found, and then removed. Until all are
+    /// found, each main revision is taken to have replaced one.
     pub(crate) fn progress(&self) -> (u64, u64) {
-        match self.queue.front().map(|compaction| &compaction.phase) {
-            Some(Phase::Drop { dropped, .. } | Phase::Remove { dropped, .. }) => (dropped.taken, dropped.added),
-            Some(Phase::Hash { .. }) | None => (0, 0),
+        let Some(Compaction { target, previous, phase, .. }) = self.queue.front() else { return (0, 0) };
+        match phase {
+            Phase::Hash { .. } => (0, 0),
+            Phase::Drop { dropped, .. } => (dropped.added, 2 * dropped.added.max(target.abs_diff(*previous))),
+            Phase::Remove { dropped, .. } => (dropped.added + dropped.taken, 2 * dropped.added),
         }
     }
 

@@ -63,7 +63,7 @@ impl FinishedHashes {
         self.by_revision.clone()
     }
 
-    fn at(&self, revision: i64) -> Option<FinishedHash> {
+    pub(crate) fn at(&self, revision: i64) -> Option<FinishedHash> {
         self.by_revision.iter().find(|hash| hash.revision == revision).copied()
     }
 }

@@ -26,6 +26,13 @@ pub struct StoredRevisions {
     problem: Option<OpenError>,
 }
 
+/// The index of all [`StoredRevisions`].
+pub struct StoredIndex {
+    pub(super) index: Index,
+    /// The highest main revision, or 0.
+    pub(super) last_revision: i64,
+}
+
 impl StoredRevisions {
     /// See [`crate::StoreConfig::value_budget_bytes`].
     pub fn new(value_bytes_max: u64) -> Self {
@@ -51,7 +58,7 @@ impl StoredRevisions {
         Ok(revisions)
     }
 
-    /// A malformed record is reported when the store is opened.
+    /// A malformed record is reported by [`Self::into_index`].
     pub fn add(&mut self, key: &[u8], value: &[u8]) {
         match restore_revision(key, value, &mut self.value_bytes_free) {
             Ok((revision, entry)) => {
@@ -62,8 +69,11 @@ impl StoredRevisions {
         }
     }
 
-    /// Also returns the highest main revision, or 0.
-    pub(super) fn into_index(self) -> Result<(Index, i64), OpenError> {
+    /// With small values, this takes about half as long as reading them did.
+    ///
+    /// # Errors
+    /// If a record was malformed.
+    pub fn into_index(self) -> Result<StoredIndex, OpenError> {
         self.problem.map_or(Ok(()), Err)?;
         let entry = |position: usize| self.entries[position].as_ref().expect("none is taken yet");
         let order = key_order(
@@ -71,7 +81,10 @@ impl StoredRevisions {
             |position| entry(position).key(),
             |position| entry(position).latest().revision,
         );
-        Ok((Index::from_sorted(self.entries, &order, self.value_bytes_max), self.last))
+        Ok(StoredIndex {
+            index: Index::from_sorted(self.entries, &order, self.value_bytes_max),
+            last_revision: self.last,
+        })
     }
 }
 

@@ -43,8 +43,13 @@ impl View for &Fake {
         Ok(next(&self.own))
     }
 
-    async fn peer_hash(&self, peer: &Member, revision: i64) -> Result<PeerHash, HashUnanswered> {
-        self.asked.borrow_mut().push((peer.id.0, revision));
+    async fn peer_hash(&self, peer: &Member, question: HashKvQuestion) -> Result<PeerHash, HashUnanswered> {
+        assert_eq!(
+            question.of_compaction,
+            !self.finished.is_empty(),
+            "a compaction's check makes no peer read its data"
+        );
+        self.asked.borrow_mut().push((peer.id.0, question.revision));
         next(&self.peers[&peer.id.0])
     }
 

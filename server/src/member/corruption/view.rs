@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use super::{PeerHash, View};
 use crate::member::core::Core;
 use kvorum_base::urls::Url;
-use kvorum_peer::Dialer;
 use kvorum_peer::questions::{self, HashUnanswered, Unanswered};
+use kvorum_peer::{Dialer, HashKvQuestion};
 
 /// A peer may have a slower disk, or fewer pages in memory.
 const SLOWER_PEER_FACTOR: u32 = 4;
@@ -60,13 +60,13 @@ impl View for CoreView {
     }
 
     /// Asks the peer's URLs one after another, until one answers.
-    async fn peer_hash(&self, peer: &Member, revision: i64) -> Result<PeerHash, HashUnanswered> {
+    async fn peer_hash(&self, peer: &Member, question: HashKvQuestion) -> Result<PeerHash, HashUnanswered> {
         let mut last = HashUnanswered::Unanswered(Unanswered::Unreachable("no URLs".to_owned()));
         let deadline = self.deadline + *self.own_hash_time.lock() * SLOWER_PEER_FACTOR;
         for url in &peer.peer_urls {
             let Ok(url) = Url::parse(url) else { continue };
             let cluster_id = self.core.config.cluster_id;
-            match questions::hash_kv(&self.dialer, &url, cluster_id, revision, deadline).await {
+            match questions::hash_kv(&self.dialer, &url, cluster_id, question, deadline).await {
                 Ok(answer) => {
                     let revision = answer.header.map_or(0, |header| header.revision);
                     return Ok(PeerHash { hash: answer.hash, compact_revision: answer.compact_revision, revision });

@@ -10,8 +10,8 @@ use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::load;
 use kvorum_testkit::client::put;
 use kvorum_testkit::process::{Cluster, Program, QUICK_ELECTIONS};
-use kvorum_testkit::tools;
 use kvorum_testkit::wait::until;
+use kvorum_testkit::{http, tools};
 
 /// A value that can be found in a database file, and the same value with a bit flipped.
 const MARKED: &[u8] = b"this value is going to lose a bit";
@@ -128,6 +128,26 @@ async fn kvorum_finds_damage_in_a_compaction_of_etcd() {
 async fn etcd_finds_damage_in_a_compaction_of_kvorum() {
     let Some((kvorum, etcd)) = programs() else { return };
     find_damage([&kvorum, &etcd, &kvorum], COMPACTIONS, 1, 0).await;
+}
+
+#[tokio::test]
+async fn a_member_reads_no_data_when_it_is_asked_for_the_hash_of_a_compaction() {
+    let kvorum = Program::new("kvorum", &tools::server_under_test());
+    let mut cluster = Cluster::bootstrap(&[&kvorum], COMPACTIONS).await;
+    let address = cluster.members[0].peer_url().to_owned();
+    let revision = cluster.client(0).put("a", "1").await + 1;
+    let ask = |revision: i64| {
+        let question = format!(r#"{{"revision":{revision},"of_compaction":true}}"#);
+        let (_, answer) =
+            http::send(&address, "GET /members/hashkv", &["Host: localhost"], &question).expect("an answer");
+        std::io::read_to_string(answer).expect("a text")
+    };
+    assert!(ask(revision - 1).contains("future revision"), "{}", ask(revision - 1));
+    compact(&cluster, 0).await;
+    assert!(ask(revision).contains(r#""hash":"#), "{}", ask(revision));
+    cluster.members[0].stop();
+    cluster.members[0].restart().expect("the member starts");
+    assert!(ask(revision).contains("has been compacted"), "{}", ask(revision));
 }
 
 #[tokio::test]
