@@ -57,9 +57,9 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
             let step_began = Instant::now();
             let mut machine = core.machine();
             let step = machine.writer().compaction_step(batch_limit);
-            let (removed, found) = machine.writer().compaction_progress();
+            let (done, total) = machine.writer().compaction_progress();
             drop(machine);
-            task.get_or_insert_with(|| core.records.tasks.begin(TaskKind::Compacting)).note(removed, found);
+            task.get_or_insert_with(|| core.records.tasks.begin(TaskKind::Compacting)).note(done, total);
             if matches!(step, Ok(CompactionStep::Removed | CompactionStep::Finished)) {
                 let took = step_began.elapsed();
                 core.backend.note_applied(step_began, AppliedWork { is_urgent: true, ..AppliedWork::default() });
@@ -126,7 +126,8 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
 }
 
 /// Computes the hash of the store that some compactions begin with. Holds no lock while it reads the backend, so pages
-/// that are not in memory delay no other thread.
+/// that are not in memory delay no other thread. Like a defragmentation, it leaves the disk and its core to others for at
+/// least half of the time.
 fn hash_for_compaction(core: &Core, batch_limit: usize, pause: Duration) -> Result<(), BackendError> {
     // A leader that runs etcd would ask again and again for a hash that is missing, and each time all data would be read.
     let hashes_all = core.has_etcd_peer();
@@ -137,12 +138,14 @@ fn hash_for_compaction(core: &Core, batch_limit: usize, pause: Duration) -> Resu
     let Some(mut job) = machine.writer().take_hash_job() else { return Ok(()) };
     drop(machine);
     let task = core.records.tasks.begin(TaskKind::Hashing);
+    let mut step_began = Instant::now();
     while job.step(batch_limit)? {
         let (hashed, expected) = job.progress();
         task.note(hashed, expected);
-        if !sleep_unless_stopped(&core.lifecycle, pause / QUICK_STEPS_PER_PAUSE) {
+        if !sleep_unless_stopped(&core.lifecycle, step_began.elapsed().max(pause / QUICK_STEPS_PER_PAUSE)) {
             return Ok(());
         }
+        step_began = Instant::now();
     }
     core.machine().writer().finish_hash_job(&job);
     Ok(())
