@@ -14,7 +14,7 @@ use kvorum_store::keyspace::meta;
 use kvorum_store::{Membership, membership_of};
 
 use super::long_keys::{InKeyOrder, stored_key, stored_value};
-use super::mapped_pages::MappedRange;
+use super::mapped_pages::{MappedRange, release_appended};
 use super::{BucketDatabase, Generation, LmdbOptions, Reader, append, backend_error, initialize, open_environment};
 use crate::bolt::{BoltError, BoltFile, BoltWriter, Layout, Walk};
 use crate::file::{RealFileSystem, begin_write_out, create_durable_directories};
@@ -438,14 +438,7 @@ impl Import<'_> {
             return Ok(());
         }
         self.transactions_mapped = 0;
-        let transaction = self.environment.read_txn().map_err(fail)?;
-        let mut mapped = MappedRange::default();
-        for record in [database.first(&transaction), database.last(&transaction)] {
-            if let Some((key, _)) = record.map_err(fail)? {
-                mapped.add(key);
-            }
-        }
-        Ok(())
+        release_appended(self.environment, database).map_err(fail)
     }
 
     fn commit(&mut self) -> Result<(), ExchangeError> {

@@ -2,6 +2,10 @@
 
 use std::ops::Range;
 
+use heed::{Env, WithoutTls};
+
+use super::BucketDatabase;
+
 /// Scans release the mapped pages each time they have read this many bytes of values.
 const RELEASED_BYTES_MIN: usize = 16 * 1024 * 1024;
 
@@ -83,4 +87,14 @@ impl Drop for MappedRange {
     fn drop(&mut self) {
         self.0.release();
     }
+}
+
+/// Releases the pages that were mapped while records were appended to a new database: those between its first and last key.
+pub(super) fn release_appended(environment: &Env<WithoutTls>, database: BucketDatabase) -> heed::Result<()> {
+    let transaction = environment.read_txn()?;
+    let mut mapped = MappedRange::default();
+    for (key, _) in [database.first(&transaction)?, database.last(&transaction)?].into_iter().flatten() {
+        mapped.add(key);
+    }
+    Ok(())
 }

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 use super::generations::PreparedGeneration;
 use super::long_keys::stored_key;
-use super::mapped_pages::MappedRange;
+use super::mapped_pages::{MappedRange, release_appended};
 use super::{BucketDatabase, DATA_FILE, Generation, LmdbBackend, LmdbOptions};
 use crate::file::{RealFileSystem, available_bytes, write_out};
 use crate::{DiskError, FileSystem};
@@ -257,7 +257,9 @@ impl Shrink {
         self.slices_mapped += 1;
         if self.slices_mapped >= SLICES_MAPPED_MAX || done {
             self.slices_mapped = 0;
-            self.release_target()?;
+            let target = &self.mirror.target;
+            release_appended(&target.environment, target.database(FIRST_BUCKET))
+                .map_err(|error| target.error("read", error))?;
         }
         Ok(done)
     }
@@ -314,21 +316,6 @@ impl Shrink {
         }
         mirror.target.update_sizes(mirror.source.record_bytes.load(std::sync::atomic::Ordering::Relaxed))?;
         Ok(self.prepared.take().expect("only `seal` takes it"))
-    }
-
-    /// Releases the pages of the copy that were mapped for writing.
-    fn release_target(&self) -> Result<(), BackendError> {
-        let target = &self.mirror.target;
-        let fail = |error| target.error("read", error);
-        let transaction = target.environment.read_txn().map_err(fail)?;
-        let mut mapped = MappedRange::default();
-        let database = target.database(FIRST_BUCKET);
-        for record in [database.first(&transaction), database.last(&transaction)] {
-            if let Some((key, _)) = record.map_err(fail)? {
-                mapped.add(key);
-            }
-        }
-        Ok(())
     }
 }
 
