@@ -225,20 +225,18 @@ impl Index {
     /// positions, sorted by key and then by revision.
     pub(crate) fn from_sorted(mut restored: Vec<Option<KeyEntry>>, order: &[usize], value_bytes_max: u64) -> Self {
         const PREFETCHED_ENTRIES: usize = 128;
-        let mut revisions = order.chunks(PREFETCHED_ENTRIES).flat_map(|positions| {
+        let revisions = order.chunks(PREFETCHED_ENTRIES).flat_map(|positions| {
             let take = |position: &usize| restored[*position].take().expect("each position occurs once");
             let entries: Vec<KeyEntry> = positions.iter().map(take).collect();
             KeyEntry::prefetch(&entries);
             entries
         });
+        let mut revisions = revisions.peekable();
         let mut index = Self::new(value_bytes_max);
-        let mut next = revisions.next();
         index.keys = KeyTable::from_sorted(std::iter::from_fn(|| {
-            let mut entry = next.take()?;
-            next = revisions.next();
-            while let Some(later) = next.take_if(|later| later.key() == entry.key()) {
+            let mut entry = revisions.next()?;
+            while let Some(later) = revisions.next_if(|later| later.key() == entry.key()) {
                 entry.append(later);
-                next = revisions.next();
             }
             index.live_keys_so_far += u64::from(entry.is_live());
             index.value_bytes += entry.value_bytes();
