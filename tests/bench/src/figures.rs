@@ -131,17 +131,20 @@ impl Figure {
             | Figure::Written
             | Figure::PeakDisk
             | Figure::FileSize => short(value / 1e6),
-            Figure::ServerCpu | Figure::ClientCpu => format!("{value:.2}"),
             Figure::OverQuiet | Figure::CpuOverPlain | Figure::FileOverInUse | Figure::OverOneRead => {
                 format!("{value:.2}x")
             }
-            Figure::WritesPerSecond | Figure::LongestWait | Figure::WithoutLeader | Figure::WithoutLeaderLongest => {
-                short(value)
-            }
             Figure::WrittenPerSecond => short(value / 1e3),
-            Figure::UntilReady | Figure::UntilAnswer | Figure::UntilWatching | Figure::UntilFinished => {
-                format!("{value:.2}")
-            }
+            Figure::ServerCpu
+            | Figure::ClientCpu
+            | Figure::WritesPerSecond
+            | Figure::LongestWait
+            | Figure::WithoutLeader
+            | Figure::WithoutLeaderLongest
+            | Figure::UntilReady
+            | Figure::UntilAnswer
+            | Figure::UntilWatching
+            | Figure::UntilFinished => short(value),
         }
     }
 }
@@ -176,13 +179,12 @@ impl Row {
 }
 
 /// Formats a number with three significant digits.
-fn short(value: f64) -> String {
-    match value.abs() {
-        large if large >= 100.0 => with_thousands(value),
-        middle if middle >= 10.0 => format!("{value:.1}"),
-        middle if middle >= 1.0 => format!("{value:.2}"),
-        _ => format!("{value:.3}"),
+pub fn short(value: f64) -> String {
+    if value == 0.0 || value.abs() >= 100.0 {
+        return with_thousands(value);
     }
+    let decimals = (2.0 - value.abs().log10().floor()) as usize;
+    format!("{value:.decimals$}")
 }
 
 fn with_thousands(value: f64) -> String {
@@ -203,6 +205,9 @@ mod tests {
             (Figure::P99, 0.012_34, "12.3"),
             (Figure::PeakMemory, 123_456_789.0, "123"),
             (Figure::ServerCpu, 3.456, "3.46"),
+            (Figure::ServerCpu, 0.045_67, "0.0457"),
+            (Figure::WithoutLeader, 0.006_123, "0.00612"),
+            (Figure::WrittenPerSecond, 0.0, "0"),
         ] {
             assert_eq!(figure.format(value), text);
         }

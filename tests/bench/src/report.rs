@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use crate::difference::Difference;
-use crate::figures::{Figure, Row};
+use crate::figures::{Figure, Row, short};
 
 /// Positions in `Report::sides`: the server that others are compared with, and the one that is compared.
 const BASE: usize = 0;
@@ -158,7 +158,7 @@ impl Line {
         let subject = self.figures.get(SUBJECT)?.get(&figure)?;
         let is_ratio_already = matches!(figure, Figure::OverQuiet | Figure::CpuOverPlain);
         (*base > 0.0 && !is_ratio_already && !TEXT_ONLY_FIGURES.contains(&figure))
-            .then(|| format!("{:.2}x", subject / base))
+            .then(|| format!("{}x", short(subject / base)))
     }
 
     /// A cell: "etcd → Kvorum (ratio)".

@@ -1,4 +1,4 @@
-//! The page shows two significant digits, because its short runs vary by more than a third digit could say.
+//! The page shows two significant digits, because its runs vary by more than a third digit could say.
 
 use kvorum_base::units::separate_thousands;
 
@@ -38,6 +38,7 @@ mod tests {
             ("24 → 94,821 (3950.89x)", "24 → 95,000 (4,000x)"),
             ("10.09 % → 3.00 % (0.30x)", "10 % → 3.0 % (0.30x)"),
             ("9.97 → 0.868 (0.09x)", "10 → 0.87 (0.09x)"),
+            ("2,400 → 0.380 (0.000158x)", "2,400 → 0.38 (0.00016x)"),
             ("– → 0.999", "– → 1.0"),
             ("0 → 0", "0 → 0"),
             ("", ""),
