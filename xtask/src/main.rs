@@ -47,7 +47,7 @@ commands:
                    inject faults into clusters of real processes under load, and check what clients saw
   lint             check generated code, map, book, both READMEs, pictures, dependencies (with cargo-deny), format and lints
   measure --etcd PATH [--kvorum PATH --build NAME] [--only TABLE,...] [--scale N]
-                   measure the tables of docs/performance.md and write them into it; takes half an hour
+                   measure the tables of docs/performance.md and write them into it; takes two hours
   migrate [--rounds N] [--calm-seconds N] [--in-place | --replace] [--etcd PATH] [--kvorum PATH]
                    move live clusters from etcd to Kvorum and back under load, and print the effect on clients
   mixed [--etcd PATH] [--etcd36 PATH] [--kvorum PATH] [--operations N] [--slow]

@@ -1,5 +1,5 @@
 //! The tables of `docs/performance.md`, in its order. Their times and sizes are chosen so that all of them together take
-//! about half an hour on two cores.
+//! about two hours on two cores.
 
 use crate::figures::Figure::{self, *};
 
@@ -34,8 +34,8 @@ const USUAL: Table = Table {
     cases: &[],
     columns: RATES,
     required: &[],
-    seconds: 1.5,
-    runs: 1,
+    seconds: 5.0,
+    runs: 3,
     keys: 1_000_000,
     base: Base::Etcd,
 };
@@ -65,17 +65,15 @@ pub const ALL: &[Table] = &[
     Table {
         name: "puts",
         cases: &["put-10x50", "cluster-put", "put-100x1", "put-h2load", "put-1x1", "keepalive"],
-        runs: 3,
         ..USUAL
     },
     Table {
         name: "secure-cluster",
         cases: &["secure-cluster-put"],
         columns: &[PerSecond, ServerCpu, WrittenPerPut, PeakMemory],
-        seconds: 5.0,
         ..USUAL
     },
-    Table { name: "reads", cases: &["range-one", "range-1000", "range-memory --seconds 4", "cluster-range"], ..USUAL },
+    Table { name: "reads", cases: &["range-one", "range-1000", "range-memory", "cluster-range"], ..USUAL },
     Table { name: "writes", cases: &["txn", "txn-history", "put-1x500", "cluster-put-spread"], ..USUAL },
     Table { name: "watches", cases: &["watch-fan-out", "watch-many"], required: &[ServerCpu], ..USUAL },
     Table { name: "tls-and-json", cases: &["tls-put", "tls-range", "gateway-put", "gateway-range"], ..USUAL },
@@ -84,7 +82,6 @@ pub const ALL: &[Table] = &[
         cases: &["auth-put", "auth-jwt-put", "auth-jwt-range", "permissions-put"],
         columns: &[PerSecond, ServerCpu, CpuOverPlain],
         required: &[CpuOverPlain],
-        seconds: 1.0,
         ..USUAL
     },
     Table {
@@ -122,7 +119,6 @@ pub const ALL: &[Table] = &[
         name: "growth",
         cases: &["growth"],
         columns: &[P50, UntilFinished, UntilReady, AnonymousMemory],
-        seconds: 10.0,
         keys: 3_000_000,
         ..USUAL
     },
@@ -136,7 +132,6 @@ pub const ALL: &[Table] = &[
         name: "archive-cost",
         cases: &["cluster-paced-put --with archive"],
         columns: &[ServerCpu, P99, PeakMemory],
-        seconds: 2.0,
         runs: 5,
         base: Base::Itself,
         ..USUAL
@@ -158,8 +153,7 @@ pub const ALL: &[Table] = &[
         name: "extras",
         cases: &["put-10x50 --with audit,traces", "range-one --with audit,traces", "put-10x50 --with console"],
         columns: &[PerSecond, ServerCpu, PeakMemory],
-        seconds: 1.0,
-        runs: 7,
+        runs: 5,
         base: Base::ItselfTogether,
         ..USUAL
     },
