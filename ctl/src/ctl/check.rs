@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use futures_util::future::join_all;
 use kvorum_client::{Client, Header as _};
 
+use super::compaction::compact_physically;
 use super::endpoint::{client_at, long_call};
 use super::global::Settings;
 use super::output::print_bytes;
@@ -20,7 +21,7 @@ use crate::progress::Progress;
 use kvorum_base::golang;
 use kvorum_base::random::mix;
 
-/// Timeout of each cleanup request: delete, compact and defragment.
+/// Timeout of the delete that removes the test's keys.
 const CLEANUP_TIME_MAX: Duration = Duration::from_secs(30);
 
 const LOAD: Flag = Flag::text("load", "load to apply: s (small), m, l or xl").or("s");
@@ -112,7 +113,7 @@ async fn measure(
     if let Some(revision) = delete_all(&clients[0], prefix).await?
         && parsed.is_set(&AUTO_COMPACT)
     {
-        compact(&clients[0], revision).await?;
+        compact(settings, &clients[0], revision).await?;
     }
     if parsed.is_set(&AUTO_DEFRAG) {
         defragment(settings).await?;
@@ -190,7 +191,7 @@ fn data_scale(parsed: &Parsed) -> Result<(), Failure> {
         let after = memory_bytes(&settings, "after").await?;
         let revision = clients[0].with_timeout(CLEANUP_TIME_MAX).delete(prefix).prefix().await?.revision();
         if parsed.is_set(&AUTO_COMPACT) {
-            compact(&clients[0], revision).await?;
+            compact(&settings, &clients[0], revision).await?;
         }
         if parsed.is_set(&AUTO_DEFRAG) {
             defragment(&settings).await?;
@@ -238,9 +239,9 @@ async fn delete_all(client: &Client, prefix: &str) -> Result<Option<i64>, Failur
     }
 }
 
-async fn compact(client: &Client, revision: i64) -> Result<(), Failure> {
+async fn compact(settings: &Settings, client: &Client, revision: i64) -> Result<(), Failure> {
     print_bytes(format!("Compacting with revision {revision}\n").as_bytes())?;
-    client.with_timeout(CLEANUP_TIME_MAX).compact(revision).physical().await?;
+    compact_physically(settings, client, revision).await?;
     print_bytes(format!("Compacted with revision {revision}\n").as_bytes())
 }
 

@@ -1,11 +1,13 @@
 //! `compaction`: removes the history before a revision.
 
-use super::endpoint::long_call;
+use std::time::Duration;
+
+use super::global::Settings;
 use super::output::print_bytes;
 use super::session;
 use crate::command::{Action, Command, EXIT_ERROR, Failure, Flag, Parsed};
 use kvorum_base::golang;
-use kvorum_client::Client;
+use kvorum_client::{Client, Error};
 
 const PHYSICAL: Flag = Flag::switch("physical", "wait until the old revisions are removed from the database");
 
@@ -25,12 +27,31 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     let [revision] = &parsed.operands[..] else { return Err(Failure::usage("compaction command needs 1 argument")) };
     let revision = golang::parse_int(revision, 10).map_err(|error| Failure::new(EXIT_ERROR, error))?;
     session::run(parsed, async |session| {
-        let physical = async |client: Client| client.compact(revision).physical().await;
         match parsed.is_set(&PHYSICAL) {
-            true => long_call(&session.settings, &session.client, physical).await?,
-            false => session.client.compact(revision).await?,
-        };
+            true => compact_physically(&session.settings, &session.client, revision).await?,
+            false => _ = session.client.compact(revision).await?,
+        }
         // The same text in every output format.
         print_bytes(format!("compacted revision {revision}\n").as_bytes())
     })
+}
+
+/// Its time grows with the store. Without `--command-timeout` it fails only when the cluster has had no quorum for the time of
+/// a short command.
+pub async fn compact_physically(settings: &Settings, client: &Client, revision: i64) -> Result<(), Error> {
+    let patient = client.with_timeout(settings.long_command_timeout());
+    tokio::select! {
+        answer = async { patient.compact(revision).physical().await } => answer.map(drop),
+        error = loss_of_quorum(client.with_timeout(settings.command_timeout)), if !settings.has_command_timeout() => Err(error),
+    }
+}
+
+async fn loss_of_quorum(client: Client) -> Error {
+    const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+    loop {
+        match client.cluster().members().await {
+            Err(error) if error.is_transient() => return error,
+            _ => tokio::time::sleep(CHECK_INTERVAL).await,
+        }
+    }
 }

@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use kvorum_testkit::command::{MACHINE_CAUSES, finish};
 use kvorum_testkit::ports::free_address;
+use kvorum_testkit::wait;
 use rustix::process::Signal;
 
 use super::server::{TestServer, with_enough_time, words};
@@ -311,4 +312,17 @@ fn a_physical_compaction_may_take_longer_than_a_short_command() {
     command.args(["--endpoints", &server.address(), "compaction", "--physical", "7"]);
     let outcome = kvorum_testkit::command::finish(command, "");
     assert_eq!((outcome.code, outcome.output.as_str()), (0, "compacted revision 7\n"), "{}", outcome.errors);
+}
+
+#[test]
+fn a_physical_compaction_gives_up_without_a_quorum() {
+    let server = TestServer::start();
+    server.output(&format!("member add absent --peer-urls http://{}", free_address()));
+    wait::run(wait::eventually(|| server.run("endpoint status").output.contains("no leader")));
+    let mut command = kvorum_testkit::command::kvorumctl_with_default_timeouts();
+    command.args(["--endpoints", &server.address(), "compaction", "--physical", "1"]);
+    // The error is that of the last attempt: a refusal, or the deadline if that came first.
+    let outcome = finish(command, "").check(1, &[]);
+    let is_explained = ["no leader", "deadline exceeded"].iter().any(|text| outcome.errors.contains(text));
+    assert!(is_explained, "{}", outcome.errors);
 }
