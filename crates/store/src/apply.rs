@@ -483,7 +483,7 @@ impl Writer {
             if request.revision > self.shared.revision() {
                 return Err(EtcdError::FutureRev.into());
             }
-            self.compactions.schedule(request.revision, previous, index.live_keys(), &self.shared);
+            self.compactions.schedule(request.revision, previous, index.live_keys(), u64::MAX, &self.shared);
             self.shared.publish_compact_revision(request.revision);
         }
         self.set(Bucket::Meta, meta::SCHEDULED_COMPACTION.into(), Some(meta::compaction(request.revision)));

@@ -29,6 +29,7 @@ pub struct StoredRevisions {
 /// The index of all [`StoredRevisions`].
 pub struct StoredIndex {
     pub(super) index: Index,
+    pub(super) stored_revisions: u64,
     /// The highest main revision, or 0.
     pub(super) last_revision: i64,
 }
@@ -83,6 +84,7 @@ impl StoredRevisions {
         );
         Ok(StoredIndex {
             index: Index::from_sorted(self.entries, &order, self.value_bytes_max),
+            stored_revisions: order.len() as u64,
             last_revision: self.last,
         })
     }

@@ -237,6 +237,8 @@ fn revisions_continue_after_a_bumped_one() {
         member.backend.commit(&CommitBatch { sequence: 9, operations: bump }).expect("memory does not fail");
         let (writer, reader, restored) = open(config(budget), member.backend.clone()).expect("it can be read");
         assert!(restored.compaction_pending);
+        // The skipped revisions are no work, so they do not count for the time that is left.
+        assert_eq!(writer.compaction_progress(), (0, 6));
         let mut member = Member { backend: member.backend, writer, reader };
         member.compact_fully();
         member.apply(4, &put(3, "v", 0));
