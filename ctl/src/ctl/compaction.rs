@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::endpoint::long_call_until;
 use super::global::Settings;
 use super::output::print_bytes;
 use super::session;
@@ -39,11 +40,9 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
 /// Its time grows with the store. Without `--command-timeout` it fails only when the cluster has had no quorum for the time of
 /// a short command.
 pub async fn compact_physically(settings: &Settings, client: &Client, revision: i64) -> Result<(), Error> {
-    let patient = client.with_timeout(settings.long_command_timeout());
-    tokio::select! {
-        answer = async { patient.compact(revision).physical().await } => answer.map(drop),
-        error = loss_of_quorum(client.with_timeout(settings.command_timeout)), if !settings.has_command_timeout() => Err(error),
-    }
+    let failure = loss_of_quorum(client.with_timeout(settings.command_timeout));
+    let compact = async |client: Client| client.compact(revision).physical().await;
+    long_call_until(settings, client, failure, compact).await.map(drop)
 }
 
 async fn loss_of_quorum(client: Client) -> Error {

@@ -83,9 +83,19 @@ pub async fn long_call<T>(
     client: &Client,
     call: impl AsyncFnOnce(Client) -> Result<T, Error>,
 ) -> Result<T, Error> {
+    long_call_until(settings, client, unreachable_for(client, settings.command_timeout), call).await
+}
+
+/// Like [`long_call`], but `failure` says when to give up.
+pub async fn long_call_until<T>(
+    settings: &Settings,
+    client: &Client,
+    failure: impl Future<Output = Error>,
+    call: impl AsyncFnOnce(Client) -> Result<T, Error>,
+) -> Result<T, Error> {
     tokio::select! {
         answer = call(client.with_timeout(settings.long_command_timeout())) => answer,
-        error = unreachable_for(client, settings.command_timeout), if !settings.has_command_timeout() => Err(error),
+        error = failure, if !settings.has_command_timeout() => Err(error),
     }
 }
 
