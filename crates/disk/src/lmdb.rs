@@ -8,6 +8,7 @@
 //! Commits are synchronous, on the caller's thread. A read transaction sees the last commit. It must be short: an old
 //! transaction prevents freed pages from being reused, so the file grows. Nothing here knows what a key means.
 
+mod blocks;
 mod damage;
 mod exchange;
 pub(crate) mod format_record;

@@ -1,7 +1,7 @@
 //! A database as a stream of records, for a transfer between members of Kvorum. Unlike a bbolt file it can be written in one
 //! pass, and imported while it arrives.
 //!
-//! The stream is one LZ4 frame with a checksum of its content. That has the steps of a [`Walk`], each a kind and its
+//! The stream consists of [`super::blocks`]. Their content is the steps of a [`Walk`], each a kind and its
 //! fields, and then [`FINISHED`]. Numbers are little-endian, and each byte string follows its length in four bytes.
 
 use std::cell::RefCell;
@@ -9,8 +9,8 @@ use std::io::{self, BufRead, Read, Write};
 use std::path::PathBuf;
 
 use kvorum_store::backend::Backend;
-use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 
+use super::blocks::{BlockReader, BlockWriter};
 use super::{ExchangeError, Exported, Generation, Records};
 use crate::bolt::{BUCKET_DEPTH_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, Walk};
 
@@ -26,34 +26,33 @@ impl Generation {
     pub fn stream_records(&self, begin: &mut dyn FnMut(Exported), stream: &mut dyn Write) -> Result<(), ExchangeError> {
         let reader = self.reader()?;
         begin(Exported { file_bytes: self.size_in_use_bytes(), ..self.log_position(&reader)? });
-        let frame = FrameInfo::new().block_size(BlockSize::Max256KB).content_checksum(true);
-        let mut encoder = FrameEncoder::with_frame_info(frame, stream);
-        self.visit_all(&reader.transaction, &mut |step| write_step(&mut encoder, step).map_err(broken))?;
-        encoder.write_all(&[FINISHED]).map_err(broken)?;
-        encoder.finish().map(drop).map_err(|error| broken(error.into()))
+        let mut blocks = BlockWriter::new(stream);
+        self.visit_all(&reader.transaction, &mut |step| write_step(&mut blocks, step).map_err(broken))?;
+        blocks.write(&[FINISHED]).map_err(broken)?;
+        blocks.finish().map_err(broken)
     }
 }
 
-fn write_step(stream: &mut dyn Write, step: Walk<'_>) -> io::Result<()> {
+fn write_step(stream: &mut BlockWriter<'_>, step: Walk<'_>) -> io::Result<()> {
     match step {
         Walk::Begin { name, sequence } => {
-            stream.write_all(&[BEGIN])?;
+            stream.write(&[BEGIN])?;
             write_string(stream, name)?;
-            stream.write_all(&sequence.to_le_bytes())
+            stream.write(&sequence.to_le_bytes())
         }
         Walk::Entry { key, value } => {
-            stream.write_all(&[ENTRY])?;
+            stream.write(&[ENTRY])?;
             write_string(stream, key)?;
             write_string(stream, value)
         }
-        Walk::End => stream.write_all(&[END]),
+        Walk::End => stream.write(&[END]),
     }
 }
 
-fn write_string(stream: &mut dyn Write, bytes: &[u8]) -> io::Result<()> {
+fn write_string(stream: &mut BlockWriter<'_>, bytes: &[u8]) -> io::Result<()> {
     let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
-    stream.write_all(&length.to_le_bytes())?;
-    stream.write_all(bytes)
+    stream.write(&length.to_le_bytes())?;
+    stream.write(bytes)
 }
 
 fn broken(error: io::Error) -> ExchangeError {
@@ -61,11 +60,11 @@ fn broken(error: io::Error) -> ExchangeError {
 }
 
 /// The receiving end. It can be visited once, and accepts only what a bbolt file could hold.
-pub struct RecordStream<'s>(RefCell<FrameDecoder<Unended<'s>>>);
+pub struct RecordStream<'s>(RefCell<BlockReader<'s>>);
 
 impl<'s> RecordStream<'s> {
     pub fn new(stream: &'s mut dyn Read) -> Self {
-        Self(RefCell::new(FrameDecoder::new(Unended(stream))))
+        Self(RefCell::new(BlockReader::new(stream)))
     }
 }
 
@@ -84,18 +83,6 @@ impl Records for RecordStream<'_> {
     }
 }
 
-/// Fails at the end of its bytes. The decoder would take that for the end of its frame, and skip the checksum.
-struct Unended<'s>(&'s mut dyn Read);
-
-impl Read for Unended<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self.0.read(buffer)? {
-            0 if !buffer.is_empty() => Err(io::Error::other("it ends within its frame")),
-            count => Ok(count),
-        }
-    }
-}
-
 struct Steps<'s> {
     stream: &'s mut dyn BufRead,
     /// The last key or name among the buckets, and in each bucket that is open.
@@ -105,7 +92,7 @@ struct Steps<'s> {
 }
 
 impl Steps<'_> {
-    /// `None` after the last step, if the checksum is right.
+    /// `None` after the last step.
     fn read(&mut self) -> io::Result<Option<Walk<'_>>> {
         let depth = self.last_keys.len() - 1;
         match read_array(self.stream)? {
@@ -231,10 +218,11 @@ mod tests {
             (vec![begin(b"a"), entry(&long), Walk::End], false),
             (deep, false),
         ] {
-            let mut encoder = FrameEncoder::new(Vec::new());
-            steps.iter().for_each(|step| write_step(&mut encoder, *step).expect("it is written"));
-            encoder.write_all(&[FINISHED]).expect("it is written");
-            let stream = encoder.finish().expect("it is written");
+            let mut stream = Vec::new();
+            let mut blocks = BlockWriter::new(&mut stream);
+            steps.iter().for_each(|step| write_step(&mut blocks, *step).expect("it is written"));
+            blocks.write(&[FINISHED]).expect("it is written");
+            blocks.finish().expect("it is written");
             assert_eq!(steps_of(&RecordStream::new(&mut &stream[..])).is_ok(), is_valid, "{steps:?}");
         }
     }
