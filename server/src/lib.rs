@@ -21,6 +21,7 @@ mod front;
 pub mod fuzz_entry;
 #[doc(hidden)]
 pub mod huge_pages;
+mod index_workers;
 #[allow(missing_docs, reason = "tests use some of it")]
 mod limits;
 #[doc(hidden)]

@@ -66,8 +66,8 @@ pub use kvorum_api::Position;
 pub use lease::{LeaseInfo, LeaseRules};
 pub use member::{Downgrade, Member, MemberChange, MemberChangeError, Membership, members_from_json, members_to_json};
 pub use open::{
-    Received, Restored, RestoredLease, StoreConfig, StoredIndex, StoredRevisions, has_client_data, membership_of, open,
-    open_with,
+    Job, Received, Restored, RestoredLease, StoreConfig, StoredIndex, StoredRevisions, Workers, has_client_data,
+    membership_of, open, open_with,
 };
 pub use operations::OperationCounts;
 pub use reader::{Reader, Statistics};

@@ -1,6 +1,8 @@
 //! Opens the store from a backend: the index is rebuilt from the stored revisions, everything else is read. The same
 //! happens in place when another member sends its state.
 
+mod jobs;
+mod key_ranges;
 mod revisions;
 
 use std::ops::ControlFlow;
@@ -25,6 +27,7 @@ use crate::reader::Reader;
 use crate::shared::SharedStore;
 use crate::{Position, RecordError};
 
+pub use jobs::{Job, Workers};
 pub use revisions::{StoredIndex, StoredRevisions};
 
 /// The store's revision before the first write.

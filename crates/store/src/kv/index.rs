@@ -6,6 +6,7 @@ pub(crate) use super::key_entry::KeyEntry;
 pub(crate) use super::stamps::Stamp;
 
 use super::key_entry::Compacted;
+use super::key_order::key_order;
 use super::key_table::{Counted, Entries, KeyTable, Verdict};
 use crate::keyspace::key_value::put_frame;
 use crate::revision::{KvBytes, Revision};
@@ -221,15 +222,19 @@ impl Index {
         })
     }
 
-    /// Builds the index from revisions, each given as the entry of a key that has no other. `order` contains their
-    /// positions, sorted by key and then by revision.
-    pub(crate) fn from_sorted(mut restored: Vec<Option<KeyEntry>>, order: &[usize], value_bytes_max: u64) -> Self {
+    /// Builds the index from revisions in any order, each given as the entry of a key that has no other. Fast if they fit the
+    /// processor's cache.
+    pub(crate) fn from_revisions(revisions: impl Iterator<Item = KeyEntry>, value_bytes_max: u64) -> Self {
         const PREFETCHED_ENTRIES: usize = 128;
+        let mut entries: Vec<Option<KeyEntry>> = revisions.map(Some).collect();
+        let keys: Vec<&[u8]> = entries.iter().flatten().map(KeyEntry::key).collect();
+        let revision = |position: usize| entries[position].as_ref().map(|entry| entry.latest().revision);
+        let order = key_order(keys.len(), |position| keys[position], revision);
         let revisions = order.chunks(PREFETCHED_ENTRIES).flat_map(|positions| {
-            let take = |position: &usize| restored[*position].take().expect("each position occurs once");
-            let entries: Vec<KeyEntry> = positions.iter().map(take).collect();
-            KeyEntry::prefetch(&entries);
-            entries
+            let take = |position: &usize| entries[*position].take().expect("each position occurs once");
+            let next: Vec<KeyEntry> = positions.iter().map(take).collect();
+            KeyEntry::prefetch(&next);
+            next
         });
         let mut revisions = revisions.peekable();
         let mut index = Self::new(value_bytes_max);
@@ -244,6 +249,14 @@ impl Index {
         }));
         index.complete();
         index
+    }
+
+    /// Joins indexes of ascending ranges of keys.
+    pub(crate) fn join(parts: Vec<Self>, value_bytes_max: u64) -> Self {
+        let live_keys = parts.iter().map(Self::live_keys).sum();
+        let value_bytes = parts.iter().map(Self::value_bytes).sum();
+        let keys = KeyTable::join(parts.into_iter().map(|part| part.keys));
+        Self { keys, live_keys_so_far: live_keys, live_keys, value_bytes, value_bytes_max }
     }
 
     pub(crate) fn entries_mut(&mut self) -> impl Iterator<Item = &mut KeyEntry> {

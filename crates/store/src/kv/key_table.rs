@@ -46,10 +46,13 @@ struct Chunk {
     outdated_from: i64,
 }
 
+/// Each under a lower bound for its keys.
+type Chunks = BTreeMap<Box<[u8]>, Chunk>;
+
 #[derive(Debug)]
 pub(crate) struct KeyTable {
     /// Always contains the chunk with the empty bound. No other chunk may be empty.
-    chunks: BTreeMap<Box<[u8]>, Chunk>,
+    chunks: Chunks,
     spans: Spans,
 }
 
@@ -84,6 +87,15 @@ impl KeyTable {
         chunk.entries.shrink_to_fit();
         chunk.summarize();
         let chunks = BTreeMap::from_iter(chunks);
+        Self { spans: Spans::of(&chunks), chunks }
+    }
+
+    /// Joins tables of ascending ranges of keys.
+    pub(crate) fn join(tables: impl Iterator<Item = Self>) -> Self {
+        let with_bound = |chunk: Chunk| Some((chunk.entries.first()?.key().into(), chunk));
+        let mut chunks: Chunks = tables.flat_map(|table| table.chunks.into_values()).filter_map(with_bound).collect();
+        let first = chunks.pop_first().map(|(_, chunk)| chunk);
+        chunks.insert(Box::default(), first.unwrap_or_default());
         Self { spans: Spans::of(&chunks), chunks }
     }
 

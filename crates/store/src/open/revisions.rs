@@ -1,23 +1,29 @@
 //! Collects the stored revisions, in any order, and builds the index from them.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
+use super::jobs::{CallingThread, Jobs, Workers};
+use super::key_ranges::build_index;
 use super::malformed;
 use crate::backend::{Backend, BackendError, Bucket};
 use crate::error::OpenError;
-use crate::event::KEY_TAG;
+use crate::event::{KEY_TAG, key_of};
 use crate::keyspace::key_value::KeyValueParts;
 use crate::kv::index::{Index, KeyEntry, Stamp};
-use crate::kv::key_order::key_order;
 use crate::revision::Revision;
 
 /// Revisions read in one backend transaction.
 const STEP_RECORDS: usize = 10_000;
 
+/// The size at which a [`Batch`] goes to a worker.
+const BATCH_BYTES: usize = if cfg!(test) { 500 } else { 256 * 1024 };
+
 /// The records of [`Bucket::Key`].
 pub struct StoredRevisions {
-    /// One for each revision. Each is taken when it goes into the index.
-    entries: Vec<Option<KeyEntry>>,
+    workers: Box<dyn Workers>,
+    batch: Batch,
+    /// One for each revision of the earlier batches.
+    entries: Jobs<Vec<KeyEntry>>,
     value_bytes_max: u64,
     value_bytes_free: u64,
     /// The highest main revision, or 0.
@@ -36,12 +42,20 @@ pub struct StoredIndex {
 
 impl StoredRevisions {
     /// See [`crate::StoreConfig::value_budget_bytes`].
-    pub fn new(value_bytes_max: u64) -> Self {
-        Self { entries: Vec::new(), value_bytes_max, value_bytes_free: value_bytes_max, last: 0, problem: None }
+    pub fn new(value_bytes_max: u64, workers: impl Workers + 'static) -> Self {
+        Self {
+            workers: Box::new(workers),
+            batch: Batch::default(),
+            entries: Jobs::new(),
+            value_bytes_max,
+            value_bytes_free: value_bytes_max,
+            last: 0,
+            problem: None,
+        }
     }
 
     pub(super) fn read(backend: &dyn Backend, value_bytes_max: u64) -> Result<Self, BackendError> {
-        let mut revisions = Self::new(value_bytes_max);
+        let mut revisions = Self::new(value_bytes_max, CallingThread);
         let mut from = Some(Vec::new());
         while let Some(first) = from.take() {
             let mut count = 0;
@@ -61,67 +75,172 @@ impl StoredRevisions {
 
     /// A malformed record is reported by [`Self::into_index`].
     pub fn add(&mut self, key: &[u8], value: &[u8]) {
-        match restore_revision(key, value, &mut self.value_bytes_free) {
-            Ok((revision, entry)) => {
-                self.last = self.last.max(revision.main);
-                self.entries.extend(entry.map(Some));
-            }
-            Err(reason) => _ = self.problem.get_or_insert_with(|| malformed(Bucket::Key, key, reason)),
+        if let Err(reason) = self.parse(key, value) {
+            self.problem.get_or_insert_with(|| malformed(Bucket::Key, key, reason));
+        }
+        if self.batch.size() >= BATCH_BYTES {
+            let batch = self.batch.take();
+            self.entries.start(&mut *self.workers, || batch.into_entries());
         }
     }
 
-    /// With small values, this takes about half as long as reading them did.
+    /// With small values, this takes about as long as reading them did.
     ///
     /// # Errors
     /// If a record was malformed.
-    pub fn into_index(self) -> Result<StoredIndex, OpenError> {
+    pub fn into_index(mut self) -> Result<StoredIndex, OpenError> {
         self.problem.map_or(Ok(()), Err)?;
-        let entry = |position: usize| self.entries[position].as_ref().expect("none is taken yet");
-        let order = key_order(
-            self.entries.len(),
-            |position| entry(position).key(),
-            |position| entry(position).latest().revision,
-        );
-        Ok(StoredIndex {
-            index: Index::from_sorted(self.entries, &order, self.value_bytes_max),
-            stored_revisions: order.len() as u64,
-            last_revision: self.last,
-        })
+        self.entries.start(&mut CallingThread, || self.batch.into_entries());
+        let batches = self.entries.finish();
+        let stored_revisions = batches.iter().map(|batch| batch.len() as u64).sum();
+        let index = build_index(&mut *self.workers, batches, self.value_bytes_max);
+        Ok(StoredIndex { index, stored_revisions, last_revision: self.last })
+    }
+
+    fn parse(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
+        let (revision, tombstone) = Revision::from_key(key).ok_or("not a revision")?;
+        if u32::try_from(revision.sub).is_err() {
+            return Err("the sub revision is out of range");
+        }
+        self.last = self.last.max(revision.main);
+        // `snapshot restore --bump-revision` leaves a revision without content, which only says how far they were counted.
+        if value.is_empty() && !tombstone {
+            return Ok(());
+        }
+        let parts = KeyValueParts::parse(value).ok_or("not a KeyValue")?;
+        if parts.key.is_empty() {
+            return Err("the KeyValue has no key");
+        }
+        if tombstone {
+            self.batch.add(parts.key, None, Stamp::tombstone(revision), 0);
+            return Ok(());
+        }
+        let stamp = Stamp { revision, create_revision: parts.create_revision, version: parts.version };
+        if stamp.is_tombstone() {
+            return Err("the KeyValue has no version");
+        }
+        if value[0] != KEY_TAG {
+            return Err("the KeyValue does not begin with its key");
+        }
+        let left = self.value_bytes_free.checked_sub(value.len() as u64);
+        self.value_bytes_free = left.unwrap_or(self.value_bytes_free);
+        self.batch.add(parts.key, left.map(|_| value), stamp, parts.lease);
+        Ok(())
     }
 }
 
-/// Parses a stored revision. The entry is `None` for a revision without content: `snapshot restore --bump-revision`
-/// leaves one, which only says how far revisions were counted.
-fn restore_revision(
-    key: &[u8],
-    value: &[u8],
-    value_bytes_free: &mut u64,
-) -> Result<(Revision, Option<KeyEntry>), &'static str> {
-    let (revision, tombstone) = Revision::from_key(key).ok_or("not a revision")?;
-    if u32::try_from(revision.sub).is_err() {
-        return Err("the sub revision is out of range");
+/// Parsed revisions that have no memory of their own yet. Getting fresh memory from the system takes longer than reading the
+/// file, so workers do that.
+#[derive(Default)]
+struct Batch {
+    bytes: Vec<u8>,
+    revisions: Vec<Parsed>,
+}
+
+struct Parsed {
+    /// In [`Batch::bytes`]: the encoded `KeyValue` if it stays in memory, otherwise the key.
+    content: Range<usize>,
+    has_value: bool,
+    stamp: Stamp,
+    lease: i64,
+}
+
+impl Batch {
+    /// Leaves room for the next batch.
+    fn take(&mut self) -> Self {
+        let bytes = Vec::with_capacity(BATCH_BYTES + BATCH_BYTES / 8);
+        let revisions = Vec::with_capacity(self.revisions.len());
+        std::mem::replace(self, Self { bytes, revisions })
     }
-    if value.is_empty() && !tombstone {
-        return Ok((revision, None));
+
+    fn size(&self) -> usize {
+        self.bytes.len() + size_of_val(&self.revisions[..])
     }
-    let parts = KeyValueParts::parse(value).ok_or("not a KeyValue")?;
-    if parts.key.is_empty() {
-        return Err("the KeyValue has no key");
+
+    fn add(&mut self, key: &[u8], value: Option<&[u8]>, stamp: Stamp, lease: i64) {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(value.unwrap_or(key));
+        self.revisions.push(Parsed { content: start..self.bytes.len(), has_value: value.is_some(), stamp, lease });
     }
-    if tombstone {
-        return Ok((revision, Some(KeyEntry::new(parts.key, None, Stamp::tombstone(revision), 0))));
+
+    fn into_entries(self) -> Vec<KeyEntry> {
+        let entry = |parsed: &Parsed| {
+            let content = &self.bytes[parsed.content.clone()];
+            let key = if parsed.has_value { key_of(content) } else { content };
+            KeyEntry::new(key, parsed.has_value.then(|| content.into()), parsed.stamp, parsed.lease)
+        };
+        self.revisions.iter().map(entry).collect()
     }
-    let stamp = Stamp { revision, create_revision: parts.create_revision, version: parts.version };
-    if stamp.is_tombstone() {
-        return Err("the KeyValue has no version");
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use kvorum_base::random::Random;
+
+    use super::*;
+    use crate::kv::index::Interval;
+    use crate::open::Job;
+
+    struct ThreadForEach;
+
+    impl Workers for ThreadForEach {
+        fn start(&mut self, job: Job) {
+            std::thread::spawn(job);
+        }
     }
-    if value[0] != KEY_TAG {
-        return Err("the KeyValue does not begin with its key");
+
+    /// The history of each key, and the records in random order. Every third change is to the same key.
+    fn history(keys: u64, changes: i64) -> (BTreeMap<Vec<u8>, Vec<Stamp>>, Vec<(Vec<u8>, Vec<u8>)>) {
+        let mut random = Random::new(keys);
+        let mut stamps: BTreeMap<Vec<u8>, Vec<Stamp>> = BTreeMap::new();
+        let mut records = Vec::new();
+        for main in 2..2 + changes {
+            let key = format!("{:x}", if main % 3 == 0 { keys / 2 } else { random.below(keys) }).into_bytes();
+            let earlier = stamps.entry(key.clone()).or_default();
+            let revision = Revision::new(main, 0);
+            let stamp = match earlier.last().filter(|last| !last.is_tombstone()) {
+                Some(_) if random.below(4) == 0 => Stamp::tombstone(revision),
+                Some(last) => Stamp { revision, version: last.version + 1, ..*last },
+                None => Stamp { revision, create_revision: main, version: 1 },
+            };
+            earlier.push(stamp);
+            let Stamp { create_revision, version, .. } = stamp;
+            let mut value = Vec::new();
+            KeyValueParts { key: &key, create_revision, version, lease: version, ..Default::default() }
+                .encode(&mut value);
+            let name = if stamp.is_tombstone() { &revision.to_tombstone_key()[..] } else { &revision.to_key() };
+            records.push((name.to_vec(), value));
+        }
+        records.sort_by_cached_key(|_| random.number());
+        (stamps, records)
     }
-    let length = value.len() as u64;
-    let kept = length <= *value_bytes_free;
-    if kept {
-        *value_bytes_free -= length;
+
+    #[test]
+    fn the_index_has_every_revision_however_the_work_is_divided() {
+        for (keys, changes, budget) in [(1, 0, 0), (1, 300, 0), (9, 7, 50), (40, 900, 2_000), (3_000, 2_000, u64::MAX)]
+        {
+            let (stamps, records) = history(keys, changes);
+            for mut revisions in
+                [StoredRevisions::new(budget, CallingThread), StoredRevisions::new(budget, ThreadForEach)]
+            {
+                records.iter().for_each(|(key, value)| revisions.add(key, value));
+                let StoredIndex { index, stored_revisions, .. } = revisions.into_index().expect("they are valid");
+                let all = Interval::new(b"", &[0]);
+                assert!(index.range(&all).map(KeyEntry::key).eq(stamps.keys()));
+                for (key, expected) in &stamps {
+                    let entry = index.entry(key).expect("a search finds it");
+                    assert!(entry.newest_first().eq(expected.iter().rev().copied()));
+                    assert_eq!(entry.lease(), entry.latest().version);
+                    assert!(budget < u64::MAX || entry.value().is_some() == entry.is_live());
+                }
+                let live = index.range(&all).filter(|entry| entry.is_live()).count();
+                assert_eq!((index.live_keys(), stored_revisions), (live as u64, changes as u64));
+                assert_eq!(index.count(&all, Revision::after(changes + 1)).keys, live);
+                assert_eq!(index.value_bytes(), index.range(&all).map(KeyEntry::value_bytes).sum::<u64>());
+                assert!(index.value_bytes() <= budget);
+            }
+        }
     }
-    Ok((revision, Some(KeyEntry::new(parts.key, kept.then(|| value.into()), stamp, parts.lease))))
 }

@@ -19,6 +19,7 @@ use kvorum_store::{Received, StoredRevisions};
 use kvorum_telemetry::progress::TaskKind;
 
 use super::{Prepared, Snapshots, index_of};
+use crate::index_workers::IndexWorkers;
 use crate::member::core::Core;
 
 impl Snapshots {
@@ -113,8 +114,9 @@ impl Snapshots {
         kind: TaskKind,
         total: u64,
     ) -> anyhow::Result<(Prepared, Duration)> {
+        crate::huge_pages::allow_if_large(total);
         let config = core.machine().writer().config().clone();
-        let mut revisions = StoredRevisions::new(config.value_budget_bytes);
+        let mut revisions = StoredRevisions::new(config.value_budget_bytes, IndexWorkers::default());
         let mut task = core.records.tasks.begin(kind);
         let mut written = Instant::now();
         let mut sync = None;

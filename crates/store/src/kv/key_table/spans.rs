@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
-use super::{Chunk, KeyEntry};
+use super::{Chunk, Chunks, KeyEntry};
 use crate::revision::Revision;
 
 /// A count visits all chunks of the two spans at its ends. Tests have small spans, so that they have many.
@@ -13,8 +13,6 @@ const SPAN_CHUNKS_MAX: usize = if cfg!(test) { 4 } else { 128 };
 /// How many revisions that created or deleted keys a span lists, in 16 bytes each. A count from before them visits the span's
 /// keys: at most eight for each of these changes.
 const CHANGES_MAX: usize = SPAN_CHUNKS_MAX * super::CHUNK_KEYS / 8;
-
-type Chunks = BTreeMap<Box<[u8]>, Chunk>;
 
 /// Each is under the bound of its first chunk.
 #[derive(Debug)]
