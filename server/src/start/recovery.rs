@@ -407,7 +407,7 @@ fn open_backend(
         tracing::warn!(path = %path.display(), "this folder is not used and takes up disk space; an earlier release may have left \
             it when a defragmentation or a database transfer was interrupted. Remove it, unless it is a copy of yours");
     }
-    let mut revisions = StoredRevisions::new(config.store.value_budget_bytes, IndexWorkers::default());
+    let mut revisions = StoredRevisions::new(config.store.value_budget_bytes, IndexWorkers::new());
     let backend = LmdbBackend::open_reading(directory, options, &mut |step| match step {
         OpenStep::Revision { key, value } => revisions.add(key, value),
         OpenStep::Progress { done_bytes, total_bytes } => {

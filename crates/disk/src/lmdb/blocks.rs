@@ -2,7 +2,8 @@
 //! own frames cannot pause it for values that are encrypted or compressed already.
 //!
 //! A block has three little-endian numbers of four bytes: the length of its content, the length of what follows them, and the CRC-32C
-//! of all content so far. If the lengths differ, an LZ4 block follows, otherwise the content. The last block is empty.
+//! of all content so far. If the lengths differ, a bare LZ4 block without a dictionary follows, otherwise the content. The last block
+//! is empty.
 
 use std::io::{self, BufRead, Read, Write};
 
@@ -86,7 +87,7 @@ impl<'s> BlockReader<'s> {
         self.stream.read_exact(header.as_flattened_mut())?;
         let [content_bytes, stored_bytes, crc] = header.map(u32::from_le_bytes);
         if content_bytes as usize > CONTENT_BYTES_MAX || stored_bytes > content_bytes {
-            return Err(io::Error::other("a block is too long"));
+            return Err(io::Error::other("a block has an invalid length"));
         }
         self.content.resize(content_bytes as usize, 0);
         let mut length = self.content.len();

@@ -90,10 +90,17 @@ impl KeyTable {
         Self { spans: Spans::of(&chunks), chunks }
     }
 
-    /// Joins tables of ascending ranges of keys.
+    /// Joins tables of ranges of keys.
+    ///
+    /// # Panics
+    /// If the ranges are not ascending.
     pub(crate) fn join(tables: impl Iterator<Item = Self>) -> Self {
         let with_bound = |chunk: Chunk| Some((chunk.entries.first()?.key().into(), chunk));
-        let mut chunks: Chunks = tables.flat_map(|table| table.chunks.into_values()).filter_map(with_bound).collect();
+        let chunks: Vec<(Box<[u8]>, Chunk)> =
+            tables.flat_map(|table| table.chunks.into_values()).filter_map(with_bound).collect();
+        let is_below = |chunk: &Chunk, bound: &[u8]| chunk.entries.last().is_some_and(|last| last.key() < bound);
+        assert!(chunks.is_sorted_by(|(_, chunk), (next, _)| is_below(chunk, next)), "keys must be ascending");
+        let mut chunks = Chunks::from_iter(chunks);
         let first = chunks.pop_first().map(|(_, chunk)| chunk);
         chunks.insert(Box::default(), first.unwrap_or_default());
         Self { spans: Spans::of(&chunks), chunks }

@@ -50,7 +50,7 @@ impl<T: Send + 'static> Jobs<T> {
     }
 }
 
-/// Does the jobs, and returns their results in order. The last needs no worker, so a small store needs none at all.
+/// Does the jobs, and returns their results in order. The caller does the last, instead of waiting for it.
 pub(super) fn run_all<T: Send + 'static>(
     workers: &mut dyn Workers,
     jobs: impl Iterator<Item = impl FnOnce() -> T + Send + 'static>,

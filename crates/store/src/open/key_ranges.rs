@@ -12,22 +12,22 @@ const SAMPLE_REVISIONS: usize = if cfg!(test) { 3 } else { 509 };
 /// A range has about this many samples. Tests have small ranges, so that they have many.
 const RANGE_SAMPLES: usize = if cfg!(test) { 2 } else { 16 };
 
-/// The revisions are dealt in at most this many jobs.
-const DEALING_JOBS: usize = 32;
+/// Each range comes in this many pieces at most, one from each job that deals.
+const PIECES_MAX: usize = 32;
 
-/// Each revision is given as the entry of a key that has no other.
-pub(super) fn build_index(workers: &mut dyn Workers, batches: Vec<Vec<KeyEntry>>, value_bytes_max: u64) -> Index {
+/// Builds the index from batches of revisions, each given as the entry of a key that has no other.
+pub(super) fn build_index(workers: &mut dyn Workers, mut batches: Vec<Vec<KeyEntry>>, value_bytes_max: u64) -> Index {
     let bounds = Arc::new(bounds_of(&batches));
-    let job_batches = batches.len().div_ceil(DEALING_JOBS.min(bounds.len() + 1));
-    let mut batches = batches.into_iter();
-    let dealing = std::iter::from_fn(|| {
-        let taken: Vec<Vec<KeyEntry>> = batches.by_ref().take(job_batches).collect();
+    let ranges = bounds.len() + 1;
+    let batches_per_job = batches.len().div_ceil(ranges.min(PIECES_MAX)).max(1);
+    let dealing = batches.chunks_mut(batches_per_job).map(|share| {
+        let share: Vec<Vec<KeyEntry>> = share.iter_mut().map(std::mem::take).collect();
         let bounds = Arc::clone(&bounds);
-        (!taken.is_empty()).then_some(move || deal(taken, &bounds))
+        move || deal(share, &bounds)
     });
     let mut dealt = run_all(workers, dealing);
-    let sorting = (0..=bounds.len()).map(|range| {
-        let pieces: Vec<Vec<KeyEntry>> = dealt.iter_mut().map(|ranges| std::mem::take(&mut ranges[range])).collect();
+    let sorting = (0..ranges).map(|range| {
+        let pieces: Vec<Vec<KeyEntry>> = dealt.iter_mut().map(|pieces| std::mem::take(&mut pieces[range])).collect();
         move || Index::from_revisions(pieces.into_iter().flatten(), value_bytes_max)
     });
     Index::join(run_all(workers, sorting), value_bytes_max)
@@ -42,15 +42,19 @@ fn bounds_of(batches: &[Vec<KeyEntry>]) -> Vec<Box<[u8]>> {
     bounds
 }
 
-/// Returns the entries of each range.
+/// Returns the entries of each range. They are counted first, so that no list has room to spare.
 fn deal(batches: Vec<Vec<KeyEntry>>, bounds: &[Box<[u8]>]) -> Vec<Vec<KeyEntry>> {
-    let mut ranges: Vec<Vec<KeyEntry>> = (0..=bounds.len()).map(|_| Vec::new()).collect();
-    for batch in batches {
-        KeyEntry::prefetch(&batch);
-        for entry in batch {
-            let key = entry.key();
-            ranges[bounds.partition_point(|bound| **bound <= *key)].push(entry);
-        }
+    let range_of = |key: &[u8]| bounds.partition_point(|bound| **bound <= *key);
+    let mut destinations = Vec::new();
+    for batch in &batches {
+        KeyEntry::prefetch(batch);
+        destinations.extend(batch.iter().map(KeyEntry::key).map(range_of));
     }
-    ranges
+    let mut counts = vec![0; bounds.len() + 1];
+    destinations.iter().for_each(|range| counts[*range] += 1);
+    let mut pieces: Vec<Vec<KeyEntry>> = counts.into_iter().map(Vec::with_capacity).collect();
+    for (entry, range) in batches.into_iter().flatten().zip(destinations) {
+        pieces[range].push(entry);
+    }
+    pieces
 }

@@ -116,7 +116,7 @@ impl Snapshots {
     ) -> anyhow::Result<(Prepared, Duration)> {
         crate::huge_pages::allow_if_large(total);
         let config = core.machine().writer().config().clone();
-        let mut revisions = StoredRevisions::new(config.value_budget_bytes, IndexWorkers::default());
+        let mut revisions = StoredRevisions::new(config.value_budget_bytes, IndexWorkers::new());
         let mut task = core.records.tasks.begin(kind);
         let mut written = Instant::now();
         let mut sync = None;
