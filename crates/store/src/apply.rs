@@ -298,7 +298,7 @@ impl Writer {
 
     /// The work of the running compaction so far, and an estimate of all of it.
     pub fn compaction_progress(&self) -> (u64, u64) {
-        self.compactions.progress()
+        self.compactions.progress(&self.shared)
     }
 
     /// The hash job with which the scheduled compaction starts, to be run without holding the writer. The compaction is
@@ -483,7 +483,7 @@ impl Writer {
             if request.revision > self.shared.revision() {
                 return Err(EtcdError::FutureRev.into());
             }
-            self.compactions.schedule(request.revision, previous, index.live_keys(), u64::MAX, &self.shared);
+            self.compactions.schedule(request.revision, previous, index.live_keys(), &self.shared);
             self.shared.publish_compact_revision(request.revision);
         }
         self.set(Bucket::Meta, meta::SCHEDULED_COMPACTION.into(), Some(meta::compaction(request.revision)));

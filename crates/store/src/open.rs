@@ -212,7 +212,6 @@ impl Received {
 struct Loaded {
     meta: Meta,
     index: Index,
-    stored_revisions: u64,
     revision: i64,
     leases: Vec<RestoredLease>,
     lease_table: Leases,
@@ -225,7 +224,7 @@ struct Loaded {
 impl Loaded {
     fn read(config: &StoreConfig, backend: &dyn Backend, stored: StoredIndex) -> Result<Self, OpenError> {
         let meta = read_meta(backend)?;
-        let StoredIndex { mut index, stored_revisions, last_revision } = stored;
+        let StoredIndex { mut index, last_revision } = stored;
         let leases = read_leases(backend, config.lease_ttl_seconds_min)?;
         // A compaction may have removed the newest revisions.
         let revision = last_revision.max(meta.compact_revision()).max(FIRST_REVISION);
@@ -243,18 +242,7 @@ impl Loaded {
         let membership = read_membership(backend)?;
         let auth = read_auth(backend)?;
         let has_client_data = has_client_data(backend)?;
-        Ok(Self {
-            meta,
-            index,
-            stored_revisions,
-            revision,
-            leases,
-            lease_table,
-            alarms,
-            membership,
-            auth,
-            has_client_data,
-        })
+        Ok(Self { meta, index, revision, leases, lease_table, alarms, membership, auth, has_client_data })
     }
 
     fn applied(&self) -> Position {
@@ -266,7 +254,7 @@ impl Loaded {
         let mut compactions = Compactions::restored(scheduled, finished, epoch);
         if self.meta.compaction_pending() {
             let target = scheduled.expect("a pending compaction was scheduled");
-            compactions.schedule(target, finished.unwrap_or(-1), self.index.live_keys(), self.stored_revisions, shared);
+            compactions.schedule(target, finished.unwrap_or(-1), self.index.live_keys(), shared);
         }
         compactions
     }

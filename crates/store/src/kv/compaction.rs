@@ -37,8 +37,6 @@ pub(crate) struct Compactions {
 struct Compaction {
     target: i64,
     previous: i64,
-    /// About how many revisions it removes.
-    changes: u64,
     is_hash_due: bool,
     phase: Phase,
     wait: Wait,
@@ -189,24 +187,15 @@ impl Compactions {
         self.epoch
     }
 
-    /// `previous` is the compact revision before this one, `keys` exist now, and at most `stored_max` revisions are stored.
-    pub(crate) fn schedule(
-        &mut self,
-        target: i64,
-        previous: i64,
-        keys: u64,
-        stored_max: u64,
-        shared: &Arc<SharedStore>,
-    ) {
-        // Each main revision is taken to have replaced one, but a restore skips a billion of them.
-        let changes = target.abs_diff(previous).min(stored_max);
+    /// `previous` is the compact revision before this one, and `keys` exist now.
+    pub(crate) fn schedule(&mut self, target: i64, previous: i64, keys: u64, shared: &Arc<SharedStore>) {
         let phase = match self.scheduled == self.finished {
             true => Phase::Hash { job: Some(HashJob::new(shared, self.epoch, previous, target, keys)) },
             // The hash would not cover all revisions since the last compaction, so etcd does not keep it.
             false => Phase::drop(None),
         };
         let is_hash_due = is_hash_due(previous, target, keys);
-        self.queue.push_back(Compaction { target, previous, changes, is_hash_due, phase, wait: Wait::default() });
+        self.queue.push_back(Compaction { target, previous, is_hash_due, phase, wait: Wait::default() });
         self.scheduled = Some(target);
     }
 
@@ -220,11 +209,14 @@ impl Compactions {
     }
 
     /// The work of the running compaction so far, and in all: each revision is first found, and then removed.
-    pub(crate) fn progress(&self) -> (u64, u64) {
-        let Some(Compaction { changes, phase, .. }) = self.queue.front() else { return (0, 0) };
+    pub(crate) fn progress(&self, shared: &SharedStore) -> (u64, u64) {
+        let Some(Compaction { phase, .. }) = self.queue.front() else { return (0, 0) };
         match phase {
             Phase::Hash { .. } => (0, 0),
-            Phase::Drop { dropped, .. } => (dropped.added, 2 * dropped.added.max(*changes)),
+            Phase::Drop { next_key, dropped, .. } => {
+                let expected = dropped.added as f64 / shared.index.read().share_up_to(next_key);
+                (dropped.added, 2 * expected as u64)
+            }
             Phase::Remove { dropped, .. } => (dropped.added + dropped.taken, 2 * dropped.added),
         }
     }

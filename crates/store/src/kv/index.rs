@@ -88,6 +88,11 @@ impl Index {
         }
     }
 
+    /// About which share of the index lies up to `key`. Never 0.
+    pub(crate) fn share_up_to(&self, key: &[u8]) -> f64 {
+        self.keys.share_up_to(key)
+    }
+
     /// Applies a put. `encode` receives the new create revision and version. Returns the encoded value and, if the key
     /// existed, what it replaced.
     pub(crate) fn put(

@@ -247,6 +247,11 @@ impl KeyTable {
         stopped
     }
 
+    /// The share of the chunks up to the end of the span of `key`.
+    pub(crate) fn share_up_to(&self, key: &[u8]) -> f64 {
+        self.spans.chunks_up_to(key) as f64 / self.chunks.len() as f64
+    }
+
     /// For changes that neither create nor delete a key.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut KeyEntry> {
         self.chunks.values_mut().flat_map(|chunk| &mut chunk.entries)

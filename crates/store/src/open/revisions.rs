@@ -35,7 +35,6 @@ pub struct StoredRevisions {
 /// The index of all [`StoredRevisions`].
 pub struct StoredIndex {
     pub(super) index: Index,
-    pub(super) stored_revisions: u64,
     /// The highest main revision, or 0.
     pub(super) last_revision: i64,
 }
@@ -91,10 +90,8 @@ impl StoredRevisions {
     pub fn into_index(mut self) -> Result<StoredIndex, OpenError> {
         self.problem.map_or(Ok(()), Err)?;
         self.entries.start(&mut CallingThread, || self.batch.into_entries());
-        let batches = self.entries.finish();
-        let stored_revisions = batches.iter().map(|batch| batch.len() as u64).sum();
-        let index = build_index(&mut *self.workers, batches, self.value_bytes_max);
-        Ok(StoredIndex { index, stored_revisions, last_revision: self.last })
+        let index = build_index(&mut *self.workers, self.entries.finish(), self.value_bytes_max);
+        Ok(StoredIndex { index, last_revision: self.last })
     }
 
     fn parse(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
@@ -226,7 +223,7 @@ mod tests {
                 [StoredRevisions::new(budget, CallingThread), StoredRevisions::new(budget, ThreadForEach)]
             {
                 records.iter().for_each(|(key, value)| revisions.add(key, value));
-                let StoredIndex { index, stored_revisions, .. } = revisions.into_index().expect("they are valid");
+                let index = revisions.into_index().expect("they are valid").index;
                 let all = Interval::new(b"", &[0]);
                 assert!(index.range(&all).map(KeyEntry::key).eq(stamps.keys()));
                 for (key, expected) in &stamps {
@@ -236,7 +233,7 @@ mod tests {
                     assert!(budget < u64::MAX || entry.value().is_some() == entry.is_live());
                 }
                 let live = index.range(&all).filter(|entry| entry.is_live()).count();
-                assert_eq!((index.live_keys(), stored_revisions), (live as u64, changes as u64));
+                assert_eq!(index.live_keys(), live as u64);
                 assert_eq!(index.count(&all, Revision::after(changes + 1)).keys, live);
                 assert_eq!(index.value_bytes(), index.range(&all).map(KeyEntry::value_bytes).sum::<u64>());
                 assert!(index.value_bytes() <= budget);

@@ -6,7 +6,7 @@ use std::ops::Range;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::*;
 use kvorum_base::random::Random;
-use kvorum_store::{Progress, RangeCursor};
+use kvorum_store::{CompactionStep, Progress, RangeCursor};
 use prost::Message;
 
 use crate::support::{Commits, Harness, config};
@@ -104,4 +104,20 @@ fn counts_are_exact_across_creations_deletions_and_compactions() {
             }
         }
     }
+}
+
+#[test]
+fn a_compaction_shows_how_far_its_search_has_come_however_many_puts_a_revision_has() {
+    const KEYS: u64 = 80_000;
+    let mut store = Harness::new(config(0), Commits::Manual);
+    put(&mut store, 0..KEYS);
+    put(&mut store, 0..KEYS);
+    let compaction = Some(CompactionRequest { revision: 3, physical: false });
+    store.apply(InternalRaftRequest { compaction, ..Default::default() }).expect("applied");
+    let mut tenths = Vec::new();
+    while store.writer.compaction_step(1_000).expect("memory does not fail") != CompactionStep::Finished {
+        let (done, total) = store.writer.compaction_progress();
+        tenths.push(10 * done / total.max(1));
+    }
+    assert_eq!(BTreeSet::from_iter(&tenths).len(), 10, "{tenths:?}");
 }

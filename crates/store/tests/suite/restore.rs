@@ -235,10 +235,11 @@ fn revisions_continue_after_a_bumped_one() {
             Operation::Put { bucket: scheduled.0, key: scheduled.1, value: scheduled.2 },
         ];
         member.backend.commit(&CommitBatch { sequence: 9, operations: bump }).expect("memory does not fail");
-        let (writer, reader, restored) = open(config(budget), member.backend.clone()).expect("it can be read");
+        let (mut writer, reader, restored) = open(config(budget), member.backend.clone()).expect("it can be read");
         assert!(restored.compaction_pending);
+        writer.compaction_step(1).expect("memory does not fail");
         // The skipped revisions are no work, so they do not count for the time that is left.
-        assert_eq!(writer.compaction_progress(), (0, 6));
+        assert_eq!(writer.compaction_progress(), (1, 2));
         let mut member = Member { backend: member.backend, writer, reader };
         member.compact_fully();
         member.apply(4, &put(3, "v", 0));

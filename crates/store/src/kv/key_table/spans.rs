@@ -41,6 +41,11 @@ impl Spans {
         spans.map(|(bound, span)| (&**bound, span))
     }
 
+    /// The chunks of all spans up to and including that of `key`.
+    pub(super) fn chunks_up_to(&self, key: &[u8]) -> usize {
+        self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).map(|(_, span)| span.chunks).sum()
+    }
+
     /// The newest revision has created or deleted keys in the chunk of `key`.
     pub(super) fn note(&mut self, key: &[u8], main: i64, added: isize) {
         self.span_of(key).note(main, added);
