@@ -3,7 +3,7 @@
 //! Answers keep the order of the requests, as in etcd, unless one would hold up later ones for long. etcd's clients find the
 //! lease of an answer by its id.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
@@ -137,7 +137,7 @@ impl Stream<'_> {
         // The header has the revision from before the renewal. A watch that starts there misses no delete that the lease's
         // expiry would have caused.
         let response = LeaseKeepAliveResponse { header: core.current_header(), id, ttl: 0 };
-        self.open.push(Renewal { response, received_bytes });
+        self.open.push(Renewal { response, received_bytes, is_answered: false });
         Ok(id)
     }
 
@@ -167,48 +167,68 @@ impl Stream<'_> {
 struct Renewal {
     response: LeaseKeepAliveResponse,
     received_bytes: u64,
+    is_answered: bool,
 }
 
 /// The renewals of a stream that are not sent yet, by their numbers.
 #[derive(Default)]
 struct Order {
     next_number: u64,
-    waiting: BTreeMap<u64, Renewal>,
-    answered: BTreeMap<u64, Renewal>,
-    /// Renewals before this one were overtaken, and hold up no more answers.
-    in_order_from: u64,
+    /// The newest ones, without gaps, and how many of them are answered.
+    queue: VecDeque<Renewal>,
+    answered: usize,
+    /// Older ones, which hold up no more answers; and those of them that are answered now.
+    overtaken: BTreeMap<u64, Renewal>,
+    late: BTreeMap<u64, Renewal>,
     /// When the answers that are held up leave.
     overtake_at: Option<Instant>,
 }
 
 impl Order {
     fn count(&self) -> usize {
-        self.waiting.len() + self.answered.len()
+        self.queue.len() + self.overtaken.len() + self.late.len()
+    }
+
+    fn first_queued(&self) -> u64 {
+        self.next_number - self.queue.len() as u64
     }
 
     fn push(&mut self, renewal: Renewal) {
-        self.waiting.insert(self.next_number, renewal);
+        self.queue.push_back(renewal);
         self.next_number += 1;
     }
 
     fn answer(&mut self, number: u64, ttl: i64) {
-        let mut renewal = self.waiting.remove(&number).expect("a renewal is answered once");
+        let renewal = if let Some(position) = number.checked_sub(self.first_queued()) {
+            self.answered += 1;
+            &mut self.queue[position as usize]
+        } else {
+            self.late.entry(number).or_insert(self.overtaken.remove(&number).expect("a renewal is answered once"))
+        };
+        assert!(!renewal.is_answered, "a renewal is answered once");
+        renewal.is_answered = true;
         renewal.response.ttl = ttl;
-        self.answered.insert(number, renewal);
     }
 
     fn take_ready(&mut self, now: Instant, is_last: bool) -> Vec<Renewal> {
-        if (is_last || self.overtake_at.is_some_and(|time| time <= now))
-            && let Some((last, _)) = self.answered.last_key_value()
-        {
-            self.in_order_from = *last;
+        let overtakes = is_last || self.overtake_at.is_some_and(|time| time <= now);
+        let mut ready: Vec<Renewal> = std::mem::take(&mut self.late).into_values().collect();
+        while self.answered > 0 && (overtakes || self.queue[0].is_answered) {
+            let number = self.first_queued();
+            let renewal = self.queue.pop_front().expect("it has an answered one");
+            if renewal.is_answered {
+                self.answered -= 1;
+                ready.push(renewal);
+            } else {
+                self.overtaken.insert(number, renewal);
+            }
         }
-        let gap = self.waiting.range(self.in_order_from..).next().map_or(u64::MAX, |(number, _)| *number);
-        let held = self.answered.split_off(&gap);
-        let ready = std::mem::replace(&mut self.answered, held);
-        self.overtake_at =
-            (!self.answered.is_empty()).then(|| self.overtake_at.unwrap_or(now + RENEWAL_ORDER_PATIENCE));
-        ready.into_values().collect()
+        // A burst must not keep its memory, which no limit counts any longer.
+        if self.queue.capacity() > 4 * self.queue.len() + RENEWALS_PER_GROUP {
+            self.queue.shrink_to(2 * self.queue.len());
+        }
+        self.overtake_at = (self.answered > 0).then(|| self.overtake_at.unwrap_or(now + RENEWAL_ORDER_PATIENCE));
+        ready
     }
 }
 
@@ -232,5 +252,14 @@ mod tests {
         assert_eq!(answer(None, later), [3]);
         assert_eq!(answer(Some(4), later), [4], "an overtaken renewal holds up nothing");
         assert_eq!(answer(Some(2), later), [2]);
+    }
+
+    #[test]
+    fn a_burst_leaves_no_memory_behind() {
+        let mut order = Order::default();
+        (0..=10_000).for_each(|_| order.push(Renewal::default()));
+        (0..10_000).for_each(|number| order.answer(number, 1));
+        assert_eq!(order.take_ready(Instant::now(), false).len(), 10_000);
+        assert!(order.count() == 1 && order.queue.capacity() <= RENEWALS_PER_GROUP);
     }
 }
