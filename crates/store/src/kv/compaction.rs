@@ -49,6 +49,8 @@ enum Phase {
     },
     Drop {
         next_key: Box<[u8]>,
+        /// The most that the index has had: those behind the search shrink with their deleted keys.
+        chunks: usize,
         dropped: Dropped,
         hash: Option<u32>,
     },
@@ -174,7 +176,7 @@ impl Dropped {
 
 impl Phase {
     fn drop(hash: Option<u32>) -> Self {
-        Self::Drop { next_key: Box::default(), dropped: Dropped::default(), hash }
+        Self::Drop { next_key: Box::default(), chunks: 0, dropped: Dropped::default(), hash }
     }
 }
 
@@ -213,9 +215,10 @@ impl Compactions {
         let Some(Compaction { phase, .. }) = self.queue.front() else { return (0, 0) };
         match phase {
             Phase::Hash { .. } => (0, 0),
-            Phase::Drop { next_key, dropped, .. } => {
-                let expected = dropped.added as f64 / shared.index.read().share_up_to(next_key);
-                (dropped.added, 2 * expected as u64)
+            Phase::Drop { next_key, chunks, dropped, .. } => {
+                let searched = chunks.saturating_sub(shared.index.read().chunks_after(next_key)).max(1);
+                let expected = dropped.added * *chunks as u64 / searched as u64;
+                (dropped.added, 2 * expected)
             }
             Phase::Remove { dropped, .. } => (dropped.added + dropped.taken, 2 * dropped.added),
         }
@@ -277,7 +280,7 @@ impl Compactions {
                 }
                 Ok((Quick, None))
             }
-            Phase::Drop { next_key, dropped, hash } => {
+            Phase::Drop { next_key, chunks, dropped, hash } => {
                 let mut index = shared.index.write();
                 let purged = shared.purged_revision();
                 if purged < target {
@@ -290,6 +293,7 @@ impl Compactions {
                         return Ok((CutOff, None));
                     }
                 }
+                *chunks = index.chunks().max(*chunks);
                 let mut run = Vec::new();
                 let resume = index.compact(next_key, limit, target, &mut |stamp| {
                     run.push((stamp.revision, stamp.is_tombstone()));

@@ -88,9 +88,14 @@ impl Index {
         }
     }
 
-    /// About which share of the index lies up to `key`. Never 0.
-    pub(crate) fn share_up_to(&self, key: &[u8]) -> f64 {
-        self.keys.share_up_to(key)
+    /// A measure of the time that a walk through the index takes.
+    pub(crate) fn chunks(&self) -> usize {
+        self.keys.chunks()
+    }
+
+    /// About how many of them come after `key`.
+    pub(crate) fn chunks_after(&self, key: &[u8]) -> usize {
+        self.keys.chunks_after(key)
     }
 
     /// Applies a put. `encode` receives the new create revision and version. Returns the encoded value and, if the key

@@ -247,9 +247,13 @@ impl KeyTable {
         stopped
     }
 
-    /// The share of the chunks up to the end of the span of `key`.
-    pub(crate) fn share_up_to(&self, key: &[u8]) -> f64 {
-        self.spans.chunks_up_to(key) as f64 / self.chunks.len() as f64
+    pub(crate) fn chunks(&self) -> usize {
+        self.chunks.len()
+    }
+
+    /// Without those in the span of `key`.
+    pub(crate) fn chunks_after(&self, key: &[u8]) -> usize {
+        self.spans.chunks_after(key)
     }
 
     /// For changes that neither create nor delete a key.

@@ -107,17 +107,26 @@ fn counts_are_exact_across_creations_deletions_and_compactions() {
 }
 
 #[test]
-fn a_compaction_shows_how_far_its_search_has_come_however_many_puts_a_revision_has() {
+fn a_compaction_shows_how_far_it_has_come_whether_keys_were_overwritten_or_deleted() {
     const KEYS: u64 = 80_000;
-    let mut store = Harness::new(config(0), Commits::Manual);
-    put(&mut store, 0..KEYS);
-    put(&mut store, 0..KEYS);
-    let compaction = Some(CompactionRequest { revision: 3, physical: false });
-    store.apply(InternalRaftRequest { compaction, ..Default::default() }).expect("applied");
-    let mut tenths = Vec::new();
-    while store.writer.compaction_step(1_000).expect("memory does not fail") != CompactionStep::Finished {
-        let (done, total) = store.writer.compaction_progress();
-        tenths.push(10 * done / total.max(1));
+    for deletes in [false, true] {
+        let mut store = Harness::new(config(0), Commits::Manual);
+        put(&mut store, 0..KEYS);
+        match deletes {
+            true => delete(&mut store, &(0..KEYS)),
+            false => put(&mut store, 0..KEYS),
+        }
+        put(&mut store, 0..1);
+        let compaction = Some(CompactionRequest { revision: 4, physical: false });
+        store.apply(InternalRaftRequest { compaction, ..Default::default() }).expect("applied");
+        let mut tenths = Vec::new();
+        while store.writer.compaction_step(1_000).expect("memory does not fail") != CompactionStep::Finished {
+            let (done, total) = store.writer.compaction_progress();
+            tenths.extend((done > 0).then(|| 10 * done / total));
+        }
+        // The search is the first half.
+        let steps = [0, 1, 2, 3, 4].map(|tenth| tenths.iter().filter(|shown| **shown == tenth).count());
+        let search: usize = steps.iter().sum();
+        assert!(steps.iter().all(|count| *count > search / 10), "deletes: {deletes}, {steps:?}");
     }
-    assert_eq!(BTreeSet::from_iter(&tenths).len(), 10, "{tenths:?}");
 }

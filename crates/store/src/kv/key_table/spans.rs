@@ -41,9 +41,9 @@ impl Spans {
         spans.map(|(bound, span)| (&**bound, span))
     }
 
-    /// The chunks of all spans up to and including that of `key`.
-    pub(super) fn chunks_up_to(&self, key: &[u8]) -> usize {
-        self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).map(|(_, span)| span.chunks).sum()
+    /// The chunks of the spans after that of `key`.
+    pub(super) fn chunks_after(&self, key: &[u8]) -> usize {
+        self.from(key).skip(1).map(|(_, span)| span.chunks).sum()
     }
 
     /// The newest revision has created or deleted keys in the chunk of `key`.
