@@ -5,6 +5,7 @@
 //! of all content so far. If the lengths differ, a bare LZ4 block without a dictionary follows, otherwise the content. The last block
 //! is empty.
 
+use std::fmt::Display;
 use std::io::{self, BufRead, Read, Write};
 
 const CONTENT_BYTES_MAX: usize = 256 * 1024;
@@ -87,7 +88,7 @@ impl<'s> BlockReader<'s> {
         self.stream.read_exact(header.as_flattened_mut())?;
         let [content_bytes, stored_bytes, crc] = header.map(u32::from_le_bytes);
         if content_bytes as usize > CONTENT_BYTES_MAX || stored_bytes > content_bytes {
-            return Err(io::Error::other("a block has an invalid length"));
+            return Err(damaged("invalid length"));
         }
         self.content.resize(content_bytes as usize, 0);
         let mut length = self.content.len();
@@ -96,16 +97,23 @@ impl<'s> BlockReader<'s> {
         } else {
             self.compressed.resize(stored_bytes as usize, 0);
             self.stream.read_exact(&mut self.compressed)?;
-            length = lz4_flex::block::decompress_into(&self.compressed, &mut self.content).map_err(io::Error::other)?;
+            length = lz4_flex::block::decompress_into(&self.compressed, &mut self.content).map_err(damaged)?;
         }
         self.crc = crc32c::crc32c_append(self.crc, &self.content);
         if length != self.content.len() || crc != self.crc {
-            return Err(io::Error::other("a block does not match its checksum"));
+            return Err(damaged("wrong checksum"));
         }
         self.consumed = 0;
         self.has_ended = self.content.is_empty();
         Ok(())
     }
+}
+
+fn damaged(detail: impl Display) -> io::Error {
+    io::Error::other(format!(
+        "the leader's database arrived damaged ({detail}). This member's data are unchanged, and the leader will send it \
+         again. If this repeats, check the network and any proxy between the two, and the memory of both machines"
+    ))
 }
 
 impl BufRead for BlockReader<'_> {
