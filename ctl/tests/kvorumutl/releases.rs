@@ -5,7 +5,8 @@ use kvorum_interop::year::Programs;
 
 fn releases() -> Vec<Release> {
     let all = Release::all();
-    assert!(all.iter().map(|release| &release.commit).take(3).eq(["f1c0894", "966bc37", "49e52aa5"]), "{all:?}");
+    let released = ["f1c0894", "966bc37", "49e52aa5", "6107341b"];
+    assert!(all.iter().map(|release| &release.commit).take(4).eq(released), "{all:?}");
     assert!(all.iter().map(|release| release.number).eq(1..=all.len()), "the data of a release are missing: {all:?}");
     all
 }

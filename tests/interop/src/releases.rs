@@ -59,6 +59,11 @@ impl Release {
         Release::all().pop().expect("the data of the releases are committed")
     }
 
+    /// The last release whose members speak only etcd's peer protocol.
+    pub fn last_without_extensions() -> Release {
+        Release::of_commit("49e52aa5")
+    }
+
     /// The release with this commit, or else the one that follows all others.
     pub fn of_commit(commit: &str) -> Release {
         let all = Release::all();

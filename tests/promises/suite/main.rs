@@ -17,6 +17,7 @@ mod forms;
 mod edges;
 mod lists;
 mod release_49e52aa5;
+mod release_6107341b;
 mod release_966bc37;
 mod release_f1c0894_client;
 mod release_f1c0894_server;
@@ -41,4 +42,9 @@ fn a_program_of_966bc37_works() {
 #[test]
 fn a_program_of_49e52aa5_works() {
     run(async { release_49e52aa5::run(Folder::new().path()).await.expect("the program succeeds") });
+}
+
+#[test]
+fn a_program_of_6107341b_works() {
+    run(async { release_6107341b::run(Folder::new().path()).await.expect("the program succeeds") });
 }

@@ -8,7 +8,7 @@ use kvorum_interop::year::Programs;
 
 const USAGE: &str = "usage: cargo run -p kvorum-interop --bin interop-release -- COMMAND
 
-  build                  build the previous release from the git history, which tests otherwise do when they need it
+  build                  build the releases that tests run from the git history, which they otherwise do when needed
   store COMMIT [FOLDER]  write the data of this release to tests/interop/releases, with the programs in FOLDER or
                          with those built from the commit";
 
@@ -26,7 +26,11 @@ async fn main() -> ExitCode {
 
 async fn run(arguments: &[&str]) -> Result<(), String> {
     match arguments {
-        ["build"] => println!("{}", Release::previous().programs()?.server.display()),
+        ["build"] => {
+            for release in [Release::last_without_extensions(), Release::previous()] {
+                println!("{}", release.programs()?.server.display());
+            }
+        }
         ["store", commit, folder @ ..]
             if folder.len() <= 1 && commit.chars().all(|digit| digit.is_ascii_hexdigit()) =>
         {

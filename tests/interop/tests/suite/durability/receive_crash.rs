@@ -114,7 +114,7 @@ async fn a_follower_is_killed_while_it_applies_a_database_snapshot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_follower_is_killed_while_it_saves_a_database_file() {
     let Some(programs) = Programs::find() else { return };
-    let Some(sender_of_files) = tools::or_skip(Release::of_commit("49e52aa5").programs()) else { return };
+    let Some(sender_of_files) = tools::or_skip(Release::last_without_extensions().programs()) else { return };
     kill_at_each_step(&programs, &sender_of_files.server, FILE_STEPS).await;
 }
 
