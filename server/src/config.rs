@@ -260,7 +260,19 @@ impl Command {
 
 /// Parses a command line (without the program name) and the environment.
 pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<Command, Failure> {
-    kvorum_config::parse(arguments, environment).map(Command::new)
+    parse_for_start(arguments, environment).map(Command::new).map_err(|rejection| rejection.failure)
+}
+
+/// Parses the settings of a start, with the checks that only the server can make.
+#[doc(hidden)]
+#[allow(clippy::result_large_err, reason = "a process parses its settings once")]
+pub fn parse_for_start(
+    arguments: &[String],
+    environment: &[(String, String)],
+) -> Result<kvorum_config::Command, Rejection> {
+    let check_archive =
+        |config: &Grouped| crate::start::archive::destination(config).map(drop).map_err(|error| format!("{error:#}"));
+    parse_with_mistake(arguments, environment, check_archive)
 }
 
 /// Parses the content of a configuration file; `path` is only used in messages.

@@ -1,7 +1,7 @@
 //! Starts a member: opens its ports, recovers its data from disk, elects it if it is alone, and then starts its
 //! threads.
 
-mod archive;
+pub(crate) mod archive;
 mod blocking;
 #[doc(hidden)]
 pub mod check;

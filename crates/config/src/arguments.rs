@@ -1,4 +1,4 @@
-//! Parses the command line and the `ETCD_*` variables into one value per flag, by the rules of Go's `flag` package and
+//! Parses the command line and the environment variables into one value per flag, by the rules of Go's `flag` package and
 //! etcd's environment. It knows the types of the values, but not their meaning.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::flags::{self, FLAGS, Flag, Kind, ValueError};
 use super::gates::GateSettings;
 use super::old_names::{self, OldName};
-use super::packages::is_package;
+use super::packages::names_package;
+use super::variable_names::{BORROWING_FLAGS, etcd_name, is_flag_of_etcd, kvorum_name, variable_of};
 use super::{ConfigError, Failure, Mistake, Notice};
 use kvorum_base::golang::{self, NumberError, NumberErrorReason, quote};
 use kvorum_base::urls::{self, Url};
@@ -56,6 +57,8 @@ pub(super) struct Values {
     pub old_names: Vec<OldName>,
     /// Variables and settings of a file with such a name, and their values. They are not applied yet.
     pub leftovers: Vec<(OldName, String)>,
+    /// The values of [borrowed variables](super::borrowed), by the names of their flags. They are not applied yet.
+    pub borrowed: BTreeMap<&'static str, String>,
     /// The first argument that is not a flag, if any.
     pub stray: Option<String>,
 }
@@ -64,7 +67,14 @@ impl Values {
     /// All flags at their defaults.
     pub fn defaults() -> Values {
         let values = FLAGS.iter().map(|flag| (flag.name, default_of(flag))).collect();
-        Values { values, given: BTreeSet::new(), old_names: Vec::new(), leftovers: Vec::new(), stray: None }
+        Values {
+            values,
+            given: BTreeSet::new(),
+            old_names: Vec::new(),
+            leftovers: Vec::new(),
+            borrowed: BTreeMap::new(),
+            stray: None,
+        }
     }
 
     /// Parses a command line without the program name. The error is `None` if help was requested.
@@ -125,43 +135,40 @@ impl Values {
         environment: &[(String, String)],
         notices: &mut Vec<Notice>,
     ) -> Result<(), Failure> {
-        let (packages, environment): (Vec<_>, Vec<_>) =
-            environment.iter().partition(|(name, value)| name == "ETCD_ARCHIVE" && is_package(value));
-        for (name, _) in packages {
-            let message = "ignored a variable that names a package; to keep an archive there, use --archive";
-            notices.push(Notice::new(Level::Warn, message, vec![("environment-variable", LogValue::text(name))]));
-        }
-        let shadowed: BTreeSet<String> = self.given.iter().map(|name| variable_of(name)).collect();
+        let value_of = |variable: &str| {
+            environment.iter().find(|(name, value)| name == variable && !value.is_empty()).map(|(_, value)| value)
+        };
+        // A flag of etcd conflicts with its variable. A flag of Kvorum overrides it.
+        let shadowed: BTreeSet<String> =
+            self.given.iter().filter(|name| is_flag_of_etcd(name)).map(|name| etcd_name(name)).collect();
         let mut used = BTreeSet::new();
         let mut invalid = None;
-        let mut in_name_order: Vec<&'static Flag> = FLAGS.iter().collect();
+
+        let mut in_name_order: Vec<&'static Flag> = FLAGS.iter().filter(|flag| !self.is_given(flag.name)).collect();
         in_name_order.sort_by_key(|flag| flag.name);
         for flag in in_name_order {
             let variable = variable_of(flag.name);
-            let value = environment.iter().find(|(name, value)| *name == variable && !value.is_empty());
-            let Some((_, value)) = value.filter(|_| !shadowed.contains(&variable)) else { continue };
-            used.insert(variable.clone());
+            let Some(value) = value_of(&variable).filter(|value| !names_package(flag, value)) else { continue };
             match self.set(flag, value) {
-                Ok(()) => {
-                    let shown = if SECRETS.contains(&flag.name) { HIDDEN } else { value };
-                    notices.push(Notice::new(
-                        Level::Info,
-                        "recognized and used environment variable",
-                        vec![("variable-name", LogValue::text(&variable)), ("variable-value", LogValue::text(shown))],
-                    ));
-                }
+                Ok(()) => notices.push(used_variable(&variable, flag, value)),
                 Err(reason) => invalid = Some(format!("invalid value {} for {variable}: {reason}", quote(value))),
             }
+            used.insert(variable);
+        }
+
+        for name in BORROWING_FLAGS {
+            let variable = etcd_name(name);
+            let Some(value) = value_of(&variable) else { continue };
+            self.borrowed.insert(name, value.clone());
+            used.insert(variable);
         }
         for old in old_names::all() {
-            let variable = variable_of(old.name);
-            let Some((_, value)) = environment.iter().find(|(name, value)| *name == variable && !value.is_empty())
-            else {
-                continue;
-            };
-            used.insert(variable.clone());
+            let variable = etcd_name(old.name);
+            let Some(value) = value_of(&variable) else { continue };
             self.leftovers.push((old, value.clone()));
+            used.insert(variable);
         }
+
         for (name, _) in environment.iter().filter(|(name, _)| !used.contains(name)) {
             if shadowed.contains(name) {
                 return Err(Failure::Fatal {
@@ -174,6 +181,8 @@ impl Values {
                 // Its value may be a secret of another program.
                 let fields = vec![("environment-variable", LogValue::text(name))];
                 notices.push(Notice::new(Level::Warn, "unrecognized environment variable", fields));
+            } else if let Some(flag) = FLAGS.iter().find(|flag| kvorum_name(flag.name) == *name) {
+                notices.extend(value_of(name).map(|value| unused_variable(name, flag, value)));
             }
         }
         match invalid {
@@ -295,14 +304,24 @@ impl Values {
     }
 }
 
-/// The variable for a flag: `--foo-bar` becomes `ETCD_FOO_BAR`.
-pub(super) fn variable_of(flag_name: &str) -> String {
-    format!("ETCD_{}", flag_name.replace('-', "_").to_ascii_uppercase())
+/// etcd's log line about a variable that has set a flag.
+pub(super) fn used_variable(variable: &str, flag: &Flag, value: &str) -> Notice {
+    let shown = if SECRETS.contains(&flag.name) { HIDDEN } else { value };
+    let fields = vec![("variable-name", LogValue::text(variable)), ("variable-value", LogValue::text(shown))];
+    Notice::new(Level::Info, "recognized and used environment variable", fields)
 }
 
-/// Whether an environment variable sets a flag.
-pub fn is_variable(name: &str) -> bool {
-    FLAGS.iter().any(|flag| variable_of(flag.name) == name)
+/// The warning about a `KVORUM_*` variable that has the name of a flag, but has not set it.
+fn unused_variable(variable: &str, flag: &Flag, value: &str) -> Notice {
+    let reason = if is_flag_of_etcd(flag.name) {
+        format!("the variable for --{} is {}", flag.name, etcd_name(flag.name))
+    } else if names_package(flag, value) {
+        "it names a package".to_owned()
+    } else {
+        format!("--{} has precedence", flag.name)
+    };
+    let fields = vec![("environment-variable", LogValue::text(variable)), ("ignored-because", LogValue::Text(reason))];
+    Notice::new(Level::Warn, "ignored an environment variable", fields)
 }
 
 fn wrong_kind(name: &str, value: &Value) -> ! {
@@ -410,11 +429,5 @@ mod tests {
         let environment = [("ETCD_DISCOVERY_PASSWORD".to_owned(), "secret".to_owned())];
         Values::defaults().read_environment(&environment, &mut notices).expect("a valid variable");
         assert!(notices.len() == 1 && !format!("{notices:?}").contains("secret"), "{notices:?}");
-    }
-
-    #[test]
-    fn variable_names() {
-        assert_eq!(variable_of("listen-client-urls"), "ETCD_LISTEN_CLIENT_URLS");
-        assert_eq!(variable_of("test.outputdir"), "ETCD_TEST.OUTPUTDIR");
     }
 }

@@ -55,6 +55,26 @@ pub(super) fn apply(values: &mut Values) -> Result<(), ConfigError> {
     check_certificate_exists(&folder, &member)
 }
 
+/// Whether etcd's flags give one of the ports a certificate.
+pub(super) fn has_other_tls(values: &Values) -> bool {
+    let has_tls =
+        |prefix| !values.text(&format!("{prefix}cert-file")).is_empty() || values.bool(&format!("{prefix}auto-tls"));
+    has_tls("") || has_tls("peer-")
+}
+
+/// Whether the files that [`apply`] has chosen can be opened.
+pub(super) fn check_files(values: &Values) -> Result<(), ConfigError> {
+    if values.text("certs-dir").is_empty() {
+        return Ok(());
+    }
+    for path in ["cert-file", "key-file", "trusted-ca-file"].map(|name| values.text(name)) {
+        if let Err(reason) = std::fs::File::open(&path) {
+            return error(format!("open {path}: {}", golang::io_error_text(&reason)));
+        }
+    }
+    Ok(())
+}
+
 fn secure_urls(values: &mut Values) -> Result<(), ConfigError> {
     let secured = |urls: &str| urls.replace("http://", "https://");
     for name in URL_FLAGS {

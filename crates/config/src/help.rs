@@ -31,6 +31,7 @@ Usage:
     Show all flags with their defaults.
 
 Each flag can also be set by an environment variable (ETCD_DATA_DIR for --data-dir), or all of them in a file (--config-file).
+The variables of the flags that etcd lacks begin with KVORUM_ (KVORUM_CERTS_DIR for --certs-dir).
 ";
 
 /// The sections of the help, in order.

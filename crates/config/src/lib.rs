@@ -1,14 +1,15 @@
-//! The configuration of a member, read from the command line and `ETCD_*` variables, or from a file. Flags, defaults,
+//! The configuration of a member, read from the command line and environment variables, or from a file. Flags, defaults,
 //! checks and messages are those of etcd 3.7.1.
 //!
 //! `types` has the settings, `parsing` makes them, and `validation` checks them.
 //!
-//! This crate starts nothing and changes nothing. It reads only the file of `--config-file`, the names in
+//! This crate starts nothing and changes nothing. It reads only the file of `--config-file`, the folder of
 //! `--certs-dir`, the machine's address and memory if a default depends on them, and what the machine permits if a
 //! setting of an older etcd does.
 
 mod archive;
 mod arguments;
+mod borrowed;
 mod certs_dir;
 mod default_host;
 mod describe;
@@ -30,6 +31,7 @@ mod parsing;
 mod tls;
 mod types;
 mod validation;
+mod variable_names;
 mod yaml;
 
 use std::time::Duration;
@@ -40,7 +42,8 @@ use arguments::Values;
 
 pub use crate::limits::{BufferLimits, ConnectionLimits, CopyLimits, ProposalLimits};
 pub use archive::ArchiveConfig;
-pub use arguments::{is_variable, without_secrets};
+pub use arguments::without_secrets;
+pub use borrowed::StartCheck;
 pub use discovery::{DiscoveryConfig, DiscoveryService, DiscoveryTls};
 pub use gates::FeatureGates;
 pub use help::{USAGE, flags_text, manual_page, version_text};
@@ -50,6 +53,7 @@ pub use kvorum_telemetry::traces::TracesConfig;
 pub use parsing::{Command, parse, parse_text, parse_with_mistake};
 pub use tls::is_secure;
 pub use types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig, RequestsConfig, StoreConfig};
+pub use variable_names::is_variable;
 
 const DEFAULT_NAME: &str = "default";
 const DEFAULT_INITIAL_CLUSTER: &str = "default=http://localhost:2380";

@@ -1,12 +1,19 @@
-//! Recognizes the name of a download in `ETCD_ARCHIVE`, where scripts that install etcd keep it.
+//! Recognizes the name of a download in `ETCD_ARCHIVE` or `KVORUM_ARCHIVE`, where installation scripts keep it.
+//! Such a name is also a valid name of a folder, so the member would start and write its archive there.
 
 use std::path::Path;
 
+use super::flags::Flag;
+
 const ENDINGS: [&str; 9] = [".tar", ".tar.gz", ".tgz", ".tar.xz", ".tar.bz2", ".tar.zst", ".zip", ".deb", ".rpm"];
+
+pub(super) fn names_package(flag: &Flag, value: &str) -> bool {
+    flag.name == "archive" && is_package(value)
+}
 
 /// Whether a value names a package rather than a place for backups. An existing folder and the URL of a store keep
 /// their meaning, whatever their ending.
-pub(super) fn is_package(value: &str) -> bool {
+fn is_package(value: &str) -> bool {
     let lowercase = value.to_ascii_lowercase();
     let has_ending = ENDINGS.iter().any(|ending| lowercase.ends_with(ending));
     match lowercase.split_once("://") {

@@ -16,8 +16,8 @@ use super::types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig,
 use super::{
     AutoCompaction, ClusterState, ConfigError, ConnectionLimits, CopyLimits, DEFAULT_CATCHUP_ENTRIES,
     DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, DEFAULT_QUOTA_BYTES, DEFAULT_SNAPSHOT_COUNT, DiscoveryConfig, Failure,
-    Mistake, Notice, ProposalLimits, Rejection, TracesConfig, WATCH_PROGRESS_INTERVAL_MIN, archive, certs_dir,
-    default_host, duration, error, file, leftovers, limits, logging, nonzero_or, notices, tls,
+    Mistake, Notice, ProposalLimits, Rejection, StartCheck, TracesConfig, WATCH_PROGRESS_INTERVAL_MIN, archive,
+    borrowed, certs_dir, default_host, duration, error, file, leftovers, limits, logging, nonzero_or, notices, tls,
 };
 
 /// Largest configuration file. Anything larger is another file, such as a snapshot.
@@ -36,11 +36,16 @@ pub enum Command {
 
 /// Parses a command line (without the program name) and the environment.
 pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<Command, Failure> {
-    parse_with_mistake(arguments, environment).map_err(|rejection| rejection.failure)
+    parse_with_mistake(arguments, environment, |_| Ok(())).map_err(|rejection| rejection.failure)
 }
 
-/// Like [`parse`], for a caller that gives advice.
-pub fn parse_with_mistake(arguments: &[String], environment: &[(String, String)]) -> Result<Command, Rejection> {
+/// Like [`parse`], for a caller that gives advice. `start_check` helps to find the `ETCD_*` variables of Kvorum's own
+/// flags that would stop the start, and are therefore ignored.
+pub fn parse_with_mistake(
+    arguments: &[String],
+    environment: &[(String, String)],
+    start_check: StartCheck,
+) -> Result<Command, Rejection> {
     let mut values = Values::defaults();
     match values.read_arguments(arguments) {
         Ok(()) => {}
@@ -72,6 +77,7 @@ pub fn parse_with_mistake(arguments: &[String], environment: &[(String, String)]
         !special
     });
     values.read_environment(&environment, &mut notices)?;
+    notices.extend(borrowed::apply(&mut values, start_check));
     finish(values, &file::FileOnlySettings::default(), notices)
 }
 

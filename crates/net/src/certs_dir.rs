@@ -8,6 +8,9 @@ use std::path::{Path, PathBuf};
 /// ports, so a user could otherwise act as a member.
 pub const MEMBER_MARK: &str = "member.kvorum.invalid";
 
+/// The name of every authority that `kvorumutl certs` makes begins with this, so each certificate that it signs has it.
+pub const AUTHORITY_PREFIX: &str = "kvorum-ca-";
+
 /// Whom a certificate is for. `Display` is the name of its files without the extension.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Holder {
@@ -63,6 +66,16 @@ impl CertsDir {
 
     pub fn key(&self, holder: &Holder) -> PathBuf {
         self.0.join(format!("{holder}.key"))
+    }
+
+    /// Whether `kvorumutl certs` has made this folder. Folders of other origins can have the same file names.
+    pub fn is_from_kvorumutl(&self) -> bool {
+        let holders = self.holders().unwrap_or_default();
+        let paths = holders.iter().map(|holder| self.certificate(holder)).chain([self.authorities()]);
+        let mut certificates =
+            paths.filter_map(|path| std::fs::read(path).ok()).flat_map(|file| crate::pem::blocks(&file));
+        certificates
+            .any(|block| block.content.windows(AUTHORITY_PREFIX.len()).any(|part| part == AUTHORITY_PREFIX.as_bytes()))
     }
 
     /// Those who have a certificate here, sorted.

@@ -2,6 +2,7 @@
 //!
 //! A flag on the command line overrides `KVORUMCTL_<FLAG>`, which overrides `ETCDCTL_<FLAG>`. As in etcdctl, it is an error to
 //! set a flag both on the command line and as `ETCDCTL_<FLAG>`, and unknown variables with these prefixes cause a warning.
+//! A flag that etcdctl lacks has no `ETCDCTL_` name, except for the two in [`BORROWING_FLAGS`].
 
 use std::collections::HashSet;
 use std::path::PathBuf;
@@ -93,6 +94,18 @@ pub const FLAGS: &[Flag] = &[
     DISCOVERY_SRV,
     DISCOVERY_SRV_NAME,
 ];
+
+/// The flags of etcdctl 3.7. Add a name only when etcdctl has that flag: scripts keep their own values in other
+/// `ETCDCTL_` variables.
+#[rustfmt::skip]
+const FLAGS_OF_ETCDCTL: &[&str] = &[
+    "endpoints", "debug", "write-out", "hex", "dial-timeout", "command-timeout", "keepalive-time", "keepalive-timeout",
+    "max-request-bytes", "max-recv-bytes", "insecure-transport", "insecure-discovery", "insecure-skip-tls-verify",
+    "cert", "key", "cacert", "auth-jwt-token", "user", "password", "discovery-srv", "discovery-srv-name",
+];
+
+/// The flags that etcdctl lacks, but that an earlier release read from `ETCDCTL_` variables. Never add to this list.
+const BORROWING_FLAGS: [&Flag; 2] = [&CERTS_DIR, &CERTS_USER];
 
 /// As in Go's gRPC. Members may be set to disconnect clients that ping more often than etcdctl does.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
@@ -412,6 +425,50 @@ fn variable_name(flag: &Flag) -> String {
     flag.name.to_uppercase().replace('-', "_")
 }
 
+fn has_variable(flag: &Flag, prefix: &str) -> bool {
+    prefix == KVORUMCTL_PREFIX || FLAGS_OF_ETCDCTL.contains(&flag.name)
+}
+
+/// Applies the `ETCDCTL_` variables of [`BORROWING_FLAGS`], and returns a warning for each that it ignores.
+///
+/// They may belong to a script that was written for etcdctl, so they are ignored if the command cannot connect with
+/// them. A folder from `kvorumutl certs` is meant for this tool, though: without other TLS files it always counts,
+/// because the command would otherwise send its data unencrypted, or act as another user.
+fn apply_borrowed(parsed: &mut Parsed, environment: &[(String, String)]) -> Vec<String> {
+    let warning = |name: &str, reason: &str| format!("Warning: ignored the environment variable {name}: {reason}");
+    let mut warnings = Vec::new();
+    let mut changed = parsed.clone();
+    let mut applied = Vec::new();
+    for flag in BORROWING_FLAGS {
+        let name = format!("{ETCDCTL_PREFIX}{}", variable_name(flag));
+        let Some((_, value)) = environment.iter().find(|(other, value)| *other == name && !value.is_empty()) else {
+            continue;
+        };
+        if parsed.is_given(flag) {
+            warnings
+                .push(warning(&name, &format!("--{} or its {KVORUMCTL_PREFIX} variable has precedence", flag.name)));
+        } else if changed.set(flag, value).is_ok() {
+            applied.push(name);
+        }
+    }
+    if applied.is_empty() {
+        return warnings;
+    }
+
+    let has_other_files = [&CERT, &KEY, &CACERT].iter().any(|flag| parsed.is_given(flag));
+    let is_meant = || !has_other_files && CertsDir::new(changed.value(&CERTS_DIR)).is_from_kvorumutl();
+    match check_tls_files(&changed) {
+        Err(failure) if !is_meant() => warnings.extend(applied.iter().map(|name| warning(name, &failure.message))),
+        _ => *parsed = changed,
+    }
+    warnings
+}
+
+fn check_tls_files(parsed: &Parsed) -> Result<(), Failure> {
+    let [certificate, key, authorities] = tls_paths(parsed, &parsed.value(&ENDPOINTS).into_addresses())?;
+    TlsFiles { certificate, key, authorities, ..TlsFiles::default() }.load().map(drop)
+}
+
 /// Adds flags from the environment. Also returns warnings about unknown and invalid variables.
 fn with_environment(parsed: &Parsed, environment: &[(String, String)]) -> Result<(Parsed, Vec<String>), Failure> {
     let mut parsed = parsed.clone();
@@ -419,7 +476,7 @@ fn with_environment(parsed: &Parsed, environment: &[(String, String)]) -> Result
     let mut warnings = Vec::new();
     // KVORUMCTL_ comes last, so that it overrides ETCDCTL_.
     for prefix in [ETCDCTL_PREFIX, KVORUMCTL_PREFIX] {
-        for flag in FLAGS.iter().filter(|flag| !given.contains(flag.name)) {
+        for flag in FLAGS.iter().filter(|flag| has_variable(flag, prefix) && !given.contains(flag.name)) {
             let name = format!("{prefix}{}", variable_name(flag));
             let value = environment.iter().find(|(other, value)| *other == name && !value.is_empty());
             if let Some((_, value)) = value {
@@ -431,10 +488,15 @@ fn with_environment(parsed: &Parsed, environment: &[(String, String)]) -> Result
             }
         }
     }
+    warnings.extend(apply_borrowed(&mut parsed, environment));
+
     for (name, _) in environment {
         for prefix in [ETCDCTL_PREFIX, KVORUMCTL_PREFIX] {
             let Some(rest) = name.strip_prefix(prefix) else { continue };
-            let flag = FLAGS.iter().find(|flag| variable_name(flag) == rest);
+            if BORROWING_FLAGS.iter().any(|flag| variable_name(flag) == rest) {
+                continue;
+            }
+            let flag = FLAGS.iter().find(|flag| has_variable(flag, prefix) && variable_name(flag) == rest);
             if prefix == ETCDCTL_PREFIX && flag.is_some_and(|flag| given.contains(flag.name)) {
                 let text = format!("the variable {name} and its flag are both given: take one of them away");
                 return Err(Failure::new(EXIT_ERROR, text));

@@ -246,3 +246,33 @@ fn mirror_to_a_destination_with_tls() {
     let _mirror = source.spawn(&replace_folder(destination.files.path(), &line));
     assert_eq!(watch.next_lines(3), ["PUT", "a", "1"]);
 }
+
+#[test]
+fn variables_of_a_script_for_etcdctl_stop_no_command() {
+    let secured = TlsServer::new();
+    let plain = TestServer::start();
+    let folder = secured.files.path().display().to_string();
+    for name in ["ETCDCTL_CERTS_DIR", "ETCDCTL_CERTS_USER"] {
+        let mut command = plain.command(&["put", "a", "1"]);
+        command.env(name, &folder);
+        let outcome = finish(command, "").check(0, &[]);
+        assert!(outcome.errors.contains(&format!("ignored the environment variable {name}")), "{outcome:?}");
+
+        let variables = [TRUSTED_CLIENT[0], TRUSTED_CLIENT[1], TRUSTED_CLIENT[2], (name, "@/none")];
+        assert_eq!(secured.run("put a 1", &variables).output, "OK\n");
+    }
+}
+
+#[test]
+fn a_folder_from_kvorumutl_in_the_variable_of_etcdctl_is_never_bypassed() {
+    let plain = TestServer::start();
+    let folder = kvorum_testkit::Folder::new();
+    let mut create = command::kvorumutl();
+    create.args(words("certs create --members a=localhost --users root --certs-dir")).arg(folder.join("certs"));
+    finish(create, "").check(0, &[]);
+
+    let mut command = plain.command(&["put", "a", "1"]);
+    command.env("ETCDCTL_CERTS_DIR", folder.join("certs"));
+    let outcome = finish(command, "");
+    assert!(outcome.code != 0 && outcome.errors.contains("would bypass the TLS"), "{outcome:?}");
+}

@@ -13,7 +13,7 @@ use std::fmt;
 use kvorum_base::golang::printable;
 use kvorum_config::machine::check_writable;
 
-use kvorum_config::{self as config, Command, Failure};
+use kvorum_config::{Command, Failure};
 
 /// What a finding means for the start, from harmless to fatal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +36,7 @@ pub struct Report {
 pub fn run(arguments: &[String], environment: &[(String, String)]) -> Report {
     let mut report = Report::default();
     let mut about_settings = report.about("settings");
-    let config = match config::parse(arguments, environment) {
+    let config = match crate::config::parse_for_start(arguments, environment).map_err(|rejection| rejection.failure) {
         Ok(Command::Serve { config, notices }) => {
             settings::report_notices(&notices, &mut about_settings);
             config

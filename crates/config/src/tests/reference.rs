@@ -15,6 +15,9 @@ A file is read as etcd reads it. Names may be in any letter case, durations are 
 `client-transport-security` and `peer-transport-security`. A warning names whatever does not count: an unknown name, the first of two equal
 ones, a second YAML document. `kvorum --check` with the flags or the file [shows these warnings](../migration.md#check-first) without a start.
 
+The variables of the flags under [Kvorum](#kvorum), which etcd lacks, begin with `KVORUM_`: `KVORUM_CERTS_DIR` for `--certs-dir`. The flag overrides them.
+Some of these flags [also have an `ETCD_` name](../differences.md#variables-of-flags-that-etcd-lacks).
+
 `kvorum --help` prints this list, `kvorumctl --help` that of the command-line tool.
 ";
 

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use kvorum_net::certificate::CertificateFields;
-use kvorum_net::certs_dir::{Holder, MEMBER_MARK};
+use kvorum_net::certs_dir::{AUTHORITY_PREFIX, Holder, MEMBER_MARK};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SerialNumber,
@@ -138,7 +138,7 @@ pub fn authority_certificate(key: &KeyPair) -> Result<String, Failure> {
 pub fn authority_name(key: &KeyPair) -> String {
     let hash = digest(&SHA256, key.public_key_raw());
     let id: String = hash.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("kvorum-ca-{id}")
+    format!("{AUTHORITY_PREFIX}{id}")
 }
 
 pub fn end_of(certificate: &CertificateFields) -> SystemTime {

@@ -1,0 +1,99 @@
+//! Which environment variables set which flags.
+//!
+//! Scripts that install etcd keep their own values in names such as `ETCD_CERTS_DIR`, so a new `ETCD_*` name can break
+//! them. Only the flags in the two lists below have one. Every flag that etcd lacks has a `KVORUM_*` name.
+
+use super::flags::FLAGS;
+
+/// The variable that sets a flag as the command line does: `ETCD_DATA_DIR` for etcd's `--data-dir`, `KVORUM_CERTS_DIR`
+/// for Kvorum's `--certs-dir`.
+pub(super) fn variable_of(flag_name: &str) -> String {
+    if is_flag_of_etcd(flag_name) { etcd_name(flag_name) } else { kvorum_name(flag_name) }
+}
+
+/// Whether an environment variable sets a flag, and stops the start if its value is invalid.
+pub fn is_variable(name: &str) -> bool {
+    FLAGS.iter().any(|flag| variable_of(flag.name) == name)
+}
+
+pub(super) fn is_flag_of_etcd(flag_name: &str) -> bool {
+    FLAGS_OF_ETCD.contains(&flag_name)
+}
+
+pub(super) fn etcd_name(flag_name: &str) -> String {
+    format!("ETCD_{}", flag_name.replace('-', "_").to_ascii_uppercase())
+}
+
+pub(super) fn kvorum_name(flag_name: &str) -> String {
+    format!("KVORUM_{}", flag_name.replace('-', "_").to_ascii_uppercase())
+}
+
+/// The flags that etcd lacks, but that earlier releases of Kvorum read from `ETCD_*` variables. Never add to this list.
+///
+/// `borrowed` tries them in this order. A flag that turns a feature on follows those that adjust the feature, so that
+/// the feature is tried with all its settings.
+pub(super) const BORROWING_FLAGS: [&str; 12] = [
+    "certs-dir",
+    "connection-threads",
+    "console",
+    "value-budget-bytes",
+    "wal-segment-bytes",
+    "audit-log-failure",
+    "audit-log-rotation-config-json",
+    "audit-log",
+    "archive-instance-credentials",
+    "archive-recipient",
+    "archive-retention",
+    "archive",
+];
+
+/// The flags of etcd 3.7. Add a name only when etcd has that flag.
+#[rustfmt::skip]
+const FLAGS_OF_ETCD: &[&str] = &[
+    "advertise-client-urls", "auth-token", "auth-token-ttl", "auto-compaction-mode", "auto-compaction-retention",
+    "auto-tls", "backend-batch-interval", "backend-batch-limit", "backend-bbolt-freelist-type", "bcrypt-cost",
+    "bootstrap-defrag-threshold-megabytes", "cert-file", "cipher-suites", "client-cert-allowed-hostname",
+    "client-cert-auth", "client-cert-file", "client-crl-file", "client-key-file", "cluster-active-size",
+    "cluster-remove-delay", "cluster-sync-interval", "compact-hash-check-time", "compaction-batch-limit",
+    "compaction-sleep-interval", "config", "config-file", "corrupt-check-time", "cors", "data-dir", "discovery-cacert",
+    "discovery-cert", "discovery-dial-timeout", "discovery-endpoints", "discovery-fallback",
+    "discovery-insecure-skip-tls-verify", "discovery-insecure-transport", "discovery-keepalive-time",
+    "discovery-keepalive-timeout", "discovery-key", "discovery-password", "discovery-request-timeout", "discovery-srv",
+    "discovery-srv-name", "discovery-token", "discovery-user", "distributed-tracing-address",
+    "distributed-tracing-instance-id", "distributed-tracing-sampling-rate", "distributed-tracing-service-name",
+    "downgrade-check-time", "election-timeout", "enable-distributed-tracing", "enable-grpc-gateway",
+    "enable-log-rotation", "enable-pprof", "feature-gates", "force", "force-new-cluster", "grpc-keepalive-interval",
+    "grpc-keepalive-min-time", "grpc-keepalive-timeout", "heartbeat-interval", "host-whitelist",
+    "initial-advertise-peer-urls", "initial-cluster", "initial-cluster-state", "initial-cluster-token",
+    "initial-election-tick-advance", "key-file", "listen-client-http-urls", "listen-client-urls", "listen-metrics-urls",
+    "listen-peer-urls", "log-format", "log-level", "log-outputs", "log-rotation-config-json", "logger",
+    "max-concurrent-streams", "max-learners", "max-request-bytes", "max-result-buffer", "max-retry-attempts",
+    "max-snapshots", "max-txn-ops", "max-wals", "memory-mlock", "metrics", "name", "peer-auto-tls",
+    "peer-cert-allowed-cn", "peer-cert-allowed-hostname", "peer-cert-file", "peer-client-cert-auth",
+    "peer-client-cert-file", "peer-client-key-file", "peer-crl-file", "peer-election-timeout",
+    "peer-heartbeat-interval", "peer-key-file", "peer-skip-client-san-verification", "peer-trusted-ca-file", "pre-vote",
+    "quota-backend-bytes", "raft-read-timeout", "raft-write-timeout", "retry-interval", "self-signed-cert-validity",
+    "snapshot", "snapshot-catchup-entries", "snapshot-count", "socket-reuse-address", "socket-reuse-port",
+    "strict-reconfig-check", "test.coverprofile", "test.outputdir", "tls-max-version", "tls-min-version",
+    "trusted-ca-file", "unsafe-no-fsync", "v", "v2-deprecation", "version", "vv", "wal-dir", "warning-apply-duration",
+    "warning-unary-request-duration", "watch-progress-notify-interval",
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flags::{self, Group};
+
+    #[test]
+    fn only_the_flags_of_etcd_have_its_prefix() {
+        assert_eq!(variable_of("listen-client-urls"), "ETCD_LISTEN_CLIENT_URLS");
+        assert_eq!(variable_of("test.outputdir"), "ETCD_TEST.OUTPUTDIR");
+        assert_eq!(variable_of("a-later-flag"), "KVORUM_A_LATER_FLAG");
+        for flag in FLAGS.iter().filter(|flag| flag.group == Group::Own) {
+            assert!(!is_flag_of_etcd(flag.name), "{}", flag.name);
+        }
+        for name in FLAGS_OF_ETCD.iter().chain(&BORROWING_FLAGS) {
+            assert!(flags::find(name).is_some(), "{name}");
+        }
+    }
+}
