@@ -19,6 +19,7 @@ pub mod history;
 pub mod incoming;
 pub mod lmdb;
 pub mod reopen;
+pub mod restore;
 pub mod snap;
 mod take_over_step;
 pub mod wal;

@@ -11,7 +11,7 @@
 //! files are written; [`requests`] encodes what goes into the log, and [`proposals`] owns it until it is answered; `reads`
 //! and `leases` wait for a confirmed leader, whom other members reach by a [`leader_call`] or their [`renewer`]; [`stalls`]
 //! notices what makes no progress, and `handover` decides when a leader resigns for it; [`auto_compaction`] decides when
-//! history is compacted.
+//! history is compacted; [`restore`] makes the files of a member from a saved database.
 
 #![deny(clippy::disallowed_methods)]
 
@@ -28,6 +28,7 @@ pub mod raft;
 mod reads;
 pub mod renewer;
 pub mod requests;
+pub mod restore;
 pub mod shared;
 pub mod stalls;
 

@@ -3,28 +3,23 @@
 //! The directory is built under a temporary name and renamed at the end, followed by the log directory if that is separate.
 //! So a member cannot start on an incomplete restore. It never removes or overwrites the operator's files.
 
-use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_api::raftpb::ConfState;
-use kvorum_api::{LogIndex, MemberId};
+use kvorum_api::MemberId;
 use kvorum_archive::Origin;
 use kvorum_base::{ids, urls};
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, ClusterState, InitialCluster};
 use kvorum_disk::directory::{MemberPaths, StagedMember, is_vacant};
 use kvorum_disk::file::sync_name;
-use kvorum_disk::wal::WalSnapshot;
 use kvorum_disk::{
-    DiskError, FileSystem, Generation, HardState, OpenMode, RealFileSystem, SnapDirectory, SnapshotFile, Wal,
-    WalMetadata, WalOptions, create_durable_directories,
+    DiskError, FileSystem, Generation, OpenMode, RealFileSystem, WalMetadata, create_durable_directories,
 };
-use kvorum_node::bootstrap::{BOOTSTRAP_TERM, BootstrapMember, bootstrap_entries};
-use kvorum_node::conf_state;
-use kvorum_store::keyspace::{members, meta};
-use kvorum_store::{Bucket, CommitBatch, Member, Membership, Operation, Revision, membership_v2_json};
+use kvorum_replica::restore::NewCluster;
+use kvorum_store::keyspace::meta;
+use kvorum_store::{Bucket, Member, Operation, Revision};
 
 use super::{log_info, to_failure};
 use crate::command::{EXIT_ERROR, Failure, Flag, Parsed};
@@ -82,15 +77,17 @@ impl NewMember {
 
     /// Adds all but the database to the incomplete directories, and makes them durable.
     pub(super) fn complete(&self, generation: Generation, paths: &MemberPaths, origin: Origin) -> Result<(), Failure> {
-        let operations = self.new_cluster_operations(&generation)?;
-        generation.commit(&CommitBatch { sequence: 1, operations }).map_err(|error| to_failure(&error))?;
+        let cluster = NewCluster { founders: &self.initial_members };
+        cluster.rewrite_database(&generation).map_err(|error| to_failure(&error))?;
         let database = generation.path();
         drop(generation);
         let synced = RealFileSystem.open(&database, OpenMode::ReadWrite).and_then(|file| file.sync_all());
         synced.map_err(|cause| to_failure(&DiskError::new("sync", &database, cause)))?;
         sync_name(&RealFileSystem, &database).map_err(|error| to_failure(&error))?;
         origin.write(&paths.member).map_err(|error| to_failure(&error))?;
-        self.write_log(paths)
+
+        let owner = WalMetadata { node_id: self.own_id(), cluster_id: self.cluster_id };
+        cluster.write_log(Arc::new(RealFileSystem), paths, owner).map_err(|error| to_failure(&error))
     }
 
     fn check_targets(&self) -> Result<(), Failure> {
@@ -128,69 +125,9 @@ impl NewMember {
         }
     }
 
-    /// The writes that turn the database into that of a new cluster: members and position in the new log.
-    fn new_cluster_operations(&self, generation: &Generation) -> Result<Vec<Operation>, Failure> {
-        let mut operations = Vec::new();
-        for bucket in [Bucket::Members, Bucket::MembersRemoved] {
-            let read = generation.read(&mut |transaction| {
-                transaction.scan(bucket, &[], None, &mut |key, _| {
-                    operations.push(Operation::Delete { bucket, key: key.into() });
-                    ControlFlow::Continue(())
-                })
-            });
-            read.map_err(|error| to_failure(&error))?;
-        }
-        let mut put = |bucket, key: &[u8], value: Box<[u8]>| {
-            operations.push(Operation::Put { bucket, key: key.into(), value });
-        };
-        for member in &self.initial_members {
-            put(Bucket::Members, &members::key(member.id), members::value(member));
-        }
-        put(Bucket::Meta, meta::CONSISTENT_INDEX, meta::number(self.initial_members.len() as u64));
-        put(Bucket::Meta, meta::TERM, meta::number(BOOTSTRAP_TERM.0));
-        put(Bucket::Meta, meta::CONF_STATE, conf_state::to_json(&self.conf_state()).into());
-        Ok(operations)
-    }
-
-    fn conf_state(&self) -> ConfState {
-        let voters = self.initial_members.iter().map(|member| member.id.0).collect();
-        ConfState { voters, auto_leave: Some(false), ..ConfState::default() }
-    }
-
-    /// Writes the log of a new cluster: the committed entries that add its members, and a snapshot after them.
-    fn write_log(&self, paths: &MemberPaths) -> Result<(), Failure> {
-        let ids: Vec<u64> = self.initial_members.iter().map(|member| member.id.0).collect();
+    fn own_id(&self) -> MemberId {
         let own = self.initial_members.iter().find(|member| member.name == self.name);
-        let own = own.expect("`configured_members` rejects a name that is not in the cluster").id;
-        let members: Vec<BootstrapMember> = self
-            .initial_members
-            .iter()
-            .map(|Member { id, name, peer_urls, .. }| BootstrapMember {
-                id: *id,
-                name: name.clone(),
-                peer_urls: peer_urls.clone(),
-            })
-            .collect();
-        let entries = bootstrap_entries(&members);
-        let index = LogIndex(ids.len() as u64);
-        let term = BOOTSTRAP_TERM;
-        let metadata = WalMetadata { node_id: own, cluster_id: self.cluster_id };
-        let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
-        let mut log = Wal::create(Arc::clone(&file_system), &paths.wal, metadata, WalOptions::default())
-            .map_err(|error| to_failure(&error))?;
-        let hard_state = HardState { term, vote: Some(MemberId(ids[0])), commit: index };
-        let written = log.append(&entries, Some(&hard_state)).and_then(|_| log.sync());
-        written.map_err(|error| to_failure(&error))?;
-        let members_by_id = self.initial_members.iter().map(|member| (member.id, member.clone())).collect();
-        let membership = Membership { members: members_by_id, ..Membership::default() };
-        let snap = SnapDirectory::open(file_system, &paths.snapshots()).map_err(|error| to_failure(&error))?;
-        let conf_state = self.conf_state();
-        let data = membership_v2_json(&membership).into();
-        snap.save(&SnapshotFile { index, term, conf_state: conf_state.clone(), data })
-            .map_err(|error| to_failure(&error))?;
-        log.save_snapshot(&WalSnapshot { index, term, conf_state: Some(conf_state) })
-            .map_err(|error| to_failure(&error))?;
-        Ok(())
+        own.expect("`configured_members` rejects a name that is not in the cluster").id
     }
 }
 
