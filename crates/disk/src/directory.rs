@@ -9,6 +9,7 @@ mod etcd_meta;
 mod export;
 mod give_back;
 pub mod log_id;
+mod old_restore;
 pub mod pair;
 mod rewrite;
 mod staging;
@@ -27,6 +28,7 @@ use crate::{DiskError, ExchangeError};
 
 pub use export::export;
 pub use give_back::{GiveBack, Settled, give_back, is_given_back, settle};
+pub use old_restore::CompletedDatabase;
 pub use rewrite::{StorageVersion, rewrite};
 pub use staging::{INCOMPLETE_SUFFIX, StagedMember, is_vacant};
 pub use take_over::{DirectoryContents, Source, TakeOver, examine, find, finish, take_over};

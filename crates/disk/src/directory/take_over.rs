@@ -14,6 +14,7 @@ use kvorum_store::keyspace::meta;
 
 use super::etcd_meta::{consistent_index, meta_value};
 use super::give_back::{has_empty_database, is_given_back};
+use super::old_restore::{CompletedDatabase, OldRestore};
 use super::{DirectoryError, MemberPaths, lock};
 use crate::bolt::{BoltFile, FileBackend};
 use crate::error::REPLACE;
@@ -58,7 +59,7 @@ pub struct TakeOver<'a> {
 
 /// The database of a directory that can be taken over.
 pub struct Source {
-    pub file: BoltFile,
+    pub database: CompletedDatabase,
     /// The release of etcd that wrote it.
     pub release: &'static str,
 }
@@ -103,13 +104,16 @@ pub fn take_over(request: TakeOver<'_>) -> Result<(), DirectoryError> {
     let database = places.database();
     // etcd holds this lock while it runs.
     let _lock = lock(&database, "etcd")?;
-    let Source { file, .. } = examine(places, check_entry, u64::MAX)?;
-    let backend = FileBackend(file);
+    let backend = examine(places, check_entry, u64::MAX)?.database;
     check_log(&backend).map_err(|error| DirectoryError::refused(&places.wal, error.to_string()))?;
-    let FileBackend(file) = backend;
+    let CompletedDatabase { file: FileBackend(file), old_restore } = backend;
     let missing = missing_configuration(places, &file)?;
     progress(TakeOverStep::Begun { database: file.path().to_owned(), bytes: file.size_bytes() });
     let complete = |generation: &Generation| {
+        if let Some(old_restore) = &old_restore {
+            let operations = old_restore.changes(generation).map_err(|error| error.to_string())?;
+            generation.commit(&CommitBatch { sequence: 1, operations }).map_err(|error| error.to_string())?;
+        }
         if let Some(conf_state) = &missing {
             let key = meta::CONF_STATE.into();
             let value = conf_state_json(conf_state).into();
@@ -159,7 +163,8 @@ pub fn examine(
     let snapshots = wal::valid_snapshot_entries(&RealFileSystem, &places.wal)?;
     let newest = snapshots.iter().map(|snapshot| snapshot.index).max().unwrap_or(LogIndex(0));
     let file = open_database(places, newest)?;
-    let release = release_of(&file)?;
+    let old_restore = OldRestore::find(places, &file)?;
+    let release = release_of(&file, old_restore.is_some())?;
     let index = consistent_index(&file)?;
     let mut next = index + 1;
     for _ in 0..reads_max {
@@ -171,7 +176,7 @@ pub fn examine(
                 .map_err(|reason| DirectoryError::refused(&places.wal, format!("entry {}: {reason}", entry.index())))?;
         }
     }
-    Ok(Source { file, release })
+    Ok(Source { database: CompletedDatabase { file: FileBackend(file), old_restore }, release })
 }
 
 /// Opens the database that etcd would start from: `db`, or the one received with the `newest` snapshot. etcd stops at an older
@@ -207,10 +212,14 @@ fn open_database(places: &MemberPaths, newest: LogIndex) -> Result<BoltFile, Dir
 
 /// The release of etcd that wrote the database, if it is supported. Since 3.6 it contains a storage version; 3.5 is recognized by the
 /// term that it stores with the index.
-fn release_of(file: &BoltFile) -> Result<&'static str, DirectoryError> {
+fn release_of(file: &BoltFile, is_just_restored: bool) -> Result<&'static str, DirectoryError> {
     let Some(version) = meta_value(file, meta::STORAGE_VERSION)? else {
         if consistent_index(file)? == LogIndex(0) || meta_value(file, meta::TERM)?.is_some() {
             return Ok("3.5 or later");
+        }
+        // A restore leaves neither data of the v2 API nor entries to apply, which are what 3.5 must convert.
+        if is_just_restored {
+            return Ok("3.4 or older");
         }
         let reason = "it was written by etcd 3.4 or older. Start etcd 3.5 on it once, stop it, and try again";
         return Err(DirectoryError::refused(file.path(), reason));

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use kvorum_base::units;
 use kvorum_cluster::{bootstrap, versions};
-use kvorum_disk::bolt::{BoltError, BoltFile, FileBackend};
+use kvorum_disk::bolt::{BoltError, BoltFile};
 use kvorum_disk::directory::{self, DirectoryContents, DirectoryError, MemberPaths};
 use kvorum_disk::lmdb::LiveDatabase;
 use kvorum_disk::{ExchangeError, Generation, LmdbBackend, REPLACE, RealFileSystem, ReopenError, WalOpenError};
@@ -273,7 +273,7 @@ fn examine(config: &Config, places: &MemberPaths) -> Result<Examined, ReadError>
         Err(DirectoryError::Log(error)) => return Err(ReadError::Log(error)),
         Err(refusal) => return Ok(Err(StartError::of(refusal))),
     };
-    match stored_log::foresee(config, Some(&FileBackend(source.file)), false) {
+    match stored_log::foresee(config, Some(&source.database), false) {
         Ok(warnings) => Ok(Ok((source.release, warnings))),
         Err(Refusal::Database(error)) => Err(ReadError::Position(error)),
         Err(Refusal::Log(ReopenError::Wal(error))) => Err(ReadError::Log(error)),
