@@ -45,6 +45,7 @@ use crate::member::core::{Core, CoreConfig, CoreParts, ReplicaParts, Waiter};
 use crate::member::corruption::{self, CoreView};
 use crate::member::database_copies::Databases;
 use crate::member::defragmentation::Defragmentation;
+use crate::member::history::HistoryKeeper;
 use crate::member::housekeeping::Housekeeping;
 use crate::member::leases::Renewer;
 use crate::member::misplaced_data::MisplacedDataCheck;
@@ -171,7 +172,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         compare_with_others(&core, &dialer)?;
     }
 
-    let snapshots = snapshots(config, &opened.backend)?;
+    let snapshots = snapshots(config, &opened.backend, opened.history.clone())?;
     let log_folder = opened.snapshots.wal_directory.clone();
     let file_system = Arc::clone(&opened.snapshots.file_system);
     let bridge = PeerBridge::new(&core, file_system, log_folder, config.member_dir(), snapshots);
@@ -348,7 +349,7 @@ fn compare_with_others(core: &Arc<Core>, dialer: &Dialer) -> Result<(), StartErr
         .map_err(|error| failed(&error))
 }
 
-fn snapshots(config: &Config, backend: &Arc<LmdbBackend>) -> Result<Snapshots, StartError> {
+fn snapshots(config: &Config, backend: &Arc<LmdbBackend>, history: HistoryKeeper) -> Result<Snapshots, StartError> {
     let folder = config.snapshot_dir();
     let directory = SnapDirectory::open(Arc::new(RealFileSystem), &folder)
         .map_err(|error| StartError::new("snapshot files", error))?;
@@ -356,6 +357,7 @@ fn snapshots(config: &Config, backend: &Arc<LmdbBackend>) -> Result<Snapshots, S
         .map_err(|error| StartError::new("snapshot files", error))?;
     Ok(Snapshots {
         backend: Arc::clone(backend),
+        history,
         file_system: Arc::new(RealFileSystem),
         directory,
         folder,

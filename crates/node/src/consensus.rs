@@ -285,9 +285,10 @@ impl Consensus {
     /// # Errors
     /// The message is invalid, or proves that data was lost. It is dropped and changes nothing.
     pub fn handle_message(&mut self, message: raftpb::Message) -> Result<(), Refusal> {
-        self.check_history(&message)?;
-        let kind = fences::check_incoming(&message, &self.raw)?;
+        let checked = self.check_history(&message).and_then(|()| fences::check_incoming(&message, &self.raw));
+        let kind = checked.map_err(|refusal| self.blame_restore(refusal))?;
         self.learn_history(&message);
+        let Some(message) = self.insist_on_database(message) else { return Ok(()) };
         let message = to_raft_message(message, kind);
         if kind == MessageType::MsgTimeoutNow && message.term == self.raw.raft.term {
             self.order = Some((message.clone(), self.election_ticks));
@@ -435,7 +436,7 @@ impl Consensus {
         match self.raw.raft.state {
             StateRole::Leader => false,
             StateRole::Candidate if !self.is_term_durable() => true,
-            _ => self.would_win_before_log_is_persisted() || self.is_restoring(),
+            _ => self.would_win_before_log_is_persisted() || self.is_restoring() || self.lacks_restored_data(),
         }
     }
 

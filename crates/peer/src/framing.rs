@@ -6,12 +6,15 @@
 //! | message | length (8 bytes, big-endian), `raftpb.Message`; a message without sender and receiver is a heartbeat |
 //! | msgapp | 0: heartbeat. 1: number of entries, each as length and `raftpb.Entry`, then the commit index; the rest follows from the frame before. 2: length, `raftpb.Message` |
 //!
+//! A frame of kind 1, a *compact* one, has no room for the sender's history. Like the term, the history's name follows from
+//! the last whole message. An append that says more or something else about the history is sent whole.
+//!
 //! All numbers have 8 bytes, big-endian. This module reads no sockets, and malformed input is an error. It allocates
 //! memory only for received bytes, never for announced ones.
 
 use bytes::{Buf, BufMut, BytesMut};
 use kvorum_api::MemberId;
-use kvorum_api::raftpb::{Entry, Message, MessageType};
+use kvorum_api::raftpb::{Entry, History, Message, MessageType};
 use prost::Message as _;
 
 use crate::limits::PEER_MESSAGE_BYTES_MAX;
@@ -82,11 +85,13 @@ pub struct Encoder {
     kind: StreamKind,
     term: u64,
     index: u64,
+    /// What the receiver takes for the history of a compact frame.
+    history: Option<History>,
 }
 
 impl Encoder {
     pub fn new(kind: StreamKind) -> Encoder {
-        Encoder { kind, term: 0, index: 0 }
+        Encoder { kind, term: 0, index: 0, history: None }
     }
 
     /// Keeps an idle connection alive.
@@ -105,7 +110,8 @@ impl Encoder {
             return encode_message(message, buffer);
         }
         let term = message.log_term();
-        if self.index == message.index() && self.term == term && term == message.term() {
+        let continues = self.index == message.index() && self.term == term && term == message.term();
+        if continues && message.history == self.history {
             buffer.put_u8(FRAME_ENTRIES);
             buffer.put_u64(message.entries.len() as u64);
             for entry in &message.entries {
@@ -118,8 +124,14 @@ impl Encoder {
             buffer.put_u8(FRAME_MESSAGE);
             encode_message(message, buffer);
             (self.term, self.index) = position_after(message);
+            self.history = history_after(message);
         }
     }
+}
+
+/// The history of the compact frames that follow a whole message: its name, without the rest.
+fn history_after(message: &Message) -> Option<History> {
+    message.history.as_ref().map(|history| History { name: history.name, ..History::default() })
 }
 
 /// The term and index at which the next append would begin.
@@ -134,6 +146,7 @@ pub struct Decoder {
     remote: MemberId,
     term: u64,
     index: u64,
+    history: Option<History>,
     buffer: BytesMut,
     /// The frame of entries that is still incomplete.
     entries: Option<Entries>,
@@ -148,7 +161,7 @@ struct Entries {
 impl Decoder {
     /// For a stream from the member `remote` to the member `local`.
     pub fn new(kind: StreamKind, local: MemberId, remote: MemberId) -> Decoder {
-        Decoder { kind, local, remote, term: 0, index: 0, buffer: BytesMut::new(), entries: None }
+        Decoder { kind, local, remote, term: 0, index: 0, history: None, buffer: BytesMut::new(), entries: None }
     }
 
     /// Adds received bytes. Call [`Self::take_message`] until it returns `None` before adding more.
@@ -188,6 +201,7 @@ impl Decoder {
                     let message = self.next_message(1)?;
                     if let Some(message) = &message {
                         (self.term, self.index) = position_after(message);
+                        self.history = history_after(message);
                     }
                     return Ok(message);
                 }
@@ -224,6 +238,7 @@ impl Decoder {
             index: Some(index),
             entries: entries.decoded,
             commit: Some(commit),
+            history: self.history.clone(),
             ..Message::default()
         }))
     }

@@ -45,7 +45,7 @@ const STREAMS_SINCE: Version = Version::of(2, 1);
 pub enum Dialect {
     /// Also the releases of Kvorum up to 49e52aa5.
     Etcd,
-    /// It takes a database as records, and in a large store it expects hashes of only some compactions.
+    /// It tells its history, takes a database as records, and in a large store expects hashes of only some compactions.
     Kvorum,
 }
 

@@ -2,7 +2,7 @@
 //! Wire-compatible with etcd 3.6 and 3.7.
 //!
 //! In reading order: the interface to the member ([`contract`]), the bytes of streams (`framing`), checks of a
-//! request's sender (`identity`, `callers`), send queues (`outbox`), one other member (`remote`: its URLs, stream
+//! request's sender (`identity`, `callers`, [`origin`]), send queues (`outbox`), one other member (`remote`: its URLs, stream
 //! readers and pipeline; `status`, `probe`), database transfer (`database`, `snapshot`), the peer port (`serve`, `answers`),
 //! connections (`timed`, `http_client`, `idle_connections`), and requests to other members ([`questions`]).
 //!
@@ -23,6 +23,7 @@ mod identity;
 mod idle_connections;
 pub mod limits;
 pub mod metrics;
+pub mod origin;
 mod outbox;
 mod probe;
 pub mod questions;
@@ -53,10 +54,11 @@ use tokio::sync::{Notify, Semaphore};
 pub use contract::{Answer, Arrival, HashKvQuestion, LeaseRefusal, PeerAnswers, PeerEvents};
 pub use database::{DatabaseFormat, IncomingSnapshot, SnapshotSource};
 pub use dialer::Dialer;
+pub use identity::Dialect;
 
 use crate::limits::{PEER_BLOCKING_THREADS_MAX, PEER_REMOTES_MAX};
 use callers::Callers;
-use identity::{Dialect, Identity};
+use identity::Identity;
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimits;
 use kvorum_base::urls::{Url, parse_many};

@@ -25,6 +25,7 @@ use super::identity::{self, CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION};
 use super::outbox::{Outbox, Queue, SendOutcome};
 use super::status::PeerStatus;
 use super::{Arrival, DIAL_INTERVAL, SharedTransport, SnapshotSource, snapshot};
+use super::{Dialect, origin};
 use crate::limits::{PEER_PIPELINE_CONNECTIONS, PEER_PIPELINE_MESSAGES_MAX, PEER_READ_BYTES, PEER_REQUEST_BYTES_MAX};
 use kvorum_api::{ETCD_VERSION, MemberId};
 use kvorum_base::ids::to_hex;
@@ -221,7 +222,7 @@ impl Remote {
             tokio::time::sleep_until(next_dial).await;
             next_dial = Instant::now() + DIAL_INTERVAL;
             let url = self.pick_url();
-            let (body, _connection) = match self.dial_stream(kind, &url).await {
+            let (body, dialect, _connection) = match self.dial_stream(kind, &url).await {
                 Ok(dialed) => dialed,
                 Err(error) => {
                     self.url_failed(&url);
@@ -242,7 +243,7 @@ impl Remote {
                 "established TCP streaming connection with remote peer"
             );
             self.streams_read.fetch_add(1, Ordering::Relaxed);
-            let error = self.decode_stream(kind, body).await.err();
+            let error = self.decode_stream(kind, dialect, body).await.err();
             self.streams_read.fetch_sub(1, Ordering::Relaxed);
             let failure = error.as_ref().map_or_else(|| ConnectionFailure::new(FailureKind::Broken, "EOF"), Into::into);
             let reason = failure.to_string();
@@ -277,7 +278,11 @@ impl Remote {
         }
     }
 
-    async fn dial_stream(&self, kind: StreamKind, url: &Url) -> io::Result<(Incoming, Connection<Empty<Bytes>>)> {
+    async fn dial_stream(
+        &self,
+        kind: StreamKind,
+        url: &Url,
+    ) -> io::Result<(Incoming, Dialect, Connection<Empty<Bytes>>)> {
         let path = format!("{}{}", kind.path(), to_hex(self.shared.config.member_id));
         let mut request = request(Method::GET, url, &path, Empty::new())?;
         self.shared.identity.add_identity(request.headers_mut());
@@ -292,8 +297,9 @@ impl Remote {
         }
         match head.status {
             StatusCode::OK => {
-                self.status.note_dialect(identity::Dialect::of(&head.headers));
-                return Ok((body, connection));
+                let dialect = Dialect::of(&head.headers);
+                self.status.note_dialect(dialect);
+                return Ok((body, dialect, connection));
             }
             StatusCode::GONE => {
                 self.shared.events.removed_by_peer(self.shared.config.member_id);
@@ -353,7 +359,7 @@ impl Remote {
     }
 
     /// Reads a stream to its end and passes its messages to the member.
-    async fn decode_stream(&self, kind: StreamKind, mut body: Incoming) -> io::Result<()> {
+    async fn decode_stream(&self, kind: StreamKind, dialect: Dialect, mut body: Incoming) -> io::Result<()> {
         let mut decoder = Decoder::new(kind, self.shared.config.member_id, self.member_id);
         while let Some(piece) = next_piece(&mut body, self.shared.config.read_timeout).await? {
             // A backlog is passed on together, which costs less for each message: a busy member would never catch up.
@@ -375,6 +381,7 @@ impl Remote {
                 }
             };
             if !messages.is_empty() {
+                messages.iter_mut().for_each(|message| origin::label(message, dialect, Arrival::Stream));
                 self.shared.events.receive(messages, Arrival::Stream);
             }
             if let Some(error) = ended {

@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 use super::framing::{EnvelopeDecoder, StreamKind};
 use super::http_client::{collect, next_piece};
 use super::identity::{self, Dialect, EXTENSIONS, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION};
+use super::origin;
 use super::reply::{Reply, ResponseBody, TEXT, answer, failure, with_cluster_id, wrong_method};
 use super::snapshot::ReceiveError;
 use super::{Arrival, DatabaseFormat, SharedTransport, answers, snapshot, timed};
@@ -203,7 +204,7 @@ async fn receive_body(shared: &Arc<SharedTransport>, dialect: Dialect, body: &mu
         }
     };
     // Decoded from a slice, so that no part of the message keeps the whole request in memory.
-    let message = match Message::decode(&bytes[..]) {
+    let mut message = match Message::decode(&bytes[..]) {
         Ok(message) => message,
         Err(error) => {
             tracing::warn!(local_member_id = local.as_str(), error = %error, "failed to unmarshal Raft message");
@@ -219,6 +220,7 @@ async fn receive_body(shared: &Arc<SharedTransport>, dialect: Dialect, body: &mu
     }
     match shared.admit(&message) {
         Ok(()) => {
+            origin::label(&mut message, dialect, Arrival::Post);
             shared.events.receive(vec![message], Arrival::Post);
             no_content()
         }
@@ -253,9 +255,10 @@ async fn receive_database(
     format: DatabaseFormat,
 ) -> Result<(), Box<Reply>> {
     let (feed, database) = snapshot::incoming(format, request.headers());
+    let dialect = Dialect::of(request.headers());
     let body = request.body_mut();
     let local = to_hex(shared.config.member_id);
-    let (message, first) = receive_envelope(body, shared.config.read_timeout).await.map_err(|error| {
+    let (mut message, first) = receive_envelope(body, shared.config.read_timeout).await.map_err(|error| {
         tracing::warn!(local_member_id = local.as_str(), %error, "failed to decode Raft message");
         Box::new(failure(StatusCode::BAD_REQUEST, &format!("failed to decode raft message ({error})")))
     })?;
@@ -294,6 +297,7 @@ async fn receive_database(
     }
     let started = std::time::Instant::now();
     let term = Term(message.term());
+    origin::label(&mut message, dialect, Arrival::Post);
     let applied = shared.events.receive_snapshot(message, database);
     let received = feed.pass_on(shared, term, first.freeze(), body).await;
     if let Some(peer) = &peer {

@@ -35,6 +35,11 @@ pub fn describe(
              {directory} was emptied or replaced by an older copy. To continue, {replace}. If no majority is left, \
              start the member with the newest data with --force-new-cluster, and add the others again"
         ),
+        DataLoss::RestoredAlone { confirmed } => format!(
+            "restored without the others: {directory} is as a restore left it, but {sender} has run on since an earlier restore \
+             from the same snapshot, and knows that this member had log entries up to {confirmed}. To restore the cluster, \
+             stop all members, restore the others too, and start this member again. To keep the cluster's data, {replace}"
+        ),
         DataLoss::AtTheLeader { index } => format!(
             "data loss in the cluster: the leader {sender} lacks the committed log entry {index}, which this member has, \
              because other members run with emptied or older data directories. Keep {directory}, and make a copy before \

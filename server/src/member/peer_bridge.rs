@@ -239,13 +239,6 @@ impl PeerBridge {
     }
 }
 
-/// What a posted message says about the history is compared, but neither kept nor passed on.
-fn mark_unverified(message: &mut raftpb::Message) {
-    if let Some(history) = &mut message.history {
-        history.unverified = Some(true);
-    }
-}
-
 impl Peers for PeerBridge {
     fn send(&self, messages: Vec<raftpb::Message>) {
         if let Some(transport) = self.transport() {
@@ -317,7 +310,6 @@ impl PeerEvents for PeerBridge {
     fn receive(&self, mut messages: Vec<raftpb::Message>, arrival: Arrival) {
         if arrival == Arrival::Post {
             messages.retain(|message| self.is_applicable(message));
-            messages.iter_mut().for_each(mark_unverified);
         }
         if let Some(core) = self.core.upgrade()
             && let Some((sender, loss)) = core.receive(messages)
@@ -326,8 +318,7 @@ impl PeerEvents for PeerBridge {
         }
     }
 
-    fn receive_snapshot(&self, mut message: raftpb::Message, database: IncomingSnapshot) -> Answer<Result<(), String>> {
-        mark_unverified(&mut message);
+    fn receive_snapshot(&self, message: raftpb::Message, database: IncomingSnapshot) -> Answer<Result<(), String>> {
         let (sender, receiver) = oneshot::channel();
         if let (Some(core), Some(bridge)) = (self.core.upgrade(), self.weak_self.upgrade()) {
             let body = move || {

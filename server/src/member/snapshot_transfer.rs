@@ -28,6 +28,7 @@ use crate::member::core::Core;
 use crate::member::database_copies::{self, CopyEvent};
 use crate::member::defragmentation;
 use crate::member::fatal::Fatal;
+use crate::member::history::HistoryKeeper;
 use kvorum_peer::{DatabaseFormat, SnapshotSource};
 use kvorum_telemetry::progress::{Task, TaskKind};
 
@@ -44,6 +45,7 @@ pub struct Snapshots {
     /// Its path.
     pub folder: PathBuf,
     pub lease_checkpoint_interval: Option<Duration>,
+    pub history: HistoryKeeper,
     /// Whether a database is being received; only one at a time is allowed.
     pub receiving: AtomicBool,
     /// The received database that raft is deciding about.
@@ -117,6 +119,8 @@ impl Snapshots {
         if index != wanted {
             return Err(Fatal::OtherSnapshot { accepted: wanted, prepared: index });
         }
+        // After a crash, the database must not be found without the name of its history.
+        self.history.save_now(core);
         // A commit of the old store must not reach the new one.
         let no_commit = core.locks.commits.lock();
         assert!(core.reader.applied_index() <= index, "raft accepts no database that is older than the store");

@@ -235,7 +235,7 @@ fn resume_history(
         let stored = if log_exists { file.read().map_err(StartError::of)? } else { raftpb::History::default() };
         consensus.resume_history(&stored, reader).map_err(|error| StartError::new("database", error))?;
     }
-    let mut keeper = HistoryKeeper { file, is_log_synced: !config.files.unsafe_no_fsync };
+    let keeper = HistoryKeeper::new(file, !config.files.unsafe_no_fsync);
     keeper.save(consensus);
     Ok(keeper)
 }

@@ -79,14 +79,16 @@ pub enum Bug {
     RenewalSpins,
     /// Revocations of expired leases are not proposed.
     RevocationsLost,
-    /// Messages say nothing about the history. Like the next, it shows only with restores.
+    /// Messages say nothing about the history. Like the next two, it shows only with restores.
     HistoryNotTold,
     /// A start does not read what the member knew about its history.
     HistoryNotStored,
+    /// An append in a compact frame arrives without the history, and is taken for one of etcd.
+    CompactFramesLookLikeEtcd,
 }
 
 impl Bug {
-    pub const ALL: [Self; 39] = [
+    pub const ALL: [Self; 40] = [
         Self::VoteNotPersisted,
         Self::AckBeforeSync,
         Self::LeaderCountsItself,
@@ -126,5 +128,6 @@ impl Bug {
         Self::RevocationsLost,
         Self::HistoryNotTold,
         Self::HistoryNotStored,
+        Self::CompactFramesLookLikeEtcd,
     ];
 }

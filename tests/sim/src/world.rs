@@ -30,6 +30,7 @@ mod state;
 mod timing;
 mod waiters;
 mod watchers;
+mod wire;
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -108,6 +109,8 @@ struct World {
     /// Its store did not begin empty, which the checkers of what clients saw assume.
     is_restored: bool,
     stranger: Option<Stranger>,
+    /// The member that founds a cluster on an empty disk, although the other founders were restored.
+    blank_founder: Option<MemberId>,
     /// The request id of each operation that was proposed, by its position in the history.
     proposed: BTreeMap<usize, u64>,
     /// The last entry with a request that any member has applied.
@@ -164,6 +167,7 @@ impl World {
             is_calm: false,
             is_restored: false,
             stranger: None,
+            blank_founder: None,
             progress: Progress::default(),
             proposed: BTreeMap::new(),
             applied_index: LogIndex(0),
@@ -200,12 +204,17 @@ impl World {
         while !self.check_progress()? {
             self.run_for(PROGRESS_CHECK_MILLISECONDS)?;
             if !self.is_calm && self.now >= self.options.milliseconds {
-                self.is_calm = true;
-                self.machines.iter().for_each(|machine| machine.disk.forget_faults());
+                self.calm_down();
             }
         }
         self.run_for(watchers::PUMP_MILLISECONDS_MAX)?;
         self.check_end()
+    }
+
+    /// No new fault begins from here on.
+    fn calm_down(&mut self) {
+        self.is_calm = true;
+        self.machines.iter().for_each(|machine| machine.disk.forget_faults());
     }
 
     /// A timestamp for the history, later than every one before.
@@ -388,9 +397,9 @@ impl World {
 
     fn handle_output(&mut self, machine: usize, output: RaftOutput<Waiter>) -> Result<(), Violation> {
         let start = self.machines[machine].start;
-        let stranger = self.stranger.as_ref().map(|stranger| stranger.machine.id);
-        if let Some((from, reason)) = output.refused_messages.iter().find(|(from, _)| Some(*from) != stranger) {
-            let id = self.machines[machine].id;
+        let id = self.machines[machine].id;
+        let mut refused = output.refused_messages.iter();
+        if let Some((from, reason)) = refused.find(|(from, reason)| !self.expects_refusal(id, *from, reason)) {
             let reason = format!("member {id:x} refused a message from member {from:x}: {reason}");
             return Err(Violation::new("messages are well formed", reason));
         }
@@ -399,14 +408,12 @@ impl World {
         {
             stranger.has_stopped_another = true;
         } else if let Some((from, loss)) = output.data_loss {
-            let id = self.machines[machine].id;
             return Err(Violation::new(
                 "members keep their data",
                 format!("data loss between {id:x} and {from:x}: {loss:?}"),
             ));
         }
         if let Some((_, reason)) = output.withheld_messages.first() {
-            let id = self.machines[machine].id;
             return Err(Violation::new(
                 "messages are well formed",
                 format!("member {id:x} made an invalid message {reason}"),

@@ -189,6 +189,11 @@ pub fn etcd_34() -> Result<PathBuf, String> {
     release_on_path("etcd", "3.4").ok_or_else(|| "etcd 3.4 not installed".to_owned())
 }
 
+/// An `etcdctl` 3.4 from `PATH`.
+pub fn etcdctl_34() -> Result<PathBuf, String> {
+    release_on_path("etcdctl", "3.4").ok_or_else(|| "etcdctl 3.4 not installed".to_owned())
+}
+
 fn path_from_env(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).filter(|path| !path.is_empty()).map(PathBuf::from)
 }

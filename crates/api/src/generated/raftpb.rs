@@ -76,6 +76,9 @@ pub struct History {
     /// From a leader whose term has no committed entry yet. It may not last, so nobody keeps it.
     #[prost(message, optional, tag = "5")]
     pub uncommitted_term: ::core::option::Option<TermStart>,
+    /// Set by the receiver if the connection is from a program that keeps no history, such as etcd.
+    #[prost(bool, optional, tag = "6")]
+    pub not_kept: ::core::option::Option<bool>,
 }
 /// A member has stored the committed entries up to an index.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

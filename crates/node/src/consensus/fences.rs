@@ -26,6 +26,9 @@ pub enum Refusal {
 pub enum DataLoss {
     #[error("this member confirmed entries up to {confirmed}, but its log ends at {last}")]
     Here { confirmed: LogIndex, last: LogIndex },
+    /// As [`Self::Here`], in a member that is as a restore left it. It may start again once the others are restored too.
+    #[error("this member was restored again after it had confirmed entries up to {confirmed}")]
+    RestoredAlone { confirmed: LogIndex },
     #[error("the leader has a different entry at index {index}, which is committed here")]
     AtTheLeader { index: LogIndex },
     #[error("this member is of the history {own}, the leader of {other}")]

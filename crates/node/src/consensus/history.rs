@@ -7,7 +7,12 @@
 //! | how far each member has stored the committed log | a member whose disk was rolled back, to whoever leads or asks for its vote |
 //! | where each term began, with a number that its leader drew | a majority that was rolled back, and went on from there |
 //!
-//! All of it stays true, so late and repeated messages do no harm. etcd sends none of it; [`fences`](super::fences) is what remains.
+//! All of it stays true, so late and repeated messages do no harm. etcd sends none of it; [`fences`](super::fences) is what
+//! remains. The transport marks such messages as `not_kept`. A message that merely lacks the history says nothing about its sender.
+//!
+//! A *blank* member has founded a cluster on an empty disk, and has no other entries than those of the bootstrap. If the other
+//! founders were restored, their logs begin with the same entries, so raft would append to its empty store. It joins their history
+//! instead, and refuses entries until it has their database.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,8 +27,11 @@ use super::{Consensus, Role};
 use crate::bootstrap::BOOTSTRAP_TERM;
 use crate::limits::TERM_STARTS_MAX;
 
-/// Such a member has the name from its own restore. If it has entries and no name, it was not restored with the others. This
-/// is known only until a member of etcd or an earlier release takes part, and is never learned from others.
+/// What a founder of a restored cluster has confirmed before it takes part. Such a member has the name from its own restore. If it
+/// has entries and no name, it was not restored with the others.
+///
+/// This is known only until a program that keeps no history takes part, which would not tell whom it gave entries. A member learns
+/// it only together with the name, so that no late message brings it back.
 const NOTHING: LogIndex = LogIndex(0);
 
 pub(super) struct History {
@@ -42,6 +50,8 @@ pub(super) struct History {
     original: BTreeSet<MemberId>,
     /// The next heartbeats are those of a tick.
     is_due: bool,
+    /// The member was blank at its start.
+    began_blank: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -79,6 +89,7 @@ impl History {
             uncommitted: None,
             original: BTreeSet::new(),
             is_due: false,
+            began_blank: false,
         }
     }
 
@@ -120,7 +131,11 @@ impl Consensus {
     /// A log that has seen no election is that of a new cluster, whichever tool made it. Its name follows from its data, so
     /// all members that were restored from one point get the same.
     pub fn resume_history(&mut self, stored: &raftpb::History, store: &Reader) -> Result<(), ReadError> {
-        if self.term() <= BOOTSTRAP_TERM && self.last_index() > LogIndex(0) {
+        let ends_in_bootstrap = self.last_index() > LogIndex(0) && !self.has_entries();
+        // A blank member may have stored the name of a database that it has not received.
+        self.history.began_blank = ends_in_bootstrap && is_empty(store);
+        let is_name_premature = self.history.began_blank && stored.name != Some(HistoryName::ORIGINAL.0);
+        if ends_in_bootstrap && (self.term() <= BOOTSTRAP_TERM || is_name_premature) {
             let name = name_of_data(store)?;
             self.history.name = Some(name);
             let founders = self.voters().into_iter().filter(|_| name != HistoryName::ORIGINAL);
@@ -153,8 +168,12 @@ impl Consensus {
 
     pub(super) fn tick_history(&mut self) {
         self.history.is_due = true;
+        self.history.began_blank = self.is_blank();
         let members = self.raw.raft.prs();
-        self.history.confirmed.retain(|member_id, _| members.get(member_id.0).is_some());
+        // A member that joins learns the members only after the name.
+        if members.get(self.raw.raft.id).is_some() {
+            self.history.confirmed.retain(|member_id, _| members.get(member_id.0).is_some());
+        }
         if self.role() == Role::Leader {
             let committed = self.commit_index();
             for (id, progress) in members.iter() {
@@ -223,7 +242,7 @@ impl Consensus {
 
     /// A member that has another leader than the sender is part of a majority, and only ignores the sender.
     pub(super) fn check_history(&self, message: &raftpb::Message) -> Result<(), Refusal> {
-        let Some(told) = &message.history else { return Ok(()) };
+        let Some(told) = message.history.as_ref().filter(|told| !told.not_kept()) else { return Ok(()) };
         let Some(loss) = self.other_name(message, told).or_else(|| self.contradiction(told)) else { return Ok(()) };
         // A sender without a name may be of the history before a restore.
         let shares_history = told.name.is_some() || self.history.name.is_none_or(|name| name == HistoryName::ORIGINAL);
@@ -234,23 +253,83 @@ impl Consensus {
         Err(InvalidMessage::OtherHistory.into())
     }
 
+    /// A member that a restore has set back to the beginning of its history has lost nothing that the operator wants.
+    pub(super) fn blame_restore(&self, refusal: Refusal) -> Refusal {
+        let is_as_restored = !self.is_blank()
+            && self.history.name.is_some_and(|name| name != HistoryName::ORIGINAL)
+            && self.term_of_entry(self.commit_index()) == Some(BOOTSTRAP_TERM);
+        match refusal {
+            Refusal::DataLoss(DataLoss::Here { confirmed, .. }) if is_as_restored => {
+                Refusal::DataLoss(DataLoss::RestoredAlone { confirmed })
+            }
+            other => other,
+        }
+    }
+
     fn other_name(&self, message: &raftpb::Message, told: &raftpb::History) -> Option<DataLoss> {
         let kind = message.r#type();
         let sender_has_entries = is_from_leader(kind) || matches!(kind, MessageType::MsgPreVote | MessageType::MsgVote);
-        let has_entries = || self.term_of_entry(self.last_index()) > Some(BOOTSTRAP_TERM);
         let (own, other) = match (self.history.name, told.name.map(HistoryName)) {
+            (Some(own), Some(other)) if own == other || self.is_invited(message, told) => return None,
             (Some(own), Some(other)) => (own, other),
-            (Some(own), None)
-                if sender_has_entries && self.history.confirmed.get(&message.sender()) == Some(&NOTHING) =>
-            {
+            (Some(own), None) if sender_has_entries && self.has_never_taken_part(message.sender()) => {
                 (own, HistoryName::ORIGINAL)
             }
-            (None, Some(other)) if has_entries() && confirmations_in(told).any(|row| row == (self.id(), NOTHING)) => {
-                (HistoryName::ORIGINAL, other)
-            }
+            (None, Some(other)) if self.is_missed_in(told) && self.has_entries() => (HistoryName::ORIGINAL, other),
             _ => return None,
         };
         (own != other).then_some(DataLoss::OtherHistory { own, other })
+    }
+
+    /// Whether this restored cluster is known to have given the member no entry. While a founder is missing, its machine may
+    /// also return with an id that only the old cluster knew.
+    fn has_never_taken_part(&self, member_id: MemberId) -> bool {
+        let confirmed = &self.history.confirmed;
+        let is_unknown = self.raw.raft.prs().get(member_id.0).is_none();
+        confirmed.get(&member_id) == Some(&NOTHING) || (is_unknown && confirmed.values().any(|index| *index == NOTHING))
+    }
+
+    /// Whether the sender knows this member as a founder of a restored cluster that has not taken part.
+    fn is_missed_in(&self, told: &raftpb::History) -> bool {
+        confirmations_in(told).any(|row| row == (self.id(), NOTHING))
+    }
+
+    /// Whether this member is blank, and the message is from the leader of the restored cluster that it belongs to.
+    fn is_invited(&self, message: &raftpb::Message, told: &raftpb::History) -> bool {
+        self.is_blank() && is_from_leader(message.r#type()) && self.is_missed_in(told)
+    }
+
+    /// Whether the log reaches beyond the bootstrap.
+    fn has_entries(&self) -> bool {
+        self.term_of_entry(self.last_index()) > Some(BOOTSTRAP_TERM)
+    }
+
+    fn is_blank(&self) -> bool {
+        self.history.began_blank && !self.has_entries()
+    }
+
+    /// Whether this member has joined a restored history while it was blank, and waits for the database. It must not lead.
+    pub(super) fn lacks_restored_data(&self) -> bool {
+        self.is_blank() && self.history.name != Some(HistoryName::ORIGINAL)
+    }
+
+    /// Keeps raft from confirming the bootstrap entries of a member that [lacks the restored data](Self::lacks_restored_data).
+    /// It rejects every append, so the leader goes back to the beginning of its log, and then sends its database.
+    pub(super) fn insist_on_database(&self, mut message: raftpb::Message) -> Option<raftpb::Message> {
+        if !self.lacks_restored_data() {
+            return Some(message);
+        }
+        match message.r#type() {
+            // Raft answers an append before its commit index with a confirmation.
+            MessageType::MsgApp if LogIndex(message.index()) < self.commit_index() => None,
+            MessageType::MsgApp => {
+                // No entry of this log has the leader's term.
+                message.log_term = message.term;
+                Some(message)
+            }
+            MessageType::MsgSnap if !self.needs_database(&message) => None,
+            _ => Some(message),
+        }
     }
 
     fn contradiction(&self, told: &raftpb::History) -> Option<DataLoss> {
@@ -276,10 +355,24 @@ impl Consensus {
 
     /// For a message that has passed all checks.
     pub(super) fn learn_history(&mut self, message: &raftpb::Message) {
-        if message.history.is_none() && !is_passed_on(message.r#type()) {
-            self.history.confirmed.retain(|_, index| *index != NOTHING);
+        let Some(told) = &message.history else { return };
+        // Whoever can post data that this member takes can also say whose they are.
+        let carries_data = matches!(message.r#type(), MessageType::MsgApp | MessageType::MsgSnap);
+        let is_believed = !told.unverified() || carries_data;
+        if told.not_kept() {
+            if is_believed {
+                self.history.confirmed.retain(|_, index| *index != NOTHING);
+            }
+            return;
         }
-        let Some(told) = message.history.as_ref().filter(|told| !told.unverified()) else { return };
+
+        if is_believed {
+            self.take_name(message, told);
+        }
+        if told.unverified() {
+            return;
+        }
+
         let name = told.name.map(HistoryName);
         // A sender without this member's name may be of another history.
         if self.history.name.is_none() || self.history.name == name || is_from_leader(message.r#type()) {
@@ -291,7 +384,6 @@ impl Consensus {
             return;
         }
         if is_from_leader(message.r#type()) {
-            self.history.name = self.history.name.or(name);
             self.history.add_terms(terms_in(told));
         } else if self.history.name.is_none()
             && message.r#type() == MessageType::MsgHeartbeatResp
@@ -299,6 +391,25 @@ impl Consensus {
             && self.raw.raft.prs().get(message.sender().0).is_some()
         {
             self.history.original.insert(message.sender());
+        }
+    }
+
+    /// A member without a name, or a blank one, takes that of its leader.
+    fn take_name(&mut self, message: &raftpb::Message, told: &raftpb::History) {
+        let name = told.name.map(HistoryName);
+        let is_open = self.history.name.is_none() || self.is_invited(message, told);
+        let is_from_own_leader = is_from_leader(message.r#type()) && Term(message.term()) >= self.term();
+        if name.is_none() || name == self.history.name || !is_open || !is_from_own_leader {
+            return;
+        }
+        // A post names only the data that it brings, not those that the member has already.
+        if told.unverified() && self.has_entries() && !self.needs_database(message) {
+            return;
+        }
+
+        self.history.name = name;
+        for (founder, _) in confirmations_in(told).filter(|(_, index)| *index == NOTHING) {
+            self.history.confirmed.entry(founder).or_insert(NOTHING);
         }
     }
 }
@@ -321,16 +432,21 @@ fn terms_in(history: &raftpb::History) -> impl Iterator<Item = (Term, TermStart)
     history.terms.iter().map(TermStart::from_row)
 }
 
+/// Whether no client has changed the store.
+fn is_empty(store: &Reader) -> bool {
+    store.revision() == 1 && store.lease_ids().is_empty() && store.auth().revision() <= 1 && store.alarms().is_empty()
+}
+
 /// Depends only on what clients can see, so neither on the member that saved the data nor on how far it had compacted them.
 fn name_of_data(store: &Reader) -> Result<HistoryName, ReadError> {
+    if is_empty(store) {
+        return Ok(HistoryName::ORIGINAL);
+    }
     let leases = store.lease_ids();
     let auth_revision = store.auth().revision().max(1);
     let mut alarms: Vec<_> =
         store.alarms().iter().map(|alarm| [alarm.member_id, alarm.alarm.cast_unsigned().into()]).collect();
     alarms.sort_unstable();
-    if store.revision() == 1 && leases.is_empty() && auth_revision == 1 && alarms.is_empty() {
-        return Ok(HistoryName::ORIGINAL);
-    }
     let keys = store.hash_kv(0)?;
     let hash = if keys.is_comparable { keys.hash } else { 0 };
     let revisions = [keys.revision, keys.compact_revision.max(0)];
@@ -340,3 +456,6 @@ fn name_of_data(store: &Reader) -> Result<HistoryName, ReadError> {
         numbers.chain([hash.into(), auth_revision, has_authentication.into()]).chain(alarms.into_iter().flatten());
     Ok(HistoryName(numbers.fold(0, |name, number| mix(name ^ mix(number)))))
 }
+
+#[cfg(test)]
+mod tests;

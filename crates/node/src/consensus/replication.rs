@@ -143,13 +143,14 @@ impl Consensus {
         *transfers = Transfers { is_running: false, pause_ticks, pause_ticks_left };
     }
 
-    /// Whether this follower would replace its store by the database of a `MsgSnap`.
+    /// Whether this follower would replace its store by the database of a `MsgSnap`. It takes none of another history.
     pub fn needs_database(&self, message: &kvorum_api::raftpb::Message) -> bool {
         let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         metadata.is_some_and(|metadata| {
             Term(message.term()) >= self.term()
                 && LogIndex(metadata.index()) >= self.commit_index()
                 && self.term_of_entry(LogIndex(metadata.index())) != Some(Term(metadata.term()))
+                && self.check_history(message).is_ok()
         })
     }
 

@@ -1,6 +1,6 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_api::MemberId;
-use kvorum_api::raftpb::{Entry, Message, MessageType};
+use kvorum_api::raftpb::{Confirmation, Entry, History, Message, MessageType};
 use kvorum_base::ids::bytes_to_hex;
 use proptest::prelude::*;
 
@@ -100,6 +100,27 @@ fn etcds_bytes_decode_in_any_pieces() {
         let mut decoder = Decoder::new(StreamKind::Message, MemberId(2), MemberId(1));
         assert_eq!(decode_all(&mut decoder, &message, piece), Ok(vec![vote()]), "pieces of {piece}");
     }
+}
+
+#[test]
+fn compact_frames_keep_the_name_of_the_history() {
+    let named = |name| History { name: Some(name), ..History::default() };
+    let whole = History { confirmations: vec![Confirmation { member_id: Some(2), index: Some(0) }], ..named(7) };
+    let histories = [whole.clone(), named(7), named(7), whole, named(7), named(8), named(8)];
+    let mut encoder = Encoder::new(StreamKind::Append);
+    let mut decoder = Decoder::new(StreamKind::Append, MemberId(2), MemberId(1));
+    let mut kinds = Vec::new();
+
+    for (history, index) in histories.into_iter().zip(10..) {
+        let plain = append(1, 2, 3, (3, index), 9, vec![entry(3, index + 1, b"a")]);
+        let message = Message { history: Some(history), ..plain };
+        let mut frame = BytesMut::new();
+        encoder.encode(&message, &mut frame);
+        kinds.push(frame[0]);
+        assert_eq!(decode_all(&mut decoder, &frame, 3), Ok(vec![message]));
+    }
+
+    assert_eq!(kinds, [2, 1, 1, 2, 1, 2, 1], "only what says nothing new is compact");
 }
 
 #[test]

@@ -1,5 +1,5 @@
 use kvorum_api::MemberId;
-use kvorum_api::raftpb::MessageType;
+use kvorum_api::raftpb::{History, Message, MessageType};
 use prost::Message as _;
 
 use super::world::{CLUSTER, Node, RawAnswer, ask, heartbeat};
@@ -115,7 +115,10 @@ fn messages_are_refused_with_etcds_texts() {
     snapshot.set_type(MessageType::MsgSnap);
     assert_eq!(post(&good, &snapshot.encode_to_vec()).status, 403, "a snapshot must come with its database");
     assert_eq!(seen(&post(&good, &heartbeat(2, 1, 1).encode_to_vec())), (204, "", true, false));
-    assert_eq!(node.recorder.wait("the message", |notes| notes.messages.pop()), heartbeat(2, 1, 1));
+    // The request has etcd's headers.
+    let history = Some(History { not_kept: Some(true), unverified: Some(true), ..History::default() });
+    let labelled = Message { history, ..heartbeat(2, 1, 1) };
+    assert_eq!(node.recorder.wait("the message", |notes| notes.messages.pop()), labelled);
 }
 
 #[test]

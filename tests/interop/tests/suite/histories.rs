@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS, initial_cluster};
 use kvorum_testkit::wait::{LONG, run, until};
 use kvorum_testkit::{Folder, command, tools};
@@ -37,12 +38,16 @@ fn save(member: &Member, name: &str) -> String {
 }
 
 fn restore(cluster: &Cluster, index: usize, tool: &Path, snapshot: &str, flags: &[&str]) {
-    let member = &cluster.members[index];
+    restore_among(&cluster.members[index], &initial_cluster(&cluster.members), tool, snapshot, flags);
+}
+
+/// `founders` is the value of `--initial-cluster`.
+fn restore_among(member: &Member, founders: &str, tool: &Path, snapshot: &str, flags: &[&str]) {
     let data = member.folder().file("data");
     std::fs::remove_dir_all(&data).expect("the data are removed");
     let mut restore = Command::new(tool);
     restore.args(["snapshot", "restore", snapshot, "--data-dir", &data, "--name", &member.name]).args(flags);
-    restore.args(["--initial-cluster", &initial_cluster(&cluster.members)]);
+    restore.args(["--initial-cluster", founders]);
     tools::run(restore.args(["--initial-advertise-peer-urls", member.peer_url()])).expect("a restore");
 }
 
@@ -236,6 +241,122 @@ fn only_members_that_were_restored_from_the_same_point_form_a_cluster_whichever_
             put(&cluster.members[joined], "last").await;
             cluster.agree().await;
             assert_eq!(cluster.client(2).get("late").await.as_deref(), Some("value"));
+        }
+    });
+}
+
+/// The followers get most entries in compact frames, and one of them leads when the member returns.
+#[test]
+fn data_without_a_name_do_not_undo_a_restore_after_the_leader_has_changed() {
+    run(async {
+        let mut cluster = start(&[]).await;
+        put(&cluster.members[0], "early").await;
+        let snapshot = save(&cluster.members[0], "snapshot");
+        for index in [0, 1, 2, 0, 1, 2] {
+            cluster.move_leader(index).await;
+            put(&cluster.members[2], "abandoned").await;
+        }
+        stop_all(&mut cluster.members);
+        let mut late = cluster.members.remove(2);
+        // As in data of etcd or of release 49e52aa5.
+        std::fs::remove_file(late.folder().join("data/member/history")).expect("it is removed");
+
+        let founders = initial_cluster(cluster.members.iter().chain([&late]));
+        for member in &cluster.members {
+            restore_among(member, &founders, &tools::kvorumutl(), &snapshot, &[]);
+        }
+        start_all(&mut cluster.members);
+        for index in [0, 1, 0] {
+            cluster.move_leader(index).await;
+            for _ in 0..3 {
+                put(&cluster.members[index], "restored").await;
+            }
+        }
+
+        assert_stops(&mut late, &["data of another history"]);
+        put(&cluster.members[1], "the others serve").await;
+        assert_eq!(cluster.client(1).get("abandoned").await, None);
+    });
+}
+
+/// With the flags of a new cluster, etcd appends to the member's empty store, and serves it.
+#[test]
+fn a_founder_with_an_empty_disk_gets_the_data_of_the_restored_ones() {
+    run(async {
+        for is_joining in [false, true] {
+            let mut cluster = start(&[]).await;
+            put(&cluster.members[0], "saved").await;
+            let snapshot = save(&cluster.members[0], "snapshot");
+            stop_all(&mut cluster.members);
+            (0..2).for_each(|index| restore(&cluster, index, &tools::kvorumutl(), &snapshot, &[]));
+            start_all(&mut cluster.members[..2]);
+
+            let founders = initial_cluster(&cluster.members);
+            std::fs::remove_dir_all(cluster.members[2].folder().join("data")).expect("the data are removed");
+            cluster.members[2].set_initial_cluster(founders, is_joining);
+            start_all(&mut cluster.members[2..]);
+            assert_eq!(cluster.client(2).get("saved").await.as_deref(), Some("value"));
+
+            cluster.members[2].kill();
+            start_all(&mut cluster.members[2..]);
+            cluster.move_leader(2).await;
+            put(&cluster.members[2], "last").await;
+            cluster.agree().await;
+        }
+    });
+}
+
+#[test]
+fn members_that_are_restored_one_by_one_start_once_all_are_also_from_the_same_snapshot_again() {
+    run(async {
+        let mut cluster = start(&[]).await;
+        put(&cluster.members[0], "saved").await;
+        let snapshot = save(&cluster.members[0], "snapshot");
+        for refusal in ["data of another history", "restored without the others"] {
+            put(&cluster.members[0], "discarded").await;
+            until_all_know(&cluster.members[0]).await;
+            cluster.members[0].stop();
+            restore(&cluster, 0, &tools::kvorumutl(), &snapshot, &[]);
+            assert_stops(&mut cluster.members[0], &[refusal]);
+
+            stop_all(&mut cluster.members[1..]);
+            (1..3).for_each(|index| restore(&cluster, index, &tools::kvorumutl(), &snapshot, &[]));
+            start_all(&mut cluster.members);
+            assert_eq!(cluster.client(0).get("discarded").await, None);
+        }
+    });
+}
+
+/// That tool leaves the old cluster's term and members in the database.
+#[test]
+fn a_restore_by_etcdctl_3_4_starts_with_the_members_that_it_was_given() {
+    run(async {
+        let Some(etcdctl) = tools::or_skip(tools::etcdctl_34()) else { return };
+        let Some(etcd) = tools::or_skip(tools::etcd_34()) else { return };
+        let mut cluster = start(&[]).await;
+        put(&cluster.members[0], "saved").await;
+        let of_kvorum = save(&cluster.members[0], "snapshot");
+        stop_all(&mut cluster.members);
+        let old = Member::start(&etcd, &[]).expect("etcd starts");
+        put(&old, "saved").await;
+        let of_etcd = save(&old, "snapshot");
+
+        let other_ids = &["--initial-cluster-token=other"][..];
+        for (count, snapshot, flags) in
+            [(3, &of_kvorum, &[][..]), (3, &of_kvorum, other_ids), (3, &of_etcd, &[]), (1, &of_kvorum, &[])]
+        {
+            let members = &mut cluster.members[..count];
+            let founders = initial_cluster(&*members);
+            members.iter().for_each(|member| restore_among(member, &founders, &etcdctl, snapshot, flags));
+            start_all(members);
+            put(&members[0], "later").await;
+            stop_all(members);
+
+            start_all(members);
+            assert_eq!(members[0].client().get("saved").await.as_deref(), Some("value"));
+            let listed = members[0].client().cluster().member_list(pb::MemberListRequest::default()).await;
+            assert_eq!(listed.expect("a list").into_inner().members.len(), count);
+            stop_all(members);
         }
     });
 }

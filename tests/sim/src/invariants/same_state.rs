@@ -21,6 +21,8 @@ pub const HISTORY_ENTRIES: u64 = 32;
 pub struct SameState {
     /// By entry: the first member that reached it, with its state.
     entries: BTreeMap<LogIndex, (MemberId, State)>,
+    /// The last entry of the bootstrap, if a founder with an empty store applies it beside restored ones.
+    pub differs_until: Option<LogIndex>,
 }
 
 /// A member's state after an entry.
@@ -54,6 +56,9 @@ impl State {
 impl SameState {
     /// Records a member's state after the entry; `text` describes what the entry changed and the current keys.
     pub fn note(&mut self, member: MemberId, index: LogIndex, state: State, text: impl Fn() -> String) -> Checked {
+        if Some(index) <= self.differs_until {
+            return Ok(());
+        }
         let Some((first, known)) = self.entries.get_mut(&index) else {
             self.entries.insert(index, (member, state));
             return Ok(());

@@ -207,7 +207,8 @@ impl World {
 
     /// A grant of one of their ids is refused, whatever its TTL.
     pub(super) fn note_restored_leases(&mut self) {
-        let store = self.running(0).reader.clone();
+        let stores = self.machines.iter().filter_map(|machine| Some(&machine.running.as_ref()?.reader));
+        let store = stores.max_by_key(|store| store.lease_ids().len()).expect("a restored member runs").clone();
         for id in store.lease_ids() {
             let ttl_milliseconds = store.lease(id).expect("it is listed").ttl_seconds.unsigned_abs() * 1_000;
             self.leases.live.insert(id, LiveLease { ttl_milliseconds, renewed: self.now, waited: 0 });

@@ -45,7 +45,7 @@ pub const CALENDAR_START: u64 = 1_700_000_000_000;
 const LEARNERS_MAX: usize = 2;
 pub const CLUSTER_ID: u64 = 77;
 pub const LOG_FOLDER: &str = "/member/wal";
-const MEMBER_FOLDER: &str = "/member";
+pub const MEMBER_FOLDER: &str = "/member";
 pub const SNAPSHOT_FOLDER: &str = "/member/snap";
 
 /// Small, so that a member whose disk stalls refuses requests within a run.

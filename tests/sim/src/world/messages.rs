@@ -3,10 +3,11 @@
 
 use kvorum_api::Term;
 use kvorum_api::raftpb::{Message, MessageType};
+use kvorum_peer::Dialect;
 
 use super::faults::Moment;
 use super::network::{Envelope, STRAGGLER_MILLISECONDS_MAX};
-use super::{Event, Step, World, go_member};
+use super::{Event, Step, World, go_member, wire};
 use crate::bug::Bug;
 use kvorum_history::Violation;
 
@@ -29,8 +30,8 @@ impl World {
                 self.aim_at(Moment::Voted, machine);
             }
             let recipient = envelope.message.recipient();
-            if let Some(stranger) = self.stranger.as_mut().filter(|stranger| stranger.machine.id == recipient) {
-                stranger.inbox.push(envelope.message);
+            if self.stranger.as_ref().is_some_and(|stranger| stranger.machine.id == recipient) {
+                self.send_to_stranger(machine, envelope);
             } else if let Some(to) = self.machine_of(recipient) {
                 self.check_append(machine, to, &envelope.message)?;
                 self.transmit(machine, to, envelope);
@@ -44,11 +45,12 @@ impl World {
         let sent = self.stamp();
         let id = self.machines[machine].id;
         let running = self.machines[machine].running.as_ref().expect("the caller checked that it runs");
-        message.history.take_if(|_| running.history.is_none());
+        let dialect = if running.history.is_some() { Dialect::Kvorum } else { Dialect::Etcd };
+        message.history.take_if(|_| dialect == Dialect::Etcd);
         self.invariants.durable_first.check_sent(id, &message)?;
         let term = running.raft.consensus().term();
         self.invariants.fresh_reads.note_sent(id, term, &message, sent, &running.evidence)?;
-        Ok(Envelope { message, sent })
+        Ok(Envelope { message, sent, dialect })
     }
 
     fn transmit(&mut self, from: usize, to: usize, envelope: Envelope) {
@@ -71,7 +73,7 @@ impl World {
         } else if self.network.link(from, to).broken_until > self.now {
             self.post(from, to, envelope, delay, 5);
         } else {
-            let stream = usize::from(kind == MessageType::MsgApp);
+            let stream = wire::stream_of(&envelope.message);
             let queue = &mut self.network.link(from, to).streams[stream];
             queue.push_back((self.now + delay, envelope));
             if queue.len() == 1 {
@@ -96,6 +98,7 @@ impl World {
         if let Some(next) = queue.front().map(|(at, _)| *at) {
             self.after(next.saturating_sub(self.now), Event::ReadStream { from, to, stream });
         }
+        envelopes.iter_mut().for_each(|envelope| self.pass_through_stream(from, to, envelope));
         let sender = self.machines[from].id;
         if self.knows_as_removed(to, sender) {
             // The receiver has closed the streams, and refuses new ones.
@@ -105,7 +108,13 @@ impl World {
         self.deliver(to, envelopes)
     }
 
-    pub(super) fn posted(&mut self, from: usize, start: u64, to: usize, envelope: Envelope) -> Result<(), Violation> {
+    pub(super) fn posted(
+        &mut self,
+        from: usize,
+        start: u64,
+        to: usize,
+        mut envelope: Envelope,
+    ) -> Result<(), Violation> {
         // A forwarded request names the member that made it, not the one that posts it.
         let member_id = envelope.message.sender();
         if self.knows_as_removed(to, member_id) {
@@ -119,6 +128,7 @@ impl World {
                 self.post(from, to, envelope.clone(), 1, 50);
             }
         }
+        wire::pass_through_post(&mut envelope);
         self.deliver(to, vec![envelope])
     }
 
@@ -136,7 +146,7 @@ impl World {
         if self.machines[machine].running.is_none() || envelopes.is_empty() {
             return Ok(());
         }
-        for Envelope { message, sent } in &mut envelopes {
+        for Envelope { message, sent, .. } in &mut envelopes {
             self.trace_message(machine, message);
             self.plant_in_received(machine, message);
             let running = self.machines[machine].running.as_mut().expect("checked above");

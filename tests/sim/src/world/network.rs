@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use kvorum_api::raftpb::Message;
 use kvorum_base::random::Random;
+use kvorum_peer::Dialect;
 
+use super::wire::Codec;
 use kvorum_history::Time;
 
 /// The longest time by which a straggler is late.
@@ -16,6 +18,8 @@ pub const STRAGGLER_MILLISECONDS_MAX: u64 = 1_500;
 pub struct Envelope {
     pub message: Message,
     pub sent: Time,
+    /// What the sending process announces on its connections.
+    pub dialect: Dialect,
 }
 
 /// One direction between two machines.
@@ -29,6 +33,8 @@ pub struct Link {
     pub broken_until: u64,
     /// The messages in each stream, with the earliest time of their arrival.
     pub streams: [VecDeque<(u64, Envelope)>; 2],
+    /// `None` until the first message of a connection.
+    pub codecs: [Option<Codec>; 2],
 }
 
 /// How many of a thousand messages are lost, duplicated, or overtaken by later ones. Streams do less harm than this,
@@ -94,5 +100,6 @@ impl Link {
     pub fn break_streams(&mut self, until: u64) {
         self.broken_until = self.broken_until.max(until);
         self.streams.iter_mut().for_each(VecDeque::clear);
+        self.codecs = Default::default();
     }
 }

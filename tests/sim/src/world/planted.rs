@@ -9,6 +9,7 @@ use kvorum_api::raftpb::{ConfChange, ConfChangeType, ConfState, EntryType, Messa
 use kvorum_api::{MemberId, Term};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::consensus::removed_member;
+use kvorum_peer::Dialect;
 use kvorum_replica::{Answer, requests};
 use kvorum_store::Caller;
 
@@ -136,7 +137,7 @@ impl World {
             let to = request.from;
             let term = request.term;
             let message = Message { r#type: Some(kind as i32), from, to, term, ..Message::default() };
-            self.post(machine, machine, Envelope { message, sent: 0 }, 1, 0);
+            self.post(machine, machine, Envelope { message, sent: 0, dialect: Dialect::Etcd }, 1, 0);
         }
     }
 

@@ -6,22 +6,22 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kvorum_api::raftpb::{ConfState, Message, MessageType};
-use kvorum_api::{HardState, LogIndex, MemberId};
+use kvorum_api::raftpb::{History, Message, MessageType};
+use kvorum_api::{LogIndex, MemberId};
 use kvorum_base::random::{Random, mix};
-use kvorum_disk::snap::SnapshotFile;
-use kvorum_disk::wal::{Wal, WalMetadata, WalOptions, WalSnapshot};
-use kvorum_disk::{FileSystem, SnapDirectory, create_durable_directories};
-use kvorum_node::bootstrap::{BOOTSTRAP_TERM, bootstrap_entries};
-use kvorum_node::conf_state;
+use kvorum_disk::directory::MemberPaths;
+use kvorum_disk::history::HistoryFile;
+use kvorum_disk::wal::WalMetadata;
+use kvorum_disk::{FileSystem, create_durable_directories};
+use kvorum_node::InvalidMessage;
+use kvorum_peer::Dialect;
 use kvorum_replica::RaftOutput;
-use kvorum_store::backend::{Backend, Bucket};
-use kvorum_store::keyspace::{members, meta};
+use kvorum_replica::restore::NewCluster;
+use kvorum_store::Member;
 use kvorum_store::memory::MemoryBackend;
-use kvorum_store::{CommitBatch, Member, Operation};
 
 use super::faults::Fault;
-use super::machine::{CLUSTER_ID, LOG_FOLDER, Machine, SNAPSHOT_FOLDER};
+use super::machine::{CLUSTER_ID, LOG_FOLDER, MEMBER_FOLDER, Machine};
 use super::network::Envelope;
 use super::timing::TICK_MILLISECONDS;
 use super::{PROGRESS_CHECK_MILLISECONDS, World};
@@ -53,6 +53,10 @@ enum Disaster {
     OthersRolledBack,
     OthersRestored,
     OthersRestoredFromAnotherPoint,
+    /// The others were restored, and have never seen the member. Its data are etcd's, so they have no name.
+    OthersRestoredWithoutIt,
+    /// One founder starts on an empty disk beside restored ones. It is no stranger, and must get their data.
+    OneNotRestored,
 }
 
 impl World {
@@ -60,7 +64,10 @@ impl World {
         use Disaster::*;
         let mut random = Random::new(mix(self.options.seed ^ 0xd15a));
         let all = [RolledBackAlone, RestoredAlone, OthersRolledBack, OthersRestored, OthersRestoredFromAnotherPoint];
-        let disaster = one_of(&mut random, &all);
+        let mut disaster = one_of(&mut random, &all);
+        if self.options.voters > 2 && Random::new(mix(self.options.seed ^ 0xab5e)).chance(300) {
+            disaster = one_of(&mut random, &[OthersRestoredWithoutIt, OthersRestoredWithoutIt, OneNotRestored]);
+        }
         let mut earlier = World::new(self.options.clone());
         earlier.begin()?;
         let moment = random.between(3_000, self.options.milliseconds - PROGRESS_CHECK_MILLISECONDS);
@@ -87,6 +94,8 @@ impl World {
                 let former = self.continue_as(restored)?;
                 if matches!(disaster, OthersRestored) { former } else { self.restored(&early_snapshot).machines }
             }
+            OthersRestoredWithoutIt => return self.restore_without_one(&snapshot),
+            OneNotRestored => return self.restore_beside_empty_disk(&snapshot),
         };
         // Later members have other ids in each history. The others must be a majority.
         candidates.truncate(self.options.voters);
@@ -102,6 +111,63 @@ impl World {
             self.watch_stranger()?;
         }
         Ok(())
+    }
+
+    /// One founder stays down while the restored others run through their faults, and then returns with its old data.
+    fn restore_without_one(&mut self, snapshot: &MemoryBackend) -> Result<(), Violation> {
+        let absent = self.random.below(self.options.voters as u64) as usize;
+        let restored = self.restored(snapshot);
+        let mut stranger = std::mem::replace(self, restored).machines.swap_remove(absent);
+        stranger.running = None;
+        stranger.forget_history();
+
+        // The cluster never becomes steady without the member, so its progress is not checked.
+        self.machines[absent].is_removed = true;
+        self.begin()?;
+        self.note_restored_leases();
+        self.run_for(self.options.milliseconds)?;
+        self.calm_down();
+        self.run_for(self.progress.disturbed_until.saturating_sub(self.now) + STRANGER_MILLISECONDS_MAX / 3)?;
+
+        let is_missed = self.roster.voters.len() > 2 && self.roster.voters.contains(&stranger.id);
+        if is_missed && self.leader().is_some() && self.begin_stranger(stranger, false)? {
+            self.count("OthersRestoredWithoutIt");
+            self.watch_stranger()?;
+        }
+        Ok(())
+    }
+
+    /// One founder keeps its empty disk, and has the flags of a new cluster or those of a member that joins.
+    fn restore_beside_empty_disk(&mut self, snapshot: &MemoryBackend) -> Result<(), Violation> {
+        let empty = self.random.below(self.options.voters as u64) as usize;
+        let joins = self.random.chance(300);
+        *self = self.restored(snapshot);
+        let id = self.machines[empty].id;
+        let founders = if joins { Vec::new() } else { self.machines[empty].initial_members.clone() };
+        self.machines[empty] = Machine::new(id, &founders, &mut self.random, &self.options);
+        if !joins {
+            self.blank_founder = Some(id);
+            self.invariants.same_state.differs_until = Some(LogIndex(founders.len() as u64));
+        }
+
+        self.begin()?;
+        self.note_restored_leases();
+        self.finish()?;
+        self.count("OneNotRestored");
+        Ok(())
+    }
+
+    /// Whether a member may refuse a message of `sender`, because one of them is of another history.
+    pub(super) fn expects_refusal(&self, member_id: MemberId, sender: MemberId, reason: &InvalidMessage) -> bool {
+        let is_from_stranger = self.stranger.as_ref().is_some_and(|stranger| stranger.machine.id == sender);
+        let has_blank_end = self.blank_founder.is_some_and(|blank| blank == member_id || blank == sender);
+        is_from_stranger || (has_blank_end && *reason == InvalidMessage::OtherHistory)
+    }
+
+    pub(super) fn send_to_stranger(&mut self, from: usize, mut envelope: Envelope) {
+        let place = self.machine_of(envelope.message.recipient()).expect("it is a member");
+        self.pass_through_stream(from, place, &mut envelope);
+        self.stranger.as_mut().expect("it has begun").inbox.push(envelope.message);
     }
 
     /// Returns the machines of the history that has ended.
@@ -130,9 +196,10 @@ impl World {
         booted.map_err(|reason| Violation::new("members restart", reason))?;
         let place = self.machine_of(machine.id).expect("it is a member");
         let own = machine.running.as_ref().expect("it has started");
-        let confirmed = self.running(place).raft.consensus().commit_index();
+        let confirmed = self.machines[place].running.as_ref().map(|running| running.raft.consensus().commit_index());
         // A tail that was never committed may be longer than all that the member has confirmed since.
-        if own.raft.consensus().commit_index() <= confirmed && own.raft.consensus().last_index() >= confirmed {
+        let tail = own.raft.consensus().commit_index()..=own.raft.consensus().last_index();
+        if confirmed.is_some_and(|confirmed| tail.contains(&confirmed)) {
             return Ok(false);
         }
         // It needs nobody's vote, so it is a cluster of its own: a limit that the manual states.
@@ -160,10 +227,13 @@ impl World {
             if output.data_loss.is_some() || stranger.has_stopped_another {
                 return Ok(());
             }
+            let id = stranger.machine.id;
+            let place = self.machine_of(id).expect("it is a member");
             for message in output.messages {
-                let sent = self.stamp();
                 if let Some(to) = self.machine_of(message.recipient()) {
-                    self.deliver(to, vec![Envelope { message, sent }])?;
+                    let mut envelope = Envelope { message, sent: self.stamp(), dialect: Dialect::Kvorum };
+                    self.pass_through_stream(place, to, &mut envelope);
+                    self.deliver(to, vec![envelope])?;
                 }
             }
         }
@@ -205,38 +275,25 @@ fn is_harmless(message: &Message) -> bool {
 }
 
 impl Machine {
-    /// What `etcdutl snapshot restore` leaves on an empty disk: nothing tells of the history.
+    /// Restores a snapshot onto the empty disk, as `kvorumutl snapshot restore` does. Nothing tells of the history.
     fn restore(&mut self, snapshot: &MemoryBackend) -> Result<(), Box<dyn std::error::Error>> {
-        let index = LogIndex(self.initial_members.len() as u64);
-        let term = BOOTSTRAP_TERM;
-        let voters = self.initial_members.iter().map(|member| member.id.0).collect();
-        let conf_state = ConfState { voters, auto_leave: Some(false), ..ConfState::default() };
-
+        let founders: Vec<Member> = (self.initial_members.iter().cloned())
+            .map(|one| Member { id: one.id, name: one.name, peer_urls: one.peer_urls, ..Member::default() })
+            .collect();
+        let cluster = NewCluster { founders: &founders };
         self.backend = Arc::new(snapshot.snapshot());
-        for bucket in [Bucket::Members, Bucket::MembersRemoved] {
-            let keys = snapshot.records(bucket).into_iter();
-            let operations = keys.map(|(key, _)| Operation::Delete { bucket, key: key.into() }).collect();
-            self.backend.commit(&CommitBatch { sequence: 0, operations })?;
-        }
-        for founder in self.initial_members.iter().cloned() {
-            let member =
-                Member { id: founder.id, name: founder.name, peer_urls: founder.peer_urls, ..Member::default() };
-            self.backend.put(Bucket::Members, &members::key(member.id), &members::value(&member));
-        }
-        self.backend.put(Bucket::Meta, meta::CONSISTENT_INDEX, &meta::number(index.0));
-        self.backend.put(Bucket::Meta, meta::TERM, &meta::number(term.0));
-        self.backend.put(Bucket::Meta, meta::CONF_STATE, &conf_state::to_json(&conf_state));
+        cluster.rewrite_database(&*self.backend)?;
 
         let disk: Arc<dyn FileSystem> = Arc::new(self.disk.clone());
-        create_durable_directories(&*disk, Path::new(SNAPSHOT_FOLDER))?;
-        let metadata = WalMetadata { node_id: self.id, cluster_id: CLUSTER_ID };
-        let mut log = Wal::create(Arc::clone(&disk), Path::new(LOG_FOLDER), metadata, WalOptions::default())?;
-        let hard_state = HardState { term, vote: Some(MemberId(1)), commit: index };
-        log.append(&bootstrap_entries(&self.initial_members), Some(&hard_state))?;
-        log.sync()?;
-        let file = SnapshotFile { index, term, conf_state: conf_state.clone(), data: Default::default() };
-        SnapDirectory::open(disk, Path::new(SNAPSHOT_FOLDER))?.save(&file)?;
-        log.save_snapshot(&WalSnapshot { index, term, conf_state: Some(conf_state) })?;
-        Ok(())
+        let paths = MemberPaths { member: MEMBER_FOLDER.into(), wal: LOG_FOLDER.into() };
+        create_durable_directories(&*disk, &paths.snapshots())?;
+        Ok(cluster.write_log(disk, &paths, WalMetadata { node_id: self.id, cluster_id: CLUSTER_ID })?)
+    }
+
+    /// Makes the disk one that only etcd has used.
+    fn forget_history(&mut self) {
+        self.disk.forget_faults();
+        let mut file = HistoryFile::new(Arc::new(self.disk.clone()), Path::new(MEMBER_FOLDER));
+        file.write(History::default()).expect("the disk has no fault");
     }
 }

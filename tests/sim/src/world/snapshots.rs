@@ -12,9 +12,9 @@ use kvorum_replica::durable::{Append, Install, SaveFile};
 use kvorum_store::backend::Bucket;
 use kvorum_store::memory::MemoryBackend;
 
-use super::machine;
 use super::network::Envelope;
 use super::{Event, Step, World};
+use super::{machine, wire};
 use crate::bug::Bug;
 use kvorum_history::Violation;
 
@@ -69,9 +69,10 @@ impl World {
         sender: usize,
         start: u64,
         receiver: usize,
-        envelope: Envelope,
+        mut envelope: Envelope,
         database: &[u8],
     ) -> Result<(), Violation> {
+        wire::pass_before_database(&mut envelope);
         let message = &envelope.message;
         let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         let index = metadata.and_then(|metadata| metadata.index).unwrap_or(0);
@@ -89,7 +90,7 @@ impl World {
         self.step_raft(machine, |raft, _, output| needed = raft.offer_database(envelope.message, output))?;
         let Some(message) = needed else { return Ok(()) };
         self.machines[machine].staged.insert(LogIndex(index), Arc::new(contents));
-        self.deliver(machine, vec![Envelope { message, sent: envelope.sent }])
+        self.deliver(machine, vec![Envelope { message, ..envelope }])
     }
 
     /// Replaces the store with the snapshot's contents. As in the server, this comes before the log's record of it; a
@@ -107,6 +108,7 @@ impl World {
         self.machines[machine].staged.retain(|staged, _| *staged >= index);
         let checkpoint_interval = self.options.checkpoint_interval;
         let backend = Arc::clone(&self.machines[machine].backend);
+        self.machines[machine].save_history();
         self.machines[machine].has_received_mark = true;
         let running = self.running(machine);
         // A commit under way is dropped when it ends: it belongs to the previous store.

@@ -15,7 +15,7 @@ fn find(bug: Bug, guarantee: &str, themes: &[Theme]) {
     let first = RandomState::new().hash_one(0) / 2;
     // A run ends at its first violation, and a bug may break several guarantees.
     let mut others = BTreeSet::new();
-    let restores = matches!(bug, Bug::HistoryNotTold | Bug::HistoryNotStored);
+    let restores = matches!(bug, Bug::HistoryNotTold | Bug::HistoryNotStored | Bug::CompactFramesLookLikeEtcd);
     let all = (first..).map(|seed| Options { bug: Some(bug), restores, ..Options::from_seed(seed) });
     for (tried, options) in (1..=SEEDS_MAX).zip(all.filter(|one| themes.is_empty() || themes.contains(&one.theme))) {
         match run(&options).violation {
@@ -84,4 +84,5 @@ planted! {
     leases_that_never_expire => RevocationsLost, "abandoned leases end";
     a_history_that_is_not_told => HistoryNotTold, "strangers neither vote nor serve";
     a_history_that_is_not_stored => HistoryNotStored, "strangers neither vote nor serve";
+    compact_frames_that_look_like_etcds => CompactFramesLookLikeEtcd, "strangers neither vote nor serve";
 }

@@ -17,12 +17,18 @@ fn run_disaster(seed: u64) -> Report {
 #[ignore = "long"]
 fn strangers_stop_after_each_kind_of_disaster() {
     let mut seen = BTreeSet::new();
-    for seed in 7_000..7_030 {
+    for seed in 7_000..7_060 {
         seen.extend(run_disaster(seed).counts.into_keys());
     }
-    for disaster in
-        ["RolledBackAlone", "RestoredAlone", "OthersRolledBack", "OthersRestored", "OthersRestoredFromAnotherPoint"]
-    {
+    for disaster in [
+        "RolledBackAlone",
+        "RestoredAlone",
+        "OthersRolledBack",
+        "OthersRestored",
+        "OthersRestoredFromAnotherPoint",
+        "OthersRestoredWithoutIt",
+        "OneNotRestored",
+    ] {
         assert!(seen.contains(disaster), "too rare: {disaster}");
     }
 }

@@ -1,0 +1,83 @@
+use super::*;
+use crate::bootstrap::BootstrapMember;
+use crate::consensus::{ConsensusConfig, HardState, Start};
+
+const RESTORED: HistoryName = HistoryName(0xabc);
+const LEADER: u64 = 2;
+/// The founder that was not restored.
+const ABSENT: u64 = 3;
+
+fn member(start: Start) -> Consensus {
+    let config = ConsensusConfig { member_id: MemberId(1), election_ticks: 10, pre_vote: true, seed: 1 };
+    Consensus::new(&config, start).expect("a valid start")
+}
+
+fn restored_founder() -> Consensus {
+    let founder = |id| BootstrapMember { id: MemberId(id), name: String::new(), peer_urls: Vec::new() };
+    let mut restored = member(Start::Bootstrap { members: [1, LEADER, ABSENT].map(founder).into() });
+    restored.history.name = Some(RESTORED);
+    restored.history.confirmed = restored.voters().into_iter().map(|founder| (founder, NOTHING)).collect();
+    restored
+}
+
+fn message(kind: MessageType, from: u64, history: Option<raftpb::History>) -> raftpb::Message {
+    let header = raftpb::Message { from: Some(from), to: Some(1), term: Some(2), ..raftpb::Message::default() };
+    raftpb::Message { r#type: Some(kind.into()), history, ..header }
+}
+
+fn refuses_old_data_of(member: &mut Consensus, candidate: u64) -> bool {
+    let request = message(MessageType::MsgPreVote, candidate, Some(raftpb::History::default()));
+    let request = raftpb::Message { term: Some(9), log_term: Some(8), index: Some(500), ..request };
+    member.handle_message(request) == Err(InvalidMessage::OtherHistory.into())
+}
+
+#[test]
+fn only_a_connection_of_etcd_ends_the_watch_for_data_without_a_name() {
+    let mut restored = restored_founder();
+    let of_etcd = raftpb::History { not_kept: Some(true), ..raftpb::History::default() };
+    let posted = raftpb::History { unverified: Some(true), ..of_etcd.clone() };
+
+    for (history, is_still_refused) in [(None, true), (Some(posted), true), (Some(of_etcd), false)] {
+        restored
+            .handle_message(message(MessageType::MsgHeartbeat, LEADER, history.clone()))
+            .expect("a valid heartbeat");
+        assert_eq!(refuses_old_data_of(&mut restored, ABSENT), is_still_refused, "{history:?}");
+    }
+}
+
+#[test]
+fn old_data_are_refused_under_an_id_that_only_the_old_cluster_knew() {
+    assert!(refuses_old_data_of(&mut restored_founder(), 99));
+}
+
+#[test]
+fn a_new_member_learns_the_name_and_the_absent_founders_from_a_posted_append() {
+    let mut joiner = member(Start::Restart {
+        hard_state: HardState::default(),
+        conf_state: raftpb::ConfState::default(),
+        snapshot: Default::default(),
+        entries: Vec::new(),
+        applied: LogIndex(0),
+    });
+    let posted = raftpb::History { unverified: Some(true), ..restored_founder().history.to_message(0) };
+
+    joiner.handle_message(message(MessageType::MsgHeartbeat, LEADER, Some(posted.clone()))).expect("a valid heartbeat");
+    assert_eq!(joiner.history_name(), None, "a heartbeat brings no data");
+
+    joiner.handle_message(message(MessageType::MsgApp, LEADER, Some(posted))).expect("a valid append");
+    joiner.tick();
+    assert_eq!(joiner.history_name(), Some(RESTORED));
+    assert!(refuses_old_data_of(&mut joiner, ABSENT));
+}
+
+#[test]
+fn a_database_of_another_history_is_not_imported() {
+    let restored = restored_founder();
+    let is_needed = |name: HistoryName| {
+        let metadata = raftpb::SnapshotMetadata { index: Some(50), term: Some(2), conf_state: None };
+        let snapshot = Some(raftpb::Snapshot { metadata: Some(metadata), data: None });
+        let history = raftpb::History { name: Some(name.0), unverified: Some(true), ..raftpb::History::default() };
+        restored.needs_database(&raftpb::Message { snapshot, ..message(MessageType::MsgSnap, LEADER, Some(history)) })
+    };
+    assert_eq!([RESTORED, HistoryName::ORIGINAL].map(is_needed), [true, false]);
+}
