@@ -13,6 +13,7 @@
 //!   times of `archive_clock`; `archive_folder` keeps a folder from blocking it.
 //! - [`outlook`]: watches what may run out, and notes incidents.
 //! - [`history`]: keeps the name of the history, and how far the others have come.
+//! - [`own_files`] notices that the member's files have lost their paths, and [`lost_files`] pauses the member then.
 //! - Checks that stop a member: [`corruption`], [`data_loss`], [`misplaced_data`]; [`fatal`] has the other reasons.
 
 mod archive_clock;
@@ -35,11 +36,13 @@ pub mod history;
 pub mod housekeeping;
 pub mod leader;
 pub mod leases;
+pub mod lost_files;
 pub mod mailbox;
 pub mod membership_changes;
 pub mod misplaced_data;
 pub mod outgoing;
 pub mod outlook;
+pub mod own_files;
 #[cfg(test)]
 pub mod panic_points;
 pub mod peer_bridge;

@@ -129,7 +129,7 @@ pub fn start(config: &crate::config::Config) -> Result<Running, StartError> {
 
 /// Starts a member and returns at once. [`Running::wait_until_ready`] waits until it serves clients.
 pub fn begin(config: &crate::config::Config) -> Result<Running, StartError> {
-    launch(&config.grouped())
+    launch(&config.grouped().with_absolute_folders())
 }
 
 /// [`begin`], with the server's own form of the configuration.
@@ -198,6 +198,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         core.backend.schedule_compaction();
     }
 
+    running.watch_files(config, &opened.backend)?;
     running.start_replica(|last| BackendThread {
         core: Arc::clone(&core),
         backend: opened.backend,

@@ -46,6 +46,7 @@ causes! {
     Corrupt = "corrupt",
     DifferentData = "different-data",
 
+    LostFiles = "lost-files",
     StalledDisk = "stalled-disk",
     StalledMember = "stalled-member",
     StalledWrites = "stalled-writes",

@@ -193,6 +193,17 @@ impl RequestsConfig {
 }
 
 impl Config {
+    /// For a member inside a program, which may change its working directory.
+    #[must_use]
+    pub fn with_absolute_folders(mut self) -> Self {
+        for folder in std::iter::once(&mut self.files.data_dir).chain(&mut self.files.wal_dir) {
+            if let Ok(absolute) = std::path::absolute(&folder) {
+                *folder = absolute;
+            }
+        }
+        self
+    }
+
     /// The settings that matter at a member's first start.
     pub fn initial_cluster(&self) -> InitialCluster {
         // At the discovery service, this member stands for itself at first.

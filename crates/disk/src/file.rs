@@ -2,6 +2,7 @@
 //! [`simulated`], one in memory that loses unsynced data at a crash. Paths are complete paths. Errors are the system's
 //! own; callers add the file's name. Nothing here retries a call or writes in the background.
 
+mod id;
 mod real;
 pub mod simulated;
 
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use crate::DiskError;
 
+pub use id::{FileId, PathState};
 pub use real::RealFileSystem;
 pub use real::{available_bytes, sync_written};
 pub(crate) use real::{begin_write_out, write_out};
@@ -76,6 +78,11 @@ pub trait File: Send + Sync {
     /// Takes the write lock that etcd takes on its log segments, without waiting. Returns false if the lock is held
     /// through another open handle, even one of this process. The lock is released when the file is dropped.
     fn try_lock(&self) -> io::Result<bool>;
+
+    /// Only files of the real file system have an id.
+    fn id(&self) -> io::Result<FileId> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// Reads a whole file.

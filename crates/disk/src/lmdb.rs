@@ -39,7 +39,7 @@ use kvorum_base::instruments::Gauge;
 use kvorum_store::backend::{Backend, BackendError, Bucket, CommitBatch, Operation, ReadTransaction};
 use parking_lot::{Mutex, RwLock};
 
-use crate::file::{RealFileSystem, available_bytes, create_durable_directories};
+use crate::file::{FileId, RealFileSystem, available_bytes, create_durable_directories};
 use crate::{DiskError, FileSystem};
 
 pub use damage::{Damage, find_damage};
@@ -225,6 +225,7 @@ pub struct Generation {
     directory: PathBuf,
     /// Its folder since it became live. LMDB does not need the path after opening.
     moved_to: OnceLock<PathBuf>,
+    file_id: OnceLock<FileId>,
     size_bytes: AtomicU64,
     map_bytes: u64,
     /// See [`sizes`].
@@ -294,6 +295,7 @@ impl Generation {
             other,
             directory: directory.to_owned(),
             moved_to: OnceLock::new(),
+            file_id: OnceLock::new(),
             size_bytes: AtomicU64::new(0),
             page_bytes: AtomicU64::new(0),
             record_bytes: AtomicU64::new(0),
@@ -318,6 +320,15 @@ impl Generation {
     /// The data file, for error messages.
     pub fn path(&self) -> PathBuf {
         self.directory().join(DATA_FILE)
+    }
+
+    /// The id of the open data file.
+    pub fn file_id(&self) -> Option<FileId> {
+        if let Some(id) = self.file_id.get() {
+            return Some(*id);
+        }
+        let id = FileId::of(&self.environment.try_clone_inner_file().ok()?).ok()?;
+        Some(*self.file_id.get_or_init(|| id))
     }
 
     /// See [`Backend::read`].

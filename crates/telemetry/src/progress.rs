@@ -77,6 +77,9 @@ fn activity(kind: TaskKind) -> &'static str {
         TaskKind::Verifying => "verifying the leader's database",
         TaskKind::Hashing => "hashing its database for a compaction",
         TaskKind::Compacting => "compacting",
+        TaskKind::Defragmenting => "defragmenting its database",
+        TaskKind::HashingForClient => "hashing its database for a client",
+        TaskKind::SendingSnapshot => "sending a snapshot to a client",
     }
 }
 

@@ -61,7 +61,11 @@ impl Dispatcher {
     }
 
     /// Checks who is calling, then dispatches the call.
-    fn authorize(self: &Rc<Self>, call: Call, message: Bytes, respond: Responder) {
+    fn authorize(self: &Rc<Self>, mut call: Call, message: Bytes, respond: Responder) {
+        // A member that has lost its files knows no leader, and an operator must log in there to save its data.
+        if call.method == M::Authenticate && self.context.core.status.is_isolated() {
+            call.require_leader = false;
+        }
         if let Some(error) = refusal(&self.context.core, &call) {
             return self.context.replies.fail(call.method, respond, error);
         }
@@ -283,7 +287,11 @@ fn refusal(core: &Core, call: &Call) -> Option<EtcdError> {
 /// Whether a call fails for lack of a leader. A member whose cluster was replaced serves only what an operator needs to
 /// see its state and to save its data.
 fn lacks_leader(core: &Core, call: &Call) -> bool {
-    let is_for_operators = || tells_state(call.method) || matches!(call.method, M::HealthWatch | M::Snapshot);
+    let is_for_operators = || match call.method {
+        M::HealthWatch | M::Snapshot => true,
+        M::Authenticate => core.status.is_isolated(),
+        method => tells_state(method),
+    };
     core.leader().is_none() && (call.require_leader || (core.lifecycle.refuses_clients() && !is_for_operators()))
 }
 

@@ -51,8 +51,11 @@ impl BackendThread {
         let longest = if self.core.audit.is_some() { PROMPT_INTERVAL } else { IDLE_TIME };
         while !self.last.load(Ordering::Acquire) {
             let is_due = self.core.backend.wait_for_work(longest);
-            if let Err(reason) = if is_due { self.commit() } else { self.work_between_commits() } {
-                return self.core.fail(reason.to_string());
+            match if is_due { self.commit() } else { self.work_between_commits() } {
+                Ok(()) => {}
+                // The folder is gone. The member must keep committing, so that its data can be saved.
+                Err(Fatal::Log(_) | Fatal::SnapshotFile(_)) if self.core.files.check().is_err() => {}
+                Err(reason) => return self.core.fail(reason.to_string()),
             }
         }
         if let Err(reason) = self.finish() {
@@ -68,7 +71,7 @@ impl BackendThread {
         }
         let applied = core.reader.applied_index();
         if core.backend.is_unrecorded(applied)
-            && let Some(mut log) = core.idle_log().filter(|_| !core.is_stopping())
+            && let Some(mut log) = core.idle_log().filter(|_| !core.is_stopping() && !core.files.are_lost())
         {
             durable::record_applied(&mut log, applied).map_err(Fatal::Log)?;
             core.backend.note_recorded(applied);
@@ -102,7 +105,7 @@ impl BackendThread {
     /// What an orderly stop does with the data directory. After a failure it stays as it is, for an inspection or the
     /// next start.
     fn downgrade_at_stop(&self) -> Downgrade {
-        let is_orderly = self.core.lifecycle.failure().is_none();
+        let is_orderly = self.core.lifecycle.failure().is_none() && self.core.files.check().is_ok();
         if is_orderly { Downgrade::of(&self.core.reader.members()) } else { Downgrade::None }
     }
 
@@ -162,6 +165,11 @@ impl BackendThread {
 
     /// Records a snapshot at the committed position, and purges the log before it: the backend holds that data.
     fn snapshot(&mut self, committed: Committed, members: &Membership) -> Result<(), Fatal> {
+        // The folders may hold other data by now, which must not be purged.
+        if self.core.files.are_lost() || self.core.files.check().is_err() {
+            return Ok(());
+        }
+
         self.core.backend.reset_log_bytes();
         let index = committed.index();
         let policy = &self.snapshots;

@@ -44,6 +44,7 @@ use crate::member::archive_tap::ArchiveTap;
 use crate::member::core::locks::{Rank, Ranked, RankedGuard};
 use crate::member::mailbox::Mailbox;
 use crate::member::outgoing::{Outgoing, Peers};
+use crate::member::own_files::OwnFiles;
 use crate::member::quota_alarm::{self, QuotaAlarm};
 use crate::member::task_waits;
 use crate::member::unreachable::unreachable_members;
@@ -166,6 +167,7 @@ pub struct Core {
     clock: Clock,
     pub status: RaftStatus,
     pub backend: BackendProgress,
+    pub files: OwnFiles,
     pub records: Records,
     pub lifecycle: Arc<Lifecycle>,
     #[cfg(test)]
@@ -280,6 +282,7 @@ impl Core {
             },
             status: RaftStatus::default(),
             backend: BackendProgress::new(schedule),
+            files: OwnFiles::default(),
             records: Records {
                 activity: Activity::new(workers),
                 timeline: Timeline::default(),
@@ -380,7 +383,7 @@ impl Core {
 
     /// The error for new proposals, if they must be refused now.
     pub fn refusal(&self) -> Option<EtcdError> {
-        self.is_stopping().then_some(EtcdError::Stopped)
+        self.is_stopping().then_some(EtcdError::Stopped).or(self.files.are_lost().then_some(EtcdError::NoLeader))
     }
 
     /// Like [`Self::refusal`], for a client's request to change keys, leases or users.
@@ -390,7 +393,14 @@ impl Core {
 
     /// Why this member cannot take writes, although it may have a leader and serve reads.
     pub fn stuck(&self) -> Option<String> {
-        self.raft().stuck().map(|stuck| stuck.to_string())
+        self.lost_files_text().or_else(|| self.raft().stuck().map(|stuck| stuck.to_string()))
+    }
+
+    /// What every caller may know about lost files: no path.
+    pub fn lost_files_text(&self) -> Option<String> {
+        let text = "its files are no longer in its data directory; do not stop it, save its data with `kvorumctl snapshot \
+                    save`, and see `kvorumctl why`";
+        self.files.are_lost().then(|| text.to_owned())
     }
 
     /// Whether `cost` more bytes fit below the quota, judging by the bytes in use. A request without cost always fits,
@@ -586,6 +596,13 @@ impl Core {
         self.status.note_election(term);
         let member = self.reader.members().describe(leader);
         tracing::info!(leader = %to_hex(leader), member, term = term.0, "elected leader");
+    }
+
+    /// Cuts the member off from raft's messages and from clients, or ends that. An isolated member knows no leader.
+    pub fn isolate(&self, is_isolated: bool) {
+        self.status.set_isolated(is_isolated);
+        self.status.note_leader_change(self.now());
+        self.lifecycle.refuse_clients(is_isolated);
     }
 
     /// Stops the member because it cannot continue safely. Only the first reason is kept.

@@ -95,6 +95,7 @@ fn run(core: &Core, backend: &Arc<LmdbBackend>) -> Result<(), String> {
 /// Copies the whole database and writes it to disk. Returns `None` if a snapshot from the leader replaced the database
 /// meanwhile: the new one has no free pages.
 fn copy(core: &Core, backend: &Arc<LmdbBackend>) -> Result<Option<Shrink>, String> {
+    core.files.check().map_err(|loss| loss.to_string())?;
     let mut shrink = Shrink::begin(backend).map_err(|error| error.to_string())?;
     let mut pace = Pace::new(core.sync_time());
     let mut unwritten_from = 0;
@@ -181,6 +182,7 @@ fn switch(core: &Core, backend: &Arc<LmdbBackend>, shrink: Shrink) -> Result<(),
         return Ok(());
     }
     let prepared = shrink.seal(backend.options()).map_err(|error| error.to_string())?;
+    core.files.check().map_err(|loss| loss.to_string())?;
     let retired = backend.switch(prepared).map_err(|error| {
         // Disk and memory may disagree about which database is live.
         core.fail(error.to_string());

@@ -32,7 +32,9 @@ impl HistoryKeeper {
     pub fn run(self, core: &Core, stop: &Receiver<()>) {
         loop {
             let is_last = stop.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout);
-            self.save_now(core);
+            if !core.files.are_lost() {
+                self.save_now(core);
+            }
             if is_last {
                 return;
             }

@@ -184,7 +184,7 @@ fn cluster_version(reader: &Reader) -> Result<Version, EtcdError> {
 }
 
 /// During shutdown, transfers leadership to a voter that has caught up, so that the cluster waits for no election timeout.
-pub fn transfer_leadership_before_stop(core: &Arc<Core>) {
+pub fn transfer_leadership_before_stop(core: &Core) {
     let own = core.config.member_id;
     if core.leader() != Some(own) || core.lifecycle.failure().is_some() {
         return;

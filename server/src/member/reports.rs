@@ -93,6 +93,7 @@ pub async fn own(core: &Core) -> MemberReport {
         advertised_peer_urls: core.config.advertised_peer_urls.clone(),
         listen_peer_urls: core.config.listen_peer_urls.clone(),
         position,
+        lost_files: core.files.loss().map(|loss| loss.to_string()).unwrap_or_default(),
         tasks: core.records.tasks.report(),
         ..MemberReport::default()
     };

@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 
 use kvorum_base::scheduling;
 use kvorum_base::urls::Url;
+use kvorum_disk::LmdbBackend;
 use tokio::sync::watch;
 use tracing::info;
 
@@ -19,6 +20,7 @@ use crate::member::compaction;
 use crate::member::core::Core;
 use crate::member::history::HistoryKeeper;
 use crate::member::housekeeping::Housekeeping;
+use crate::member::lost_files;
 use crate::member::membership_changes;
 use crate::member::outlook::{Files, Observer};
 use crate::member::peer_bridge::PeerBridge;
@@ -101,6 +103,14 @@ impl Running {
         let (sender, stop) = mpsc::channel();
         self.history = Some((spawn(&self.core, "history", move |core| keeper.run(core, &stop))?, sender));
         Ok(())
+    }
+
+    /// Starts the thread that notices when the member's files lose their paths.
+    pub(super) fn watch_files(&mut self, config: &Config, backend: &Arc<LmdbBackend>) -> Result<(), StartError> {
+        let folders = [config.member_dir(), config.effective_wal_dir(), config.snapshot_dir()];
+        let begun = self.core.files.begin(&folders, backend);
+        begun.map_err(|error| StartError::new("cannot open the folders of the data directory", error))?;
+        self.start_thread("own-files", lost_files::watch)
     }
 
     /// Starts the thread that writes the archive, if there is one.

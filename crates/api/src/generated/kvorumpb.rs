@@ -786,6 +786,12 @@ pub struct MemberReport {
     /// Oldest first.
     #[prost(message, repeated, tag = "41")]
     pub tasks: ::prost::alloc::vec::Vec<Progress>,
+    /// Which of its files has lost its path, and how; empty if none has.
+    #[prost(string, tag = "50")]
+    pub lost_files: ::prost::alloc::string::String,
+    /// Whether `tasks` includes the work for Defragment, Hash, HashKV and Snapshot. Earlier releases do not report it.
+    #[prost(bool, tag = "51")]
+    pub reports_maintenance: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Progress {
@@ -1103,6 +1109,10 @@ pub enum TaskKind {
     /// The steps of a compaction.
     Hashing = 7,
     Compacting = 8,
+    /// The work for Defragment, for Hash and HashKV, and for Snapshot.
+    Defragmenting = 9,
+    HashingForClient = 10,
+    SendingSnapshot = 11,
 }
 impl TaskKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1120,6 +1130,9 @@ impl TaskKind {
             Self::Verifying => "VERIFYING",
             Self::Hashing => "HASHING",
             Self::Compacting => "COMPACTING",
+            Self::Defragmenting => "DEFRAGMENTING",
+            Self::HashingForClient => "HASHING_FOR_CLIENT",
+            Self::SendingSnapshot => "SENDING_SNAPSHOT",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1134,6 +1147,9 @@ impl TaskKind {
             "VERIFYING" => Some(Self::Verifying),
             "HASHING" => Some(Self::Hashing),
             "COMPACTING" => Some(Self::Compacting),
+            "DEFRAGMENTING" => Some(Self::Defragmenting),
+            "HASHING_FOR_CLIENT" => Some(Self::HashingForClient),
+            "SENDING_SNAPSHOT" => Some(Self::SendingSnapshot),
             _ => None,
         }
     }

@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::{File, FileSystem, OpenMode};
+use super::{File, FileId, FileSystem, OpenMode};
 
 const PRIVATE_FILE_MODE: u32 = 0o600;
 const PRIVATE_DIRECTORY_MODE: u32 = 0o700;
@@ -119,6 +119,10 @@ pub fn sync_written(file: &fs::File) -> io::Result<()> {
 struct RealFile(fs::File);
 
 impl File for RealFile {
+    fn id(&self) -> io::Result<FileId> {
+        FileId::of(&self.0)
+    }
+
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.0.write_all_at(bytes, offset)
     }

@@ -258,6 +258,11 @@ impl Wal {
         &self.last_segment().path
     }
 
+    /// The segments that the next start needs, oldest first.
+    pub fn needed_segments(&self) -> impl Iterator<Item = (&Path, &dyn File)> {
+        self.segments.iter().map(|segment| (&*segment.path, &*segment.file))
+    }
+
     pub(super) fn last_segment(&self) -> &Segment {
         self.segments.back().expect("a log always has the segment that it writes")
     }

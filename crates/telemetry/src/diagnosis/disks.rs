@@ -15,6 +15,7 @@ const COMMITS_MIN: u64 = 4;
 
 pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     let mut found: Vec<Finding> = cluster.answering().filter_map(|member| stall(cluster, member)).collect();
+    found.extend(cluster.answering().filter_map(lost_files));
     found.extend(cluster.answering().filter_map(failing_audit));
     found.extend(
         cluster.answering().filter_map(|member| slow_log(cluster, member).or_else(|| slow_database(cluster, member))),
@@ -50,6 +51,13 @@ fn stall(cluster: &Cluster, member: &Member) -> Option<Finding> {
     };
     let summary = format!("The disk of {name} has been stalled for several seconds: {what}.");
     Some(Finding::new(severity, Cause::StalledDisk, member.subject(), summary))
+}
+
+fn lost_files(member: &Member) -> Option<Finding> {
+    let loss = &member.report.lost_files;
+    let summary =
+        format!("{} has lost files of its data directory, and refuses writes and reads: {loss}.", member.name);
+    (!loss.is_empty()).then(|| Finding::critical(Cause::LostFiles, member.subject(), summary))
 }
 
 fn failing_audit(member: &Member) -> Option<Finding> {

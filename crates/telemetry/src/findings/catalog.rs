@@ -96,6 +96,12 @@ pub fn entry(cause: Cause) -> Entry {
             .explains(&[FailingRequests, DifferentData]).cluster_wide(),
         DifferentData => row("Members have different histories, or [different revisions](../problems/corrupt-cluster.md) after the same log.", COMPARE_DATA),
 
+        LostFiles => row("The [data directory of a running member](../problems/deleted-data-directory.md) was deleted, moved, replaced or unmounted.",
+            "Do not stop or restart the member: its open files may be the last copy of the data. Save them with `kvorumctl \
+             --endpoints=THIS_MEMBER snapshot save FILE`. If the files were moved or unmounted, put them back, and the member \
+             continues. Otherwise restore that snapshot, or replace the member if the others have a leader.")
+            .explains(&[NoLeader, MemberWithoutLeader, MemberNotServing, StalledDisk, StalledWrites, FailingRequests,
+                        LeaderChanges, LaggingMember, LateFollower, RecentNoLeader, RecentDiskStall]),
         StalledDisk => row("A write to the log, or a commit of the database, does not end.",
             "Look at that disk: `dmesg`, `iostat -x 1`, a frozen file system, or a volume that has lost its connection. The \
              member continues by itself when the disk answers.").explains(OF_DELAYS),

@@ -19,6 +19,10 @@ impl HealthSource for Core {
         self.status.is_learner()
     }
 
+    fn lost_files(&self) -> Option<String> {
+        self.lost_files_text()
+    }
+
     fn alarms(&self) -> Vec<&'static str> {
         self.reader.alarms().iter().map(|alarm| alarm_kind(alarm.alarm)).collect()
     }

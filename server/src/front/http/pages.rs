@@ -35,6 +35,10 @@ pub trait HealthSource {
     /// Whether a leader is known.
     fn has_leader(&self) -> bool;
     fn is_learner(&self) -> bool;
+    /// What to tell an operator if the member's files have lost their paths.
+    fn lost_files(&self) -> Option<String> {
+        None
+    }
     /// The kinds of the active alarms: `NOSPACE`, `CORRUPT` or `UNKNOWN`.
     fn alarms(&self) -> Vec<&'static str>;
     /// Does a linearizable read of one key, within the request timeout; its error is etcd's text. Also fails while the
@@ -171,6 +175,9 @@ async fn health(source: &impl HealthSource, metrics: &Metrics, query: &[(String,
     let alarm = source.alarms().into_iter().find(|alarm| !excluded.contains(alarm));
     let reason = if let Some(alarm) = alarm {
         Some(format!("ALARM {alarm}"))
+    } else if let Some(text) = source.lost_files().filter(|_| !serializable) {
+        // Liveness probes ask with `serializable`, and a restart would destroy the data.
+        Some(Unhealthy::Stuck(text).to_string())
     } else if !serializable && !source.has_leader() {
         Some("RAFT NO LEADER".to_owned())
     } else {

@@ -9,7 +9,7 @@ use kvorum_api::etcdserverpb::{
 };
 use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_auth::{Authenticator, Signer, passwords};
-use kvorum_store::{AUTH_NAME_BYTES_MAX, Applied, Reply, Token};
+use kvorum_store::{AUTH_NAME_BYTES_MAX, Applied, Reply, Token, TokenChange};
 
 use crate::front::thread::linearize;
 use crate::front::transport::{Call, Status, decode, frame_of_reply};
@@ -112,6 +112,9 @@ async fn check_admin_before_hashing(core: &Core, call: &Call) -> Result<(), Stat
 /// permissions changed meanwhile, since the password may have changed too.
 pub async fn authenticate(core: &Core, message: Bytes) -> Result<Bytes, Status> {
     let login: AuthenticateRequest = decode(&message)?;
+    if core.status.is_isolated() {
+        return authenticate_locally(core, &login).await;
+    }
     linearize(core).await?;
     for _ in 0..LOGIN_ATTEMPTS_MAX {
         let auth = core.reader.auth();
@@ -133,6 +136,30 @@ pub async fn authenticate(core: &Core, message: Bytes) -> Result<Bytes, Status> 
         tracing::info!("revision when password checked became stale; retrying");
     }
     Err(EtcdError::RequestTooManyRequests.into())
+}
+
+/// A login at a member that has lost its files, so that an operator can save its data. Such a member writes no log, so
+/// it checks the password against its own copy of the users, and no other member learns a simple token.
+async fn authenticate_locally(core: &Core, login: &AuthenticateRequest) -> Result<Bytes, Status> {
+    let auth = core.reader.auth();
+    check_password(core, login, auth.password_hash(&login.name))
+        .await
+        .inspect_err(|status| log_refused_login(&core.authenticator, &login.name, status))?;
+
+    let token = {
+        // While the machine is locked, no entry changes the password or ends tokens.
+        let machine = core.idle_machine().filter(|_| core.reader.auth().revision() == auth.revision());
+        let _machine = machine.ok_or(EtcdError::RequestTooManyRequests)?;
+        let index = core.reader.applied_index().0.saturating_sub(1);
+        let token = Token(format!("{}.{index}", core.authenticator.token_prefix()).into());
+        let assigned = TokenChange::Assigned { user: login.name.as_str().into(), token: token.clone() };
+        core.authenticator.note_applied(core.now(), &core.reader, vec![assigned]);
+        token
+    };
+    let reply = Reply::Authenticated { token, auth_revision: auth.revision() };
+    let mut applied = Applied { reply, revision: core.reader.revision(), pending: None };
+    sign(&core.authenticator, &login.name, &mut applied).await?;
+    Ok(frame(core, &applied))
 }
 
 async fn check_password(

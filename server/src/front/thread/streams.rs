@@ -70,7 +70,15 @@ pub async fn interruption(core: &Core, call: &Call) -> Status {
     tokio::select! {
         status = deadline_or_stop(&core.lifecycle, call) => status,
         () = leader_lost(core, call) => EtcdError::NoLeader.into(),
+        () = isolation(core) => EtcdError::NoLeader.into(),
     }
+}
+
+/// Completes when the member is cut off from raft, because it has lost its files.
+async fn isolation(core: &Core) {
+    // The sender lives as long as the member.
+    let mut refuses = core.lifecycle.watch_refuses_clients();
+    drop(refuses.wait_for(|_| core.status.is_isolated()).await);
 }
 
 async fn deadline_or_stop(lifecycle: &Lifecycle, call: &Call) -> Status {

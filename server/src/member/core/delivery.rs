@@ -164,7 +164,11 @@ impl Core {
     /// Sends messages to peers, as soon as they may leave.
     pub(super) fn send(&self, output: &mut RaftOutput<Waiter>) {
         let Some(peers) = self.outgoing.peers() else { return };
-        self.outgoing.flush(|messages| peers.send(messages));
+        self.outgoing.flush(|messages| {
+            if !self.status.is_isolated() {
+                peers.send(messages);
+            }
+        });
         for message in output.snapshots.drain(..) {
             peers.send_snapshot(message);
         }

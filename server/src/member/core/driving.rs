@@ -52,6 +52,12 @@ impl Core {
         if self.is_stopping() {
             return None;
         }
+        if self.status.is_isolated() {
+            if messages.iter().any(|message| message.r#type() == raftpb::MessageType::MsgHeartbeat) {
+                self.files.count_leader_message();
+            }
+            return None;
+        }
         let mut loss = None;
         // Applying writes the audit file, for which no heartbeat may wait.
         self.drive(self.audit.is_none().then_some(ApplyBudget::Inline), |raft, _, output| {
@@ -231,7 +237,7 @@ impl Core {
     pub fn write_round(&self, budget: ApplyBudget) {
         let _guard = self.guard();
         let mut log = self.locks.log.lock();
-        if self.lifecycle.failure().is_some() {
+        if !self.may_write_log() {
             return;
         }
         let writes = self.raft().take_writes();
@@ -240,8 +246,15 @@ impl Core {
                 drop(log);
                 self.drive(Some(budget), |raft, _, _| synced.iter().for_each(|synced| raft.handle_synced(synced)));
             }
+            // A new segment cannot be created in a folder that is gone. The member must keep running, so that its data
+            // can be saved. If the folder comes back, the next write fails with the same error.
+            Err(Fatal::Log(_)) if self.files.check().is_err() => {}
             Err(failure) => self.fail(failure.to_string()),
         }
+    }
+
+    fn may_write_log(&self) -> bool {
+        self.lifecycle.failure().is_none() && !self.files.are_lost()
     }
 
     /// Writes everything that raft wants persisted, with a single fsync.
@@ -293,7 +306,7 @@ impl Core {
         loop {
             self.write_round(ApplyBudget::All);
             let has_writes = self.raft().has_writes();
-            if self.lifecycle.failure().is_some() || !(has_writes || self.shared.has_work()) {
+            if !self.may_write_log() || !(has_writes || self.shared.has_work()) {
                 return;
             }
         }
@@ -364,7 +377,7 @@ impl Core {
         self.run_until_idle();
         let mut log = self.locks.log.lock();
         let last = self.locks.raft.lock().take_last_write();
-        if let (Some(append), None) = (last, self.lifecycle.failure()) {
+        if let Some(append) = last.filter(|_| self.may_write_log()) {
             let written = append.append(&mut log).and_then(|appended| appended.sync(&mut log));
             if let Err(error) = written {
                 self.fail(Fatal::Log(error).to_string());

@@ -18,6 +18,8 @@ pub struct RaftStatus {
     /// final decision.
     is_alone: AtomicBool,
     is_learner: AtomicBool,
+    /// See `Core::isolate`.
+    is_isolated: AtomicBool,
     /// For tasks that wait for a change.
     leader_seen: watch::Sender<Option<MemberId>>,
     /// When the current leader was first seen.
@@ -42,6 +44,7 @@ impl Default for RaftStatus {
             commit_index: AtomicU64::new(0),
             is_alone: AtomicBool::new(true),
             is_learner: AtomicBool::new(false),
+            is_isolated: AtomicBool::new(false),
             leader_seen: watch::Sender::new(None),
             leader_elected_milliseconds: AtomicU64::new(0),
             leader_lost_milliseconds: AtomicU64::new(0),
@@ -68,7 +71,15 @@ impl RaftStatus {
     }
 
     pub fn leader(&self) -> Option<MemberId> {
-        MemberId::from_wire(self.leader.load(Ordering::Relaxed))
+        MemberId::from_wire(self.leader.load(Ordering::Relaxed)).filter(|_| !self.is_isolated())
+    }
+
+    pub fn is_isolated(&self) -> bool {
+        self.is_isolated.load(Ordering::Relaxed)
+    }
+
+    pub fn set_isolated(&self, is_isolated: bool) {
+        self.is_isolated.store(is_isolated, Ordering::Relaxed);
     }
 
     pub fn commit_index(&self) -> LogIndex {

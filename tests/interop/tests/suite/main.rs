@@ -9,6 +9,7 @@ mod edges;
 mod gateway;
 mod hashkv;
 mod keepalive;
+mod lost_files;
 mod metrics;
 mod refusals;
 

@@ -1,0 +1,107 @@
+//! What a member does when its files lose their paths, for example because its data directory is deleted.
+//!
+//! Whatever it confirmed from then on would be gone at its next start. But its open files may be the last copy of the
+//! data, so it must not simply exit. It pauses instead: to raft it looks like a member with a stalled disk and no
+//! network, and it serves only what an operator needs to save a snapshot. The pause ends in one of two ways:
+//!
+//! - The same files are back at their paths, as when a rename is undone. Nothing was lost, so the member continues.
+//! - The other members keep a leader without this one, so they have all data. The member stops, because clients that
+//!   balance their calls would otherwise keep failing here.
+
+use std::time::{Duration, Instant};
+
+use kvorum_base::repeats::NEVER_OMITTED;
+use kvorum_telemetry::findings::{Cause, catalog};
+
+use crate::member::core::Core;
+use crate::member::membership_changes;
+use crate::member::own_files::{LostPath, Paths};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How often a paused member repeats its error in the log.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Time for other members whose files were lost at the same moment to notice that too.
+const NOTICING_TIME: Duration = Duration::from_secs(2);
+
+/// Runs until the member stops.
+pub fn watch(core: &Core) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+    let runtime = runtime.expect("without I/O it opens nothing");
+    let mut stop = core.lifecycle.watch_stop();
+    let mut stops_in_interval = || {
+        runtime.block_on(async { tokio::time::timeout(CHECK_INTERVAL, stop.wait_for(|stops| *stops)).await.is_ok() })
+    };
+
+    let mut pause = None;
+    while !stops_in_interval() {
+        let paths = check(core);
+        match (core.files.loss(), &mut pause) {
+            (None, _) => {}
+            (Some(loss), None) => pause = Some(Pause::begin(core, &loss)),
+            (Some(_), Some(_)) if matches!(paths, Ok(Paths::Intact)) => {
+                pause = None;
+                resume(core);
+            }
+            (Some(loss), Some(pause)) => {
+                if pause.others_have_leader(core) {
+                    return core.fail(format!(
+                        "{loss}. The other members have the data and continue without this one. Put its files back and \
+                         start it, or replace it with `kvorumctl member replace`"
+                    ));
+                }
+                pause.remind(&loss);
+            }
+        }
+    }
+}
+
+fn check(core: &Core) -> Result<Paths, LostPath> {
+    Ok(core.files.check()?.max(core.files.check_log(&core.log())?))
+}
+
+struct Pause {
+    began: Instant,
+    logged: Instant,
+    /// The count of a leader's messages at the time when a leader without a quorum would have stepped down.
+    leader_messages: Option<u64>,
+}
+
+impl Pause {
+    fn begin(core: &Core, loss: &LostPath) -> Self {
+        log_loss(loss);
+        membership_changes::transfer_leadership_before_stop(core);
+        core.isolate(true);
+        Self { began: Instant::now(), logged: Instant::now(), leader_messages: None }
+    }
+
+    /// Whether a leader has a quorum without this member. One that has none steps down within two election timeouts.
+    fn others_have_leader(&mut self, core: &Core) -> bool {
+        let count = core.files.leader_messages();
+        self.began.elapsed() >= 2 * core.config.election_timeout + NOTICING_TIME
+            && count > *self.leader_messages.get_or_insert(count)
+    }
+
+    fn remind(&mut self, loss: &LostPath) {
+        if self.logged.elapsed() >= REMINDER_INTERVAL {
+            self.logged = Instant::now();
+            log_loss(loss);
+        }
+    }
+}
+
+fn log_loss(loss: &LostPath) {
+    tracing::error!(
+        error = %loss,
+        advice = catalog::entry(Cause::LostFiles).remedy,
+        repeated = NEVER_OMITTED,
+        "the files of this member are no longer in its data directory; it refuses writes and reads"
+    );
+}
+
+fn resume(core: &Core) {
+    core.files.forget_loss();
+    core.isolate(false);
+    tracing::info!("the files of this member are back in its data directory; it serves again");
+}

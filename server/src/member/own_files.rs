@@ -1,0 +1,123 @@
+//! Checks that the files which a member has open still have their paths. A file that was deleted, renamed or hidden by
+//! a mount can still be written, but the next start does not find it. `lost_files` decides what follows from that.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use kvorum_disk::file::{FileId, PathState};
+use kvorum_disk::{LmdbBackend, Wal};
+use parking_lot::Mutex;
+
+/// A file or folder that has lost its path.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum LostPath {
+    #[error("{0} was deleted, moved or unmounted while the member was running")]
+    Missing(PathBuf),
+    #[error("{0} was replaced or covered by a mount while the member was running")]
+    Replaced(PathBuf),
+}
+
+/// The result of a check that has found no lost path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Paths {
+    Intact,
+    /// At least one could not be looked up, which is no evidence of a loss.
+    Unknown,
+}
+
+#[derive(Default)]
+pub struct OwnFiles {
+    places: OnceLock<Places>,
+    loss: Mutex<Option<LostPath>>,
+    /// Whether `loss` is set, for the paths that every write takes.
+    are_lost: AtomicBool,
+    /// Messages of a leader that the member has dropped because its files were lost.
+    leader_messages: AtomicU64,
+}
+
+struct Places {
+    /// Those in which the member creates files. They stay open, so that no new folder gets their ids.
+    folders: Vec<(PathBuf, File)>,
+    /// Weak, because the database must close when the member stops.
+    backend: Weak<LmdbBackend>,
+}
+
+impl OwnFiles {
+    /// Until this is called, every check finds the paths unknown.
+    pub fn begin(&self, folders: &[PathBuf], backend: &Arc<LmdbBackend>) -> io::Result<()> {
+        let open = |path: &PathBuf| Ok((path.clone(), File::open(path)?));
+        let folders = folders.iter().map(open).collect::<io::Result<_>>()?;
+        self.places.get_or_init(|| Places { folders, backend: Arc::downgrade(backend) });
+        Ok(())
+    }
+
+    /// Checks the folders and the database, and records a loss. It may wait for the disk.
+    pub fn check(&self) -> Result<Paths, LostPath> {
+        let Some(places) = self.places.get() else { return Ok(Paths::Unknown) };
+        let folders = places.folders.iter().map(|(path, folder)| (&**path, FileId::of(folder).ok()));
+        let paths = self.check_each(folders)?;
+
+        let Some(backend) = places.backend.upgrade() else { return Ok(Paths::Unknown) };
+        let database = backend.generation();
+        match look_up(&database.path(), database.file_id()) {
+            Ok(found) => Ok(paths.max(found)),
+            // The member removes a database itself, after a defragmented or received one has replaced it.
+            Err(_) if !Arc::ptr_eq(&database, &backend.generation()) => Ok(Paths::Unknown),
+            Err(loss) => Err(self.record(loss)),
+        }
+    }
+
+    /// Like [`Self::check`], for the segments of the log. The log's lock keeps them from being released and purged.
+    pub fn check_log(&self, log: &Wal) -> Result<Paths, LostPath> {
+        self.check_each(log.needed_segments().map(|(path, file)| (path, file.id().ok())))
+    }
+
+    /// While this is true, the member writes no log and creates no file: the paths may lead to somebody else's data.
+    pub fn are_lost(&self) -> bool {
+        self.are_lost.load(Ordering::Acquire)
+    }
+
+    pub fn loss(&self) -> Option<LostPath> {
+        self.loss.lock().clone()
+    }
+
+    /// All paths are intact again.
+    pub fn forget_loss(&self) {
+        let mut loss = self.loss.lock();
+        *loss = None;
+        self.are_lost.store(false, Ordering::Release);
+    }
+
+    pub fn count_leader_message(&self) {
+        self.leader_messages.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn leader_messages(&self) -> u64 {
+        self.leader_messages.load(Ordering::Relaxed)
+    }
+
+    fn check_each<'a>(&self, mut files: impl Iterator<Item = (&'a Path, Option<FileId>)>) -> Result<Paths, LostPath> {
+        let paths = files.try_fold(Paths::Intact, |paths, (path, id)| Ok(paths.max(look_up(path, id)?)));
+        paths.map_err(|loss| self.record(loss))
+    }
+
+    fn record(&self, found: LostPath) -> LostPath {
+        let mut loss = self.loss.lock();
+        *loss = Some(found.clone());
+        self.are_lost.store(true, Ordering::Release);
+        found
+    }
+}
+
+fn look_up(path: &Path, id: Option<FileId>) -> Result<Paths, LostPath> {
+    let shown = || std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    match id.map_or(PathState::Unknown, |id| id.look_up(path)) {
+        PathState::Intact => Ok(Paths::Intact),
+        PathState::Unknown => Ok(Paths::Unknown),
+        PathState::Missing => Err(LostPath::Missing(shown())),
+        PathState::Replaced => Err(LostPath::Replaced(shown())),
+    }
+}
