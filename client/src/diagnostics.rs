@@ -20,7 +20,7 @@ pub use kvorum_api::kvorumpb::{
 #[doc(hidden)]
 pub use survey::{Survey, Unanswered};
 
-use kvorum_api::kvorumpb::ExamineRequest;
+use kvorum_api::kvorumpb::{ExamineRequest, ReportRequest, ReportResponse};
 
 use crate::connection::Connection;
 use crate::error::Result;
@@ -68,6 +68,15 @@ impl Diagnostics {
     /// The errors common to all calls.
     pub async fn diagnose(&self) -> Result<DiagnoseResponse> {
         self.connection.call(method::DIAGNOSE, &DiagnoseRequest::default()).await
+    }
+
+    /// What the member that answers knows by itself.
+    ///
+    /// # Errors
+    /// The errors common to all calls.
+    #[doc(hidden)]
+    pub async fn report(&self) -> Result<ReportResponse> {
+        self.connection.call(method::REPORT, &ReportRequest {}).await
     }
 
     /// Like [`Self::diagnose`], and also who reaches and follows whom, and what was checked. A member that reaches no

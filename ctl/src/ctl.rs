@@ -27,6 +27,7 @@ mod hints;
 mod lease;
 mod line;
 mod lock;
+mod long_call;
 mod make_mirror;
 mod member;
 mod messages;

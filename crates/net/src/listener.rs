@@ -184,6 +184,19 @@ pub fn set_nodelay(socket: &tokio::net::TcpStream) -> io::Result<()> {
 pub fn set_client_options(socket: &tokio::net::TcpStream, timeout: Duration) -> io::Result<()> {
     /// As on etcd's client port.
     const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
+    set_options(socket, timeout, PROBE_INTERVAL_MAX)
+}
+
+/// Like [`set_client_options`], for a connection between members, whether it was dialed or accepted. The system's timeout
+/// also ends a connection whose other side is alive but reads nothing, so it is never shorter than `write_timeout`.
+pub fn set_peer_options(socket: &tokio::net::TcpStream, write_timeout: Duration) -> io::Result<()> {
+    const TIMEOUT_MIN: Duration = Duration::from_secs(20);
+    /// A machine that has rebooted answers the next probe with a reset, long before the timeout.
+    const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+    set_options(socket, write_timeout.max(TIMEOUT_MIN), PROBE_INTERVAL)
+}
+
+fn set_options(socket: &tokio::net::TcpStream, timeout: Duration, probe_interval_max: Duration) -> io::Result<()> {
     /// With a timeout of four seconds or more, a connection survives two lost probes in a row.
     const INTERVALS_PER_TIMEOUT: u32 = 4;
     if is_local(socket) {
@@ -191,8 +204,8 @@ pub fn set_client_options(socket: &tokio::net::TcpStream, timeout: Duration) -> 
     }
     // Linux counts the timeout from the last packet received, not from the first probe.
     let interval = match timeout {
-        Duration::ZERO => PROBE_INTERVAL_MAX,
-        _ => (timeout / INTERVALS_PER_TIMEOUT).clamp(Duration::from_secs(1), PROBE_INTERVAL_MAX),
+        Duration::ZERO => probe_interval_max,
+        _ => (timeout / INTERVALS_PER_TIMEOUT).clamp(Duration::from_secs(1), probe_interval_max),
     };
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, interval)?;

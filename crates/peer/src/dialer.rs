@@ -9,7 +9,7 @@ use bytes::Bytes;
 use hyper::body::Body;
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_net::failure::of_handshake;
-use kvorum_net::listener::connect_local;
+use kvorum_net::listener::{connect_local, set_peer_options};
 use kvorum_net::lookup::{connect_from, without_zone};
 use kvorum_net::stream::Stream;
 use kvorum_net::tls::{OutgoingTls, TlsOptions};
@@ -62,6 +62,7 @@ impl Dialer {
     async fn connect(&self, url: &Url, dial_timeout: Duration, write_timeout: Duration) -> io::Result<PeerStream> {
         let connecting = tokio::time::timeout(dial_timeout, open_socket(url, self.local_address));
         let socket = connecting.await.map_err(|_| timed_out("dial"))??;
+        set_peer_options(&socket, write_timeout)?;
         let is_secure = matches!(url.scheme(), Scheme::Https | Scheme::Unixs);
         let host = if url.host().is_empty() { "localhost" } else { without_zone(url.host()) };
         let stream =
@@ -76,9 +77,7 @@ async fn open_socket(url: &Url, local_address: Option<IpAddr>) -> io::Result<Tcp
     }
     let port = url.port();
     let port = port.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, format!("{url}: no such port")))?;
-    let socket = connect_from(local_address, url.host(), port).await?;
-    socket.set_nodelay(true)?;
-    Ok(socket)
+    connect_from(local_address, url.host(), port).await
 }
 
 impl Default for Dialer {
@@ -107,6 +106,26 @@ mod tests {
         // An address of another kind cannot be used.
         let failure = connect_from(Some(local_address), "::1", port).await.expect_err("no such connection");
         assert!(failure.to_string().contains("can be reached from 127.0.0.9"), "{failure}");
+    }
+
+    /// Without these options, a member that waits for an answer never learns that the other machine has lost power.
+    #[tokio::test]
+    async fn the_system_probes_both_ends_of_a_silent_connection() {
+        use rustix::net::sockopt;
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let url = Url::parse(&format!("http://{}", listener.local_addr().expect("bound"))).expect("a URL");
+        let dialer = Dialer::default();
+        let minute = Duration::from_secs(60);
+        let (dialed, accepted) = tokio::join!(dialer.connect(&url, minute, minute), listener.accept());
+        let accepted = crate::timed::accepted(accepted.expect("accepted").0, None, Duration::from_secs(5)).await;
+        for (stream, timeout_milliseconds) in
+            [(dialed.expect("connected"), 60_000), (accepted.expect("accepted"), 20_000)]
+        {
+            let Stream::Plain(socket) = stream.into_inner() else { panic!("the URL has no TLS") };
+            assert_eq!(sockopt::socket_keepalive(&socket), Ok(true));
+            assert_eq!(sockopt::tcp_keepidle(&socket), Ok(Duration::from_secs(5)));
+            assert_eq!(sockopt::tcp_user_timeout(&socket), Ok(timeout_milliseconds));
+        }
     }
 
     /// Snapshots need that pool too, and a runtime waits for it when it ends.

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 
-use kvorum_net::listener::set_nodelay;
+use kvorum_net::listener::set_peer_options;
 use kvorum_net::tls::IncomingTls;
 
 /// A connection with another member.
@@ -20,7 +20,7 @@ pub type PeerStream = Timed<Stream>;
 /// Prepares an accepted connection, with the TLS handshake if there is one. `None` if the connection is refused, which
 /// is logged.
 pub async fn accepted(socket: TcpStream, tls: Option<&IncomingTls>, write_timeout: Duration) -> Option<PeerStream> {
-    set_nodelay(&socket).ok()?;
+    set_peer_options(&socket, write_timeout).ok()?;
     let stream = match tls {
         None => Stream::Plain(socket),
         Some(tls) => tls.accept(socket).await?.stream,
@@ -43,6 +43,11 @@ pub struct Timed<S> {
 impl<S> Timed<S> {
     pub fn new(stream: S, write_timeout: Duration) -> Timed<S> {
         Timed { stream, write_timeout, deadline: None }
+    }
+
+    #[cfg(all(test, target_os = "linux"))]
+    pub fn into_inner(self) -> S {
+        self.stream
     }
 
     fn limit<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {

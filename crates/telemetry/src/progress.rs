@@ -8,6 +8,8 @@ pub use kvorum_api::kvorumpb::TaskKind;
 use kvorum_base::units::time;
 use parking_lot::Mutex;
 
+use crate::limits::EXAMINED_MEMBERS_MAX;
+
 /// A task is long, and is logged, after this time; and again each time it has passed.
 const LONG_TASK_TIME: Duration = Duration::from_secs(10);
 
@@ -27,14 +29,26 @@ impl Tasks {
         Task(measure)
     }
 
-    /// Oldest first.
+    /// Oldest first. Many hashes can wait for their turn, and a diagnosis refuses a report with a longer list.
     pub fn report(&self) -> Vec<Progress> {
         let now = Instant::now();
-        self.0.lock().iter().filter_map(Weak::upgrade).map(|task| task.lock().progress(now)).collect()
+        self.0
+            .lock()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .take(EXAMINED_MEMBERS_MAX)
+            .map(|task| task.lock().progress(now))
+            .collect()
     }
 }
 
 impl Task {
+    /// Adds to what is done.
+    pub fn advance(&self, amount: u64, total: u64) {
+        let done = self.0.lock().done;
+        self.note(done.saturating_add(amount), total);
+    }
+
     /// Both numbers have any unit, and `total` may be an estimate.
     pub fn note(&self, done: u64, total: u64) {
         let due = self.0.lock().note(Instant::now(), done, total);

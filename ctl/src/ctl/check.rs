@@ -10,8 +10,9 @@ use futures_util::future::join_all;
 use kvorum_client::{Client, Header as _};
 
 use super::compaction::compact_physically;
-use super::endpoint::{client_at, long_call};
+use super::endpoint::client_at;
 use super::global::Settings;
+use super::long_call::{Work, long_call};
 use super::output::print_bytes;
 use super::session::error_text;
 use super::{page, session};
@@ -250,7 +251,8 @@ async fn defragment(settings: &Settings) -> Result<(), Failure> {
         let shown = golang::quote(endpoint.as_bytes());
         print_bytes(format!("Defragmenting {shown}\n").as_bytes())?;
         let member = client_at(settings, endpoint).await?;
-        long_call(settings, &member, async |member| member.maintenance().defragment().await).await?;
+        long_call(settings, &member, Work::Defragmentation, async |member| member.maintenance().defragment().await)
+            .await?;
         print_bytes(format!("Defragmented {shown}\n").as_bytes())?;
     }
     Ok(())

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::endpoint::long_call_until;
 use super::global::Settings;
+use super::long_call::{Work, long_call_until};
 use super::output::print_bytes;
 use super::session;
 use crate::command::{Action, Command, EXIT_ERROR, Failure, Flag, Parsed};
@@ -37,12 +37,12 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     })
 }
 
-/// Its time grows with the store. Without `--command-timeout` it fails only when the cluster has had no quorum for the time of
-/// a short command.
+/// Its time grows with the store. Without `--command-timeout` it fails when it makes no progress, or when the cluster has had no
+/// quorum for the time of a short command.
 pub async fn compact_physically(settings: &Settings, client: &Client, revision: i64) -> Result<(), Error> {
     let failure = loss_of_quorum(client.with_timeout(settings.command_timeout));
     let compact = async |client: Client| client.compact(revision).physical().await;
-    long_call_until(settings, client, failure, compact).await.map(drop)
+    long_call_until(settings, client, Work::Compaction, failure, compact).await.map(drop)
 }
 
 async fn loss_of_quorum(client: Client) -> Error {

@@ -2,8 +2,9 @@
 
 use std::time::Instant;
 
-use super::endpoint::{ALL_OF_CLUSTER, client_at, endpoints, long_call};
+use super::endpoint::{ALL_OF_CLUSTER, client_at, endpoints};
 use super::global::Settings;
+use super::long_call::{Work, long_call};
 use super::output::print_bytes;
 use super::session;
 use super::session::{error_text, explanation, explanations};
@@ -28,7 +29,10 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
         for endpoint in endpoints(&settings, parsed).await? {
             let client = client_at(&settings, &endpoint).await?;
             let began = Instant::now();
-            let outcome = long_call(&settings, &client, async |client| client.maintenance().defragment().await).await;
+            let outcome = long_call(&settings, &client, Work::Defragmentation, async |client| {
+                client.maintenance().defragment().await
+            })
+            .await;
             let took = duration_text(began.elapsed());
             match outcome {
                 Ok(_) => {

@@ -2,13 +2,14 @@
 //! to single members use [`endpoints`] and [`client_at`].
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures_util::future::join_all;
 use kvorum_client::response::{AlarmType, HashKvResponse, ResponseHeader, StatusResponse};
 use kvorum_client::{Client, Error, EtcdError};
 
 use super::global::Settings;
+use super::long_call::{Work, long_call};
 use super::messages::{header_json, with_header};
 use super::output;
 use super::output::{Answer, Style, Text};
@@ -74,42 +75,6 @@ pub async fn endpoints(settings: &Settings, parsed: &Parsed) -> Result<Vec<Strin
 /// A client that uses only this endpoint. Logs in if a password was given.
 pub async fn client_at(settings: &Settings, endpoint: &str) -> Result<Client, Failure> {
     client_of(settings, &[endpoint.to_owned()]).await
-}
-
-/// Makes a call whose time grows with the store. Without `--command-timeout` it fails only when the member has been unreachable
-/// for the time of a short command.
-pub async fn long_call<T>(
-    settings: &Settings,
-    client: &Client,
-    call: impl AsyncFnOnce(Client) -> Result<T, Error>,
-) -> Result<T, Error> {
-    long_call_until(settings, client, unreachable_for(client, settings.command_timeout), call).await
-}
-
-/// Like [`long_call`], but `failure` says when to give up.
-pub async fn long_call_until<T>(
-    settings: &Settings,
-    client: &Client,
-    failure: impl Future<Output = Error>,
-    call: impl AsyncFnOnce(Client) -> Result<T, Error>,
-) -> Result<T, Error> {
-    tokio::select! {
-        answer = call(client.with_timeout(settings.long_command_timeout())) => answer,
-        error = failure, if !settings.has_command_timeout() => Err(error),
-    }
-}
-
-async fn unreachable_for(client: &Client, time: Duration) -> Error {
-    const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-    let mut connected = Instant::now();
-    loop {
-        match client.connection().ready().await {
-            Ok(()) => connected = Instant::now(),
-            Err(error) if connected.elapsed() >= time => return error,
-            Err(_) => {}
-        }
-        tokio::time::sleep(CHECK_INTERVAL).await;
-    }
 }
 
 async fn client_of(settings: &Settings, endpoints: &[String]) -> Result<Client, Failure> {
@@ -415,7 +380,7 @@ fn hash_kv(parsed: &Parsed) -> Result<(), Failure> {
     let revision = parsed.number(&REV);
     session::block_on(async {
         let hash = async |client: Client| client.maintenance().hash_kv(revision).await;
-        let query = async |client: Client| long_call(&settings, &client, &hash).await;
+        let query = async |client: Client| long_call(&settings, &client, Work::Hash, &hash).await;
         let (answers, errors) = query_each(&settings, parsed, "hash", query).await?;
         let clusters = answers.iter().map(|(endpoint, hash)| (&**endpoint, cluster_of(hash.header.as_ref())));
         let cluster_check = check_clusters(clusters);

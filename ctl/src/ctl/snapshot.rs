@@ -11,6 +11,7 @@ use kvorum_client::{Client, Error, ErrorKind};
 
 use super::endpoint::client_at;
 use super::global::Settings;
+use super::long_call::{Watchdog, Work};
 use super::output::print_bytes;
 use super::probe::{self, Prober};
 use super::session;
@@ -116,12 +117,20 @@ async fn download(settings: &Settings, client: &Client, target: &Path, limit: Du
         connection.ready().await.map_err(|error| failure(EXIT_INTERRUPTED, &error))?;
     }
     let to_failure = |error: Error| failure_saying(EXIT_INTERRUPTED, &error, stream_text(&error));
-    let mut snapshot = client.with_timeout(limit).maintenance().snapshot().await.map_err(to_failure)?;
+    let mut watchdog = Watchdog::new(settings, client, Work::Snapshot);
+    let client = client.with_timeout(limit);
+    let mut snapshot = watchdog.guard(client.maintenance().snapshot()).await.map_err(to_failure)?;
     let mut progress = Progress::new(units::size);
     let mut written: u64 = 0;
     loop {
-        let chunk = snapshot.next().await;
-        let chunk = chunk.map_err(|error| failed(format!("could not write snapshot: {}", stream_text(&error))))?;
+        let chunk = watchdog.guard(snapshot.next()).await.map_err(|error| {
+            let failure = failed(format!("could not write snapshot: {}", stream_text(&error)));
+            if error.kind() == ErrorKind::DeadlineExceeded {
+                failure.with_detail(session::explanation(&error))
+            } else {
+                failure
+            }
+        })?;
         let Some(chunk) = chunk else { break };
         part.file.write_all(&chunk).map_err(|error| {
             let path = part.path.display();

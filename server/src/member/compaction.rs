@@ -80,7 +80,7 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                 Ok(CompactionStep::Blocked) if core.machine().writer().finished_compaction() >= Some(target) => break,
                 Ok(CompactionStep::Blocked) => {
                     // Waiting for readers is no lack of progress.
-                    task = None;
+                    task = Some(core.records.tasks.begin(TaskKind::Compacting));
                     std::thread::sleep(READER_CHECK_INTERVAL);
                     core.machine().writer().note_wait(READER_CHECK_INTERVAL);
                     continue;

@@ -566,6 +566,12 @@ impl Core {
         self.propose_all(&mut vec![self.proposal(self.encode_with_id(request), waiter)]);
     }
 
+    /// For the progress of long tasks: one record for each key, and one for each revision since the last compaction.
+    pub fn estimated_records(&self) -> u64 {
+        let revisions = self.reader.revision() - self.reader.compact_revision().max(0);
+        self.reader.statistics().keys + revisions.unsigned_abs()
+    }
+
     /// Average duration of recent log fsyncs.
     pub fn sync_time(&self) -> Duration {
         Duration::from_micros(self.clock.sync_microseconds.load(Ordering::Relaxed))

@@ -6,6 +6,7 @@
 //! concurrent copies for operators is limited, one whose client stops reading is aborted, and so is one during which the
 //! file takes the last free space.
 
+use std::cell::Cell;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use kvorum_disk::file::available_bytes;
 use kvorum_disk::lmdb::Exported;
 use kvorum_peer::DatabaseFormat;
 use kvorum_store::Backend;
+use kvorum_telemetry::progress::Task;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, watch};
 
 use crate::limits::{DATABASE_COPIES_MAX, DATABASE_PIECE_BYTES, DATABASE_PIECES_MAX};
@@ -24,6 +26,9 @@ use kvorum_config::limits::CopyLimits;
 
 /// How often free disk space is checked while a copy exists.
 const SPACE_CHECK: Duration = Duration::from_millis(250);
+
+/// Few enough that a copy of the largest values on a slow disk is seen to advance.
+const RECORDS_PER_PROGRESS_NOTE: u64 = 16;
 
 /// Creates copies of the database.
 pub struct Databases {
@@ -101,23 +106,42 @@ impl Databases {
         }
     }
 
-    /// See [`copy`].
-    pub fn copy(&self) -> mpsc::Receiver<CopyEvent> {
-        copy(&self.backend, DatabaseFormat::Bolt)
+    /// Like [`copy`], and reports its progress. A copy reads all `records` twice, and sends nothing the first time.
+    pub fn copy(&self, task: Task, records: u64) -> mpsc::Receiver<CopyEvent> {
+        let count = Cell::new(0);
+        copy_observed(&self.backend, DatabaseFormat::Bolt, move || {
+            count.set(count.get() + 1);
+            if count.get() % RECORDS_PER_PROGRESS_NOTE == 0 {
+                task.note(count.get(), 2 * records);
+            }
+        })
     }
 }
 
 /// Starts a copy of the backend's committed data. Dropping the receiver aborts it. If the events stop without `Ended` or
 /// `Failed`, the thread did not start.
 pub fn copy(backend: &LmdbBackend, format: DatabaseFormat) -> mpsc::Receiver<CopyEvent> {
+    copy_observed(backend, format, || {})
+}
+
+/// `on_record` is called for each record of a copy in bbolt's format.
+fn copy_observed(
+    backend: &LmdbBackend,
+    format: DatabaseFormat,
+    on_record: impl Fn() + Send + 'static,
+) -> mpsc::Receiver<CopyEvent> {
     let (sender, receiver) = mpsc::channel(DATABASE_PIECES_MAX);
     let generation = backend.generation();
     let work = move || {
         let mut pieces = Pieces { sender: &sender, piece: Vec::new() };
         // An event cannot be sent if the receiver is gone, which cancels the copy.
         let begin = &mut |exported| drop(sender.blocking_send(CopyEvent::Begun(exported)));
+        let is_cancelled = || {
+            on_record();
+            sender.is_closed()
+        };
         let streamed = match format {
-            DatabaseFormat::Bolt => generation.stream_bolt(&|| sender.is_closed(), begin, &mut pieces),
+            DatabaseFormat::Bolt => generation.stream_bolt(&is_cancelled, begin, &mut pieces),
             DatabaseFormat::Records => generation.stream_records(begin, &mut pieces),
         };
         drop(generation);

@@ -10,6 +10,7 @@ use kvorum_base::repeats::NEVER_OMITTED;
 use kvorum_disk::LmdbBackend;
 use kvorum_disk::lmdb::{ReclaimStatus, RetiredGeneration, Shrink};
 use kvorum_store::Backend;
+use kvorum_telemetry::progress::{Task, TaskKind};
 
 use crate::limits::{
     FREED_PATIENCE, FREED_PAUSE, FREED_SLICE_BYTES, SHRINK_PAUSE_MAX, SHRINK_PAUSE_MIN, SHRINK_SLICE_BYTES,
@@ -73,7 +74,9 @@ fn run(core: &Core, backend: &Arc<LmdbBackend>) -> Result<(), String> {
         "defragmenting"
     );
     core.metrics.defrag_inflight.set(1);
-    let done = copy(core, backend).and_then(|shrink| shrink.map_or(Ok(()), |shrink| switch(core, backend, shrink)));
+    let task = core.records.tasks.begin(TaskKind::Defragmenting);
+    let done = copy(core, backend, &task)
+        .and_then(|shrink| shrink.map_or(Ok(()), |shrink| switch(core, backend, shrink, &task)));
     core.metrics.defrag_inflight.set(0);
     if let Err(reason) = done {
         tracing::warn!(error = %reason, "failed to defragment");
@@ -94,7 +97,7 @@ fn run(core: &Core, backend: &Arc<LmdbBackend>) -> Result<(), String> {
 
 /// Copies the whole database and writes it to disk. Returns `None` if a snapshot from the leader replaced the database
 /// meanwhile: the new one has no free pages.
-fn copy(core: &Core, backend: &Arc<LmdbBackend>) -> Result<Option<Shrink>, String> {
+fn copy(core: &Core, backend: &Arc<LmdbBackend>, task: &Task) -> Result<Option<Shrink>, String> {
     core.files.check().map_err(|loss| loss.to_string())?;
     let mut shrink = Shrink::begin(backend).map_err(|error| error.to_string())?;
     let mut pace = Pace::new(core.sync_time());
@@ -109,6 +112,7 @@ fn copy(core: &Core, backend: &Arc<LmdbBackend>) -> Result<Option<Shrink>, Strin
         let began = Instant::now();
         let is_done = shrink.step(SHRINK_SLICE_BYTES).map_err(|error| error.to_string())?;
         let copied = shrink.copied_bytes();
+        task.note(copied, backend.size_in_use_bytes());
         if copied >= unwritten_from + SHRINK_WRITE_BYTES {
             unwritten_from = copied;
             shrink.write_out().map_err(|error| error.to_string())?;
@@ -176,7 +180,7 @@ fn copy_at_once(backend: &Arc<LmdbBackend>) -> Result<Shrink, String> {
 }
 
 /// Replaces the database with the copy. Commits are blocked meanwhile; other threads continue.
-fn switch(core: &Core, backend: &Arc<LmdbBackend>, shrink: Shrink) -> Result<(), String> {
+fn switch(core: &Core, backend: &Arc<LmdbBackend>, shrink: Shrink, task: &Task) -> Result<(), String> {
     let no_commit = core.locks.commits.lock();
     if shrink.is_overtaken() {
         return Ok(());
@@ -192,7 +196,11 @@ fn switch(core: &Core, backend: &Arc<LmdbBackend>, shrink: Shrink) -> Result<(),
     core.backend.note_size(sizes);
     core.machine().writer().set_backend_size(sizes.in_use_bytes);
     drop(no_commit);
-    remove(retired, || core.is_stopping());
+    remove(retired, || {
+        // Each step that frees space of the old database is progress.
+        task.advance(1, sizes.in_use_bytes);
+        core.is_stopping()
+    });
     Ok(())
 }
 

@@ -94,6 +94,7 @@ pub async fn own(core: &Core) -> MemberReport {
         listen_peer_urls: core.config.listen_peer_urls.clone(),
         position,
         lost_files: core.files.loss().map(|loss| loss.to_string()).unwrap_or_default(),
+        reports_maintenance: true,
         tasks: core.records.tasks.report(),
         ..MemberReport::default()
     };

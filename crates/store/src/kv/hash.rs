@@ -13,7 +13,7 @@ use crate::revision::Revision;
 use crate::shared::{Pin, SharedStore};
 
 /// Records read in one backend transaction.
-const STEP_RECORDS: usize = 1000;
+pub const HASH_STEP_RECORDS: usize = 1000;
 
 /// etcd keeps the hashes of this many compactions.
 const FINISHED_HASHES_MAX: usize = 10;
@@ -120,7 +120,7 @@ pub(crate) fn any_key(shared: &SharedStore, predicate: impl Fn(&super::index::Ke
             if predicate(entry) {
                 return true;
             }
-            if position == STEP_RECORDS {
+            if position == HASH_STEP_RECORDS {
                 resume = Some(entry.key().to_vec());
                 break;
             }
@@ -168,7 +168,7 @@ pub(crate) fn hash_kv(
     let mut position = (upto > 0).then(|| Revision::new(1, 0));
     while let Some(from) = position {
         check_wanted(is_wanted)?;
-        position = visit_records(shared, from, upto, STEP_RECORDS, &mut |revision, tombstone, stored| {
+        position = visit_records(shared, from, upto, HASH_STEP_RECORDS, &mut |revision, tombstone, stored| {
             hasher.add(shared, revision, tombstone, stored.bytes());
             ControlFlow::Continue(())
         })?;
@@ -208,7 +208,7 @@ fn hash_key_bucket(shared: &Arc<SharedStore>, mut crc: u32, is_wanted: &dyn Fn()
     let mut position = Some(Revision::default());
     while let Some(from) = position {
         check_wanted(is_wanted)?;
-        position = visit_records(shared, from, current, STEP_RECORDS, &mut |revision, tombstone, stored| {
+        position = visit_records(shared, from, current, HASH_STEP_RECORDS, &mut |revision, tombstone, stored| {
             if revision.main <= compact_revision
                 && let Some(key) = checked_key_of(stored.bytes())
             {

@@ -12,7 +12,8 @@ use kvorum_api::etcdserverpb::{
 };
 use kvorum_api::{Code, ETCD_VERSION, MemberId};
 use kvorum_base::instruments::Histogram;
-use kvorum_store::Reply;
+use kvorum_store::{HASH_STEP_RECORDS, Reply};
+use kvorum_telemetry::progress::{Task, TaskKind};
 
 use crate::front::thread::read_status;
 use crate::front::transport::{Call, Status, decode, frame_of};
@@ -72,7 +73,9 @@ fn alarm_text(alarm: &AlarmMember) -> String {
 pub async fn hash(core: &Core, turns: &HashTurns) -> Result<Bytes, Status> {
     let reader = core.reader.clone();
     let metrics = Arc::clone(&core.metrics);
-    let hashed = turns.run(move |is_wanted| timed(&metrics.hash_seconds, || reader.hash_while(is_wanted)));
+    let progress = HashProgress::begin(core);
+    let hashed =
+        turns.run(move |is_wanted| timed(&metrics.hash_seconds, || reader.hash_while(&|| progress.step(is_wanted))));
     let hash = hashed.await?.map_err(|error| read_status(&error))?;
     Ok(frame_of(&HashResponse { header: core.current_header(), hash }))
 }
@@ -81,8 +84,10 @@ pub async fn hash_kv(core: &Core, turns: &HashTurns, message: Bytes) -> Result<B
     let HashKvRequest { revision } = decode(&message)?;
     let reader = core.reader.clone();
     let metrics = Arc::clone(&core.metrics);
-    let hashed =
-        turns.run(move |is_wanted| timed(&metrics.hash_revision_seconds, || reader.hash_kv_while(revision, is_wanted)));
+    let progress = HashProgress::begin(core);
+    let hashed = turns.run(move |is_wanted| {
+        timed(&metrics.hash_revision_seconds, || reader.hash_kv_while(revision, &|| progress.step(is_wanted)))
+    });
     let hashed = hashed.await?.map_err(|error| read_status(&error))?;
     Ok(frame_of(&HashKvResponse {
         header: core.response_header(hashed.revision),
@@ -90,6 +95,24 @@ pub async fn hash_kv(core: &Core, turns: &HashTurns, message: Bytes) -> Result<B
         compact_revision: hashed.compact_revision,
         hash_revision: hashed.hash_revision,
     }))
+}
+
+/// Reports how far a hash has come.
+struct HashProgress {
+    task: Task,
+    records: u64,
+}
+
+impl HashProgress {
+    fn begin(core: &Core) -> Self {
+        Self { task: core.records.tasks.begin(TaskKind::HashingForClient), records: core.estimated_records() }
+    }
+
+    /// The store asks before each step whether it should continue.
+    fn step(&self, is_wanted: &dyn Fn() -> bool) -> bool {
+        self.task.advance(HASH_STEP_RECORDS as u64, self.records);
+        is_wanted()
+    }
 }
 
 fn timed<T>(histogram: &Histogram, work: impl FnOnce() -> T) -> T {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kvorum_api::Code;
 use kvorum_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use kvorum_disk::bolt::snapshot::RunningDigest;
+use kvorum_telemetry::progress::TaskKind;
 
 use crate::front::thread::{Replies, ServerStream, StreamAborted};
 use crate::front::transport::{Call, MessageReader, Responder, Status, frame_of};
@@ -44,7 +45,7 @@ async fn send(core: &Core, databases: &Databases, stream: &mut ServerStream<'_>)
     };
     let _permit = stream.unless_aborted(prepare).await??;
     tokio::select! {
-        sent = send_copy(databases, stream) => sent?,
+        sent = send_copy(core, databases, stream) => sent?,
         reason = databases.space_runs_out() => return Err(aborted(Code::ResourceExhausted, reason)),
     }
     let took = format!("{:?}", began.elapsed());
@@ -52,8 +53,8 @@ async fn send(core: &Core, databases: &Databases, stream: &mut ServerStream<'_>)
     Ok(())
 }
 
-async fn send_copy(databases: &Databases, stream: &mut ServerStream<'_>) -> Result<(), StreamAborted> {
-    let mut copy = databases.copy();
+async fn send_copy(core: &Core, databases: &Databases, stream: &mut ServerStream<'_>) -> Result<(), StreamAborted> {
+    let mut copy = databases.copy(core.records.tasks.begin(TaskKind::SendingSnapshot), core.estimated_records());
     let mut sending = None;
     loop {
         let event = stream.unless_aborted(copy.recv()).await?;

@@ -1,10 +1,10 @@
-//! Work that takes long in a large store, which a stalled disk stands for: it shows its progress, and no fixed time ends it.
+//! Work that takes long in a large store, which a stalled disk stands for: it shows its progress, and only a lack of progress ends the wait for it.
 
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
 
 use kvorum_testkit::ports::free_address;
-use kvorum_testkit::process::Member;
+use kvorum_testkit::process::{Member, Signal};
 use kvorum_testkit::slow_disk::ALL_FILES;
 use kvorum_testkit::{command, http};
 
@@ -113,4 +113,51 @@ async fn a_defragmentation_may_outlast_the_timeout_of_short_commands() {
         disks[LEADER].resume();
     };
     tokio::join!(command::finish_in_background(defragment), resume).0.check(0, &["Finished defragmenting"]);
+}
+
+fn long_command(url: &str, arguments: &[&str]) -> impl Future<Output = command::Outcome> {
+    let mut command = command::kvorumctl_with_default_timeouts();
+    command.args(["--endpoints", url, "--dial-timeout=1m"]).args(arguments);
+    in_time("the command ends", command::finish_in_background(command))
+}
+
+#[tokio::test]
+async fn long_commands_give_up_on_a_hung_disk() {
+    let Some(Stage { cluster, disks, .. }) = &Stage::start(1, &[]).await else { return };
+    let member = &cluster.members[LEADER];
+    // The first database, and the one that a defragmentation builds.
+    disks[LEADER].stall(BACKEND_FOLDER);
+    cluster.client(LEADER).put("key", "1").await;
+    let file = member.folder().join("saved.db").display().to_string();
+    let lines: [&[&str]; 3] = [&["defrag"], &["compaction", "--physical", "2"], &["snapshot", "save", &file]];
+    for outcome in futures_util::future::join_all(lines.map(|line| long_command(member.url(), line))).await {
+        assert!(outcome.code != 0 && outcome.errors.contains("has made no progress for 30 s"), "{outcome:?}");
+    }
+    disks[LEADER].resume();
+}
+
+#[tokio::test]
+async fn a_long_command_gives_up_on_a_frozen_member_even_without_pings() {
+    let Some(Stage { cluster, disks, .. }) = &mut Stage::start(1, &[]).await else { return };
+    let url = cluster.members[LEADER].url().to_owned();
+    disks[LEADER].stall(NEW_DATABASES);
+    let freeze = async {
+        eventually(|| disks[LEADER].has_stalled_sync()).await;
+        cluster.members[LEADER].signal(Signal::STOP);
+    };
+    let (outcome, ()) = tokio::join!(long_command(&url, &["defrag", "--keepalive-time=0"]), freeze);
+    outcome.check(1, &["Failed to defragment"]);
+}
+
+#[tokio::test]
+async fn a_compaction_that_advances_may_outlast_the_limit_for_one_that_stalls() {
+    // Each step removes one revision, and is followed by a pause of a second.
+    let flags = ["--compaction-batch-limit=8", "--compaction-sleep-interval=8s"];
+    let Some(Stage { cluster, .. }) = &Stage::start(1, &flags).await else { return };
+    for _ in 0..40 {
+        cluster.client(LEADER).put("key", "1").await;
+    }
+    let began = std::time::Instant::now();
+    long_command(cluster.members[LEADER].url(), &["compaction", "--physical", "41"]).await.check(0, &["compacted"]);
+    assert!(began.elapsed() > Duration::from_secs(35), "the compaction was too fast to test the limit");
 }
