@@ -10,7 +10,7 @@
 //! - [`diagnostics`]: what this member can tell about itself; [`reports`]: that of all members, for a diagnosis.
 //! - [`give_back`]: after a downgrade, leaves the data to etcd.
 //! - [`archive_tap`] collects what entries changed, and [`archive_thread`] writes it to the archive, with the
-//!   times of `archive_clock`; `archive_folder` keeps a folder from blocking it.
+//!   times of `archive_clock`; `archive_folder` keeps a folder from blocking it. [`archived_data`] asks whether it has data.
 //! - [`outlook`]: watches what may run out, and notes incidents.
 //! - [`history`]: keeps the name of the history, and how far the others have come.
 //! - [`own_files`] notices that the member's files have lost their paths, and [`lost_files`] pauses the member then.
@@ -20,6 +20,7 @@ mod archive_clock;
 mod archive_folder;
 pub mod archive_tap;
 pub mod archive_thread;
+pub mod archived_data;
 pub mod background;
 pub mod compaction;
 pub mod core;

@@ -1,5 +1,5 @@
-//! Starts a member: opens its ports, recovers its data from disk, elects it if it is alone, and then starts its
-//! threads.
+//! Starts a member: opens its ports, decides what to do with its disk, recovers its data, elects it if it is alone, and then
+//! starts its threads.
 
 pub(crate) mod archive;
 mod blocking;
@@ -10,6 +10,7 @@ mod client_port;
 pub mod descriptors;
 mod discovery_service;
 mod folders;
+mod inquiry;
 #[doc(hidden)]
 pub mod last_error;
 mod outlook;
@@ -19,6 +20,7 @@ mod reception;
 pub mod recovery;
 mod running;
 mod srv_records;
+mod stored_data;
 mod stored_log;
 mod stored_versions;
 mod take_over;
@@ -53,6 +55,7 @@ use crate::member::outgoing::Peers;
 use crate::member::peer_bridge::PeerBridge;
 use crate::member::snapshot_transfer::Snapshots;
 use crate::start::client_port::{PendingClientPort, worker_count, worker_options};
+use crate::start::inquiry::Network;
 use crate::start::ports::Ports;
 use crate::start::reception::Reception;
 use crate::start::recovery::{checkpoint_interval, open};
@@ -101,7 +104,7 @@ impl StartError {
         Self::of(format_args!("{what}: {error}"))
     }
 
-    fn bootstrap(error: &BootstrapError) -> Self {
+    fn bootstrap(error: BootstrapError) -> Self {
         let is_unadvertised = matches!(error, BootstrapError::PeerUrlNotAdvertised { .. });
         Self {
             mistake: is_unadvertised.then_some(Mistake::PeerUrlNotAdvertised),
@@ -148,13 +151,16 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     // Before the ports, whose certificates may be generated into the data directory.
     stored_versions::check_format(config)?;
     let Ports { urls, clients, metrics, peers, dialer, secure } = Ports::open(config)?;
+    let ports_opened = tokio::time::Instant::now();
     let tasks = Arc::new(Tasks::default());
     let reception = Reception::open(metrics.into_iter().chain(clients).collect(), &tasks, shares.clients)
         .map_err(|error| StartError::new("cannot listen on the client ports", error))?;
     let authenticator =
         Authenticator::new(&config.auth.auth_token, config.auth.auth_token_ttl_seconds, config.auth.bcrypt_cost)
             .map_err(|error| StartError::new("failed to create token provider", error))?;
-    let opened = open(config, &dialer, &tasks)?;
+    let network =
+        Network { dialer: &dialer, peer_ports: &peers, opened: ports_opened, wait_reason: reception.wait_reason() };
+    let opened = open(config, &network, &tasks)?;
     // After the database is open: if the system does not allow its size to be locked, that is reported here.
     if config.store.memory_mlock {
         lock_memory()?;
@@ -162,7 +168,9 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     let core = assemble(config, opened.replica, &opened.backend, authenticator);
     core.backend.note_size(opened.backend.generation().sizes());
     core.machine().writer().set_backend_size(opened.backend.size_in_use_bytes());
-    archive::mark_if_forced(config, &core)?;
+    if opened.is_restart {
+        archive::mark_if_forced(config, &core)?;
+    }
     if let Some(destination) = archive {
         let origin = kvorum_archive::Origin::read(&config.member_dir()).map_err(StartError::of)?;
         destination.attach(&core, &opened.backend, opened.snapshots.wal_directory.clone(), origin);
@@ -175,7 +183,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     let snapshots = snapshots(config, &opened.backend, opened.history.clone())?;
     let log_folder = opened.snapshots.wal_directory.clone();
     let file_system = Arc::clone(&opened.snapshots.file_system);
-    let bridge = PeerBridge::new(&core, file_system, log_folder, config.member_dir(), snapshots);
+    let bridge = PeerBridge::new(&core, file_system, log_folder, config.verdict_flags(), snapshots);
     // From here on, an error stops what was started.
     let mut running = Running::new(&core, resources, &bridge, urls.clone());
     let workers = worker_options(config, shares.clients);
@@ -217,11 +225,11 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         dialer,
         attributes: attributes(core.config.member_id, config, &urls.clients),
         initial_ticks: (config.cluster.initial_election_tick_advance, config.election_ticks()),
-        misplaced_data: misplaced_data_check(&core, &bridge, config),
+        misplaced_data: MisplacedDataCheck::new(&core, &bridge, opened.inquiry),
         bridge,
     };
     // A member that is alone serves at once, others when the cluster has a leader.
-    let pending_port = if is_alone && housekeeping.misplaced_data.is_at_home() {
+    let pending_port = if is_alone && housekeeping.misplaced_data.may_serve_at_once() {
         client_port.start_serving();
         None
     } else {
@@ -396,11 +404,6 @@ fn start_transport(
 
 pub(crate) fn clamp(value: u64) -> usize {
     usize::try_from(value).unwrap_or(usize::MAX)
-}
-
-fn misplaced_data_check(core: &Arc<Core>, bridge: &Arc<PeerBridge>, config: &Config) -> MisplacedDataCheck {
-    let urls = config.listen.initial_advertise_peer_urls.iter().chain(&config.listen.listen_peer_urls);
-    MisplacedDataCheck::new(core, bridge, &config.files.data_dir, urls)
 }
 
 /// How long the only voting member of a cluster may take to become leader.

@@ -1,5 +1,6 @@
-//! A member's first start: decides whether it bootstraps a new cluster or joins an existing one, with etcd's checks in
-//! etcd's order, and its error texts. Later starts take all this from the log and ignore `--initial-*`.
+//! A member's first start: checks the flags with which it would bootstrap a new cluster or join an existing one, and
+//! derives its ids, with etcd's checks and error texts. Whether it may do so is decided in [`verdict`](crate::verdict).
+//! Later starts take all this from the log and ignore `--initial-*`.
 //!
 //! Nothing is written here, and other members are only queried through [`Peers`] and [`Resolve`].
 
@@ -7,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use kvorum_api::MemberId;
 use kvorum_store::Member;
 
@@ -20,9 +20,6 @@ use kvorum_base::urls::{self, Url};
 
 /// How long one peer may take to return the member list to a joining member.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long one peer may take to say whether this member has run before.
-const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The configured cluster, for a member's first start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,8 +90,6 @@ pub enum BootstrapPlan {
         /// The members as the cluster lists them, including this one: the peers to contact until the log has them.
         remotes: Vec<Member>,
     },
-    /// Has run before: the ids are in the log's metadata, the members in the backend.
-    Restart { cluster_id: u64, member_id: MemberId },
 }
 
 /// Why a member cannot start as configured. `Display` is etcd's text.
@@ -110,28 +105,16 @@ fn refuse<T>(reason: impl Into<String>) -> Result<T, BootstrapError> {
     Err(BootstrapError::Other(reason.into()))
 }
 
-/// The ids in the metadata of an existing log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Logged {
-    pub cluster_id: u64,
-    pub member_id: MemberId,
-}
-
-/// Decides how a member starts. If there is a write-ahead log, `logged` has its ids, and no peer is queried.
+/// How a member without a log would start. Only a joining member queries its peers.
 pub async fn plan(
     config: &InitialCluster,
-    logged: Option<Logged>,
     peers: &impl Peers,
     resolver: &impl Resolve,
 ) -> Result<BootstrapPlan, BootstrapError> {
-    let plan = match (logged, config.state) {
-        (Some(Logged { cluster_id, member_id }), _) => BootstrapPlan::Restart { cluster_id, member_id },
-        (None, ClusterState::New) => plan_new_cluster(config, peers, resolver).await?,
-        (None, ClusterState::Existing) => plan_join(config, peers, resolver).await?,
-    };
-    // For a restarted member, `check_learners` is called again once its backend is open.
-    check_learners(0, config.max_learners)?;
-    Ok(plan)
+    match config.state {
+        ClusterState::New => plan_new_cluster(config, resolver),
+        ClusterState::Existing => plan_join(config, peers, resolver).await,
+    }
 }
 
 /// A member does not start while its cluster has more learners than `--max-learners`.
@@ -142,33 +125,12 @@ pub fn check_learners(learners: usize, max_learners: i64) -> Result<(), Bootstra
     Ok(())
 }
 
-async fn plan_new_cluster(
-    config: &InitialCluster,
-    peers: &impl Peers,
-    resolver: &impl Resolve,
-) -> Result<BootstrapPlan, BootstrapError> {
+pub fn plan_new_cluster(config: &InitialCluster, resolver: &impl Resolve) -> Result<BootstrapPlan, BootstrapError> {
     let configured = configured_members(config, resolver)?;
-    let own = configured.own(&config.name)?;
-    if has_run(own.id, &configured.remote_urls(&config.name), peers).await {
-        return refuse(format!(
-            "member {:x} has already been bootstrapped: the cluster knows {own} as started, but data directory {} is empty. Wrong \
-             --data-dir? If the data is lost, {}",
-            own.id,
-            config.data_dir.display(),
-            replace_member(own)
-        ));
-    }
+    let member_id = configured.own(&config.name)?.id;
+    check_learners(0, config.max_learners)?;
     let ids: Vec<u64> = configured.members.iter().map(|member| member.id.0).collect();
-    Ok(BootstrapPlan::New { cluster_id: ids::cluster_id(&ids), member_id: own.id, members: configured.members })
-}
-
-/// Instructions for replacing a member that lost its data.
-pub fn replace_member(member: &Member) -> String {
-    format!(
-        "replace this member: run `kvorumctl member replace {}`, and start it on an empty data directory with the settings \
-         that the command prints",
-        ids::to_hex(member.id)
-    )
+    Ok(BootstrapPlan::New { cluster_id: ids::cluster_id(&ids), member_id, members: configured.members })
 }
 
 /// The members that the flags name.
@@ -274,14 +236,6 @@ fn check_advertised_urls(
     refuse(format!("failed to resolve {written} to match --initial-cluster={cluster} ({reason})"))
 }
 
-/// Whether a peer knows that the member has run and published its client URLs. All peers are asked, because one that
-/// lags behind may not know it yet. Peers that do not answer are skipped: they may not have started yet.
-async fn has_run(id: MemberId, urls: &[String], peers: &impl Peers) -> bool {
-    // At once: members that start together have opened their ports, but do not answer yet.
-    let answers = join_all(urls.iter().map(|url| peers.members_of(url, BOOTSTRAP_TIMEOUT))).await;
-    answers.iter().flatten().any(|cluster| cluster.has_run(id))
-}
-
 /// Requests the member list from one URL after the other, and takes the first answer.
 async fn fetch_members(urls: &[String], timeout: Duration, peers: &impl Peers) -> Result<PeerMembers, &'static str> {
     for url in urls {
@@ -318,26 +272,23 @@ async fn plan_join(
         return refuse(format!("error validating peerURLs {existing}: {reason}"));
     }
     let member_id = local.own(&config.name)?.id;
-    // Only a member without a log gets here.
-    if existing.has_run(member_id) || has_run(member_id, &urls, peers).await {
-        let own = local.own(&config.name)?;
-        let directory = quote(&*config.data_dir.to_string_lossy());
-        return refuse(format!(
-            "data loss: member {own} has run in this cluster before, but {directory} holds no log, so it may lack writes that it \
-             confirmed. Wrong --data-dir? If the data is lost, {}",
-            replace_member(own)
-        ));
-    }
-    if !is_compatible(&local.members, member_id, config.request_timeout, peers).await {
+    plan_join_as(member_id, local.members, existing, config, peers).await
+}
+
+/// The plan to join `cluster` as its member `member_id`, if the cluster's version and its learners allow that. `members` are
+/// the members with the URLs at which this one reaches them.
+pub async fn plan_join_as(
+    member_id: MemberId,
+    members: Vec<Member>,
+    cluster: PeerMembers,
+    config: &InitialCluster,
+    peers: &impl Peers,
+) -> Result<BootstrapPlan, BootstrapError> {
+    if !is_compatible(&members, member_id, config.request_timeout, peers).await {
         return refuse("incompatible with current running cluster");
     }
-    check_learners(existing.members.iter().filter(|member| member.is_learner).count(), config.max_learners)?;
-    Ok(BootstrapPlan::Join {
-        cluster_id: existing.cluster_id,
-        member_id,
-        members: local.members,
-        remotes: existing.members,
-    })
+    check_learners(cluster.members.iter().filter(|member| member.is_learner).count(), config.max_learners)?;
+    Ok(BootstrapPlan::Join { cluster_id: cluster.cluster_id, member_id, members, remotes: cluster.members })
 }
 
 /// Why the configured members are not those of the cluster, in etcd's words.

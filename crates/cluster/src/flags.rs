@@ -24,21 +24,21 @@ fn listed(members: &[Member]) -> String {
     pairs.collect::<Vec<_>>().join(",")
 }
 
-/// `changes` are those in the log that `stored` lacks.
-pub fn compare(
-    flags: &InitialCluster,
-    own_id: MemberId,
-    stored: &Membership,
-    changes: impl Iterator<Item = MemberChange>,
-) -> Result<(), FlagsDiffer> {
-    let mut members = stored.members.clone();
-    let mut removed = stored.removed.clone();
+/// The membership after the changes in the log that `stored` lacks.
+pub fn after_changes(stored: &Membership, changes: impl Iterator<Item = MemberChange>) -> Membership {
+    let mut membership = stored.clone();
     for change in changes {
         if let MemberChange::Remove { id } = change {
-            removed.insert(id);
+            membership.removed.insert(id);
         }
-        apply(&mut members, change);
+        apply(&mut membership.members, change);
     }
+    membership
+}
+
+/// `membership` is the result of [`after_changes`].
+pub fn compare(flags: &InitialCluster, own_id: MemberId, membership: &Membership) -> Result<(), FlagsDiffer> {
+    let Membership { members, removed, .. } = membership;
     // A member that joins has not reached its own addition yet. Later starts do not need a valid --initial-cluster.
     let Some((own, named)) = members.get(&own_id).zip(flags.named_members().ok()) else { return Ok(()) };
     let advertised: Vec<String> = flags.advertised_peer_urls.iter().map(ToString::to_string).collect();
@@ -70,7 +70,7 @@ pub fn compare(
     }
     match unknown.is_empty() {
         true => Ok(()),
-        false => Err(FlagsDiffer::UnknownMembers { stored: members.into_values().collect(), unknown }),
+        false => Err(FlagsDiffer::UnknownMembers { stored: members.values().cloned().collect(), unknown }),
     }
 }
 
@@ -119,7 +119,7 @@ mod tests {
             request_timeout: Default::default(),
         };
         let founders = [add(founder("a"), "m1", "a"), add(founder("b"), "m2", "b")];
-        compare(&flags, founder("a"), &Membership::default(), founders.iter().chain(changes).cloned())
+        compare(&flags, founder("a"), &after_changes(&Membership::default(), founders.iter().chain(changes).cloned()))
     }
 
     #[test]

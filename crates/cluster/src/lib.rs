@@ -1,5 +1,6 @@
 //! etcd's rules for clusters of several members: how a member bootstraps or joins one ([`bootstrap`]), which cluster
-//! version the members agree on ([`versions`]), and when members may be changed ([`reconfiguration`]).
+//! version the members agree on ([`versions`]), and when members may be changed ([`reconfiguration`]). [`verdict`] decides
+//! what a member does with the disk that it finds.
 //!
 //! Nothing here opens a connection: peers are queried through [`Peers`]. Times are arguments, except for the deadline
 //! of name lookups in [`addresses`].
@@ -8,11 +9,11 @@ pub mod addresses;
 pub mod bootstrap;
 pub mod flags;
 pub mod forced;
-pub mod foreign;
 pub mod monitor;
 pub mod reconfiguration;
 pub mod registry;
 pub mod srv;
+pub mod verdict;
 pub mod versions;
 
 use std::fmt;
@@ -79,7 +80,12 @@ impl PeerMembers {
 
     /// Whether the member has published its client URLs, as it does at its first start.
     pub fn has_run(&self, member_id: MemberId) -> bool {
-        self.members.iter().any(|member| member.id == member_id && !member.client_urls.is_empty())
+        self.members.iter().any(|member| member.id == member_id && member.has_started())
+    }
+
+    /// Whether the cluster has had a leader, so that it may hold data.
+    pub fn has_served(&self) -> bool {
+        self.members.iter().any(Member::has_started)
     }
 }
 

@@ -27,8 +27,6 @@ pub struct Answers {
     pub members: BTreeMap<String, PeerMembers>,
     pub versions: BTreeMap<String, Versions>,
     pub downgrade_enabled: BTreeMap<String, bool>,
-    /// Questions about members are never answered.
-    pub is_silent: bool,
     pub asked: RefCell<Vec<String>>,
 }
 
@@ -43,8 +41,7 @@ impl Peers for Answers {
     type Error = &'static str;
 
     async fn members_of(&self, url: &str, _timeout: Duration) -> Result<PeerMembers, &'static str> {
-        let answer = self.look_up(&self.members, url, super::MEMBERS_PATH);
-        if self.is_silent { std::future::pending().await } else { answer }
+        self.look_up(&self.members, url, super::MEMBERS_PATH)
     }
 
     async fn versions_of(&self, url: &str, _timeout: Duration) -> Result<Versions, &'static str> {

@@ -19,6 +19,8 @@ pub struct ArchiveConfig {
     /// Public keys of age, or files with them; empty: no encryption.
     pub recipients: Vec<String>,
     pub instance_credentials: bool,
+    /// The timelines up to this number do not keep a new cluster from starting.
+    pub abandoned_timeline: u32,
 }
 
 /// `None` if there is no archive.
@@ -38,7 +40,8 @@ pub(super) fn config(values: &Values) -> Result<Option<ArchiveConfig>, ConfigErr
         return error("--archive-recipient is empty: give a public key, or remove the flag to archive unencrypted");
     }
     let instance_credentials = values.bool("archive-instance-credentials");
-    Ok(Some(ArchiveConfig { location, retention, recipients, instance_credentials }))
+    let abandoned_timeline = u32::try_from(values.unsigned("abandon-timeline")).unwrap_or(u32::MAX);
+    Ok(Some(ArchiveConfig { location, retention, recipients, instance_credentials, abandoned_timeline }))
 }
 
 pub(super) fn notice(values: &Values) -> Option<Notice> {

@@ -1,11 +1,13 @@
 //! The settings of a member, and the values that follow from them. Nothing here parses or checks.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvorum_base::urls::Url;
 use kvorum_cluster::bootstrap::InitialCluster;
+use kvorum_cluster::verdict::{Exposure, Flags, Intent};
 use kvorum_disk::directory::MemberPaths;
 use kvorum_net::tls::TlsOptions;
 use kvorum_replica::request_timeout;
@@ -91,7 +93,11 @@ pub struct ListenConfig {
 pub struct ClusterConfig {
     /// `name=url,...` as configured; [`Config::initial_cluster`] parses it.
     pub initial_cluster: String,
+    /// `initial_cluster` is not the default.
+    pub is_initial_cluster_given: bool,
     pub initial_cluster_state: ClusterState,
+    /// Found a cluster only when every member of `initial_cluster` has answered that it has no data.
+    pub wait_for_founders: bool,
     pub initial_cluster_token: String,
     /// Turn this member into a cluster of its own, with its data. Data that only the other members had is lost, and
     /// they must not rejoin.
@@ -220,6 +226,31 @@ impl Config {
         }
     }
 
+    /// The settings that matter for what a member does with its disk. Its intent depends on [`Self::initial_cluster`].
+    pub fn verdict_flags(&self) -> Flags {
+        let ListenConfig { initial_advertise_peer_urls: advertised, listen_peer_urls: listened, .. } = &self.listen;
+        let peer_urls: BTreeSet<String> = advertised.iter().chain(listened).map(ToString::to_string).collect();
+
+        // Other machines can neither call an advertised 0.0.0.0, nor reach a port that listens on loopback.
+        let is_unspecified = |url: &Url| url.host().parse().is_ok_and(|address: IpAddr| address.is_unspecified());
+        let is_local = listened.iter().all(is_on_loopback)
+            || advertised.iter().all(|url| is_on_loopback(url) || is_unspecified(url));
+        let exposure = match (is_local, self.cluster.is_initial_cluster_given) {
+            (true, false) => Exposure::Private,
+            (true, true) => Exposure::Loopback,
+            (false, _) => Exposure::Network,
+        };
+        Flags {
+            name: self.name.clone(),
+            data_dir: self.files.data_dir.clone(),
+            peer_urls: peer_urls.into_iter().collect(),
+            exposure,
+            intent: Intent::default(),
+            is_forced: self.cluster.force_new_cluster,
+            abandoned_timeline: self.archive.as_ref().map_or(0, |archive| archive.abandoned_timeline),
+        }
+    }
+
     /// This member alone, in the form of `--initial-cluster`.
     pub fn named_urls(&self) -> String {
         let urls = self.listen.initial_advertise_peer_urls.iter();
@@ -288,4 +319,9 @@ impl Config {
         let heartbeat = self.cluster.heartbeat_interval.as_millis().max(1);
         u64::try_from(self.cluster.election_timeout.as_millis() / heartbeat).unwrap_or(u64::MAX)
     }
+}
+
+fn is_on_loopback(url: &Url) -> bool {
+    let is_address = url.host().parse().is_ok_and(|address: IpAddr| address.to_canonical().is_loopback());
+    is_address || url.host() == "localhost" || url.socket_path().is_some()
 }

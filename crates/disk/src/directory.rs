@@ -31,7 +31,7 @@ pub use give_back::{GiveBack, Settled, give_back, is_given_back, settle};
 pub use old_restore::CompletedDatabase;
 pub use rewrite::{StorageVersion, rewrite};
 pub use staging::{INCOMPLETE_SUFFIX, StagedMember, is_vacant};
-pub use take_over::{DirectoryContents, Source, TakeOver, examine, find, finish, take_over};
+pub use take_over::{DirectoryContents, Source, TakeOver, examine, find, finish, lock_out_etcd, take_over};
 
 pub use crate::take_over_step::TakeOverStep;
 

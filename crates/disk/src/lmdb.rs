@@ -78,7 +78,7 @@ pub struct LmdbOptions {
     pub unsafe_no_fsync: bool,
 }
 
-/// What [`LmdbBackend::open_reading`] finds as it reads the file.
+/// What [`LmdbBackend::examine`] finds as it reads the file.
 #[derive(Clone, Copy, Debug)]
 pub enum OpenStep<'f> {
     /// A record of [`Bucket::Key`]. They come in any order.
@@ -90,6 +90,21 @@ pub enum OpenStep<'f> {
         done_bytes: u64,
         total_bytes: u64,
     },
+}
+
+/// A backend whose file was checked, but not opened yet.
+pub struct ExaminedBackend {
+    directory: PathBuf,
+    /// `None` if there is no database yet.
+    pub live: Option<LiveDatabase>,
+    record_bytes: u64,
+}
+
+impl ExaminedBackend {
+    /// Opens the database without changing a byte, also not of its lock file. `None` if there is none.
+    pub fn read_only(&self) -> Result<Option<Generation>, BackendError> {
+        self.live.as_ref().map(|live| Generation::open_checked(&live.file)).transpose()
+    }
 }
 
 /// The backend. It holds the live [`Generation`], which can be replaced while readers still use the old one.
@@ -110,15 +125,12 @@ impl LmdbBackend {
     /// of an interrupted switch to a new generation. Rejects a file that has a later format, or is truncated or damaged:
     /// see [`crate::format`], [`find_truncation`] and [`find_damage`].
     pub fn open(directory: &Path, options: LmdbOptions) -> Result<Self, BackendError> {
-        Self::open_reading(directory, options, &mut |_| {})
+        Self::open_examined(Self::examine(directory, &mut |_| {})?, options)
     }
 
-    /// Like [`Self::open`], for a caller who would otherwise read all revisions again.
-    pub fn open_reading(
-        directory: &Path,
-        options: LmdbOptions,
-        report: &mut dyn FnMut(OpenStep<'_>),
-    ) -> Result<Self, BackendError> {
+    /// Makes the checks of [`Self::open`], and changes nothing. It reads the whole file, and reports the revisions to a caller
+    /// who would otherwise read them again.
+    pub fn examine(directory: &Path, report: &mut dyn FnMut(OpenStep<'_>)) -> Result<ExaminedBackend, BackendError> {
         let file = live_file(directory)?;
         if let Some(file) = &file {
             format_record::check(file).map_err(|error| BackendError(error.to_string()))?;
@@ -127,6 +139,13 @@ impl LmdbBackend {
             return Err(BackendError(truncation.to_string()));
         }
         let record_bytes = file.map_or(Ok(0), |file| check_and_count(file, report))?;
+        Ok(ExaminedBackend { directory: directory.to_owned(), live: Self::find_live(directory)?, record_bytes })
+    }
+
+    /// Opens the backend that was examined. The caller ensures that nobody has changed it since.
+    pub fn open_examined(examined: ExaminedBackend, options: LmdbOptions) -> Result<Self, BackendError> {
+        let ExaminedBackend { directory, record_bytes, .. } = examined;
+        let directory = directory.as_path();
         let newest = generations::clean_up(directory)?;
         let current = RwLock::new(Arc::new(Generation::open_counted(&newest, options, record_bytes)?));
         let next_number = AtomicU64::new(generations::number_of(directory, &newest).unwrap_or_default() + 1);

@@ -8,7 +8,7 @@ use kvorum_api::Position;
 use kvorum_api::raftpb::ConfState;
 
 use crate::directory::MemberPaths;
-use crate::wal::{self, Recovered, Wal, WalOpenError, WalOptions, WalSnapshot};
+use crate::wal::{self, ExaminedWal, Recovered, Repair, Wal, WalOpenError, WalOptions, WalSnapshot};
 use crate::{DiskError, FileSystem, RealFileSystem, SnapDirectory, SnapshotFile};
 
 /// The log, open for writing, and the state recovered from it.
@@ -32,6 +32,31 @@ pub struct Inspected {
     pub conf_state: ConfState,
 }
 
+/// A log that was read and locked for a start. Nothing has changed until [`Self::open`].
+pub struct Unopened {
+    wal: ExaminedWal,
+    /// The snapshots that the log records.
+    known: Vec<WalSnapshot>,
+    /// See [`Reopened::is_file_missing`].
+    pub is_file_missing: bool,
+}
+
+/// What [`Unopened::open`] has changed.
+pub struct Repairs {
+    pub torn_tail: Option<Repair>,
+    /// See [`Reopened::broken`].
+    pub broken: Vec<(PathBuf, String)>,
+}
+
+impl Unopened {
+    /// Renames corrupt snapshot files, removes a torn tail, and opens the log for writing.
+    pub fn open(self, snap: &SnapDirectory) -> Result<(Wal, Repairs), ReopenError> {
+        let loaded = snap.load_newest(&self.known).map_err(ReopenError::Snapshots)?;
+        let (wal, torn_tail) = self.wal.open().map_err(ReopenError::Wal)?;
+        Ok((wal, Repairs { torn_tail, broken: loaded.broken }))
+    }
+}
+
 /// The log could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ReopenError {
@@ -41,29 +66,60 @@ pub enum ReopenError {
     Snapshots(DiskError),
 }
 
-/// Opens the log in `directory`, starting at the newest snapshot.
+/// Opens the log in `directory`, starting at the newest snapshot: [`examine`], and then [`Unopened::open`].
 pub fn reopen(
     file_system: &Arc<dyn FileSystem>,
     directory: &Path,
     snap: &SnapDirectory,
     options: WalOptions,
 ) -> Result<Reopened, ReopenError> {
-    let known = wal::valid_snapshot_entries(&**file_system, directory).map_err(ReopenError::Wal)?;
-    let loaded = snap.load_newest(&known).map_err(ReopenError::Snapshots)?;
-    let (from, conf_state, is_file_missing) = newest_snapshot(loaded.snapshot, &known);
-    let (wal, recovered) = Wal::open(Arc::clone(file_system), directory, &from, options).map_err(ReopenError::Wal)?;
-    let snapshot = Position { index: from.index, term: from.term };
-    Ok(Reopened { wal, recovered, snapshot, conf_state, broken: loaded.broken, is_file_missing })
+    let (unopened, inspected) = examine(file_system, directory, snap.path(), options)?;
+    let Inspected { recovered, snapshot, conf_state } = inspected;
+    let is_file_missing = unopened.is_file_missing;
+    let (wal, Repairs { torn_tail, broken }) = unopened.open(snap)?;
+    let recovered = Recovered { repair: torn_tail, ..recovered };
+    Ok(Reopened { wal, recovered, snapshot, conf_state, broken, is_file_missing })
 }
 
-/// Reads what [`reopen`] would recover. Changes nothing and takes no lock.
+/// Locks the log in `directory` and reads it, starting at the newest snapshot. Changes nothing.
+pub fn examine(
+    file_system: &Arc<dyn FileSystem>,
+    directory: &Path,
+    snapshots: &Path,
+    options: WalOptions,
+) -> Result<(Unopened, Inspected), ReopenError> {
+    let (file, known) = read_snapshots(file_system, directory, snapshots)?;
+    let (from, conf_state, is_file_missing) = newest_snapshot(file, &known);
+    let (wal, recovered) =
+        Wal::examine(Arc::clone(file_system), directory, &from, options).map_err(ReopenError::Wal)?;
+    let snapshot = Position { index: from.index, term: from.term };
+    Ok((Unopened { wal, known, is_file_missing }, Inspected { recovered, snapshot, conf_state }))
+}
+
+/// Reads what [`examine`] would. Takes no lock.
 pub fn inspect(places: &MemberPaths) -> Result<Inspected, ReopenError> {
-    let known = wal::valid_snapshot_entries(&RealFileSystem, &places.wal).map_err(ReopenError::Wal)?;
-    let read = || SnapDirectory::read_newest(Arc::new(RealFileSystem), &places.snapshots(), &known);
-    let file = places.snapshots().exists().then(read).transpose().map_err(ReopenError::Snapshots)?;
-    let (from, conf_state, _) = newest_snapshot(file.flatten(), &known);
+    let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
+    let (file, known) = read_snapshots(&file_system, &places.wal, &places.snapshots())?;
+    let (from, conf_state, _) = newest_snapshot(file, &known);
     let recovered = wal::read_from(&RealFileSystem, &places.wal, &from).map_err(ReopenError::Wal)?;
     Ok(Inspected { recovered, snapshot: Position { index: from.index, term: from.term }, conf_state })
+}
+
+/// The newest sound snapshot file that the log records, and all snapshots that it records.
+fn read_snapshots(
+    file_system: &Arc<dyn FileSystem>,
+    log: &Path,
+    snapshots: &Path,
+) -> Result<(Option<SnapshotFile>, Vec<WalSnapshot>), ReopenError> {
+    let known = wal::valid_snapshot_entries(&**file_system, log).map_err(ReopenError::Wal)?;
+    let exists = file_system.exists(snapshots).map_err(DiskError::at("look for", snapshots));
+    let file = match exists.map_err(ReopenError::Snapshots)? {
+        true => {
+            SnapDirectory::read_newest(Arc::clone(file_system), snapshots, &known).map_err(ReopenError::Snapshots)?
+        }
+        false => None,
+    };
+    Ok((file, known))
 }
 
 /// Chooses the snapshot to start from: the newest snapshot file, or a newer snapshot that is recorded in the log but

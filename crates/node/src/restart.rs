@@ -48,7 +48,7 @@ pub enum RecoveryError {
 }
 
 /// What was read from the write-ahead log; the default is a log that was just created.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct RecoveredLog {
     pub hard_state: HardState,
     /// The snapshot that the log was opened at; the default without one.
@@ -113,6 +113,13 @@ impl RecoveredLog {
             return Err(RecoveryError::BeforeRestore);
         }
         self.match_backend(restored)
+    }
+
+    /// Whether `owner` is the only voter at the end of the log, so that it commits an entry by syncing it.
+    pub fn is_only_voter(&self, owner: MemberId, applied: LogIndex) -> bool {
+        let changes = self.entries.iter().filter(|entry| entry.index() > applied.0).filter_map(conf_change);
+        changes.fold(self.conf_state.clone(), |members, change| conf_state::after(&members, &change)).voters
+            == [owner.0]
     }
 
     /// Whether the log has seen an election.

@@ -20,7 +20,7 @@ use super::reply::{Reply, answer, failure, with_cluster_id, wrong_method};
 use crate::limits::{PEER_LEASE_REQUEST_BYTES_MAX, PEER_REQUEST_BYTES_MAX};
 use kvorum_base::ids::to_hex;
 use kvorum_cluster::reconfiguration::promotion_refused_page;
-use kvorum_cluster::{DOWNGRADE_ENABLED_PATH, MEMBERS_PATH, VERSION_PATH};
+use kvorum_cluster::{DOWNGRADE_ENABLED_PATH, MEMBERS_PATH, PeerMembers, VERSION_PATH};
 
 const JSON: &str = "application/json";
 const PROTOBUF: &str = "application/protobuf";
@@ -104,7 +104,13 @@ fn members_page(shared: &SharedTransport, method: &Method) -> Reply {
     if method != Method::GET {
         return wrong_method(Some("GET"));
     }
-    with_cluster_id(shared, answer(StatusCode::OK, JSON, members_json(&shared.answers.members())))
+    members_reply(&PeerMembers { cluster_id: shared.config.cluster_id, members: shared.answers.members() })
+}
+
+pub(crate) fn members_reply(cluster: &PeerMembers) -> Reply {
+    let mut reply = answer(StatusCode::OK, JSON, members_json(&cluster.members));
+    reply.headers_mut().insert(CLUSTER_ID, identity::hex_value(cluster.cluster_id));
+    reply
 }
 
 /// The members as JSON, with the final newline of Go's encoder.

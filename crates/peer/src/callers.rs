@@ -1,5 +1,5 @@
-//! Records who connects to the peer port: whether members of this cluster can reach this one there, and which members
-//! of other clusters mistake it for one of theirs. It refuses nobody and decides nothing.
+//! Records who connects to the peer port: whether members of this cluster can reach this one there, and which callers this
+//! member does not know. It refuses nobody and decides nothing.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 use http::HeaderMap;
 use kvorum_api::MemberId;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::identity::{self, CLUSTER_ID, SERVER_FROM};
-use kvorum_cluster::foreign::Caller;
+use kvorum_cluster::verdict::{Caller, PeerPort};
 
-/// Other clusters that are remembered; a further one replaces the one that called least recently.
-const CLUSTERS_MAX: usize = 8;
+/// Unknown callers that are remembered; a further one replaces the one that called least recently.
+const STRANGERS_MAX: usize = 8;
 
 /// How long a caller is remembered. Members retry every 100 ms, so one that is silent for this long has stopped or was
 /// reconfigured.
@@ -22,8 +23,10 @@ const CALLER_TIME_MAX: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(crate) struct Callers {
     is_reached: AtomicBool,
-    /// The last caller from each cluster, and when it called.
-    foreign: Mutex<BTreeMap<u64, (Caller, Instant)>>,
+    /// By the ids of their cluster and of themselves, each with the time of its last call.
+    strangers: Mutex<BTreeMap<(u64, MemberId), (Caller, Instant)>>,
+    /// Notified when a stranger calls that is not remembered.
+    pub new_stranger: Notify,
 }
 
 impl Callers {
@@ -32,29 +35,30 @@ impl Callers {
         self.is_reached.store(true, Ordering::Relaxed);
     }
 
-    /// Records a request from a member of another cluster.
-    pub fn record_foreign(&self, headers: &HeaderMap) {
+    /// Records a request from a member that this one does not know. Does nothing if the headers name no sender.
+    pub fn record_stranger(&self, headers: &HeaderMap) {
         let id = |name| identity::text(headers, name).and_then(identity::parse_id);
-        let (Some(cluster_id), Some(member_id)) = (id(&CLUSTER_ID), id(&SERVER_FROM)) else { return };
-        let peer_urls = identity::caller_urls(headers);
-        let mut foreign = self.foreign.lock();
-        if foreign.len() >= CLUSTERS_MAX && !foreign.contains_key(&cluster_id) {
-            let oldest = foreign.iter().min_by_key(|(_, (_, at))| *at).map(|(id, _)| *id);
-            foreign.remove(&oldest.expect("the map is full"));
+        let (Some(cluster_id), Some(member_id)) = (id(&CLUSTER_ID), id(&SERVER_FROM).map(MemberId)) else { return };
+        let caller = Caller { cluster_id, member_id, peer_urls: identity::caller_urls(headers) };
+
+        let mut strangers = self.strangers.lock();
+        if strangers.insert((cluster_id, member_id), (caller, Instant::now())).is_none() {
+            self.new_stranger.notify_one();
         }
-        foreign.insert(cluster_id, (Caller { cluster_id, member_id: MemberId(member_id), peer_urls }, Instant::now()));
+        if strangers.len() > STRANGERS_MAX {
+            let oldest = strangers.iter().min_by_key(|(_, (_, at))| *at).map(|(ids, _)| *ids);
+            strangers.remove(&oldest.expect("the map is full"));
+        }
     }
 
-    /// Whether any member of this cluster has ever reached this one.
-    pub fn is_reached(&self) -> bool {
-        self.is_reached.load(Ordering::Relaxed)
-    }
-
-    /// Recent callers from other clusters.
-    pub fn foreign(&self) -> Vec<Caller> {
-        let mut foreign = self.foreign.lock();
-        foreign.retain(|_, (_, at)| at.elapsed() < CALLER_TIME_MAX);
-        foreign.values().map(|(caller, _)| caller.clone()).collect()
+    pub fn evidence(&self, listened: Duration) -> PeerPort {
+        let mut strangers = self.strangers.lock();
+        strangers.retain(|_, (_, at)| at.elapsed() < CALLER_TIME_MAX);
+        PeerPort {
+            listened,
+            is_reached: self.is_reached.load(Ordering::Relaxed),
+            strangers: strangers.values().map(|(caller, _)| caller.clone()).collect(),
+        }
     }
 }
 
@@ -68,13 +72,13 @@ mod tests {
         for cluster_id in 1..100 {
             let mut headers = HeaderMap::new();
             headers.insert(CLUSTER_ID, identity::hex_value(cluster_id));
-            callers.record_foreign(&headers);
+            callers.record_stranger(&headers);
             headers.insert(SERVER_FROM, identity::hex_value(7));
             headers.insert(identity::PEER_URLS, "x".repeat(10_000).parse().expect("letters"));
-            callers.record_foreign(&headers);
+            callers.record_stranger(&headers);
         }
-        let foreign = callers.foreign();
-        assert_eq!(foreign.len(), CLUSTERS_MAX);
+        let foreign = callers.evidence(Duration::ZERO).strangers;
+        assert_eq!(foreign.len(), STRANGERS_MAX);
         assert!(foreign.iter().all(|caller| caller.peer_urls.len() == 200 && caller.cluster_id > 90));
     }
 }

@@ -59,6 +59,11 @@ impl Dialer {
         Connection::over(self.connect(url, dial_timeout, write_timeout).await?).await
     }
 
+    /// Whether the system at this URL accepts a connection, as it does even while the process there is busy.
+    pub(crate) async fn is_port_open(&self, url: &Url, timeout: Duration) -> bool {
+        matches!(tokio::time::timeout(timeout, open_socket(url, self.local_address)).await, Ok(Ok(_)))
+    }
+
     async fn connect(&self, url: &Url, dial_timeout: Duration, write_timeout: Duration) -> io::Result<PeerStream> {
         let connecting = tokio::time::timeout(dial_timeout, open_socket(url, self.local_address));
         let socket = connecting.await.map_err(|_| timed_out("dial"))??;

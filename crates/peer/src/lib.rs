@@ -3,7 +3,7 @@
 //!
 //! In reading order: the interface to the member ([`contract`]), the bytes of streams (`framing`), checks of a
 //! request's sender (`identity`, `callers`, [`origin`]), send queues (`outbox`), one other member (`remote`: its URLs, stream
-//! readers and pipeline; `status`, `probe`), database transfer (`database`, `snapshot`), the peer port (`serve`, `answers`),
+//! readers and pipeline; `status`, `probe`), database transfer (`database`, `snapshot`), the peer port (`startup`, `serve`, `answers`),
 //! connections (`timed`, `http_client`, `idle_connections`), and requests to other members ([`questions`]).
 //!
 //! All I/O happens on one thread, `peers`. Callers are never blocked: sending appends to bounded queues. This crate
@@ -31,6 +31,7 @@ mod remote;
 mod reply;
 mod serve;
 mod snapshot;
+mod startup;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -55,6 +56,8 @@ pub use contract::{Answer, Arrival, HashKvQuestion, LeaseRefusal, PeerAnswers, P
 pub use database::{DatabaseFormat, IncomingSnapshot, SnapshotSource};
 pub use dialer::Dialer;
 pub use identity::Dialect;
+pub use startup::StartupPort;
+pub use status::ProbeResult;
 
 use crate::limits::{PEER_BLOCKING_THREADS_MAX, PEER_REMOTES_MAX};
 use callers::Callers;
@@ -62,7 +65,7 @@ use identity::Identity;
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimits;
 use kvorum_base::urls::{Url, parse_many};
-use kvorum_cluster::foreign::{Caller, ProbeResult};
+use kvorum_cluster::verdict::{Caller, PeerPort};
 use kvorum_net::listener::Listener;
 use kvorum_net::tls::IncomingTls;
 use metrics::PeerMetrics;
@@ -369,14 +372,21 @@ impl PeerTransport {
         self.shared.peer(member_id).map_or(ProbeResult::Silent, |peer| peer.contact())
     }
 
-    /// Whether any member of this cluster has ever reached this one at its peer port.
-    pub fn is_reached(&self) -> bool {
-        self.shared.callers.is_reached()
+    /// Who has called at the peer port. `listened` is how long calls have been recorded.
+    pub fn peer_port(&self, listened: Duration) -> PeerPort {
+        self.shared.callers.evidence(listened)
+    }
+
+    /// Waits until a member calls that is not among the strangers of [`Self::peer_port`] yet.
+    pub async fn new_stranger(&self) {
+        self.shared.callers.new_stranger.notified().await;
     }
 
     /// Members of other clusters that mistake this member for one of theirs.
     pub fn foreign_callers(&self) -> Vec<Caller> {
-        self.shared.callers.foreign()
+        let mut strangers = self.peer_port(Duration::ZERO).strangers;
+        strangers.retain(|caller| caller.cluster_id != self.shared.config.cluster_id);
+        strangers
     }
 
     /// The open connections of the fullest port, and their limit.
@@ -421,8 +431,14 @@ impl SharedTransport {
     fn check_sender(&self, headers: &http::HeaderMap) -> Result<(), &'static str> {
         let checked = self.identity.check(headers);
         match checked {
-            Ok(()) => self.callers.record_own_cluster(),
-            Err(identity::CLUSTER_ID_MISMATCH) => self.callers.record_foreign(headers),
+            Ok(()) => {
+                self.callers.record_own_cluster();
+                let sender = identity::text(headers, &identity::SERVER_FROM).and_then(identity::parse_id);
+                if sender.is_some_and(|sender| self.peer(MemberId(sender)).is_none()) {
+                    self.callers.record_stranger(headers);
+                }
+            }
+            Err(identity::CLUSTER_ID_MISMATCH) => self.callers.record_stranger(headers),
             Err(_) => {}
         }
         checked

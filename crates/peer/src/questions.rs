@@ -2,13 +2,14 @@
 //! tokio runtime with network and timer. Each ends within its deadline, and interprets status codes as etcd does. Idle
 //! connections are reused for the next request of the same dialer, but never for a request that must not be sent twice.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::select_ok;
+use futures_util::future::{join_all, select_ok};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
@@ -27,14 +28,18 @@ use super::contract::HashKvQuestion;
 use super::contract::{HASH_COMPACTED, HASH_FUTURE, LeaseRefusal};
 use super::dialer::Dialer;
 use super::http_client::{collect, request};
-use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH};
+use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH, EMPTY_DISK};
 use super::idle_connections::{RequestConnection, is_closed_by_peer};
 use crate::limits::{PEER_ANSWER_BYTES_MAX, PEER_LEASE_PATIENCE};
 use kvorum_base::golang;
 use kvorum_base::urls::Url;
 use kvorum_cluster::reconfiguration::{Promotion, read_promotion_page};
+use kvorum_cluster::verdict::Answer;
 use kvorum_cluster::versions::Versions;
 use kvorum_cluster::{DOWNGRADE_ENABLED_PATH, MEMBERS_PATH, PeerMembers, Peers, VERSION_PATH};
+
+/// How long a machine may take to accept a connection, after its member has not answered in time.
+const PORT_PROBE_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// A member did not answer, or its answer is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -72,10 +77,38 @@ pub enum HashUnanswered {
 
 /// Requests `/members`. An empty list is a valid answer: the caller decides what it means.
 pub async fn members_of(dialer: &Dialer, url: &Url, deadline: Duration) -> Result<PeerMembers, Unanswered> {
-    let answer = send_request(dialer, url, PeerRequest::get(MEMBERS_PATH), deadline).await?;
-    // etcd ignores the status as well; only the body decides.
-    let cluster_id = identity::text(&answer.headers, &CLUSTER_ID).unwrap_or_default();
-    PeerMembers::read(cluster_id, &answer.body).map_err(|error| Unanswered::Unclear(error.to_string()))
+    send_request(dialer, url, PeerRequest::get(MEMBERS_PATH), deadline).await?.members()
+}
+
+/// Asks all these peer URLs at once what their members have on their disks.
+pub async fn ask_for_evidence(
+    dialer: &Dialer,
+    urls: impl IntoIterator<Item = &str>,
+    deadline: Duration,
+) -> BTreeMap<String, Answer> {
+    let urls: BTreeSet<&str> = urls.into_iter().collect();
+    let ask = async |url: &str| (url.to_owned(), evidence_at(dialer, url, deadline).await);
+    join_all(urls.into_iter().map(ask)).await.into_iter().collect()
+}
+
+async fn evidence_at(dialer: &Dialer, url: &str, deadline: Duration) -> Answer {
+    let Ok(url) = Url::parse(url) else { return Answer::Silent };
+    match send_request(dialer, &url, PeerRequest::get(MEMBERS_PATH), deadline).await {
+        Ok(answer) if answer.headers.contains_key(EMPTY_DISK) => Answer::Empty,
+        Ok(answer) => answer.members().map_or(Answer::Silent, Answer::Cluster),
+        Err(Unanswered::Timeout) if dialer.is_port_open(&url, PORT_PROBE_TIME_MAX).await => Answer::Starting,
+        Err(_) => Answer::Silent,
+    }
+}
+
+/// Calls a peer URL as a member of this cluster would. If the URL leads to the caller's own peer port, that port records the
+/// call.
+pub async fn call_as_member(dialer: &Dialer, url: &str, cluster_id: u64, deadline: Duration) {
+    let Ok(url) = Url::parse(url) else { return };
+    let mut peer_request = PeerRequest::get("/raft/probing");
+    peer_request.headers.insert(CLUSTER_ID, identity::hex_value(cluster_id));
+    // The answer does not say whose port it is.
+    drop(send_request(dialer, &url, peer_request, deadline).await);
 }
 
 /// Requests `/version`.
@@ -310,6 +343,12 @@ struct PeerResponse {
 }
 
 impl PeerResponse {
+    /// As in etcd, the status is ignored; only the body decides.
+    fn members(&self) -> Result<PeerMembers, Unanswered> {
+        let cluster_id = identity::text(&self.headers, &CLUSTER_ID).unwrap_or_default();
+        PeerMembers::read(cluster_id, &self.body).map_err(unclear)
+    }
+
     fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).trim_end().to_owned()
     }

@@ -23,7 +23,7 @@ use super::framing::{Decoder, StreamKind};
 use super::http_client::{self, Connection, arrived_piece, collect, next_piece, request};
 use super::identity::{self, CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION};
 use super::outbox::{Outbox, Queue, SendOutcome};
-use super::status::PeerStatus;
+use super::status::{PeerStatus, ProbeResult};
 use super::{Arrival, DIAL_INTERVAL, SharedTransport, SnapshotSource, snapshot};
 use super::{Dialect, origin};
 use crate::limits::{PEER_PIPELINE_CONNECTIONS, PEER_PIPELINE_MESSAGES_MAX, PEER_READ_BYTES, PEER_REQUEST_BYTES_MAX};
@@ -31,7 +31,6 @@ use kvorum_api::{ETCD_VERSION, MemberId};
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_base::urls::Url;
-use kvorum_cluster::foreign::ProbeResult;
 
 /// How long a member may take to answer a posted message. etcd has no timeout, but limits requests to four per member.
 const POST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,11 +11,19 @@ use crate::identity::Dialect;
 use crate::metrics::PeerMetrics;
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::NEVER_OMITTED;
-use kvorum_cluster::foreign::ProbeResult;
 
 /// How long an answer from another cluster remains valid. The address is tried every 100 ms, so without another such
 /// answer for this long, it is unknown who is there.
 const OTHER_CLUSTER_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// What answers at the address of another member in the list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProbeResult {
+    Silent,
+    Connected,
+    /// A member of the cluster with this id answers there.
+    OtherCluster(u64),
+}
 
 /// A member with its name and URLs if known, for messages.
 pub(crate) fn describe(answers: &dyn PeerAnswers, member_id: MemberId) -> String {

@@ -35,6 +35,11 @@ impl Member {
     pub fn to_json(&self) -> Vec<u8> {
         crate::keyspace::members::value(self).into_vec()
     }
+
+    /// Whether the member has published its client URLs, as it does when it first reaches a leader.
+    pub fn has_started(&self) -> bool {
+        !self.client_urls.is_empty()
+    }
 }
 
 /// How log lines and errors name a member: `b (http://10.0.0.2:2380)`, or its id in place of the name if it has not started yet.

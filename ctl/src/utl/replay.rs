@@ -117,7 +117,8 @@ fn continued_log(
     }
     log.continue_backend(owner, &restored, || wal::read_since(&RealFileSystem, &places.wal, applied))?;
     let ends_in_bootstrap = log.ends_in_bootstrap(&restored);
-    let pair = Pair { owner, applied, last: log.last_index(), has_run: log.has_run(), ends_in_bootstrap };
+    let synced = if log.is_only_voter(owner, applied) { recovered.commit_after_end } else { LogIndex(0) };
+    let pair = Pair { owner, applied, last: log.last_index(), synced, has_run: log.has_run(), ends_in_bootstrap };
     Ok((log, pair))
 }
 

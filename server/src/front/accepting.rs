@@ -167,9 +167,11 @@ impl Entrance {
                 Some((Arc::clone(&self.port), permit))
             });
             let diagnosis = async {
-                wait_for_first_bytes(&stream, |first| self.port.has_calls() && diagnosis_mark::is_in(first))
-                    .await
-                    .ok()?;
+                wait_for_first_bytes(&stream, |first| {
+                    (self.port.has_calls() && diagnosis_mark::is_in(first)).then_some(())
+                })
+                .await
+                .ok()?;
                 let port = Port { serves: PortContent::Diagnosis, plain: self.port.plain, tls: self.port.tls.clone() };
                 Some((Arc::new(port), Arc::clone(&self.diagnosis_permits).acquire_owned().await.ok()?))
             };
@@ -190,18 +192,18 @@ impl Entrance {
     }
 }
 
-/// Reads nothing. Fails when the client gives up, so that its attempts do not use up the connections.
-pub async fn wait_for_first_bytes(
+/// Waits until `recognize` finds something in the first bytes, and reads nothing. Fails when the client gives up, so that its attempts do not use up the connections.
+pub async fn wait_for_first_bytes<T>(
     stream: &tokio::net::TcpStream,
-    are_awaited: impl Fn(&[u8]) -> bool,
-) -> io::Result<()> {
+    recognize: impl Fn(&[u8]) -> Option<T>,
+) -> io::Result<T> {
     loop {
         let is_closed = stream.ready(Interest::READABLE).await?.is_read_closed();
         let peeked = stream.try_io(Interest::READABLE, || {
             let mut first = [0; diagnosis_mark::FIRST_BYTES];
             let (count, _) = rustix::net::recv(stream, &mut first, RecvFlags::PEEK)?;
             // After `WouldBlock`, only new bytes wake this task.
-            if are_awaited(&first[..count]) { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
+            recognize(&first[..count]).ok_or_else(|| io::ErrorKind::WouldBlock.into())
         });
         if !peeked.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
             return peeked;

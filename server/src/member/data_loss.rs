@@ -1,63 +1,66 @@
-//! Stops a member whose data are not those of its cluster: its data directory was emptied, replaced by an older copy, or
-//! restored without the others. With its vote, others could elect a leader that lacks acknowledged writes. Messages reveal
-//! this. A note in the folder of a member that lost data keeps a supervisor from starting it again. See
-//! `docs/problems/lost-data.md`.
+//! Stops a running member whose data are not those of its cluster: its data directory was emptied, replaced by an older copy,
+//! or restored without the others. With its vote, others could elect a leader that lacks acknowledged writes. A note in the
+//! member's folder keeps a supervisor from starting it again. See `docs/problems/lost-data.md`.
 
 use std::io;
 use std::path::Path;
 
-use kvorum_api::MemberId;
+use kvorum_api::{HistoryName, MemberId};
+use kvorum_cluster::verdict::{Data, Disk, Evidence, Flags, Running, Verdict};
+use kvorum_disk::RealFileSystem;
+use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::file::{FileSystem, OpenMode, read_whole};
 use kvorum_node::DataLoss;
-use kvorum_store::{Member, Membership};
 
-use kvorum_base::golang::quote;
-use kvorum_cluster::bootstrap::replace_member;
+use crate::member::core::Core;
 
 /// File name of the note, next to the log and the backend.
 const NOTE: &str = "data-loss";
 
-/// Describes the loss and the remedy to an operator.
-pub fn describe(
-    loss: DataLoss,
-    member_id: MemberId,
-    sender_id: MemberId,
-    members: &Membership,
-    member_directory: &Path,
-) -> String {
-    let sender = members.describe(sender_id);
-    let directory = quote(&*member_directory.to_string_lossy());
-    let own = members.members.get(&member_id).cloned();
-    let replace = replace_member(&own.unwrap_or_else(|| Member { id: member_id, ..Member::default() }));
-    match loss {
-        DataLoss::Here { confirmed, last } => format!(
-            "data loss: this member confirmed log entries up to {confirmed}, as {sender} knows, but its log ends at {last}: \
-             {directory} was emptied or replaced by an older copy. To continue, {replace}. If no majority is left, \
-             start the member with the newest data with --force-new-cluster, and add the others again"
-        ),
-        DataLoss::RestoredAlone { confirmed } => format!(
-            "restored without the others: {directory} is as a restore left it, but {sender} has run on since an earlier restore \
-             from the same snapshot, and knows that this member had log entries up to {confirmed}. To restore the cluster, \
-             stop all members, restore the others too, and start this member again. To keep the cluster's data, {replace}"
-        ),
-        DataLoss::AtTheLeader { index } => format!(
-            "data loss in the cluster: the leader {sender} lacks the committed log entry {index}, which this member has, \
-             because other members run with emptied or older data directories. Keep {directory}, and make a copy before \
-             anything else. Then stop the others, start this member with --force-new-cluster, and add the others again with \
-             empty data directories. If the others have the data that you want, {replace}"
-        ),
-        DataLoss::OtherHistory { own, other } => format!(
-            "data of another history: {directory} is of the history {own}, the leader {sender} of {other}. Only some members \
-             were restored, or not from the same point. Keep a copy of this directory, which may have newer writes. To restore \
-             the cluster, stop all members, and run `kvorumutl snapshot restore` with the same snapshot and flags for each. To \
-             keep the leader's data, or if the others were restored with this member but ran as etcd or an earlier release \
-             before its first start, {replace}"
-        ),
+/// What a running member knows without its transport.
+pub fn evidence_of(core: &Core, flags: Flags) -> Evidence {
+    let membership = core.reader.members();
+    let data = Data {
+        cluster_id: core.config.cluster_id,
+        member_id: core.config.member_id,
+        members: membership.members.clone(),
+        removed: membership.removed.clone(),
+        needs_conversion: false,
+    };
+    let running = Running {
+        has_leader: core.leader().is_some(),
+        has_served: core.lifecycle.is_ready(),
+        is_restored: core.history_name().is_some_and(|name| name != HistoryName::ORIGINAL),
+        ..Running::default()
+    };
+    Evidence { running: Some(running), ..Evidence::of_files(flags, Disk::Data(data)) }
+}
+
+/// The evidence after a raft message from `sender` has contradicted this member's log.
+pub fn evidence_of_loss(core: &Core, flags: Flags, sender: MemberId, loss: DataLoss) -> Evidence {
+    let evidence = evidence_of(core, flags);
+    Evidence {
+        running: evidence.running.map(|running| Running { contradiction: Some((sender, loss)), ..running }),
+        ..evidence
+    }
+}
+
+/// Stops the member because of this verdict.
+pub fn stop(core: &Core, verdict: &Verdict, evidence: &Evidence) {
+    let description = verdict.explain(evidence);
+    // The note comes second, because it waits for the disk. The member's stop waits for the calling thread.
+    core.fail(description.clone());
+    if verdict.must_outlast_restart() {
+        let directory = MemberPaths::new(&evidence.flags.data_dir, None).member;
+        if let Err(error) = write_note(&RealFileSystem, &directory, &description) {
+            let directory = directory.display();
+            tracing::error!(%error, %directory, "failed to write the data-loss file; do not start this member on this directory again");
+        }
     }
 }
 
 /// Writes a note that keeps the member from starting again with this data.
-pub fn write_note(file_system: &dyn FileSystem, member_directory: &Path, description: &str) -> io::Result<()> {
+fn write_note(file_system: &dyn FileSystem, member_directory: &Path, description: &str) -> io::Result<()> {
     let file = file_system.open(&member_directory.join(NOTE), OpenMode::CreateEmpty)?;
     file.write_at(0, description.as_bytes())?;
     file.sync_all()?;

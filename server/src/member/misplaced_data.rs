@@ -1,134 +1,201 @@
-//! Checks whether the member runs where its data belongs, before it serves and periodically afterwards, by the rules of
-//! [`kvorum_cluster::foreign`]. For example, a data directory may have been copied from another member. If not, stops
-//! the member, or makes it refuse clients.
+//! Keeps checking whether a running member has the right disk: before it serves clients, every second afterwards, and at
+//! once when an unknown member calls. It gathers the evidence, and carries out what [`verdict::decide`] says.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_api::MemberId;
+use kvorum_base::ids::to_hex;
+use kvorum_cluster::verdict::{self, Answer, Archived, Evidence, Flags, Pending, Running, Verdict};
+use kvorum_peer::{PeerTransport, ProbeResult, questions};
 use tokio::time::Instant;
 
+use crate::member::archived_data::ArchiveQuestion;
 use crate::member::core::Core;
+use crate::member::data_loss;
 use crate::member::peer_bridge::PeerBridge;
-use kvorum_base::ids::to_hex;
-use kvorum_base::urls::Url;
-use kvorum_cluster::foreign::{MemberView, Misplaced, ProbeResult};
 
 /// Time between two checks.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a member waits for others to reach it before it serves, if its member list has it at another address. The
-/// others try every 100 ms.
-const REACHED_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Time between two checks while the member listens for callers before it serves.
+const LISTENING_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How often the member checks for them meanwhile.
-const REACHED_CHECK: Duration = Duration::from_millis(50);
+/// How long an unknown caller may take to return its member list.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// What a start passes on to the checks of the running member.
+pub struct Inquiry {
+    pub flags: Flags,
+    /// Calls wait in the system's queue from this moment on.
+    pub port_opened: Instant,
+    /// How long the start has already recorded callers.
+    pub listened: Duration,
+    /// Set if the cluster was founded before the archive answered.
+    pub archive: Option<ArchiveQuestion>,
+}
 
 pub struct MisplacedDataCheck {
     core: Arc<Core>,
     bridge: Arc<PeerBridge>,
-    data_dir: PathBuf,
-    configured_urls: Vec<String>,
+    flags: Flags,
+    port_opened: Instant,
+    listened: Duration,
+    archive_question: RefCell<Option<ArchiveQuestion>>,
+    archived: RefCell<Option<Archived>>,
 }
 
 impl MisplacedDataCheck {
-    /// `peer_urls` are the peer URLs in the member's configuration.
-    pub fn new<'a>(
-        core: &Arc<Core>,
-        bridge: &Arc<PeerBridge>,
-        data_dir: &Path,
-        peer_urls: impl Iterator<Item = &'a Url>,
-    ) -> Self {
-        let urls: BTreeSet<String> = peer_urls.map(ToString::to_string).collect();
+    pub fn new(core: &Arc<Core>, bridge: &Arc<PeerBridge>, inquiry: Inquiry) -> Self {
+        let Inquiry { flags, port_opened, listened, archive } = inquiry;
         Self {
             core: Arc::clone(core),
             bridge: Arc::clone(bridge),
-            data_dir: data_dir.to_owned(),
-            configured_urls: urls.into_iter().collect(),
+            flags,
+            port_opened,
+            listened,
+            archive_question: RefCell::new(archive),
+            archived: RefCell::default(),
         }
     }
 
-    /// Whether the cluster expects the member at this address, as far as this is known without waiting for other
-    /// members.
-    pub fn is_at_home(&self) -> bool {
-        self.member_view().is_at_home()
+    /// Whether the member may serve without listening for other members any longer.
+    pub fn may_serve_at_once(&self) -> bool {
+        verdict::decide(&as_if_led(self.local_evidence(self.listened))) == Verdict::Serve
     }
 
-    /// Decides whether the member may serve. If the member list has it at another address, this first waits for other
-    /// members to reach it.
+    /// Listens for other members for as long as the verdict needs. Returns whether the member may serve; otherwise it stops.
     pub async fn wait_until_expected_here(&self) -> bool {
-        let until = Instant::now() + REACHED_WAIT_MAX;
-        while !self.is_at_home() {
-            if Instant::now() >= until {
-                // This also applies if the leader was lost meanwhile: once the member serves here, it serves until it
-                // stops.
-                return self.member_view().check_address().map_err(|misplaced| self.stop(&misplaced)).is_ok();
-            }
-            tokio::time::sleep(REACHED_CHECK).await;
+        if self.may_serve_at_once() {
+            return true;
         }
-        true
+        loop {
+            // The first pause lets the transport read the calls that have waited during the start.
+            tokio::time::sleep(LISTENING_INTERVAL).await;
+            let evidence = as_if_led(self.gather().await);
+            match verdict::decide(&evidence) {
+                Verdict::Serve => return true,
+                Verdict::Wait(_) => {}
+                verdict => {
+                    data_loss::stop(&self.core, &verdict, &evidence);
+                    return false;
+                }
+            }
+        }
     }
 
-    /// Checks until the member stops. A problem must be found twice in a row, because the first time it may be
-    /// temporary (for example while other members start).
+    /// Checks until the member stops.
     pub async fn watch(&self) {
-        let mut warned = Vec::new();
+        tokio::join!(self.check_periodically(), self.check_new_callers());
+    }
+
+    /// A problem must be found twice in a row, because it may be temporary, for example while other members start.
+    async fn check_periodically(&self) {
+        let mut warned = BTreeMap::new();
         let mut is_suspected = false;
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let member_view = self.member_view();
-            let foreign = member_view.foreign();
-            if foreign != warned {
-                for (member, cluster_id) in &foreign {
-                    tracing::warn!(
-                        member_id = %to_hex(member.id),
-                        member = %member,
-                        cluster_id = %to_hex(*cluster_id),
-                        "another cluster answers at a member's address: start that member with its own data directory, or remove it"
-                    );
-                }
-                warned = foreign;
+            self.learn_from_archive().await;
+            let evidence = self.gather().await;
+            let Running { has_leader, taken_addresses, .. } = evidence.running.clone().unwrap_or_default();
+            if taken_addresses != warned {
+                self.warn_of(&taken_addresses);
+                warned = taken_addresses;
             }
+
             let lifecycle = &self.core.lifecycle;
-            let judged = member_view.judge();
-            match &judged {
-                Err(misplaced) if is_suspected && misplaced.must_stop => return self.stop(misplaced),
-                Err(misplaced) if is_suspected && !lifecycle.refuses_clients() => {
-                    tracing::error!(error = %misplaced, "refusing clients until this member's cluster has a leader");
-                    lifecycle.refuse_clients(true);
-                }
+            let verdict = verdict::decide(&evidence);
+            match &verdict {
                 // That members of the other cluster fall silent does not make this one's data current.
-                Ok(()) if member_view.has_leader && lifecycle.refuses_clients() => {
+                Verdict::Serve if has_leader && lifecycle.refuses_clients() => {
                     tracing::info!("this member's cluster has a leader; clients are no longer refused");
                     lifecycle.refuse_clients(false);
                 }
+                Verdict::Serve | Verdict::Wait(Pending::Callers) => {}
+                Verdict::Wait(_) if is_suspected && !lifecycle.refuses_clients() => {
+                    let error = verdict.explain(&evidence);
+                    tracing::error!(error, "refusing clients until this member's cluster has a leader");
+                    lifecycle.refuse_clients(true);
+                }
+                Verdict::Wait(_) => {}
+                _ if is_suspected => return data_loss::stop(&self.core, &verdict, &evidence),
                 _ => {}
             }
-            is_suspected = judged.is_err();
+            is_suspected = verdict != Verdict::Serve;
         }
     }
 
-    fn stop(&self, misplaced: &Misplaced) {
-        self.core.fail(misplaced.to_string());
+    /// Stops a member that serves as a cluster of its own as soon as its real cluster calls.
+    async fn check_new_callers(&self) {
+        while let Some(transport) = self.bridge.transport() {
+            transport.new_stranger().await;
+            let evidence = self.gather().await;
+            let verdict = verdict::decide(&evidence);
+            if verdict.must_outlast_restart() {
+                return data_loss::stop(&self.core, &verdict, &evidence);
+            }
+        }
     }
 
-    fn member_view(&self) -> MemberView {
-        let own_id = self.core.config.member_id;
+    /// Takes the archive's late answer. This cluster's own timeline never reaches beyond a linearizable read.
+    async fn learn_from_archive(&self) {
+        let is_answered = self.archive_question.borrow().as_ref().is_some_and(ArchiveQuestion::is_answered);
+        if is_answered && self.core.linearize().await.is_ok() {
+            let question = self.archive_question.take();
+            self.archived.replace(question.and_then(|question| question.data_after(self.core.reader.revision())));
+        }
+    }
+
+    /// The evidence with the member lists of unknown callers.
+    async fn gather(&self) -> Evidence {
+        let evidence = self.local_evidence(self.port_opened.elapsed());
+        let Some(transport) = self.bridge.transport() else { return evidence };
+        let answers = questions::ask_for_evidence(transport.dialer(), evidence.urls_to_ask(), ANSWER_TIME_MAX).await;
+
+        // This member's own list must be at least as recent as the answers, or a new member would look unknown.
+        let has_list = answers.values().any(|answer| matches!(answer, Answer::Cluster(_)));
+        if !has_list || self.core.linearize().await.is_err() {
+            return evidence;
+        }
+        Evidence { answers, ..self.local_evidence(evidence.peer_port.listened) }
+    }
+
+    fn local_evidence(&self, listened: Duration) -> Evidence {
+        let mut evidence = data_loss::evidence_of(&self.core, self.flags.clone());
+        evidence.archived = *self.archived.borrow();
+        if let Some((transport, running)) = self.bridge.transport().zip(evidence.running.as_mut()) {
+            evidence.peer_port = transport.peer_port(listened);
+            running.taken_addresses = self.taken_addresses(&transport);
+        }
+        evidence
+    }
+
+    fn taken_addresses(&self, transport: &PeerTransport) -> BTreeMap<MemberId, u64> {
         let membership = self.core.reader.members();
-        let transport = self.bridge.transport();
-        let contact = |id| transport.as_ref().map_or(ProbeResult::Silent, |transport| transport.contact(id));
-        let others = membership.members.values().filter(|member| member.id != own_id && !member.is_learner);
-        MemberView {
-            data_dir: self.data_dir.clone(),
-            cluster_id: self.core.config.cluster_id,
-            own: membership.members.get(&own_id).cloned(),
-            configured_urls: self.configured_urls.clone(),
-            voters: others.map(|member| (member.clone(), contact(member.id))).collect(),
-            has_served: self.core.lifecycle.is_ready(),
-            has_leader: self.core.leader().is_some(),
-            is_reached: transport.as_ref().is_some_and(|transport| transport.is_reached()),
-            callers: transport.map(|transport| transport.foreign_callers()).unwrap_or_default(),
+        let voters = membership.members.values().filter(|member| !member.is_learner);
+        let taken = voters.filter_map(|voter| match transport.contact(voter.id) {
+            ProbeResult::OtherCluster(cluster_id) => Some((voter.id, cluster_id)),
+            ProbeResult::Silent | ProbeResult::Connected => None,
+        });
+        taken.collect()
+    }
+
+    fn warn_of(&self, taken_addresses: &BTreeMap<MemberId, u64>) {
+        for (member_id, cluster_id) in taken_addresses {
+            tracing::warn!(
+                member_id = %to_hex(*member_id),
+                member = %self.core.reader.members().describe(*member_id),
+                cluster_id = %to_hex(*cluster_id),
+                "another cluster answers at a member's address: start that member with its own data directory, or remove it"
+            );
         }
     }
+}
+
+/// A member begins to serve just after it has had a leader. It would go on serving if that leader was lost meanwhile, so it is
+/// judged as a member with a leader.
+fn as_if_led(evidence: Evidence) -> Evidence {
+    Evidence { running: evidence.running.map(|running| Running { has_leader: true, ..running }), ..evidence }
 }

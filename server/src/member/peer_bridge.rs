@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use kvorum_api::{EtcdError, MemberId, Term, raftpb};
+use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::wal::EntryReader;
 use kvorum_disk::{FileSystem, Wal};
 use kvorum_node::limits::LOG_FETCH_BYTES_MAX;
@@ -31,6 +32,7 @@ use kvorum_api::{ETCD_VERSION, STORAGE_VERSION};
 use kvorum_auth::matrix;
 use kvorum_auth::{Credentials, Identity};
 use kvorum_base::repeats::RepeatLimit;
+use kvorum_cluster::verdict::{self, Flags};
 use kvorum_cluster::versions::Versions;
 use kvorum_peer::contract::HashRefusal;
 use kvorum_peer::metrics::PeerMetrics;
@@ -49,7 +51,7 @@ pub struct PeerBridge {
     transport: RwLock<Option<PeerTransport>>,
     file_system: Arc<dyn FileSystem>,
     wal_directory: PathBuf,
-    member_directory: PathBuf,
+    flags: Flags,
     /// Peers that the transport has been given, with their URLs.
     known_peers: Mutex<BTreeMap<MemberId, Vec<String>>>,
     fetching: AtomicBool,
@@ -64,7 +66,7 @@ impl PeerBridge {
         core: &Arc<Core>,
         file_system: Arc<dyn FileSystem>,
         wal_directory: PathBuf,
-        member_directory: PathBuf,
+        flags: Flags,
         snapshots: Snapshots,
     ) -> Arc<Self> {
         Arc::new_cyclic(|weak_self| Self {
@@ -73,7 +75,7 @@ impl PeerBridge {
             transport: RwLock::new(None),
             file_system,
             wal_directory,
-            member_directory,
+            flags,
             known_peers: Mutex::default(),
             fetching: AtomicBool::new(false),
             log_reader: Mutex::default(),
@@ -156,7 +158,7 @@ impl PeerBridge {
             return;
         }
         let core = Arc::clone(core);
-        let directory = self.member_directory.clone();
+        let directory = MemberPaths::new(&self.flags.data_dir, None).member;
         let body = move || {
             std::thread::sleep(grace);
             tracing::warn!(error = "the member has been permanently removed from the cluster", "server error");
@@ -173,22 +175,16 @@ impl PeerBridge {
     /// Stops the member after a message has shown that data was lost. Anybody could send a message in a
     /// single POST request, so such a report is not trusted: if it is true, the sender's stream soon repeats it.
     fn stop_after_loss(&self, core: &Core, sender: MemberId, loss: DataLoss, arrival: Arrival) {
-        let description =
-            data_loss::describe(loss, core.config.member_id, sender, &core.reader.members(), &self.member_directory);
+        let evidence = data_loss::evidence_of_loss(core, self.flags.clone(), sender, loss);
+        let verdict = verdict::decide(&evidence);
         if arrival == Arrival::Post {
             tracing::warn!(
-                reason = %description,
+                reason = verdict.explain(&evidence),
                 "ignored an unconfirmed report of data loss; if the leader confirms it, this member stops and says what to do"
             );
             return;
         }
-        if matches!(loss, DataLoss::Here { .. })
-            && let Err(error) = data_loss::write_note(&*self.file_system, &self.member_directory, &description)
-        {
-            let directory = self.member_directory.display();
-            tracing::error!(error = %error, %directory, "failed to write the data-loss file; do not start this member on this directory again");
-        }
-        core.fail(description);
+        data_loss::stop(core, &verdict, &evidence);
     }
 
     /// Whether every member could apply the proposals in a message received by POST.

@@ -1,5 +1,5 @@
-//! The archive at a start, and the checks of its settings that `kvorum --check` shares. Nothing here writes to the store
-//! or contacts a bucket: a store that does not answer must not keep a cluster from starting.
+//! The archive at a start, and the checks of its settings that `kvorum --check` shares. Nothing here writes to the store,
+//! and a store that does not answer never keeps a cluster from starting.
 
 use std::path::{Component, Path, PathBuf};
 use std::sync::mpsc;
@@ -12,6 +12,7 @@ use kvorum_archive::location::{Access, Location};
 use kvorum_config::Config;
 
 use crate::member::archive_thread::Destination;
+use crate::member::archived_data::ArchiveQuestion;
 use crate::member::core::Core;
 use crate::start::StartError;
 
@@ -33,6 +34,16 @@ pub fn destination(config: &Config) -> anyhow::Result<Option<Destination>> {
     let objects = location.open(&Access::from_environment(archive.instance_credentials)).context("--archive")?;
     let cipher = encryption::cipher(recipients, Identities::default());
     Ok(Some(Destination { location, objects, cipher, retention: archive.retention }))
+}
+
+/// Begins to ask the archive whether it holds data. `None` without `--archive`.
+pub fn ask_for_data(config: &Config) -> Result<Option<ArchiveQuestion>, StartError> {
+    let Some(archive) = &config.archive else { return Ok(None) };
+    let failed = |error: &dyn std::fmt::Display| StartError::new("--archive", error);
+    // The connections of the archiver belong to its own thread.
+    let location = Location::parse(&archive.location).map_err(|error| failed(&error))?;
+    let objects = location.open(&Access::from_environment(archive.instance_credentials));
+    ArchiveQuestion::ask(objects.map_err(|error| failed(&error))?).map(Some).map_err(|error| failed(&error))
 }
 
 /// So that the member never continues a timeline that the cluster which it has left wrote without a name, also if it gets

@@ -17,7 +17,7 @@ use kvorum_config::{Command, Failure};
 
 /// What a finding means for the start, from harmless to fatal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Verdict {
+enum Severity {
     Ok,
     /// The member starts, but the operator should know.
     Warning,
@@ -28,7 +28,7 @@ enum Verdict {
 /// The findings, one line each, and a conclusion.
 #[derive(Debug, Default)]
 pub struct Report {
-    findings: Vec<(Verdict, &'static str, String)>,
+    findings: Vec<(Severity, &'static str, String)>,
     is_usage_error: bool,
 }
 
@@ -72,7 +72,7 @@ pub fn run(arguments: &[String], environment: &[(String, String)]) -> Report {
 impl Report {
     /// 0 if the member would start, 1 if not, 2 if the command line cannot be parsed: the codes of the start itself.
     pub fn exit_code(&self) -> u8 {
-        if self.is_usage_error { 2 } else { u8::from(self.count(Verdict::Refused) > 0) }
+        if self.is_usage_error { 2 } else { u8::from(self.count(Severity::Refused) > 0) }
     }
 
     fn usage_error(mut self, message: &str) -> Report {
@@ -84,22 +84,22 @@ impl Report {
         Findings { report: self, subject }
     }
 
-    fn count(&self, verdict: Verdict) -> usize {
-        self.findings.iter().filter(|(found, _, _)| *found == verdict).count()
+    fn count(&self, severity: Severity) -> usize {
+        self.findings.iter().filter(|(found, _, _)| *found == severity).count()
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (verdict, subject, text) in &self.findings {
-            let verdict = match verdict {
-                Verdict::Ok => "ok",
-                Verdict::Warning => "warning",
-                Verdict::Refused => "REFUSED",
+        for (severity, subject, text) in &self.findings {
+            let severity = match severity {
+                Severity::Ok => "ok",
+                Severity::Warning => "warning",
+                Severity::Refused => "REFUSED",
             };
-            writeln!(formatter, "{verdict:<8} {subject:<13} {}", printable(text))?;
+            writeln!(formatter, "{severity:<8} {subject:<13} {}", printable(text))?;
         }
-        let conclusion = match (self.count(Verdict::Refused), self.count(Verdict::Warning)) {
+        let conclusion = match (self.count(Severity::Refused), self.count(Severity::Warning)) {
             (0, 0) => "Kvorum can start here.",
             (0, _) => "Kvorum can start here; read the warnings first.",
             _ => "Kvorum cannot run here yet: correct the lines marked REFUSED, and check again.",
@@ -115,8 +115,8 @@ struct Findings<'a> {
 }
 
 impl Findings<'_> {
-    fn add(&mut self, verdict: Verdict, text: impl fmt::Display) {
-        let finding = (verdict, self.subject, text.to_string());
+    fn add(&mut self, severity: Severity, text: impl fmt::Display) {
+        let finding = (severity, self.subject, text.to_string());
         if !self.report.findings.contains(&finding) {
             self.report.findings.push(finding);
         }
@@ -125,16 +125,16 @@ impl Findings<'_> {
     /// Says that all is well, unless something about this subject is refused.
     fn confirm(&mut self, text: impl fmt::Display) {
         let mut findings = self.report.findings.iter();
-        if !findings.any(|(verdict, subject, _)| (*verdict, *subject) == (Verdict::Refused, self.subject)) {
-            self.add(Verdict::Ok, text);
+        if !findings.any(|(severity, subject, _)| (*severity, *subject) == (Severity::Refused, self.subject)) {
+            self.add(Severity::Ok, text);
         }
     }
 
     fn warn(&mut self, text: impl fmt::Display) {
-        self.add(Verdict::Warning, text);
+        self.add(Severity::Warning, text);
     }
 
     fn refuse(&mut self, text: impl fmt::Display) {
-        self.add(Verdict::Refused, text);
+        self.add(Severity::Refused, text);
     }
 }

@@ -1,6 +1,6 @@
-//! Answers at the ports while a long start has no connection threads yet: a diagnosis learns how far the start has come, and
-//! a probe of `/livez` at a port for metrics learns that a restart would not help. Every other connection waits, as it would in
-//! the system's queue, and is handed to the connection threads.
+//! Answers at the ports while a long start has no connection threads yet: a diagnosis learns how far the start has come, a
+//! probe of `/livez` at a port for metrics learns that a restart would not help, and a probe of `/readyz` learns what the member
+//! waits for. Every other connection waits, as it would in the system's queue, and is handed to the connection threads.
 
 use std::io;
 use std::net::TcpStream;
@@ -18,6 +18,7 @@ use kvorum_net::protocol::{self, Protocol};
 use kvorum_net::stream::Stream;
 use kvorum_net::{diagnosis_mark, grpc};
 use kvorum_telemetry::progress::{self, Tasks};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 
@@ -28,12 +29,32 @@ use crate::limits::{DIAGNOSIS_CONNECTION_TIME_MAX, STARTING_CONNECTIONS_MAX};
 /// A shorter start lets all connections wait.
 const LONG_START_TIME: Duration = Duration::from_secs(1);
 
-const ALIVE: &[u8] =
-    b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 3\r\nConnection: close\r\n\r\nok\n";
+/// What a starting member waits for, if it waits for other members.
+#[derive(Clone, Default)]
+pub struct WaitReason(Arc<Mutex<Option<String>>>);
+
+impl WaitReason {
+    pub fn set(&self, reason: Option<String>) {
+        *self.0.lock() = reason;
+    }
+
+    fn text(&self) -> Option<String> {
+        self.0.lock().clone()
+    }
+}
+
+/// A connection that is answered during a start.
+enum Question {
+    Liveness,
+    /// With the reason why the member waits.
+    Readiness(String),
+    Diagnosis,
+}
 
 /// The ports of a member that starts. Dropping it closes them.
 pub struct Reception {
     listeners: Listeners,
+    wait_reason: WaitReason,
     ended: watch::Sender<bool>,
     /// Returns the connections that wait at each port.
     thread: Option<JoinHandle<Vec<Vec<TcpStream>>>>,
@@ -43,6 +64,7 @@ pub struct Reception {
 struct Desk {
     port: Arc<Port>,
     tasks: Arc<Tasks>,
+    wait_reason: WaitReason,
     ended: watch::Receiver<bool>,
     connections_max: usize,
 }
@@ -52,16 +74,26 @@ impl Reception {
     pub fn open(listeners: Listeners, tasks: &Arc<Tasks>, connections_max: usize) -> io::Result<Self> {
         let (sender, ended) = watch::channel(false);
         let connections_max = STARTING_CONNECTIONS_MAX.min(connections_max / listeners.len().max(1));
+        let wait_reason = WaitReason::default();
         let mut desks = Vec::new();
         for open in &listeners {
-            let desk =
-                Desk { port: Arc::clone(&open.port), tasks: Arc::clone(tasks), ended: ended.clone(), connections_max };
+            let desk = Desk {
+                port: Arc::clone(&open.port),
+                tasks: Arc::clone(tasks),
+                wait_reason: wait_reason.clone(),
+                ended: ended.clone(),
+                connections_max,
+            };
             desks.push(desk.serve(open.listener.duplicate()?));
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new().name("reception".to_owned());
         let thread = thread.spawn(move || runtime.block_on(join_all(desks)))?;
-        Ok(Self { listeners, ended: sender, thread: Some(thread) })
+        Ok(Self { listeners, wait_reason, ended: sender, thread: Some(thread) })
+    }
+
+    pub fn wait_reason(&self) -> &WaitReason {
+        &self.wait_reason
     }
 
     /// Returns the ports with the connections that wait.
@@ -117,25 +149,35 @@ impl Desk {
     /// Returns the connection when the start has ended, unless it was answered or closed.
     async fn hold(&self, stream: TcpStream) -> Option<TcpStream> {
         let stream = tokio::net::TcpStream::from_std(stream).ok()?;
-        let is_metrics = self.port.serves == PortContent::Metrics;
-        let is_answered = |first: &[u8]| {
-            if is_metrics {
-                self.port.plain && is_liveness_probe(first)
-            } else {
-                self.port.has_calls() && diagnosis_mark::is_in(first)
+        let question = tokio::select! {
+            biased;
+            () = self.end() => return stream.into_std().ok(),
+            question = wait_for_first_bytes(&stream, |first| self.question_in(first)) => question.ok()?,
+        };
+
+        let answer = async {
+            match question {
+                Question::Liveness => send_page(stream, "200 OK", "ok").await,
+                Question::Readiness(reason) => send_page(stream, "503 Service Unavailable", &reason).await,
+                Question::Diagnosis => self.tell_progress(stream).await,
             }
         };
         tokio::select! {
             biased;
-            () = self.end() => return stream.into_std().ok(),
-            first = wait_for_first_bytes(&stream, is_answered) => first.ok()?,
-        }
-        let answer =
-            async { if is_metrics { confirm_liveness(stream).await } else { self.tell_progress(stream).await } };
-        tokio::select! {
-            biased;
             _ = tokio::time::timeout(DIAGNOSIS_CONNECTION_TIME_MAX, answer) => None,
             () = self.end() => None,
+        }
+    }
+
+    /// `None` if the connection must wait.
+    fn question_in(&self, first: &[u8]) -> Option<Question> {
+        let is_metrics = self.port.serves == PortContent::Metrics;
+        if self.port.plain && is_metrics && is_request_for("/livez", first) {
+            Some(Question::Liveness)
+        } else if self.port.plain && is_request_for("/readyz", first) {
+            self.wait_reason.text().map(Question::Readiness)
+        } else {
+            (!is_metrics && self.port.has_calls() && diagnosis_mark::is_in(first)).then_some(Question::Diagnosis)
         }
     }
 
@@ -151,9 +193,10 @@ impl Desk {
             h2::server::Builder::new().max_concurrent_streams(1).handshake::<_, &[u8]>(stream).await.ok()?;
         loop {
             let (_, mut responder) = connection.accept().await?.ok()?;
-            let text = match self.tasks.report().last() {
-                Some(task) => format!("it is starting, and has been {}", progress::describe(task)),
-                None => "it is starting; its log says what it does".to_owned(),
+            let text = match (self.wait_reason.text(), self.tasks.report().last()) {
+                (Some(reason), _) => format!("it is starting, and waits: {reason}"),
+                (None, Some(task)) => format!("it is starting, and has been {}", progress::describe(task)),
+                (None, None) => "it is starting; its log says what it does".to_owned(),
             };
             let mut response = grpc::head_of(grpc::CONTENT_TYPE);
             grpc::append_status(response.headers_mut(), &Status::new(Code::OutOfRange, text));
@@ -162,12 +205,18 @@ impl Desk {
     }
 }
 
-fn is_liveness_probe(first: &[u8]) -> bool {
-    (first.starts_with(b"GET /livez ") || first.starts_with(b"GET /livez?")) && first.ends_with(b"\r\n\r\n")
+/// Whether these bytes are a whole HTTP request for the page at `path`.
+fn is_request_for(path: &str, first: &[u8]) -> bool {
+    let after_path = first.strip_prefix(b"GET ").and_then(|target| target.strip_prefix(path.as_bytes()));
+    matches!(after_path, Some([b' ' | b'?', ..])) && first.ends_with(b"\r\n\r\n")
 }
 
-async fn confirm_liveness(mut stream: tokio::net::TcpStream) -> Option<()> {
+async fn send_page(mut stream: tokio::net::TcpStream, status: &str, line: &str) -> Option<()> {
     // Closing a connection with unread bytes would reset it.
     let _request_bytes = stream.read(&mut [0; diagnosis_mark::FIRST_BYTES]).await.ok()?;
-    stream.write_all(ALIVE).await.ok()
+    let length = line.len() + 1;
+    let page = format!(
+        "HTTP/1.1 {status}\r\nContent-Type: text/plain\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{line}\n"
+    );
+    stream.write_all(page.as_bytes()).await.ok()
 }

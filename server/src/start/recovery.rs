@@ -1,65 +1,45 @@
-//! Recovery at start. Opens the log, backend and snapshots of an earlier run, or creates them for a new member, and
-//! assembles the parts of the member. [`kvorum_cluster::bootstrap`] decides whether a new member creates a cluster or
-//! joins one.
+//! Recovery at start, in two halves. The first examines the files and obtains the verdict, and changes nothing. The second
+//! opens the log, backend and snapshots, or creates them for a new member, and assembles the parts of the member.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kvorum_api::{LogEntry, LogIndex, MemberId, Position, raftpb};
+use kvorum_api::{LogEntry, LogIndex, raftpb};
 use kvorum_base::clock::MemberTime;
-use kvorum_disk::REPLACE;
+use kvorum_base::ids::to_hex;
+use kvorum_cluster::addresses::SystemResolver;
+use kvorum_cluster::bootstrap::{self, BootstrapPlan};
+use kvorum_cluster::forced::{self, Forced};
+use kvorum_cluster::verdict::Disk;
+use kvorum_config::{ClusterState, Config, memory};
 use kvorum_disk::directory::log_id;
 use kvorum_disk::file::sync_name;
 use kvorum_disk::history::HistoryFile;
-use kvorum_disk::lmdb::{LmdbBackend, LmdbOptions, OpenStep};
+use kvorum_disk::lmdb::{LmdbBackend, LmdbOptions};
+use kvorum_disk::reopen::{Repairs, Unopened};
 use kvorum_disk::snap::SnapDirectory;
-use kvorum_disk::wal::{Recovered, Wal, WalMetadata, WalOptions};
-use kvorum_disk::{DiskError, FileSystem, RealFileSystem, ReopenError, Reopened, create_durable_directories};
+use kvorum_disk::wal::{Wal, WalMetadata};
+use kvorum_disk::{DiskError, FileSystem, RealFileSystem, create_durable_directories};
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{Consensus, ConsensusConfig, LeaseTimers, RecoveredLog, RequestIds, Start};
 use kvorum_replica::durable::{self, FileRetention};
 use kvorum_replica::{Machine, Raft, ReplicaConfig, SharedReplica};
-use kvorum_store::{Backend, Membership, Restored, StoreConfig, StoredRevisions, Version};
-use kvorum_telemetry::progress::{Task, TaskKind, Tasks};
+use kvorum_store::{Backend, Member, Restored, StoreConfig};
+use kvorum_telemetry::progress::Tasks;
 use tracing::info;
 
-use crate::index_workers::IndexWorkers;
 use crate::member::background::SnapshotPolicy;
 use crate::member::core::ReplicaParts;
 use crate::member::data_loss;
 use crate::member::defragmentation;
 use crate::member::folder_lock::FolderLock;
 use crate::member::history::HistoryKeeper;
-use crate::start::blocking::wait_for;
-use crate::start::folders::{check_room_for_first_start, misplaced_logs, warn_of_permissions};
-use crate::start::srv_records::find_members;
-use crate::start::stored_versions::{check_format, check_stored_versions};
-use crate::start::{StartError, clamp};
-use crate::start::{descriptors, discovery_service, stored_log, take_over};
-use kvorum_base::ids::to_hex;
-use kvorum_cluster::addresses::SystemResolver;
-use kvorum_cluster::bootstrap::{self, BootstrapPlan, InitialCluster, Logged};
-use kvorum_cluster::forced::{self, Forced};
-use kvorum_cluster::versions;
-use kvorum_config::memory;
-use kvorum_config::{ClusterState, Config};
-use kvorum_peer::Dialer;
-use kvorum_peer::questions::HttpPeers;
-
-/// Refuses to start with data that was found to be incomplete, unless `--force-new-cluster` starts a new cluster from
-/// it.
-fn check_data_loss(file_system: &dyn FileSystem, config: &Config) -> Result<(), StartError> {
-    let directory = config.member_dir();
-    let failed = |error| StartError::new("data directory", error);
-    if config.cluster.force_new_cluster {
-        return data_loss::remove_note(file_system, &directory).map_err(failed);
-    }
-    match data_loss::read_note(file_system, &directory).map_err(failed)? {
-        Some(description) => Err(StartError::of(description)),
-        None => Ok(()),
-    }
-}
+use crate::member::misplaced_data::Inquiry;
+use crate::start::folders::{misplaced_logs, warn_of_permissions};
+use crate::start::inquiry::{self, Network, find_cluster};
+use crate::start::stored_data::{self, OwnData, StoredData, wal_options};
+use crate::start::stored_log::JudgedLog;
+use crate::start::{StartError, clamp, descriptors, take_over};
 
 /// The recovered state, and the parts assembled from it.
 pub struct Opened {
@@ -72,78 +52,61 @@ pub struct Opened {
     /// Whether there was a log from an earlier run.
     pub is_restart: bool,
     /// The members that a joining member contacts before its log contains the member list.
-    pub initial_peers: Vec<kvorum_store::Member>,
+    pub initial_peers: Vec<Member>,
+    pub inquiry: Inquiry,
 }
 
-pub fn open(config: &Config, dialer: &Dialer, tasks: &Tasks) -> Result<Opened, StartError> {
+/// A start that the verdict allows. No file has changed yet.
+struct Allowed {
+    /// `None` if the data directory does not exist yet.
+    lock: Option<FolderLock>,
+    stored: StoredData,
+    /// How a member with an empty disk begins.
+    plan: Option<BootstrapPlan>,
+    inquiry: Inquiry,
+}
+
+pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Result<Opened, StartError> {
     descriptors::check_threads(config.requests.connection_threads).map_err(StartError::of)?;
-    let wal_directory = config.effective_wal_dir();
-    let snapshot_directory = config.snapshot_dir();
+    let Allowed { lock, stored, plan, inquiry } = obtain_verdict(config, network, tasks)?;
+
+    // From here on, files change.
     let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
-    create_durable_directories(&*file_system, &config.files.data_dir)
-        .map_err(|error| StartError::new("data directory", error))?;
-    let lock = FolderLock::take(&config.files.data_dir).map_err(StartError::of)?;
-    // Again, under the lock: a later release may have used the directory since the first check.
-    check_format(config)?;
-    check_data_loss(&*file_system, config)?;
-    let log_exists =
-        Wal::exists(&*file_system, &wal_directory).map_err(|error| StartError::new("write-ahead log", error))?;
-    if !log_exists {
-        check_room_for_first_start(config)?;
-        create_folders(&*file_system, config).map_err(|error| StartError::new("data directory", error))?;
-    }
-    warn_of_permissions(&config.files.data_dir);
-    for warning in misplaced_logs(config) {
-        tracing::warn!("{warning}");
-    }
+    let is_restart = plan.is_none();
+    let lock = prepare_folders(&*file_system, config, lock, is_restart)?;
     take_over::take_over_if_etcd(config, tasks)?;
+    let OwnData { backend, index, log } = match stored {
+        StoredData::Own(own) => own,
+        StoredData::OfEtcd(_) => stored_data::examine_own(config, tasks)?,
+    };
     let lmdb_options = LmdbOptions { unsafe_no_fsync: config.files.unsafe_no_fsync };
-    let reading = tasks.begin(TaskKind::Opening);
-    let (backend, revisions) = open_backend(config, lmdb_options, &reading)?;
-    check_stored_versions(&*backend.generation(), &backend.generation().path()).map_err(StartError::of)?;
+    let backend = Arc::new(LmdbBackend::open_examined(backend, lmdb_options).map_err(StartError::of)?);
     crate::huge_pages::allow_if_large(backend.size_in_use_bytes());
-    let index = revisions.into_index().map_err(StartError::of)?;
-    drop(reading);
-    let backend = Arc::new(backend);
     defragmentation::shrink_at_start(&backend, config.files.bootstrap_defrag_threshold_megabytes)
         .map_err(StartError::of)?;
+    let snap = SnapDirectory::open(Arc::clone(&file_system), &config.snapshot_dir())
+        .map_err(|error| StartError::new("snapshot files", error))?;
+    let mut log = match (log, plan) {
+        (Some((unopened, judged)), _) => reopen_log(unopened, judged, &snap)?,
+        (None, Some(plan)) => create_log(config, &file_system, plan)?,
+        (None, None) => return Err(StartError::of("the write-ahead log has vanished during the start")),
+    };
+
     let heartbeat = config.cluster.heartbeat_interval.as_millis();
     let lease_ttl_milliseconds_min = u128::from(config.election_ticks()) * 3 / 2 * heartbeat;
     let store_config = StoreConfig {
-        member_id: MemberId(0),
+        member_id: log.metadata.node_id,
         value_budget_bytes: config.store.value_budget_bytes,
         quota_bytes: config.store.quota_backend_bytes,
         lease_ttl_seconds_min: i64::try_from(lease_ttl_milliseconds_min.div_ceil(1_000)).unwrap_or(i64::MAX),
         lease_checkpoint_persist: config.feature_gates.lease_checkpoint_persist,
         learners_max: usize::try_from(config.cluster.max_learners).unwrap_or(0),
     };
-    let snap = SnapDirectory::open(Arc::clone(&file_system), &snapshot_directory)
-        .map_err(|error| StartError::new("snapshot files", error))?;
-    if log_exists && !config.discovery.service.endpoints.is_empty() {
-        let wal_dir = wal_directory.display().to_string();
-        tracing::warn!(
-            "wal-dir" = wal_dir,
-            "discovery token is ignored since cluster already initialized; valid logs are found"
-        );
-    }
-    if config.cluster.force_new_cluster && !log_exists {
-        tracing::warn!(
-            "--force-new-cluster: there are no data to continue with, so the store is empty. Wrong --data-dir?"
-        );
-    }
-    let mut log = if log_exists {
-        reopen_log(config, &file_system, &wal_directory, &snap)?
-    } else {
-        check_without_log(&kvorum_node::restart::read_position(&*backend).map_err(StartError::of)?, config)?;
-        create_log(config, dialer, &file_system, &wal_directory)?
-    };
     let initial_peers = std::mem::take(&mut log.initial_peers);
-    let store_config = StoreConfig { member_id: log.metadata.node_id, ..store_config };
     let store_backend: Arc<dyn Backend> = Arc::clone(&backend) as Arc<dyn Backend>;
     let (writer, reader, restored) =
         kvorum_store::open_with(store_config, store_backend, index).map_err(StartError::of)?;
-    check_membership(&restored.membership, config)?;
-    let newest_snapshot = log.snapshot.index;
+    let newest_snapshot = log.judged.as_ref().map_or(LogIndex(0), |judged| judged.newest_snapshot);
     let start = log.into_start(&restored, config, &backend)?;
     let consensus_config = ConsensusConfig {
         member_id: start.metadata.node_id,
@@ -154,7 +117,7 @@ pub fn open(config: &Config, dialer: &Dialer, tasks: &Tasks) -> Result<Opened, S
     let mut consensus =
         Consensus::new(&consensus_config, start.start).map_err(|error| StartError::new("raft", error))?;
     consensus.limit_log_window(clamp(config.files.snapshot_catchup_entries));
-    let history = resume_history(config, &file_system, log_exists, &mut consensus, &reader)?;
+    let history = resume_history(config, &file_system, is_restart, &mut consensus, &reader)?;
     let ids = Arc::new(RequestIds::new(start.metadata.node_id, unix_milliseconds()));
     let mut leases = LeaseTimers::new(checkpoint_interval(config));
     for lease in &restored.leases {
@@ -205,7 +168,7 @@ pub fn open(config: &Config, dialer: &Dialer, tasks: &Tasks) -> Result<Opened, S
         snapshots: SnapshotPolicy {
             directory: snap,
             file_system,
-            wal_directory,
+            wal_directory: config.effective_wal_dir(),
             count: config.files.snapshot_count,
             log_bytes_max: memory::log_bytes_max(config.files.wal_segment_bytes),
             kept: FileRetention {
@@ -216,23 +179,89 @@ pub fn open(config: &Config, dialer: &Dialer, tasks: &Tasks) -> Result<Opened, S
         },
         history,
         compaction_pending: restored.compaction_pending,
-        is_restart: log_exists,
+        is_restart,
         initial_peers,
+        inquiry,
     })
+}
+
+/// Examines the files, and asks other members if the files do not suffice.
+fn obtain_verdict(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Result<Allowed, StartError> {
+    let data_dir = &config.files.data_dir;
+    let lock = match std::fs::metadata(data_dir) {
+        Ok(metadata) if metadata.is_dir() => Some(FolderLock::take(data_dir).map_err(StartError::of)?),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        // Whatever is in the way, the attempt to create the directory names it.
+        _ => Some(create_and_lock(&RealFileSystem, config)?),
+    };
+    warn_of_permissions(data_dir);
+    for warning in misplaced_logs(config) {
+        tracing::warn!("{warning}");
+    }
+    for path in LmdbBackend::unused_folders(&config.member_paths().backend()).unwrap_or_default() {
+        tracing::warn!(path = %path.display(), "this folder is not used and takes up disk space; an earlier release may have left \
+            it when a defragmentation or a database transfer was interrupted. Remove it, unless it is a copy of yours");
+    }
+
+    let stored = stored_data::examine(config, tasks);
+    let disk = stored.as_ref().map_or_else(|error| Disk::Unusable(error.to_string()), StoredData::evidence);
+    let (plan, inquiry) = if matches!(disk, Disk::Empty) {
+        if config.cluster.force_new_cluster {
+            tracing::warn!(
+                "--force-new-cluster: there are no data to continue with, so the store is empty. Wrong --data-dir?"
+            );
+        }
+        inquiry::before_first_start(config, network).map(|(plan, inquiry)| (Some(plan), inquiry))?
+    } else {
+        (None, inquiry::before_restart(config, network, disk)?)
+    };
+
+    if plan.is_none() && !config.discovery.service.endpoints.is_empty() {
+        let wal_dir = config.effective_wal_dir().display().to_string();
+        tracing::warn!(
+            "wal-dir" = wal_dir,
+            "discovery token is ignored since cluster already initialized; valid logs are found"
+        );
+    }
+    Ok(Allowed { lock, stored: stored?, plan, inquiry })
+}
+
+/// Creates the folders of a new member, and removes a note that `--force-new-cluster` overrides.
+fn prepare_folders(
+    file_system: &dyn FileSystem,
+    config: &Config,
+    lock: Option<FolderLock>,
+    is_restart: bool,
+) -> Result<FolderLock, StartError> {
+    let failed = |error: &dyn std::fmt::Display| StartError::new("data directory", error);
+    let lock = lock.map_or_else(|| create_and_lock(file_system, config), Ok)?;
+    if !is_restart {
+        create_folders(file_system, config).map_err(|error| failed(&error))?;
+    }
+    if config.cluster.force_new_cluster {
+        data_loss::remove_note(file_system, &config.member_dir()).map_err(|error| failed(&error))?;
+    }
+    Ok(lock)
+}
+
+fn create_and_lock(file_system: &dyn FileSystem, config: &Config) -> Result<FolderLock, StartError> {
+    let data_dir = &config.files.data_dir;
+    create_durable_directories(file_system, data_dir).map_err(|error| StartError::new("data directory", error))?;
+    FolderLock::take(data_dir).map_err(StartError::of)
 }
 
 fn resume_history(
     config: &Config,
     file_system: &Arc<dyn FileSystem>,
-    log_exists: bool,
+    is_restart: bool,
     consensus: &mut Consensus,
     reader: &kvorum_store::Reader,
 ) -> Result<HistoryKeeper, StartError> {
     let file = HistoryFile::new(Arc::clone(file_system), &config.member_dir());
-    if config.cluster.force_new_cluster {
+    if config.cluster.force_new_cluster && is_restart {
         consensus.begin_history();
     } else {
-        let stored = if log_exists { file.read().map_err(StartError::of)? } else { raftpb::History::default() };
+        let stored = if is_restart { file.read().map_err(StartError::of)? } else { raftpb::History::default() };
         consensus.resume_history(&stored, reader).map_err(|error| StartError::new("database", error))?;
     }
     let keeper = HistoryKeeper::new(file, !config.files.unsafe_no_fsync);
@@ -249,30 +278,6 @@ impl From<kvorum_node::RecoveryError> for StartError {
 /// The time between checkpoints of a lease; `None` if the feature gate LeaseCheckpoint is off.
 pub fn checkpoint_interval(config: &Config) -> Option<Duration> {
     config.feature_gates.lease_checkpoint.then_some(config.store.lease_checkpoint_interval)
-}
-
-/// Checks the cluster that a restarting member finds in its data, as etcd does: it must not have more learners than
-/// allowed, or a newer version than this member.
-pub(super) fn check_membership(membership: &Membership, config: &Config) -> Result<(), StartError> {
-    let learners = membership.learners();
-    bootstrap::check_learners(learners, config.cluster.max_learners)
-        .map_err(|error| StartError::of(format_args!("{error}: set --max-learners to {learners}")))?;
-    let version = membership.cluster_version.as_ref().and_then(|text| text.parse::<Version>().ok());
-    versions::check_cluster_version(version.as_ref()).map_err(StartError::of)
-}
-
-/// Only an empty database may get a new log.
-pub(super) fn check_without_log(restored: &Restored, config: &Config) -> Result<(), StartError> {
-    if restored.consistent_index == LogIndex(0) {
-        return Ok(());
-    }
-    Err(StartError::of(format!(
-        "the database holds entries up to {}, but there is no write-ahead log in {}. Wrong --wal-dir? If the log is \
-         lost, run `kvorumctl member replace` for this member, and start it on an empty data directory; if it is \
-         the only member, restore a snapshot",
-        restored.consistent_index,
-        config.effective_wal_dir().display()
-    )))
 }
 
 fn unix_milliseconds() -> u64 {
@@ -295,14 +300,11 @@ fn create_folders(file_system: &dyn FileSystem, config: &Config) -> Result<(), D
 struct Log {
     metadata: WalMetadata,
     wal: Wal,
-    /// Index and term of the snapshot that the log starts from.
-    snapshot: Position,
-    snapshot_conf_state: raftpb::ConfState,
     /// `None` if the log was just created.
-    recovered: Option<Recovered>,
+    judged: Option<JudgedLog>,
     /// The initial members of a new cluster; empty if this member joins an existing one.
     bootstrap_members: Vec<BootstrapMember>,
-    initial_peers: Vec<kvorum_store::Member>,
+    initial_peers: Vec<Member>,
 }
 
 struct StartedLog {
@@ -311,134 +313,36 @@ struct StartedLog {
     start: Start,
 }
 
-fn wal_options(config: &Config) -> WalOptions {
-    WalOptions {
-        segment_size_bytes: config.files.wal_segment_bytes,
-        unsafe_no_fsync: config.files.unsafe_no_fsync,
-        ..WalOptions::default()
-    }
-}
-
-fn create_log(
-    config: &Config,
-    dialer: &Dialer,
-    file_system: &Arc<dyn FileSystem>,
-    directory: &Path,
-) -> Result<Log, StartError> {
-    let identity = identify(config, dialer, None)?;
-    let metadata = WalMetadata { node_id: identity.member_id, cluster_id: identity.cluster_id };
-    let wal = Wal::create(Arc::clone(file_system), directory, metadata, wal_options(config))
+fn create_log(config: &Config, file_system: &Arc<dyn FileSystem>, plan: BootstrapPlan) -> Result<Log, StartError> {
+    let (metadata, bootstrap_members, initial_peers) = match plan {
+        BootstrapPlan::New { cluster_id, member_id, members } => {
+            let founders = members.into_iter().map(bootstrap_member).collect();
+            (WalMetadata { node_id: member_id, cluster_id }, founders, Vec::new())
+        }
+        BootstrapPlan::Join { cluster_id, member_id, members, remotes } => {
+            (WalMetadata { node_id: member_id, cluster_id }, Vec::new(), members.into_iter().chain(remotes).collect())
+        }
+    };
+    let wal = Wal::create(Arc::clone(file_system), &config.effective_wal_dir(), metadata, wal_options(config))
         .map_err(|error| StartError::new("write-ahead log", error))?;
-    Ok(Log {
-        metadata,
-        wal,
-        snapshot: Default::default(),
-        snapshot_conf_state: raftpb::ConfState::default(),
-        recovered: None,
-        bootstrap_members: identity.bootstrap_members,
-        initial_peers: identity.initial_peers,
-    })
+    Ok(Log { metadata, wal, judged: None, bootstrap_members, initial_peers })
 }
 
-/// The identity of a new member, and the members it starts with.
-struct BootstrapIdentity {
-    member_id: MemberId,
-    cluster_id: u64,
-    bootstrap_members: Vec<BootstrapMember>,
-    initial_peers: Vec<kvorum_store::Member>,
-}
-
-fn bootstrap_member(member: kvorum_store::Member) -> BootstrapMember {
+fn bootstrap_member(member: Member) -> BootstrapMember {
     BootstrapMember { id: member.id, name: member.name, peer_urls: member.peer_urls }
 }
 
-/// The cluster that a new member belongs to: from the flags, from SRV records or from the discovery service. Blocks until
-/// enough members have registered there.
-fn find_cluster(config: &Config) -> Result<InitialCluster, StartError> {
-    let failed = |error: &dyn std::fmt::Display| StartError::new("discovery failed", error);
-    if config.discovery.service.endpoints.is_empty() {
-        let with_members = if config.cluster.initial_cluster.is_empty() { find_members(config)? } else { None };
-        return Ok(with_members.as_ref().unwrap_or(config).initial_cluster());
+fn reopen_log(unopened: Unopened, judged: JudgedLog, snap: &SnapDirectory) -> Result<Log, StartError> {
+    if unopened.is_file_missing {
+        let snapshot_index = judged.newest_snapshot.0;
+        tracing::warn!(snapshot_index, "a snapshot file is missing; the log holds the same data");
     }
-    if config.cluster.initial_cluster_state == ClusterState::Existing {
-        return Err(failed(&"discovery URL should not be set when joining existing initial cluster"));
-    }
-    info!("Bootstrapping cluster using v3 discovery.");
-    let alone = config.initial_cluster();
-    let configured = bootstrap::configured_members(&alone, &SystemResolver).map_err(|error| failed(&error))?;
-    let own = configured.members.first().ok_or_else(|| failed(&"this member has no peer URL"))?;
-    let members = discovery_service::join(config, own.id, &alone.members)?;
-    Ok(InitialCluster { members, ..alone })
-}
-
-/// Determines the identity from flags and, to join a cluster, from the other members. Blocks until they answer or time
-/// out.
-fn identify(config: &Config, dialer: &Dialer, logged: Option<Logged>) -> Result<BootstrapIdentity, StartError> {
-    let failed = |error: &dyn std::fmt::Display| StartError::new("discovery failed", error);
-    let cluster = find_cluster(config)?;
-    let bootstrap = wait_for(async || {
-        let peers = HttpPeers(dialer.clone());
-        bootstrap::plan(&cluster, logged, &peers, &SystemResolver).await
-    });
-    let bootstrap = bootstrap.map_err(|error| failed(&error))?.map_err(|error| StartError::bootstrap(&error))?;
-    Ok(match bootstrap {
-        BootstrapPlan::New { cluster_id, member_id, members } => {
-            let bootstrap_members = members.into_iter().map(bootstrap_member).collect();
-            BootstrapIdentity { member_id, cluster_id, bootstrap_members, initial_peers: Vec::new() }
-        }
-        BootstrapPlan::Join { cluster_id, member_id, members, remotes } => {
-            let initial_peers = members.into_iter().chain(remotes).collect();
-            BootstrapIdentity { member_id, cluster_id, bootstrap_members: Vec::new(), initial_peers }
-        }
-        BootstrapPlan::Restart { cluster_id, member_id } => {
-            BootstrapIdentity { member_id, cluster_id, bootstrap_members: Vec::new(), initial_peers: Vec::new() }
-        }
-    })
-}
-
-/// Reads the file once, to check it and for the index.
-fn open_backend(
-    config: &Config,
-    options: LmdbOptions,
-    task: &Task,
-) -> Result<(LmdbBackend, StoredRevisions), StartError> {
-    let directory = &config.member_paths().backend();
-    for path in LmdbBackend::unused_folders(directory).map_err(StartError::of)? {
-        tracing::warn!(path = %path.display(), "this folder is not used and takes up disk space; an earlier release may have left \
-            it when a defragmentation or a database transfer was interrupted. Remove it, unless it is a copy of yours");
-    }
-    let mut revisions = StoredRevisions::new(config.store.value_budget_bytes, IndexWorkers::new());
-    let backend = LmdbBackend::open_reading(directory, options, &mut |step| match step {
-        OpenStep::Revision { key, value } => revisions.add(key, value),
-        OpenStep::Progress { done_bytes, total_bytes } => {
-            crate::huge_pages::allow_if_large(total_bytes);
-            task.note(done_bytes, total_bytes);
-        }
-    });
-    Ok((backend.map_err(StartError::of)?, revisions))
-}
-
-fn reopen_log(
-    config: &Config,
-    file_system: &Arc<dyn FileSystem>,
-    directory: &Path,
-    snap: &SnapDirectory,
-) -> Result<Log, StartError> {
-    let reopened =
-        kvorum_disk::reopen(file_system, directory, snap, wal_options(config)).map_err(|error| match &error {
-            ReopenError::Wal(cause) if cause.is_damage() => StartError::of(format!("{error}. {REPLACE}")),
-            _ => StartError::of(error),
-        })?;
-    let Reopened { wal, recovered, snapshot, conf_state, broken, is_file_missing } = reopened;
+    let (wal, Repairs { torn_tail, broken }) = unopened.open(snap).map_err(StartError::of)?;
     for (path, reason) in &broken {
         tracing::warn!(path = %path.display(), reason = %reason, "ignored a corrupt snapshot file and renamed it; the log holds \
             the same data, so the file may be removed");
     }
-    if is_file_missing {
-        let snapshot_index = snapshot.index.0;
-        tracing::warn!(snapshot_index, "a snapshot file is missing; the log holds the same data");
-    }
-    if let Some(repair) = &recovered.repair {
+    if let Some(repair) = &torn_tail {
         tracing::warn!(
             path = %repair.path.display(),
             offset = repair.offset,
@@ -446,15 +350,9 @@ fn reopen_log(
             "repaired a torn tail of the write-ahead log: the last write before a crash was incomplete"
         );
     }
-    Ok(Log {
-        metadata: recovered.metadata,
-        wal,
-        snapshot,
-        snapshot_conf_state: conf_state,
-        recovered: Some(recovered),
-        bootstrap_members: Vec::new(),
-        initial_peers: Vec::new(),
-    })
+
+    let metadata = WalMetadata { node_id: judged.data.member_id, cluster_id: judged.data.cluster_id };
+    Ok(Log { metadata, wal, judged: Some(judged), bootstrap_members: Vec::new(), initial_peers: Vec::new() })
 }
 
 impl Log {
@@ -464,25 +362,19 @@ impl Log {
         config: &Config,
         backend: &LmdbBackend,
     ) -> Result<StartedLog, StartError> {
-        let Some(recovered) = self.recovered.take() else {
+        let Some(JudgedLog { mut log, before_received, warnings, .. }) = self.judged.take() else {
             let founders = || Ok::<_, StartError>(self.bootstrap_members);
             let start = kvorum_node::restart(RecoveredLog::default(), restored, founders)?;
             return Ok(StartedLog { metadata: self.metadata, wal: self.wal, start });
         };
-        let mut log = RecoveredLog {
-            hard_state: recovered.hard_state,
-            snapshot: self.snapshot,
-            conf_state: std::mem::take(&mut self.snapshot_conf_state),
-            entries: recovered.entries,
-        };
-        if backend.has_received_mark() {
-            let received = durable::record_received(&mut self.wal, &mut log, restored).map_err(StartError::of)?;
+        if let Some(mut stored) = before_received {
+            let received = durable::record_received(&mut self.wal, &mut stored, restored).map_err(StartError::of)?;
             if let Some(position) = received {
                 tracing::info!(snapshot_index = position.index.0, "Recovering from snapshot backend");
             }
             backend.clear_received_mark().map_err(StartError::of)?;
         }
-        for warning in stored_log::reconcile(config, self.metadata, &mut log, restored).map_err(StartError::of)? {
+        for warning in warnings {
             tracing::warn!("{warning}");
         }
         if config.cluster.force_new_cluster {

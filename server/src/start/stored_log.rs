@@ -1,13 +1,31 @@
-//! Judges a member's log against its database and its flags. A start and `kvorum --check` both call [`reconcile`], and differ
-//! only in how they open the files.
+//! Judges a member's log against its database and its flags. Nothing here changes a file.
 
 use kvorum_api::LogIndex;
 use kvorum_cluster::flags::{self, FlagsDiffer};
+use kvorum_cluster::verdict::{Data, Disk, REMOVED};
 use kvorum_config::Config;
 use kvorum_disk::directory::pair::{Pair, UnfitLog};
-use kvorum_disk::{Inspected, RealFileSystem, ReopenError, WalMetadata, wal};
+use kvorum_disk::{Inspected, RealFileSystem, ReopenError, wal};
 use kvorum_node::{RecoveredLog, RecoveryError};
 use kvorum_store::{Backend, OpenError, Restored};
+
+/// A log that continues its database.
+pub struct JudgedLog {
+    pub log: RecoveredLog,
+    /// The log as it is on the disk, if the database was received from a leader and the log may not know that yet.
+    pub before_received: Option<RecoveredLog>,
+    /// The index of the newest snapshot that the log records.
+    pub newest_snapshot: LogIndex,
+    pub data: Data,
+    pub warnings: Vec<Warning>,
+}
+
+impl JudgedLog {
+    /// The evidence if the database is etcd's.
+    pub fn evidence_of_etcd(&self) -> Disk {
+        Disk::Data(Data { needs_conversion: true, ..self.data.clone() })
+    }
+}
 
 /// What the operator should know about a member that starts.
 #[derive(Debug, thiserror::Error)]
@@ -17,10 +35,7 @@ pub enum Warning {
          member catches up from its log. Unless the database was replaced, check --data-dir, and that the disk honours syncs"
     )]
     OlderDatabase { applied: LogIndex, snapshot: LogIndex },
-    #[error(
-        "this member was removed from its cluster, so it cannot serve. To use this machine again, run `kvorumctl member add`, \
-         and start it on an empty data directory"
-    )]
+    #[error("{REMOVED}")]
     Removed,
     #[error(
         "the flags describe another cluster than the data, which decide: {0}. Wrong --data-dir? After a restore without \
@@ -40,34 +55,39 @@ pub enum Refusal {
     Recovery(#[from] RecoveryError),
     #[error(transparent)]
     Unfit(#[from] UnfitLog),
-    /// Ids of removed members are never reused, so a removed member cannot continue with its log.
-    #[error(
-        "--force-new-cluster: this member was removed from its cluster and cannot continue under its id. To use its data, \
-         create a new cluster from them with `kvorumutl snapshot restore DATA-DIR/member/snap/db --skip-hash-check`"
-    )]
-    RemovedIsForced,
 }
 
-/// Makes the log continue the database. Writes nothing.
-pub fn reconcile(
+/// Makes the log continue the database. `is_received` says that the database has come from a leader.
+pub fn judge(
     config: &Config,
-    metadata: WalMetadata,
-    log: &mut RecoveredLog,
+    inspected: Inspected,
     restored: &Restored,
-) -> Result<Vec<Warning>, Refusal> {
+    is_received: bool,
+) -> Result<JudgedLog, Refusal> {
     let places = config.member_paths();
-    let own_id = metadata.node_id;
-    let is_removed = restored.membership.removed.contains(&own_id);
-    if config.cluster.force_new_cluster && is_removed {
-        return Err(Refusal::RemovedIsForced);
-    }
+    let Inspected { recovered, snapshot: newest_snapshot, conf_state } = inspected;
+    let own_id = recovered.metadata.node_id;
     let applied = restored.consistent_index;
+    let mut log = RecoveredLog {
+        hard_state: recovered.hard_state,
+        snapshot: newest_snapshot,
+        conf_state,
+        entries: recovered.entries,
+    };
+
+    let before_received = is_received.then(|| log.clone());
+    if is_received {
+        log.reset_to_backend(restored)?;
+    }
     let snapshot = log.snapshot.index;
     log.continue_backend(own_id, restored, || wal::read_since(&RealFileSystem, &places.wal, applied))?;
+
+    let commits_what_is_synced = log.is_only_voter(own_id, applied) && !config.files.unsafe_no_fsync;
     let pair = Pair {
         owner: own_id,
         applied,
         last: log.last_index(),
+        synced: if commits_what_is_synced { recovered.commit_after_end } else { LogIndex(0) },
         has_run: log.has_run(),
         ends_in_bootstrap: log.ends_in_bootstrap(restored),
     };
@@ -75,24 +95,28 @@ pub fn reconcile(
         Err(UnfitLog::LostEntries { .. }) if config.cluster.force_new_cluster => {}
         checked => checked?,
     }
+
+    let membership = flags::after_changes(&restored.membership, log.changes_after(applied));
     let mut warnings = Vec::from_iter((applied < snapshot).then_some(Warning::OlderDatabase { applied, snapshot }));
-    warnings.extend(is_removed.then_some(Warning::Removed));
+    warnings.extend(restored.membership.removed.contains(&own_id).then_some(Warning::Removed));
     // With discovery, the flags name no members.
     if !config.cluster.initial_cluster.is_empty() {
-        let changes = log.changes_after(applied);
-        let compared = flags::compare(&config.initial_cluster(), own_id, &restored.membership, changes);
-        warnings.extend(compared.err().map(Warning::from));
+        warnings.extend(flags::compare(&config.initial_cluster(), own_id, &membership).err().map(Warning::from));
     }
-    Ok(warnings)
+
+    let data = Data {
+        cluster_id: recovered.metadata.cluster_id,
+        member_id: own_id,
+        members: membership.members,
+        // A removal that is only in the log may not be committed.
+        removed: restored.membership.removed.clone(),
+        needs_conversion: false,
+    };
+    Ok(JudgedLog { log, before_received, newest_snapshot: newest_snapshot.index, data, warnings })
 }
 
-/// What [`reconcile`] will say at the next start, with this database or without one. Changes nothing and takes no lock.
-pub fn foresee(config: &Config, database: Option<&dyn Backend>, is_received: bool) -> Result<Vec<Warning>, Refusal> {
-    let restored = database.map(kvorum_node::restart::read_position).transpose()?.unwrap_or_default();
-    let Inspected { recovered, snapshot, conf_state } = kvorum_disk::inspect(&config.member_paths())?;
-    let mut log = RecoveredLog { hard_state: recovered.hard_state, snapshot, conf_state, entries: recovered.entries };
-    if is_received {
-        log.reset_to_backend(&restored)?;
-    }
-    reconcile(config, recovered.metadata, &mut log, &restored)
+/// Judges the log beside a database of etcd. Takes no lock.
+pub fn foresee(config: &Config, database: &dyn Backend) -> Result<JudgedLog, Refusal> {
+    let restored = kvorum_node::restart::read_position(database)?;
+    judge(config, kvorum_disk::inspect(&config.member_paths())?, &restored, false)
 }

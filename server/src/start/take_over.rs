@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_api::raftpb::EntryType;
 use kvorum_api::{MemberId, raftpb};
-use kvorum_disk::directory::{self, DirectoryContents, DirectoryError, MemberPaths, Settled, TakeOver, TakeOverStep};
+use kvorum_disk::directory::{self, DirectoryContents, MemberPaths, Settled, TakeOver, TakeOverStep};
 use kvorum_disk::lmdb::LmdbOptions;
 use kvorum_disk::snap::is_snapshot_name;
 use kvorum_disk::wal::parse_segment_name;
@@ -29,7 +29,6 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Converts the directory if etcd wrote it. The caller holds the directory's lock.
 pub fn take_over_if_etcd(config: &Config, tasks: &Tasks) -> Result<(), StartError> {
     let places = config.member_paths();
-    let failed = |error: DirectoryError| StartError::new("cannot take over the data of etcd", error);
     match directory::settle(&RealFileSystem, &places).map_err(failed)? {
         Settled::Nothing => {}
         Settled::Undone => {
@@ -59,7 +58,7 @@ pub fn take_over_if_etcd(config: &Config, tasks: &Tasks) -> Result<(), StartErro
                 places: &places,
                 options: LmdbOptions { unsafe_no_fsync: config.files.unsafe_no_fsync },
                 check_entry: &check_entry,
-                check_log: &|database| Ok(stored_log::foresee(config, Some(database), false).map(drop)?),
+                check_log: &|database| Ok(stored_log::foresee(config, database).map(drop)?),
                 conf_state_json: &conf_state::to_json,
                 check_store: &|generation| {
                     check_stored_versions(generation, &places.database()).map_err(|error| error.to_string())?;
@@ -72,6 +71,10 @@ pub fn take_over_if_etcd(config: &Config, tasks: &Tasks) -> Result<(), StartErro
             Ok(())
         }
     }
+}
+
+pub fn failed(error: impl std::fmt::Display) -> StartError {
+    StartError::new("cannot take over the data of etcd", error)
 }
 
 /// Logs the steps of a take-over, and keeps the service manager waiting.

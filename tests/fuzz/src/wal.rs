@@ -186,8 +186,7 @@ fn check_opened(disk: &SimulatedFileSystem, from: &WalSnapshot) -> Option<Recove
     Some(recovered)
 }
 
-/// Checks the changes that opening made: it may only cut the last segment where the log ends, with a copy if a record
-/// was torn.
+/// Checks the changes that opening made: it may only cut the last segment where the log ends, and keeps a copy.
 fn check_changes(before: &BTreeMap<String, Vec<u8>>, after: &BTreeMap<String, Vec<u8>>, recovered: &Recovered) {
     let last = before.keys().rfind(|name| name.ends_with(".wal")).expect("an opened log has a segment");
     for (name, contents) in before.iter().filter(|(name, _)| *name != last) {
@@ -204,7 +203,7 @@ fn check_changes(before: &BTreeMap<String, Vec<u8>>, after: &BTreeMap<String, Ve
             assert_eq!(after.len(), before.len() + 1);
         }
         None => {
-            assert!(cut.is_empty() || cut.iter().any(|byte| *byte != 0), "zeros after the end stay");
+            assert!(cut.is_empty(), "nothing is cut without a copy");
             assert_eq!(after.len(), before.len());
         }
     }

@@ -36,7 +36,7 @@ fn flags(line: &str) -> InitialCluster {
 
 fn outcome(line: &str, peers: &Answers) -> Result<BootstrapPlan, String> {
     let names = Names(&[("a:1", "10.0.0.1:1"), ("alias:1", "10.0.0.1:1")]);
-    run(plan(&flags(line), None, peers, &names)).map_err(|error| error.to_string())
+    run(plan(&flags(line), peers, &names)).map_err(|error| error.to_string())
 }
 
 fn member(id: MemberId, name: &str, port: u16, started: bool) -> Member {
@@ -80,17 +80,9 @@ fn ids_are_etcds() {
         let Ok(BootstrapPlan::New { cluster_id, member_id, members }) = outcome(line, &peers) else { panic!("{line}") };
         assert_eq!((cluster_id, member_id.0), (cluster, own));
         assert_eq!(members.iter().map(|member| (member.id.0, member.name.as_str())).collect::<Vec<_>>(), all);
-        assert_eq!(peers.asked.borrow().len(), all.len() - 1, "the others are asked whether this one is known");
     }
     let own = ConfiguredMembers { members: Vec::new() }.own("x").map(|_| ());
     assert_eq!(own, Err(no_local_member("x")));
-}
-
-#[test]
-fn a_silent_peer_does_not_delay_the_question_to_the_next() {
-    let peers = Answers { is_silent: true, ..Answers::default() };
-    assert_eq!(futures_util::FutureExt::now_or_never(has_run(MemberId(1), &[local(1), local(2)], &peers)), None);
-    assert_eq!(peers.asked.borrow().len(), 2);
 }
 
 /// Texts of etcd 3.7.1 for the same flags.
@@ -160,25 +152,6 @@ fn advertised_urls_may_use_another_name_of_the_host() {
     assert!(outcome(line, &Answers::default()).is_ok());
 }
 
-#[test]
-fn a_member_that_lost_its_data_does_not_bootstrap_again() {
-    let line = "--name a --initial-advertise-peer-urls http://127.0.0.1:101 \
-                --initial-cluster a=http://127.0.0.1:101,b=http://127.0.0.1:102,c=http://127.0.0.1:103";
-    let Ok(BootstrapPlan::New { cluster_id, member_id, .. }) = outcome(line, &Answers::default()) else {
-        panic!("new")
-    };
-    let known = |members: Vec<Member>| {
-        let mut peers = Answers::default();
-        peers.members.insert(local(103), PeerMembers { cluster_id, members });
-        outcome(line, &peers).map(|_| ())
-    };
-    assert_eq!(known(vec![member(member_id, "", 101, false)]), Ok(()));
-    assert_eq!(known(vec![member(MemberId(7), "other", 101, true)]), Ok(()));
-    assert_eq!(known(Vec::new()), Ok(()));
-    let refusal = known(vec![member(member_id, "a", 101, true)]).expect_err("it has run");
-    assert!(refusal.starts_with(&format!("member {member_id:x} has already been bootstrapped: ")), "{refusal}");
-}
-
 const JOIN: &str = "--name m1 --initial-advertise-peer-urls http://127.0.0.1:24512 --initial-cluster-state existing \
                     --initial-cluster m0=http://127.0.0.1:24511,m1=http://127.0.0.1:24512";
 
@@ -206,10 +179,7 @@ fn joining() {
     assert_eq!(ids(&members), [(0x3dc6_4535_08cd_bddd, "m1".to_owned()), (0x7291_e3a0_5705_d00b, "m0".to_owned())]);
     assert_eq!(ids(&remotes), [(0x3dc6_4535_08cd_bddd, String::new()), (0x7291_e3a0_5705_d00b, "m0".to_owned())]);
     let at = local(24511);
-    assert_eq!(
-        *peers.asked.borrow(),
-        ["members", "members", "version", "downgrade/enabled"].map(|path| format!("{at}/{path}"))
-    );
+    assert_eq!(*peers.asked.borrow(), ["members", "version", "downgrade/enabled"].map(|path| format!("{at}/{path}")));
 }
 
 /// The system's resolver would try each name that does not exist for 30 seconds.
@@ -230,28 +200,11 @@ fn a_join_resolves_only_names_that_differ_from_those_in_the_cluster() {
     peers.members.get_mut(&local(24511)).expect("there").members.extend(others);
     let line = JOIN.replace("m0=", "gone=http://gone:1,alias=http://alias:1,lost=http://lost:1,m0=");
     let names = Existing(Names(&[("a:1", "10.0.0.1:1"), ("alias:1", "10.0.0.1:1")]));
-    let Ok(BootstrapPlan::Join { members, .. }) = run(plan(&flags(&line), None, &peers, &names)) else {
+    let Ok(BootstrapPlan::Join { members, .. }) = run(plan(&flags(&line), &peers, &names)) else {
         panic!("the member does not join");
     };
     let by_id: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
     assert_eq!(by_id, ["gone", "alias", "m1", "m0", "lost"]);
-}
-
-#[test]
-fn a_member_that_lost_its_data_does_not_join_again() {
-    let mut peers = cluster(24512);
-    // The first peer to answer lags behind; another one knows that the member has run.
-    let three = JOIN.replace("m0=http://127.0.0.1:24511,", "m0=http://127.0.0.1:24511,m2=http://127.0.0.1:24513,");
-    let mut known = peers.members[&local(24511)].clone();
-    known.members.push(member(MemberId(0x77), "m2", 24513, true));
-    peers.members.insert(local(24511), known.clone());
-    peers.versions.insert(local(24513), peers.versions[&local(24511)].clone());
-    assert!(outcome(&three, &peers).is_ok());
-    known.members[1] = member(MemberId(0x3dc6_4535_08cd_bddd), "m1", 24512, true);
-    peers.members.insert(local(24513), known);
-    let refused = outcome(&three, &peers).expect_err("it has run");
-    assert!(refused.contains("member m1 (http://127.0.0.1:24512) has run in this cluster before"), "{refused}");
-    assert!(refused.contains("kvorumctl member replace 3dc6453508cdbddd"), "{refused}");
 }
 
 /// Texts of etcd 3.7.1 for the same flags and members; etcd lists members in no fixed order.
@@ -288,14 +241,7 @@ fn clusters_that_cannot_be_joined() {
 }
 
 #[test]
-fn a_member_with_a_log_queries_no_peer() {
-    let peers = Answers::default();
-    let logged = Logged { cluster_id: 2, member_id: MemberId(1) };
-    // The flags are not even checked.
-    let config = flags("--name a --initial-cluster b=http://b:1 --initial-cluster-state existing");
-    let bootstrap = run(plan(&config, Some(logged), &peers, &Names(&[])));
-    assert_eq!(bootstrap, Ok(BootstrapPlan::Restart { cluster_id: 2, member_id: MemberId(1) }));
-    assert!(peers.asked.borrow().is_empty());
+fn learners_are_limited() {
     assert_eq!((check_learners(2, 2), check_learners(2, 1).is_err()), (Ok(()), true));
 }
 

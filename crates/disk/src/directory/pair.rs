@@ -15,6 +15,9 @@ pub struct Pair {
     /// The last entry of the database, and of the log.
     pub applied: LogIndex,
     pub last: LogIndex,
+    /// The last entry that the log itself proves to have been synced: see `commit_after_end` in [`crate::Recovered`]. Only the
+    /// log of the only voter proves that, since a follower may learn of a commit before it has synced the entry.
+    pub synced: LogIndex,
     /// The log has seen an election.
     pub has_run: bool,
     /// The database has only what a bootstrap or a restore gave it.
@@ -48,7 +51,7 @@ impl Pair {
             log_id::check(places)?;
         }
         if !self.has_run {
-            return Ok(());
+            return self.check_end(self.synced);
         }
         if self.ends_in_bootstrap && log_id::has_unused_log(places) {
             return Err(UnfitLog::TwoLogs);
@@ -56,7 +59,10 @@ impl Pair {
         // A sector of zeros looks like a write that a crash has interrupted. The only member has no peer to tell it better.
         let history = HistoryFile::new(Arc::new(RealFileSystem), &places.member).read().unwrap_or_default();
         let own = history.confirmations.iter().find(|row| row.member_id() == self.owner.0);
-        let stored = LogIndex(own.map_or(0, |row| row.index()));
+        self.check_end(self.synced.max(LogIndex(own.map_or(0, |row| row.index()))))
+    }
+
+    fn check_end(&self, stored: LogIndex) -> Result<(), UnfitLog> {
         if stored > self.last { Err(UnfitLog::LostEntries { stored, last: self.last }) } else { Ok(()) }
     }
 }

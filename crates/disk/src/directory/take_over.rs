@@ -98,12 +98,15 @@ pub fn find(places: &MemberPaths) -> Result<DirectoryContents, DirectoryError> {
     Ok(DirectoryContents::Etcd)
 }
 
+/// Takes the lock that etcd holds on its database while it runs, until the result is dropped.
+pub fn lock_out_etcd(places: &MemberPaths) -> Result<std::fs::File, DirectoryError> {
+    lock(&places.database(), "etcd")
+}
+
 /// Takes a directory over. The caller must prevent other members from using it.
 pub fn take_over(request: TakeOver<'_>) -> Result<(), DirectoryError> {
     let TakeOver { places, options, check_entry, check_log, conf_state_json, check_store, progress } = request;
-    let database = places.database();
-    // etcd holds this lock while it runs.
-    let _lock = lock(&database, "etcd")?;
+    let _lock = lock_out_etcd(places)?;
     let backend = examine(places, check_entry, u64::MAX)?.database;
     check_log(&backend).map_err(|error| DirectoryError::refused(&places.wal, error.to_string()))?;
     let CompletedDatabase { file: FileBackend(file), old_restore } = backend;

@@ -14,7 +14,6 @@ use super::{Generation, OTHER, PAGE_BYTES_MAX, map_size};
 
 impl Generation {
     /// Checks the file and opens it. Commits fail. The caller ensures that no member runs on it.
-    #[allow(unsafe_code)]
     pub fn open_read_only(file: &Path) -> Result<Self, BackendError> {
         let path = file.display();
         if let Some(truncation) = truncation_of(file.to_owned())? {
@@ -27,6 +26,13 @@ impl Generation {
         if let Some(damage) = damage_of(file.to_owned(), &mut |_| {})? {
             return Err(BackendError(format!("{path} is damaged: page {} {}", damage.page, damage.what)));
         }
+        Self::open_checked(file)
+    }
+
+    /// Like [`Self::open_read_only`], for a file that was checked for truncation and damage.
+    #[allow(unsafe_code)]
+    pub(super) fn open_checked(file: &Path) -> Result<Self, BackendError> {
+        let path = file.display();
         let fail = |error| BackendError(format!("cannot open {path}: {error}{}", map_size::advice(&error)));
         let mut builder = EnvOpenOptions::new().read_txn_without_tls();
         // LMDB raises the size to that of the file.

@@ -320,10 +320,11 @@ fn opening_passes_on_each_revision_once_and_counts_all_records() {
     let mut revisions = Vec::new();
     let mut progress = Vec::new();
     let directory = folder.path().join("member/snap/kvorum.lmdb");
-    let backend = LmdbBackend::open_reading(&directory, LmdbOptions::default(), &mut |step| match step {
+    let examined = LmdbBackend::examine(&directory, &mut |step| match step {
         super::OpenStep::Revision { key, value } => revisions.push((key.to_vec(), value.to_vec())),
         super::OpenStep::Progress { done_bytes, total_bytes } => progress.push(done_bytes * 100 / total_bytes),
     });
+    let backend = LmdbBackend::open_examined(examined.unwrap(), LmdbOptions::default());
     assert_eq!(backend.unwrap().size_in_use_bytes(), in_use);
     assert!(
         !progress.is_empty() && progress.is_sorted() && progress.iter().all(|percent| *percent <= 100),

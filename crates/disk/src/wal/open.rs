@@ -1,4 +1,5 @@
-//! Opens a log: selects the segments, verifies and collects their records, and repairs a torn tail.
+//! Opens a log in two steps. [`Wal::examine`] selects the segments, and verifies and collects their records, without changing
+//! a byte. [`ExaminedWal::open`] repairs a torn tail.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use prost::encoding::decode_varint;
 use super::record::{
     RawRecord, StoredEntry, TYPE_CRC, TYPE_ENTRY, TYPE_METADATA, TYPE_SNAPSHOT, TYPE_STATE, WalMetadata, WalSnapshot,
 };
-use super::scan::{Scanner, Step, is_zero};
+use super::scan::{Scanner, Step, intact_records, is_zero};
 use super::write::{Segment, Wal, WalOptions, WalStatistics};
 use super::{CorruptReason, WalOpenError, ZERO_WINDOW_BYTES_MIN, parse_segment_name};
 use crate::file::read_whole;
@@ -29,11 +30,14 @@ pub struct Recovered {
     /// All entries after the snapshot that the log was opened at, with consecutive indexes; type, term and index are
     /// always set. Entries after `hard_state.commit` may still be replaced.
     pub entries: Vec<raftpb::Entry>,
+    /// The highest commit index in intact records behind the point where the log became unreadable; 0 without such records.
+    /// A torn write can leave them, but so can a block that the disk has lost.
+    pub commit_after_end: LogIndex,
     /// Set if a torn tail was removed.
     pub repair: Option<Repair>,
 }
 
-/// Describes a torn tail that was removed. Nothing in it had been synced.
+/// Describes a tail that was removed as torn.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
     pub path: PathBuf,
@@ -43,15 +47,46 @@ pub struct Repair {
     pub broken_copy: PathBuf,
 }
 
+/// A log that is locked and was read, but not changed.
+pub struct ExaminedWal {
+    wal: Wal,
+    tail: Tail,
+}
+
+impl ExaminedWal {
+    /// Removes a torn tail, and makes the rest durable.
+    pub fn open(self) -> Result<(Wal, Option<Repair>), WalOpenError> {
+        let Self { wal, tail } = self;
+        let segment = wal.segments.back().expect("at least one segment was selected");
+        let repair = repair_tail(&*wal.file_system, segment, &tail)?;
+        if !wal.options.unsafe_no_fsync {
+            sync_recovered_log(&*wal.file_system, &wal.directory, segment)?;
+        }
+        Ok((wal, repair))
+    }
+}
+
 impl Wal {
-    /// Opens the log for appending, and reads the entries after the snapshot `from`. Its index and term must be
-    /// recorded in the log; the empty snapshot means the log's beginning. `conf_state` is ignored.
+    /// Opens the log for appending: [`Self::examine`], and then [`ExaminedWal::open`].
     pub fn open(
         file_system: Arc<dyn FileSystem>,
         directory: &Path,
         from: &WalSnapshot,
         options: WalOptions,
     ) -> Result<(Self, Recovered), WalOpenError> {
+        let (examined, recovered) = Self::examine(file_system, directory, from, options)?;
+        let (wal, repair) = examined.open()?;
+        Ok((wal, Recovered { repair, ..recovered }))
+    }
+
+    /// Locks the log, and reads the entries after the snapshot `from`. Its index and term must be recorded in the log; the
+    /// empty snapshot means the log's beginning. `conf_state` is ignored.
+    pub fn examine(
+        file_system: Arc<dyn FileSystem>,
+        directory: &Path,
+        from: &WalSnapshot,
+        options: WalOptions,
+    ) -> Result<(ExaminedWal, Recovered), WalOpenError> {
         let selected = select_segments(segment_files(&*file_system, directory)?, directory, from.index)?;
         let mut segments = VecDeque::new();
         for named in selected {
@@ -78,13 +113,7 @@ impl Wal {
         reader.check_snapshot(from)?;
         let metadata = reader.metadata.expect("every segment that was read has metadata");
 
-        let segment = segments.back().expect("at least one segment was selected");
-        let repair = repair_tail(&*file_system, segment, &tail)?;
-        if !options.unsafe_no_fsync {
-            sync_recovered_log(&*file_system, directory, segment)?;
-        }
         let zeroed_until = if tail.is_zero_after_end { tail.length } else { tail.end };
-        let recovered = Recovered { metadata, hard_state: reader.hard_state, entries: reader.entries, repair };
         let wal = Self {
             file_system,
             directory: directory.to_owned(),
@@ -104,7 +133,7 @@ impl Wal {
             statistics: WalStatistics::default(),
             failure: None,
         };
-        Ok((wal, recovered))
+        Ok((ExaminedWal { wal, tail }, reader.into_recovered()))
     }
 }
 
@@ -131,8 +160,7 @@ pub(crate) fn read_from(
 ) -> Result<Recovered, WalOpenError> {
     let reader = read_after(file_system, directory, from.index, from.index)?;
     reader.check_snapshot(from)?;
-    let metadata = reader.metadata.expect("every segment that was read has metadata");
-    Ok(Recovered { metadata, hard_state: reader.hard_state, entries: reader.entries, repair: None })
+    Ok(reader.into_recovered())
 }
 
 /// Reads the log for a database that is older than its newest snapshot: the positions of all snapshots, and the entries from
@@ -217,28 +245,24 @@ fn check_sequence(segments: &[NamedSegment]) -> Result<(), WalOpenError> {
 struct Tail {
     end: u64,
     length: u64,
-    is_torn: bool,
     /// Whether everything after the end is zero.
     is_zero_after_end: bool,
 }
 
 /// Truncates the segment at the log's end unless the rest is zero. Otherwise leftovers could later look like the
-/// continuation of a torn record.
+/// continuation of a torn record. A copy of the segment is kept, because a lost block looks the same as a torn write.
 fn repair_tail(file_system: &dyn FileSystem, segment: &Segment, tail: &Tail) -> Result<Option<Repair>, WalOpenError> {
     if tail.is_zero_after_end {
         return Ok(None);
     }
-    let mut repair = None;
-    if tail.is_torn {
-        let mut broken = segment.path.as_os_str().to_owned();
-        broken.push(".broken");
-        let broken = PathBuf::from(broken);
-        copy_segment(file_system, &*segment.file, &broken).map_err(DiskError::at("write", &broken))?;
-        repair = Some(Repair { path: segment.path.clone(), offset: tail.end, broken_copy: broken });
-    }
+    let mut broken = segment.path.as_os_str().to_owned();
+    broken.push(".broken");
+    let broken = PathBuf::from(broken);
+    copy_segment(file_system, &*segment.file, &broken).map_err(DiskError::at("write", &broken))?;
+
     segment.file.set_length(tail.end).map_err(DiskError::at("truncate", &segment.path))?;
     segment.file.sync_all().map_err(DiskError::at("sync", &segment.path))?;
-    Ok(repair)
+    Ok(Some(Repair { path: segment.path.clone(), offset: tail.end, broken_copy: broken }))
 }
 
 /// Makes the recovered log durable. If the previous process was killed before it synced, some of the log is only in the
@@ -267,6 +291,8 @@ struct Reader {
     entries: Vec<raftpb::Entry>,
     last_index: LogIndex,
     snapshots: Vec<WalSnapshot>,
+    /// See [`Recovered::commit_after_end`].
+    commit_after_end: LogIndex,
 }
 
 impl Reader {
@@ -280,7 +306,14 @@ impl Reader {
             entries: Vec::new(),
             last_index: LogIndex::default(),
             snapshots: Vec::new(),
+            commit_after_end: LogIndex::default(),
         }
+    }
+
+    fn into_recovered(self) -> Recovered {
+        let Self { hard_state, entries, commit_after_end, .. } = self;
+        let metadata = self.metadata.expect("every segment that was read has metadata");
+        Recovered { metadata, hard_state, entries, commit_after_end, repair: None }
     }
 
     fn read_segments(&mut self, file_system: &dyn FileSystem, segments: &[NamedSegment]) -> Result<(), WalOpenError> {
@@ -297,7 +330,7 @@ impl Reader {
             |offset: usize, reason| WalOpenError::Corrupt { path: path.to_owned(), offset: offset as u64, reason };
         let mut scanner = Scanner::new(contents, self.chain, is_last);
         let mut records = 0u64;
-        let tail = loop {
+        let (end, is_zero_after_end) = loop {
             match scanner.step() {
                 Step::Record { record, offset } => {
                     let result = match records {
@@ -308,34 +341,24 @@ impl Reader {
                     result.map_err(|reason| corrupt(offset, reason))?;
                     records += 1;
                 }
-                Step::End { offset } => {
-                    let is_zero_after_end = is_zero(&contents[offset..]);
-                    break Tail {
-                        end: offset as u64,
-                        length: contents.len() as u64,
-                        is_torn: false,
-                        is_zero_after_end,
-                    };
-                }
-                Step::Torn { offset } => {
-                    break Tail {
-                        end: offset as u64,
-                        length: contents.len() as u64,
-                        is_torn: true,
-                        is_zero_after_end: false,
-                    };
-                }
+                Step::End { offset } => break (offset, is_zero(&contents[offset..])),
+                Step::Torn { offset } => break (offset, false),
                 Step::Corrupt { offset, reason } => return Err(corrupt(offset, reason)),
             }
         };
         // The head was synced before the segment got its name, so it cannot be torn.
         if records < 2 {
-            let offset = usize::try_from(tail.end).unwrap_or(contents.len());
-            return Err(corrupt(offset, CorruptReason::Position));
+            return Err(corrupt(end, CorruptReason::Position));
+        }
+
+        if is_last && !is_zero_after_end {
+            let states = intact_records(contents, end).filter(|record| record.record_type == TYPE_STATE);
+            let commits = states.filter_map(|record| Some(decode_state(record.data)?.commit));
+            self.commit_after_end = commits.max().unwrap_or_default();
         }
         self.chain = scanner.chain;
         self.segments_read += 1;
-        Ok(tail)
+        Ok(Tail { end: end as u64, length: contents.len() as u64, is_zero_after_end })
     }
 
     /// Checks the first record, which repeats the checksum so far. In the first segment that is read, it starts the

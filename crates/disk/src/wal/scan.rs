@@ -102,6 +102,26 @@ impl<'a> Scanner<'a> {
     }
 }
 
+/// The records behind an unreadable one at `offset` whose checksums continue those of the records before them.
+pub(super) fn intact_records(bytes: &[u8], offset: usize) -> impl Iterator<Item = RawRecord<'_>> {
+    // etcd's segments end in megabytes of zeros.
+    let used_sectors = bytes.chunks(SECTOR_BYTES).rposition(|sector| !is_zero(sector)).map_or(0, |last| last + 1);
+    let bytes = &bytes[..bytes.len().min((used_sectors * SECTOR_BYTES).max(offset))];
+    let mut scanner = Scanner { bytes, offset, chain: 0, is_last_segment: false };
+    std::iter::from_fn(move || {
+        loop {
+            if let Step::Record { record, .. } = scanner.step() {
+                return Some(record);
+            }
+            // The first readable record cannot be verified. It only gives the checksum for the next.
+            let first = next_readable(bytes, scanner.offset + LENGTH_WORD_BYTES)?;
+            let (record, end) = parse_frame(bytes, first).ok()?;
+            scanner.offset = end;
+            scanner.chain = record.crc;
+        }
+    })
+}
+
 enum FrameFault {
     End,
     ZeroWordInSector,

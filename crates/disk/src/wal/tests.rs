@@ -485,10 +485,35 @@ fn leftovers_after_the_end_are_truncated() {
         bytes.resize(300_000, 0);
         bytes[299_000..].fill(7);
     });
+    let found = read(&disk, &path);
     let (_, recovered) = open(&disk, WalOptions::default()).unwrap();
     assert_eq!(contents(&recovered), [(1, 1, b"one".to_vec())]);
-    assert_eq!(recovered.repair, None);
+    assert_eq!(read(&disk, &recovered.repair.unwrap().broken_copy), found);
     assert_eq!(read(&disk, &path).len() as u64, end);
+}
+
+#[test]
+fn examining_a_log_with_lost_sectors_changes_nothing_and_finds_the_commits_behind_them() {
+    let disk = SimulatedFileSystem::new();
+    let mut wal = create(&disk, WalOptions::default());
+    for index in 1..=100 {
+        let state = HardState { term: Term(1), vote: None, commit: LogIndex(index - 1) };
+        wal.append(&[entry(Term(1), LogIndex(index), &[7; 100])], Some(&state)).unwrap();
+    }
+    let path = wal.segment_path().to_owned();
+    drop(wal);
+    disk.tamper(&path, |bytes| {
+        bytes[2048..2560].fill(0);
+        bytes[8192..8704].fill(0);
+    });
+
+    let found = read(&disk, &path);
+    let directory = path.parent().unwrap();
+    let examined = Wal::examine(Arc::new(disk.clone()), directory, &WalSnapshot::default(), WalOptions::default());
+    let (_, recovered) = examined.unwrap();
+    assert!(recovered.entries.len() < 20, "{}", recovered.entries.len());
+    assert_eq!(recovered.commit_after_end, LogIndex(99));
+    assert_eq!(read(&disk, &path), found);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use kvorum_net::identity;
 use kvorum_net::tls::{Checks, IncomingTls, OutgoingTls, TlsOptions, is_unknown_authority, self_signed};
 use tokio::io::AsyncReadExt;
 
-use super::{Findings, Verdict};
+use super::{Findings, Severity};
 use crate::start::blocking::wait_for;
 use kvorum_config::{Config, is_secure};
 
@@ -69,8 +69,8 @@ fn check_peers(config: &Config, is_alone: bool, findings: &mut Findings<'_>) -> 
         if let Err(error) = wait_for(async || shake_hands(&incoming, &outgoing, url).await)? {
             let text = format!("a member with the same settings cannot connect to this one at {url}: {error}");
             // Each member may trust only the authorities of the others.
-            let verdict = if is_alone || is_unknown_authority(&error) { Verdict::Warning } else { Verdict::Refused };
-            findings.add(verdict, text);
+            let severity = if is_alone || is_unknown_authority(&error) { Severity::Warning } else { Severity::Refused };
+            findings.add(severity, text);
             return Ok(());
         }
     }

@@ -5,26 +5,24 @@ use std::convert::Infallible;
 use std::fmt::Display;
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use kvorum_base::units;
+use kvorum_cluster::addresses::SystemResolver;
+use kvorum_cluster::verdict::{self, Disk, Evidence, Verdict};
 use kvorum_cluster::{bootstrap, versions};
 use kvorum_disk::bolt::{BoltError, BoltFile};
 use kvorum_disk::directory::{self, DirectoryContents, DirectoryError, MemberPaths};
-use kvorum_disk::lmdb::LiveDatabase;
-use kvorum_disk::{ExchangeError, Generation, LmdbBackend, REPLACE, RealFileSystem, ReopenError, WalOpenError};
-use kvorum_node::restart;
+use kvorum_disk::{ExchangeError, LmdbBackend, REPLACE, RealFileSystem, ReopenError, WalOpenError};
 use kvorum_store::backend::Bucket;
 use kvorum_store::keyspace::{alarm, cluster, members};
-use kvorum_store::{Backend, Member, Version};
+use kvorum_store::{Member, Version};
 
 use super::resources::Sizes;
-use super::{Findings, Verdict, check_writable};
-use crate::member::data_loss;
-use crate::start::folders;
-use crate::start::stored_log::{self, Refusal, Warning};
-use crate::start::stored_versions::check_stored_versions;
+use super::{Findings, Severity, check_writable};
+use crate::start::stored_log::{self, JudgedLog, Refusal, Warning};
 use crate::start::take_over::{check_entry, check_store};
-use crate::start::{StartError, is_first_start, recovery};
+use crate::start::{StartError, folders, inquiry, is_first_start, stored_data};
 use kvorum_config::{ClusterState, Config};
 
 /// How often files are read that etcd is changing.
@@ -78,9 +76,7 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
         findings.refuse(error);
         return None;
     }
-    if let Ok(Some(note)) = data_loss::read_note(&RealFileSystem, &places.member)
-        && !config.cluster.force_new_cluster
-    {
+    if let Err(note) = stored_data::check_note(config) {
         findings.refuse(note);
     }
     match directory::find(&places) {
@@ -98,7 +94,7 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
     }
 }
 
-/// The steps of [`crate::start::recovery::open`] that can refuse data of Kvorum, on files that are only read.
+/// Judges data of Kvorum as a start does, but without locking the log.
 fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>) -> Result<(), StartError> {
     let data_dir = shown(&config.files.data_dir);
     for warning in folders::misplaced_logs(config) {
@@ -114,45 +110,66 @@ fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>)
         findings.confirm(format!("{data_dir} holds data of Kvorum, which were not read because a member runs on them"));
         return Ok(());
     }
-    let live = LmdbBackend::find_live(&places.backend()).map_err(StartError::of)?;
-    let database = live.as_ref().map(|live| open_own(config, live)).transpose()?;
-    let database = database.as_ref().map(|database| database as &dyn Backend);
-    let restored = database.map(restart::read_position).transpose().map_err(StartError::of)?.unwrap_or_default();
-    recovery::check_membership(&restored.membership, config)?;
-    if is_first_start(config)? {
-        folders::check_room_for_first_start(config)?;
-        recovery::check_without_log(&restored, config)?;
+
+    let backend = LmdbBackend::examine(&places.backend(), &mut |_| {}).map_err(StartError::of)?;
+    if let Some(live) = &backend.live {
+        [&live.file, &live.lock_file].into_iter().try_for_each(|file| check_writable(file)).map_err(StartError::of)?;
+    }
+    let Some(log) = stored_data::judge_own(config, &backend, || kvorum_disk::inspect(places))? else {
         findings.warn(match config.cluster.initial_cluster_state {
             ClusterState::Existing => format!("{data_dir} holds no data: the member would join as a new one"),
             ClusterState::New => format!("{data_dir} holds no data: the member would start with an empty store"),
         });
+        check_first_start(config, findings);
         return Ok(());
+    };
+    match backend.read_only().map_err(StartError::of)? {
+        Some(database) => check_store(config, &database).map_err(StartError::of)?,
+        None => {
+            findings.warn(format!("{} holds a log, but {data_dir} no database: check --data-dir", places.wal.display()))
+        }
     }
-    let is_received = live.as_ref().is_some_and(|live| live.is_received);
-    if live.is_none() {
-        findings.warn(format!("{} holds a log, but {data_dir} no database: check --data-dir", places.wal.display()));
-    }
-    report(stored_log::foresee(config, database, is_received).map_err(StartError::of)?, findings);
-    if live.is_some() {
-        findings.confirm(format!("{data_dir} holds data of Kvorum (members: {})", restored.membership.members.len()));
+
+    let members = log.data.members.len();
+    report(config, Disk::Data(log.data), log.warnings, findings);
+    if backend.live.is_some() {
+        findings.confirm(format!("{data_dir} holds data of Kvorum (members: {members})"));
     }
     Ok(())
 }
 
-/// A removed member starts, but only to stop again.
-fn report(warnings: Vec<Warning>, findings: &mut Findings<'_>) {
-    for warning in warnings {
-        findings.add(if matches!(warning, Warning::Removed) { Verdict::Refused } else { Verdict::Warning }, warning);
+/// Reports the verdict for a founder, as far as an archive in a folder decides it. The settings are checked elsewhere.
+fn check_first_start(config: &Config, findings: &mut Findings<'_>) {
+    let cluster = config.initial_cluster();
+    let plan = bootstrap::plan_new_cluster(&cluster, &SystemResolver).ok();
+    let Some(plan) = plan.filter(|_| cluster.state == ClusterState::New) else { return };
+    let (mut evidence, others) = inquiry::evidence_of_plan(config, &plan);
+    evidence.archived = inquiry::data_in_archive_folder(config);
+
+    let verdict = verdict::decide(&evidence);
+    match verdict {
+        Verdict::StayOut(_) if others.is_empty() => findings.refuse(verdict.explain(&evidence)),
+        // The other founders may be running, and have filled the archive.
+        Verdict::StayOut(_) => findings.warn(verdict.explain(&evidence)),
+        _ => {}
     }
 }
 
-fn open_own(config: &Config, live: &LiveDatabase) -> Result<Generation, StartError> {
-    [&live.file, &live.lock_file].into_iter().try_for_each(|file| check_writable(file)).map_err(StartError::of)?;
-    let database = Generation::open_read_only(&live.file);
-    let database = database.map_err(|error| StartError::of(format_args!("{error}. {REPLACE}")))?;
-    check_stored_versions(&database, &live.file).map_err(StartError::of)?;
-    check_store(config, &database).map_err(StartError::of)?;
-    Ok(database)
+/// Reports the warnings of a start, and its verdict as far as that needs no other member.
+fn report(config: &Config, disk: Disk, warnings: Vec<Warning>, findings: &mut Findings<'_>) {
+    for warning in warnings {
+        // A removed member starts, but only to stop again.
+        findings.add(if matches!(warning, Warning::Removed) { Severity::Refused } else { Severity::Warning }, warning);
+    }
+
+    let mut evidence = Evidence::of_files(config.verdict_flags(), disk);
+    let is_certain = !matches!(verdict::decide(&evidence), Verdict::Wait(_));
+    evidence.peer_port.listened = Duration::MAX;
+    match verdict::decide(&evidence) {
+        Verdict::Serve => {}
+        verdict if is_certain => findings.refuse(verdict.explain(&evidence)),
+        verdict => findings.warn(format!("unless a start finds otherwise, {}", verdict.explain(&evidence))),
+    }
 }
 
 /// A relative path depends on where the check runs.
@@ -178,8 +195,8 @@ fn check_etcd(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>
     for alarm in &facts.alarms {
         findings.warn(format!("the alarm {alarm} is active; resolve it before the migration"));
     }
-    if let Some((release, warnings)) = examined {
-        report(warnings, findings);
+    if let Some((release, log)) = examined {
+        report(config, log.evidence_of_etcd(), log.warnings, findings);
         let size = units::size(sizes.map_or(0, |sizes| sizes.file_bytes));
         let members = facts.members.len();
         findings.confirm(format!("{} was written by etcd {release} ({size}, members: {members})", path.display()));
@@ -261,8 +278,8 @@ fn measure(file: &BoltFile) -> Result<Sizes, ReadError> {
     Ok(sizes)
 }
 
-/// The release of etcd that wrote the data and the warnings of a start, or why a take-over would refuse them.
-type Examined = Result<(&'static str, Vec<Warning>), StartError>;
+/// The release of etcd that wrote the data and their log, or why a take-over would refuse them.
+type Examined = Result<(&'static str, JudgedLog), StartError>;
 
 /// The error may be temporary.
 fn examine(config: &Config, places: &MemberPaths) -> Result<Examined, ReadError> {
@@ -273,8 +290,8 @@ fn examine(config: &Config, places: &MemberPaths) -> Result<Examined, ReadError>
         Err(DirectoryError::Log(error)) => return Err(ReadError::Log(error)),
         Err(refusal) => return Ok(Err(StartError::of(refusal))),
     };
-    match stored_log::foresee(config, Some(&source.database), false) {
-        Ok(warnings) => Ok(Ok((source.release, warnings))),
+    match stored_log::foresee(config, &source.database) {
+        Ok(log) => Ok(Ok((source.release, log))),
         Err(Refusal::Database(error)) => Err(ReadError::Position(error)),
         Err(Refusal::Log(ReopenError::Wal(error))) => Err(ReadError::Log(error)),
         Err(refusal) => Ok(Err(StartError::of(refusal))),

@@ -8,7 +8,7 @@ use kvorum_base::urls::Url;
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, BootstrapError};
 
-use super::{Findings, Verdict};
+use super::{Findings, Severity};
 use crate::start::{archive, descriptors, is_first_start};
 use kvorum_auth::Authenticator;
 use kvorum_config::machine::{check_log_output, check_writable, folder_of};
@@ -149,8 +149,8 @@ fn check_outputs(config: &Config, findings: &mut Findings<'_>) {
     for output in &config.log.outputs {
         let Err(reason) = check_log_output(output, is_rotated) else { continue };
         // A file that is rotated is opened again later.
-        let verdict = if is_rotated && *output != LogOutput::Journal { Verdict::Warning } else { Verdict::Refused };
-        findings.add(verdict, format!("--log-outputs: {reason}"));
+        let severity = if is_rotated && *output != LogOutput::Journal { Severity::Warning } else { Severity::Refused };
+        findings.add(severity, format!("--log-outputs: {reason}"));
     }
     if let Some(Err(reason)) = config.audit.as_ref().map(|audit| check_writable(&audit.path)) {
         findings.warn(format!("--audit-log: {reason}"));

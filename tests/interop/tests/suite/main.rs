@@ -44,3 +44,4 @@ mod diagnosis;
 mod durability;
 mod stalls;
 mod tokens;
+mod wrong_disks;

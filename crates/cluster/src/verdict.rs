@@ -1,0 +1,363 @@
+//! Decides what a member does with the disk that it finds. [`decide`] is a pure function from [`Evidence`] to a [`Verdict`].
+//! The server calls it before it changes a file, and again whenever it learns something new. `kvorum --check`,
+//! `kvorumctl member start` and the simulator call it too.
+//!
+//! An example shows the problem. kubeadm founds a cluster with one member, and adds two more. The flags of the first member
+//! keep saying "found a cluster of one". If it loses its disk, its files and flags look exactly like a first start. Only the
+//! other two members, who keep calling its peer port, and the archive can show that the cluster exists.
+//!
+//! Silence is never evidence: after a power failure, one member has to be the first to start.
+
+mod evidence;
+mod explanation;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use kvorum_api::{HistoryName, LogIndex, MemberId};
+use kvorum_node::DataLoss;
+use kvorum_store::Member;
+
+use crate::PeerMembers;
+pub use evidence::{
+    Answer, Archived, Caller, Data, Disk, Evidence, Exposure, Flags, Founding, Intent, PeerPort, Running,
+};
+pub use explanation::REMOVED;
+
+/// Members call a peer that refuses their connections every 100 ms, so all have called after this time.
+const CALLS_TIME: Duration = Duration::from_millis(200);
+
+/// The same if this machine or its address was gone: TCP repeats an unanswered attempt to connect after a second.
+const LATE_CALLS_TIME: Duration = Duration::from_millis(1200);
+
+/// What a member does. [`Verdict::explain`] words it for the operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The data are sound, and nobody contradicts them.
+    Serve,
+    /// The disk is empty, and nothing shows an earlier cluster.
+    Found,
+    /// The disk is empty, and this cluster expects a new member with this id.
+    Join { member_id: MemberId, cluster: PeerMembers },
+    /// The disk is empty, and the cluster has no member at these peer URLs. One must be added first.
+    Add,
+    /// The evidence does not suffice. The member serves nothing, and asks again.
+    Wait(Pending),
+    /// The member has lost data that it had confirmed. It can only return under a new id.
+    Replace(Loss),
+    /// The member's data may be the only good ones, or the operator must choose. It stops, and changes nothing.
+    StayOut(Objection),
+}
+
+/// What a member waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Pending {
+    /// Members that expect a peer at this address may not have called yet.
+    Callers,
+    /// These founders have not answered that their disks are empty.
+    Founders(Vec<Member>),
+    /// No member of the cluster answers.
+    Cluster,
+    /// Another cluster answers at so many addresses that the rest is no majority, as during a restore in place.
+    Majority,
+}
+
+/// How a member has lost data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// The disk is empty, but the cluster with this id knows that `member` has run.
+    Everything { member: Member, cluster_id: u64 },
+    /// The log ends before what `witness` knows this member to have confirmed.
+    EndOfLog { witness: MemberId, confirmed: LogIndex, last: LogIndex },
+}
+
+/// Why a member stays out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Objection {
+    /// The files cannot be used; the text is that of [`Disk::Unusable`].
+    Files(String),
+    /// The member was removed from its cluster.
+    Removed,
+    /// The flags say `new`, but a running cluster has added this member and expects it to join.
+    ExpectedToJoin { member: Member, cluster_id: u64 },
+    /// The flags say `new`, but a member of that very cluster calls, and the flags do not name it.
+    CalledByCluster(Caller),
+    /// The flags say `new`, but the archive has data.
+    Archive(Archived),
+    /// The cluster was founded while the archive did not answer, and lacks the data that the archive has.
+    LateArchive(Archived),
+    /// The member runs as a cluster of its own, but the cluster that answers at `url` has `member` at this address.
+    FormerCluster { url: String, member: Member, cluster_id: u64 },
+    /// etcd's data have this member at an address that does not lead here.
+    Unreachable,
+    /// This is the address of a member of the caller's cluster, and the data have this member elsewhere.
+    AddressOfOtherCluster(Caller),
+    /// Another cluster answers at so many addresses that the rest is no majority.
+    NoMajority,
+    /// The member was restored again from the same snapshot, and `witness` was not.
+    RestoredAlone { witness: MemberId, confirmed: LogIndex },
+    /// The leader lacks an entry that is committed here.
+    LeaderLacksEntry { leader: MemberId, index: LogIndex },
+    /// The leader's data come from another restore than this member's, or one of the two was not restored.
+    OtherHistory { leader: MemberId, own: HistoryName, other: HistoryName },
+}
+
+impl Verdict {
+    /// Whether a restart on the same disk could serve wrong data before the evidence arrives again. The member then leaves
+    /// a note that refuses later starts.
+    pub fn must_outlast_restart(&self) -> bool {
+        match self {
+            Self::Replace(loss) => matches!(loss, Loss::EndOfLog { .. }),
+            Self::StayOut(objection) => {
+                matches!(objection, Objection::FormerCluster { .. } | Objection::LateArchive(_))
+            }
+            _ => false,
+        }
+    }
+}
+
+pub fn decide(evidence: &Evidence) -> Verdict {
+    match (&evidence.disk, &evidence.flags.intent, &evidence.running) {
+        (Disk::Unusable(reason), ..) => Verdict::StayOut(Objection::Files(reason.clone())),
+        (Disk::Unread, ..) => Verdict::Serve,
+        (Disk::Data(data), _, None) => before_restart(evidence, data),
+        (Disk::Data(data), _, Some(running)) => while_running(evidence, data, running),
+        (Disk::Empty, Intent::Found(founding), _) => before_founding(evidence, founding),
+        (Disk::Empty, Intent::JoinAs(id), _) => before_joining(evidence, |member| member.id == *id),
+        (Disk::Empty, Intent::Join, _) => before_joining(evidence, |member| evidence.flags.has_url_of(member)),
+    }
+}
+
+/// `is_own` recognizes this member in a member list.
+fn before_joining(evidence: &Evidence, is_own: impl Fn(&Member) -> bool) -> Verdict {
+    let entries = entries(evidence, |_, member| is_own(member));
+    if let Some((cluster, member)) = entries.clone().find(|(_, member)| !has_run(evidence, member.id)) {
+        return Verdict::Join { member_id: member.id, cluster: cluster.clone() };
+    }
+    match entries.max_by_key(|(_, member)| member.has_started()) {
+        Some((cluster, member)) => lost_everything(cluster, member),
+        None if evidence.clusters().next().is_some() => Verdict::Add,
+        None => Verdict::Wait(Pending::Cluster),
+    }
+}
+
+fn before_founding(evidence: &Evidence, founding: &Founding) -> Verdict {
+    if let Some(verdict) = beside_running_cluster(evidence, founding) {
+        return verdict;
+    }
+
+    // Only a cluster that has run can have added a member to the founders.
+    let is_founder = |id| id == founding.member_id || founding.others.iter().any(|other| other.id == id);
+    let mut strangers = evidence.peer_port.strangers.iter();
+    if let Some(caller) =
+        strangers.find(|caller| caller.cluster_id == founding.cluster_id && !is_founder(caller.member_id))
+    {
+        return Verdict::StayOut(Objection::CalledByCluster(caller.clone()));
+    }
+
+    let awaited: Vec<Member> =
+        founding.others.iter().filter(|other| is_awaited(evidence, founding, other)).cloned().collect();
+    if !awaited.is_empty() {
+        return Verdict::Wait(Pending::Founders(awaited));
+    }
+    if let Some(archived) = unabandoned_archive(evidence) {
+        return Verdict::StayOut(Objection::Archive(archived));
+    }
+
+    // Several founders serve only after an election, in which they hear from each other. A lone one would serve at once.
+    if founding.others.is_empty() && !has_listened_alone(evidence, LATE_CALLS_TIME) {
+        return Verdict::Wait(Pending::Callers);
+    }
+    Verdict::Found
+}
+
+/// The verdict for a founder that a running cluster knows, or knew. `None` if no answer shows such a cluster.
+fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Verdict> {
+    let flags = &evidence.flags;
+    let is_own = |cluster: &PeerMembers, member: &Member| {
+        let was_added_here = member.name.is_empty() && flags.has_url_of(member);
+        cluster.has_served() && (was_added_here || is_same_member(flags, founding.ids(), cluster, member))
+    };
+    let entries = entries(evidence, is_own);
+
+    if let Some((cluster, member)) = entries.clone().find(|(_, member)| !has_run(evidence, member.id)) {
+        return Some(if (cluster.cluster_id, member.id) == founding.ids() {
+            // The other founders have begun without this one.
+            Verdict::Found
+        } else if founding.waits_for_all {
+            Verdict::Join { member_id: member.id, cluster: cluster.clone() }
+        } else {
+            Verdict::StayOut(Objection::ExpectedToJoin { member: member.clone(), cluster_id: cluster.cluster_id })
+        });
+    }
+    if let Some((cluster, member)) = entries.max_by_key(|(_, member)| member.has_started()) {
+        return Some(lost_everything(cluster, member));
+    }
+
+    let mut clusters = evidence.clusters();
+    clusters
+        .any(|(_, cluster)| cluster.cluster_id == founding.cluster_id && cluster.has_served())
+        .then_some(Verdict::Add)
+}
+
+/// Whether the founding must wait for another founder. As in etcd, a majority may begin without a founder that is down,
+/// unless `--wait-for-founders` is given.
+fn is_awaited(evidence: &Evidence, founding: &Founding, other: &Member) -> bool {
+    let mut answers = other.peer_urls.iter().filter_map(|url| evidence.answers.get(url));
+    let was_empty = |answer: &Answer| match answer {
+        Answer::Empty => true,
+        // It has just founded this cluster, which has not served yet.
+        Answer::Cluster(cluster) => cluster.cluster_id == founding.cluster_id && !cluster.members.is_empty(),
+        Answer::Silent | Answer::Starting => false,
+    };
+    !answers.clone().any(was_empty) && (founding.waits_for_all || answers.any(|answer| *answer == Answer::Starting))
+}
+
+fn before_restart(evidence: &Evidence, data: &Data) -> Verdict {
+    let flags = &evidence.flags;
+    // Ids are never reused. A removed member with data of Kvorum starts, and stops again as etcd does.
+    if data.removed.contains(&data.member_id) && (flags.is_forced || data.needs_conversion) {
+        return Verdict::StayOut(Objection::Removed);
+    }
+
+    // After a conversion, the operator could not simply start etcd again at the old addresses.
+    let needs_others = !flags.is_forced && data.other_voters().next().is_some();
+    if data.needs_conversion && needs_others && !is_at_own_address(evidence, data) {
+        return match evidence.peer_port.listened >= LATE_CALLS_TIME {
+            true => Verdict::StayOut(Objection::Unreachable),
+            false => Verdict::Wait(Pending::Callers),
+        };
+    }
+    Verdict::Serve
+}
+
+fn while_running(evidence: &Evidence, data: &Data, running: &Running) -> Verdict {
+    match running.contradiction {
+        Some((witness, DataLoss::Here { confirmed, last })) => {
+            return Verdict::Replace(Loss::EndOfLog { witness, confirmed, last });
+        }
+        Some((witness, DataLoss::RestoredAlone { confirmed })) => {
+            return Verdict::StayOut(Objection::RestoredAlone { witness, confirmed });
+        }
+        Some((leader, DataLoss::AtTheLeader { index })) => {
+            return Verdict::StayOut(Objection::LeaderLacksEntry { leader, index });
+        }
+        Some((leader, DataLoss::OtherHistory { own, other })) => {
+            return Verdict::StayOut(Objection::OtherHistory { leader, own, other });
+        }
+        None => {}
+    }
+
+    if let Some(objection) = former_cluster(evidence, data, running) {
+        return Verdict::StayOut(objection);
+    }
+    if let Some(archived) = unabandoned_archive(evidence) {
+        return Verdict::StayOut(Objection::LateArchive(archived));
+    }
+    if !running.has_leader {
+        return without_leader(data, running);
+    }
+
+    if !is_at_own_address(evidence, data) {
+        return match evidence.peer_port.strangers.first() {
+            _ if evidence.peer_port.listened < LATE_CALLS_TIME => Verdict::Wait(Pending::Callers),
+            Some(caller) => Verdict::StayOut(Objection::AddressOfOtherCluster(caller.clone())),
+            // The member was moved, or its flags name no address. No other cluster claims this one.
+            None => Verdict::Serve,
+        };
+    }
+
+    // The only voter needs no election, so only callers can show that its disk is an old copy.
+    if data.is_only_voter() && !running.is_restored && !has_listened_alone(evidence, CALLS_TIME) {
+        return Verdict::Wait(Pending::Callers);
+    }
+    Verdict::Serve
+}
+
+/// Whether a member that needs no other has listened long enough for a cluster that expects it here. `over_network` is the
+/// time for members on other machines.
+fn has_listened_alone(evidence: &Evidence, over_network: Duration) -> bool {
+    let needed = match evidence.flags.exposure {
+        Exposure::Private => Duration::ZERO,
+        Exposure::Loopback => CALLS_TIME,
+        Exposure::Network => over_network,
+    };
+    evidence.peer_port.listened >= needed
+}
+
+/// Finds a cluster that still counts on this member, which runs as a cluster of its own: it was founded again on an empty
+/// disk while the others were down, or runs on a copy from the time when it was alone.
+///
+/// A cluster of several voters is never stopped in this way. A single forgotten machine could otherwise end it.
+fn former_cluster(evidence: &Evidence, data: &Data, running: &Running) -> Option<Objection> {
+    let flags = &evidence.flags;
+    let own = data.own()?;
+    if running.is_restored || !data.is_only_voter() {
+        return None;
+    }
+
+    evidence.clusters().find_map(|(url, cluster)| {
+        let is_other_history = match cluster.cluster_id == data.cluster_id {
+            // The only voter knows every member that its cluster has ever had.
+            true => cluster.members.iter().any(|member| !data.knows(member.id)),
+            // If the data have this member elsewhere, they are sound, and only on the wrong machine.
+            false => flags.has_url_of(own),
+        };
+        let is_own = |member: &&Member| is_same_member(flags, (data.cluster_id, own.id), cluster, member);
+        let member = cluster.members.iter().find(is_own).filter(|_| is_other_history && cluster.has_served())?;
+        Some(Objection::FormerCluster { url: url.to_owned(), member: member.clone(), cluster_id: cluster.cluster_id })
+    })
+}
+
+/// Whether the cluster can still elect a leader, although another cluster answers at some of its addresses.
+fn without_leader(data: &Data, running: &Running) -> Verdict {
+    let voters = data.members.values().filter(|member| !member.is_learner).count();
+    let taken = data.other_voters().filter(|voter| running.taken_addresses.contains_key(&voter.id)).count();
+    if taken == 0 || voters - taken > voters / 2 {
+        return Verdict::Serve;
+    }
+
+    // While members are restored in place one by one, the first new ones and the last old ones see the same.
+    let is_new = data.own().is_none_or(|own| !own.has_started());
+    if is_new || running.has_served {
+        Verdict::Wait(Pending::Majority)
+    } else {
+        Verdict::StayOut(Objection::NoMajority)
+    }
+}
+
+/// Whether the member's own cluster expects it where it runs.
+fn is_at_own_address(evidence: &Evidence, data: &Data) -> bool {
+    evidence.peer_port.is_reached || data.own().is_none_or(|own| evidence.flags.has_url_of(own))
+}
+
+/// Whether an entry in a cluster's member list stands for the member with these ids of cluster and member. The ids alone do
+/// not tell: a replaced member has another id, and a restored cluster often has other ids than its flags give.
+fn is_same_member(flags: &Flags, ids: (u64, MemberId), cluster: &PeerMembers, member: &Member) -> bool {
+    let (cluster_id, member_id) = ids;
+    member.id == member_id
+        || (flags.has_url_of(member) && (cluster.cluster_id == cluster_id || member.name == flags.name))
+}
+
+/// The entries of all member lists for which `is_own` holds.
+fn entries<'a>(
+    evidence: &'a Evidence,
+    is_own: impl Fn(&PeerMembers, &Member) -> bool + Clone,
+) -> impl Iterator<Item = (&'a PeerMembers, &'a Member)> + Clone {
+    let all = evidence.clusters().flat_map(|(_, cluster)| cluster.members.iter().map(move |member| (cluster, member)));
+    all.filter(move |(cluster, member)| is_own(cluster, member))
+}
+
+/// Whether any peer knows that the member has run. A peer that lags behind may not know it yet.
+fn has_run(evidence: &Evidence, id: MemberId) -> bool {
+    evidence.clusters().any(|(_, cluster)| cluster.has_run(id))
+}
+
+fn lost_everything(cluster: &PeerMembers, member: &Member) -> Verdict {
+    Verdict::Replace(Loss::Everything { member: member.clone(), cluster_id: cluster.cluster_id })
+}
+
+fn unabandoned_archive(evidence: &Evidence) -> Option<Archived> {
+    evidence.archived.filter(|archived| archived.timeline > evidence.flags.abandoned_timeline)
+}

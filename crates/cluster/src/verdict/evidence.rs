@@ -1,0 +1,221 @@
+//! What is known about a member: its flags, its files, and what other members and the archive say. These are only facts;
+//! [`decide`](super::decide) draws the conclusions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use kvorum_api::MemberId;
+use kvorum_node::DataLoss;
+use kvorum_store::Member;
+
+use crate::PeerMembers;
+
+/// Everything that a verdict rests on. A caller leaves out what it cannot know.
+#[derive(Clone, Debug)]
+pub struct Evidence {
+    pub flags: Flags,
+    pub disk: Disk,
+    /// What answered at each peer URL that was asked for its member list.
+    pub answers: BTreeMap<String, Answer>,
+    pub peer_port: PeerPort,
+    /// `None` if the archive is empty, does not answer, or was not asked.
+    pub archived: Option<Archived>,
+    /// `None` until raft runs.
+    pub running: Option<Running>,
+}
+
+impl Evidence {
+    /// The evidence before anybody was asked.
+    pub fn of_files(flags: Flags, disk: Disk) -> Self {
+        Self { flags, disk, answers: BTreeMap::new(), peer_port: PeerPort::default(), archived: None, running: None }
+    }
+
+    /// Adds an answer. Silence does not take back a member list that the same URL gave before.
+    pub fn record(&mut self, url: String, answer: Answer) {
+        let had_list = matches!(self.answers.get(&url), Some(Answer::Cluster(_)));
+        if !had_list || matches!(answer, Answer::Empty | Answer::Cluster(_)) {
+            self.answers.insert(url, answer);
+        }
+    }
+
+    /// The peer URLs of the unknown callers whose member lists could change the verdict.
+    pub fn urls_to_ask(&self) -> impl Iterator<Item = &str> {
+        let is_of_interest = |caller: &&Caller| match &self.disk {
+            Disk::Empty => matches!(self.flags.intent, Intent::Found(_)),
+            Disk::Data(data) => data.is_only_voter() && !data.removed.contains(&caller.member_id),
+            Disk::Unusable(_) | Disk::Unread => false,
+        };
+        let callers = self.peer_port.strangers.iter().filter(is_of_interest);
+        callers.flat_map(|caller| caller.peer_urls.split(','))
+    }
+
+    /// Whether any peer belongs to a cluster that has had a leader.
+    pub fn shows_running_cluster(&self) -> bool {
+        self.clusters().any(|(_, cluster)| cluster.has_served())
+    }
+
+    /// The member lists among the answers, each with the URL that gave it.
+    pub(super) fn clusters(&self) -> impl Iterator<Item = (&str, &PeerMembers)> + Clone {
+        self.answers.iter().filter_map(|(url, answer)| match answer {
+            Answer::Cluster(cluster) if !cluster.members.is_empty() => Some((url.as_str(), cluster)),
+            _ => None,
+        })
+    }
+}
+
+/// What the operator has configured.
+#[derive(Clone, Debug, Default)]
+pub struct Flags {
+    pub name: String,
+    pub data_dir: PathBuf,
+    /// The peer URLs that the member advertises or listens on.
+    pub peer_urls: Vec<String>,
+    pub exposure: Exposure,
+    /// What to do with an empty disk.
+    pub intent: Intent,
+    /// `--force-new-cluster`.
+    pub is_forced: bool,
+    /// `--abandon-timeline`: the archive's timelines up to this number do not keep a new cluster from starting.
+    pub abandoned_timeline: u32,
+}
+
+impl Flags {
+    /// Whether a member list has this member at one of the configured URLs.
+    pub(super) fn has_url_of(&self, member: &Member) -> bool {
+        member.peer_urls.iter().any(|url| self.peer_urls.contains(url))
+    }
+}
+
+/// From where other members could call this member's peer port.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Exposure {
+    /// The peer URLs are on loopback, and the flags name no cluster, as in development and tests.
+    #[default]
+    Private,
+    Loopback,
+    Network,
+}
+
+/// What a member without data is configured to do.
+#[derive(Clone, Debug, Default)]
+pub enum Intent {
+    /// `--initial-cluster-state=new`.
+    Found(Founding),
+    /// `--initial-cluster-state=existing`, as the member that the cluster knows by this id.
+    JoinAs(MemberId),
+    /// `kvorumctl member start`: join as whichever member the cluster has at these peer URLs.
+    #[default]
+    Join,
+}
+
+/// The cluster that the flags describe.
+#[derive(Clone, Debug)]
+pub struct Founding {
+    pub cluster_id: u64,
+    pub member_id: MemberId,
+    /// The other members of `--initial-cluster`.
+    pub others: Vec<Member>,
+    /// `--wait-for-founders`.
+    pub waits_for_all: bool,
+}
+
+impl Founding {
+    pub(super) fn ids(&self) -> (u64, MemberId) {
+        (self.cluster_id, self.member_id)
+    }
+}
+
+/// What the member's files hold.
+#[derive(Clone, Debug)]
+pub enum Disk {
+    Empty,
+    /// The files are damaged or do not belong together, or an earlier run has left a note. The text says what to do.
+    Unusable(String),
+    /// There is a log, which was not read.
+    Unread,
+    Data(Data),
+}
+
+/// A sound log and database.
+#[derive(Clone, Debug, Default)]
+pub struct Data {
+    pub cluster_id: u64,
+    pub member_id: MemberId,
+    pub members: BTreeMap<MemberId, Member>,
+    pub removed: BTreeSet<MemberId>,
+    /// The database is etcd's, and a start would convert it.
+    pub needs_conversion: bool,
+}
+
+impl Data {
+    /// `None` in a joining member, until its log has reached its own addition.
+    pub(super) fn own(&self) -> Option<&Member> {
+        self.members.get(&self.member_id)
+    }
+
+    pub(super) fn other_voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.values().filter(|member| member.id != self.member_id && !member.is_learner)
+    }
+
+    pub(super) fn is_only_voter(&self) -> bool {
+        self.own().is_some_and(|own| !own.is_learner) && self.other_voters().next().is_none()
+    }
+
+    /// Whether the member with this id belongs to the cluster, or did once.
+    pub(super) fn knows(&self, id: MemberId) -> bool {
+        self.members.contains_key(&id) || self.removed.contains(&id)
+    }
+}
+
+/// What answers at a peer URL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    Silent,
+    /// A process has opened the port, but does not answer yet. It may be reading a large database.
+    Starting,
+    /// A member that is starting with an empty disk.
+    Empty,
+    Cluster(PeerMembers),
+}
+
+/// Who has connected to this member's peer port.
+#[derive(Clone, Debug, Default)]
+pub struct PeerPort {
+    /// How long calls have been recorded.
+    pub listened: Duration,
+    /// A member with this cluster's id has called.
+    pub is_reached: bool,
+    /// Callers that this member does not know, of any cluster.
+    pub strangers: Vec<Caller>,
+}
+
+/// A member that expects one of its peers at this member's peer port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Caller {
+    pub cluster_id: u64,
+    pub member_id: MemberId,
+    /// The peer URLs that it announces, separated by commas; may be empty.
+    pub peer_urls: String,
+}
+
+/// The end of a timeline in the archive that holds keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Archived {
+    pub timeline: u32,
+    pub revision: i64,
+}
+
+/// What only a running member knows.
+#[derive(Clone, Debug, Default)]
+pub struct Running {
+    pub has_leader: bool,
+    /// It has served clients since it was started.
+    pub has_served: bool,
+    /// Its history began with a restore or a forced new cluster, so the operator has left the former cluster on purpose.
+    pub is_restored: bool,
+    /// The other members at whose addresses another cluster answers, with the id of that cluster.
+    pub taken_addresses: BTreeMap<MemberId, u64>,
+    /// A raft message that contradicts this member's log, and its sender.
+    pub contradiction: Option<(MemberId, DataLoss)>,
+}

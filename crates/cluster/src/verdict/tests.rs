@@ -1,0 +1,319 @@
+use std::path::PathBuf;
+
+use super::*;
+
+/// The id that the flags give the cluster, and that of another cluster.
+const OWN: u64 = 0xb;
+const OTHER: u64 = 0xa;
+
+const ARCHIVED: Archived = Archived { timeline: 2, revision: 21 };
+
+fn url(number: u64) -> String {
+    format!("http://b{number}:2380")
+}
+
+/// The member with this number as its id, in its name and in its URL, before its first start.
+fn founder(number: u64) -> Member {
+    Member { id: MemberId(number), name: format!("m{number}"), peer_urls: vec![url(number)], ..Member::default() }
+}
+
+fn started(number: u64) -> Member {
+    Member { client_urls: vec![format!("http://b{number}:2379")], ..founder(number) }
+}
+
+/// What `member replace m1` adds.
+fn replacement() -> Member {
+    Member { id: MemberId(9), name: String::new(), is_learner: true, ..founder(1) }
+}
+
+fn cluster(cluster_id: u64, members: &[Member]) -> PeerMembers {
+    PeerMembers { cluster_id, members: members.to_vec() }
+}
+
+fn list(cluster_id: u64, members: &[Member]) -> Answer {
+    Answer::Cluster(cluster(cluster_id, members))
+}
+
+fn caller(cluster_id: u64, number: u64) -> Caller {
+    Caller { cluster_id, member_id: MemberId(number), peer_urls: url(number) }
+}
+
+/// The evidence of m1, with the answers of m2, m3 and so on. It has listened for long.
+fn evidence(disk: Disk, intent: Intent, answers: &[Answer]) -> Evidence {
+    let flags = Flags {
+        name: "m1".to_owned(),
+        data_dir: PathBuf::from("/data"),
+        peer_urls: vec![url(1)],
+        exposure: Exposure::Network,
+        intent,
+        ..Flags::default()
+    };
+    let mut evidence = Evidence::of_files(flags, disk);
+    evidence.answers = (2..).map(url).zip(answers.iter().cloned()).collect();
+    evidence.peer_port.listened = Duration::from_secs(60);
+    evidence
+}
+
+fn founding(founders: u64, waits_for_all: bool, answers: &[Answer]) -> Evidence {
+    let others = (2..=founders).map(founder).collect();
+    let founding = Founding { cluster_id: OWN, member_id: MemberId(1), others, waits_for_all };
+    evidence(Disk::Empty, Intent::Found(founding), answers)
+}
+
+fn data(members: u64) -> Data {
+    let members = (1..=members).map(|number| (MemberId(number), started(number))).collect();
+    Data { cluster_id: OWN, member_id: MemberId(1), members, ..Data::default() }
+}
+
+fn running(data: Data, running: Running, answers: &[Answer]) -> Evidence {
+    Evidence { running: Some(running), ..evidence(Disk::Data(data), Intent::Join, answers) }
+}
+
+fn led() -> Running {
+    Running { has_leader: true, ..Running::default() }
+}
+
+fn lost(cluster_id: u64, member: Member) -> Verdict {
+    Verdict::Replace(Loss::Everything { member, cluster_id })
+}
+
+fn explained(evidence: &Evidence) -> String {
+    decide(evidence).explain(evidence)
+}
+
+#[test]
+fn a_founder_that_has_run_is_replaced_whichever_ids_its_cluster_has_now() {
+    let with_other_id = Member { id: MemberId(7), ..started(1) };
+    for (cluster_id, own) in
+        [(OWN, started(1)), (OTHER, started(1)), (OWN, with_other_id.clone()), (OTHER, with_other_id)]
+    {
+        for founders in [1, 3] {
+            let evidence = founding(founders, false, &[Answer::Silent, list(cluster_id, &[own.clone(), started(3)])]);
+            assert_eq!(decide(&evidence), lost(cluster_id, own.clone()));
+            let text = explained(&evidence);
+            assert!(text.starts_with(&format!("member {:x} has already been bootstrapped: ", own.id)), "{text}");
+        }
+    }
+}
+
+#[test]
+fn a_cluster_that_has_another_member_at_this_address_is_no_former_cluster() {
+    let other = Member { id: MemberId(7), name: "other".to_owned(), ..started(1) };
+    assert_eq!(decide(&founding(3, false, &[list(OTHER, &[other, started(2)])])), Verdict::Found);
+    assert_eq!(decide(&founding(3, false, &[list(OWN, &[])])), Verdict::Found);
+}
+
+#[test]
+fn a_peer_that_lags_behind_does_not_hide_that_a_member_has_run() {
+    let answers = [list(OWN, &[founder(1), started(2)]), list(OWN, &[started(1), started(2)])];
+    assert_eq!(decide(&founding(3, false, &answers[..1])), Verdict::Found);
+    assert_eq!(decide(&founding(3, false, &answers)), lost(OWN, started(1)));
+
+    let joining = |answers| evidence(Disk::Empty, Intent::JoinAs(MemberId(1)), answers);
+    assert!(matches!(decide(&joining(&answers[..1])), Verdict::Join { member_id: MemberId(1), .. }));
+    let text = explained(&joining(&answers));
+    assert!(text.contains("member m1 (http://b1:2380) has run in this cluster before"), "{text}");
+    assert!(text.contains("kvorumctl member replace 1`"), "{text}");
+}
+
+#[test]
+fn a_replaced_member_does_not_found_its_cluster_again() {
+    let replaced = cluster(OWN, &[started(2), replacement()]);
+    let answers = [Answer::Cluster(replaced.clone()), list(OWN, &[started(1), started(2)])];
+    let expected = Objection::ExpectedToJoin { member: replacement(), cluster_id: OWN };
+    assert_eq!(decide(&founding(3, false, &answers)), Verdict::StayOut(expected));
+    assert_eq!(decide(&founding(3, true, &answers)), Verdict::Join { member_id: MemberId(9), cluster: replaced });
+
+    let added_elsewhere = founding(1, false, &[list(OTHER, &[started(2), replacement()])]);
+    assert!(explained(&added_elsewhere).contains("--initial-cluster-state=existing"));
+    assert_eq!(decide(&founding(3, false, &[list(OWN, &[started(2), started(3)])])), Verdict::Add);
+}
+
+#[test]
+fn founders_that_wait_for_all_take_only_an_answer_for_an_empty_disk() {
+    let just_founded = list(OWN, &[founder(1), founder(2), founder(3)]);
+    for answer in [Answer::Empty, just_founded] {
+        assert_eq!(decide(&founding(3, true, &[Answer::Empty, answer])), Verdict::Found);
+    }
+    for answer in [Answer::Silent, Answer::Starting, list(OWN, &[]), list(OTHER, &[started(3)])] {
+        let evidence = Evidence { archived: Some(ARCHIVED), ..founding(3, true, &[Answer::Empty, answer]) };
+        assert_eq!(decide(&evidence), Verdict::Wait(Pending::Founders(vec![founder(3)])));
+    }
+}
+
+#[test]
+fn other_founders_begin_without_one_that_is_down_but_not_without_one_that_is_starting() {
+    assert_eq!(decide(&founding(3, false, &[Answer::Empty, Answer::Silent])), Verdict::Found);
+    let waits = Verdict::Wait(Pending::Founders(vec![founder(3)]));
+    assert_eq!(decide(&founding(3, false, &[Answer::Empty, Answer::Starting])), waits);
+}
+
+#[test]
+fn silence_does_not_take_back_a_member_list() {
+    let mut evidence = founding(1, false, &[list(OWN, &[started(1), started(2)])]);
+    evidence.record(url(2), Answer::Silent);
+    assert_eq!(decide(&evidence), lost(OWN, started(1)));
+}
+
+#[test]
+fn a_lone_founder_listens_only_if_others_could_call() {
+    for (exposure, milliseconds) in [(Exposure::Private, 0), (Exposure::Loopback, 200), (Exposure::Network, 1200)] {
+        let mut evidence = founding(1, false, &[]);
+        evidence.flags.exposure = exposure;
+        evidence.peer_port.listened = Duration::from_millis(milliseconds);
+        assert_eq!(decide(&evidence), Verdict::Found);
+        if milliseconds > 0 {
+            evidence.peer_port.listened -= Duration::from_millis(1);
+            assert_eq!(decide(&evidence), Verdict::Wait(Pending::Callers));
+        }
+    }
+}
+
+#[test]
+fn a_caller_of_the_same_cluster_that_is_no_founder_needs_to_answer_nothing() {
+    let called_by = |caller| {
+        let mut evidence = founding(2, false, &[]);
+        evidence.peer_port.strangers = vec![caller];
+        decide(&evidence)
+    };
+    assert_eq!(called_by(caller(OWN, 3)), Verdict::StayOut(Objection::CalledByCluster(caller(OWN, 3))));
+    assert_eq!(called_by(caller(OWN, 2)), Verdict::Found);
+    assert_eq!(called_by(caller(OTHER, 3)), Verdict::Found);
+}
+
+#[test]
+fn an_archive_with_data_refuses_founders_until_its_timeline_is_abandoned() {
+    let beside_archive = |abandoned_timeline, answers: &[Answer]| {
+        let mut evidence = Evidence { archived: Some(ARCHIVED), ..founding(3, false, answers) };
+        evidence.flags.abandoned_timeline = abandoned_timeline;
+        decide(&evidence)
+    };
+    assert_eq!(beside_archive(1, &[Answer::Empty]), Verdict::StayOut(Objection::Archive(ARCHIVED)));
+    assert_eq!(beside_archive(2, &[Answer::Empty]), Verdict::Found);
+    // The other founders have filled the archive.
+    assert_eq!(beside_archive(0, &[list(OWN, &[founder(1), started(2), started(3)])]), Verdict::Found);
+
+    let late = Evidence { archived: Some(ARCHIVED), ..running(data(3), led(), &[]) };
+    assert_eq!(decide(&late), Verdict::StayOut(Objection::LateArchive(ARCHIVED)));
+}
+
+#[test]
+fn member_start_adds_replaces_or_joins() {
+    let verdict = |answers: &[Answer]| decide(&evidence(Disk::Empty, Intent::Join, answers));
+    assert_eq!(verdict(&[Answer::Silent]), Verdict::Wait(Pending::Cluster));
+    assert_eq!(verdict(&[list(OWN, &[started(1), started(2)])]), lost(OWN, started(1)));
+    assert_eq!(verdict(&[list(OWN, &[started(2)])]), Verdict::Add);
+    assert!(matches!(
+        verdict(&[list(OWN, &[started(2), replacement()])]),
+        Verdict::Join { member_id: MemberId(9), .. }
+    ));
+}
+
+#[test]
+fn data_of_etcd_are_converted_only_where_the_member_can_work() {
+    let moved = |members| {
+        let data = Data { needs_conversion: true, ..data(members) };
+        let mut evidence = evidence(Disk::Data(data), Intent::Join, &[]);
+        evidence.flags.peer_urls = vec!["http://elsewhere:2380".to_owned()];
+        evidence
+    };
+    assert_eq!(decide(&moved(3)), Verdict::StayOut(Objection::Unreachable));
+    assert_eq!(decide(&moved(1)), Verdict::Serve);
+    let changes: [fn(&mut Evidence); 3] = [
+        |evidence| evidence.peer_port.is_reached = true,
+        |evidence| evidence.flags.peer_urls.push(url(1)),
+        |evidence| evidence.flags.is_forced = true,
+    ];
+    for change in changes {
+        let mut evidence = moved(3);
+        change(&mut evidence);
+        assert_eq!(decide(&evidence), Verdict::Serve);
+    }
+}
+
+#[test]
+fn a_cluster_of_its_own_stops_when_its_real_cluster_answers() {
+    let stops = |data, running_member, answer| decide(&running(data, running_member, &[answer])).must_outlast_restart();
+    let real = || list(OWN, &[started(1), started(2)]);
+    assert!(stops(data(1), led(), real()));
+    assert!(stops(data(1), led(), list(OWN, &[replacement(), started(2)])));
+    assert!(stops(data(1), led(), list(OTHER, &[Member { id: MemberId(7), ..started(1) }, started(2)])));
+
+    assert!(!stops(data(1), Running { is_restored: true, ..led() }, real()), "the operator has left that cluster");
+    assert!(!stops(Data { removed: [MemberId(2)].into(), ..data(1) }, led(), real()), "a removed member calls");
+    assert!(!stops(data(1), led(), list(OWN, &[started(2), started(3)])), "that cluster has nobody here");
+    assert!(!stops(data(3), led(), list(OWN, &[started(1), started(4)])), "one forgotten machine ends no cluster");
+}
+
+/// m1 of a cluster without a leader. Another cluster answers at the addresses of the last `taken` members.
+fn leaderless(data: Data, taken: usize) -> Evidence {
+    let taken_addresses = data.members.keys().rev().take(taken).map(|id| (*id, OTHER)).collect();
+    running(data, Running { taken_addresses, ..Running::default() }, &[])
+}
+
+#[test]
+fn silent_members_prove_nothing_while_a_majority_is_possible() {
+    for (members, taken, is_fine) in
+        [(1, 0, true), (3, 0, true), (3, 1, true), (3, 2, false), (2, 1, false), (5, 2, true), (5, 3, false)]
+    {
+        let mut evidence = leaderless(data(members), taken);
+        assert_eq!(decide(&evidence) == Verdict::Serve, is_fine, "{taken} of {members}");
+        evidence.running.as_mut().expect("it runs").has_leader = true;
+        assert_eq!(decide(&evidence), Verdict::Serve, "{taken} of {members}: a leader has a majority");
+    }
+    let mut learner = data(3);
+    learner.members.insert(MemberId(1), Member { is_learner: true, ..started(1) });
+    assert_ne!(decide(&leaderless(learner, 1)), Verdict::Serve, "a learner is no part of a majority");
+
+    let text = explained(&leaderless(data(3), 2));
+    assert!(
+        text.starts_with("data directory /data belongs to cluster b, which cannot have a majority: of its 3 "),
+        "{text}"
+    );
+    assert!(text.contains("m2 (http://b2:2380) (now of cluster a), m3 (http://b3:2380) (now of cluster a)"), "{text}");
+}
+
+#[test]
+fn members_keep_running_while_their_cluster_is_restored_in_place() {
+    let mut restored = data(3);
+    restored.members.insert(MemberId(1), founder(1));
+    let swapped = leaderless(data(3), 2);
+    let mut last_old = swapped.clone();
+    last_old.running.as_mut().expect("it runs").has_served = true;
+
+    let waits = Verdict::Wait(Pending::Majority);
+    let expected = [waits.clone(), waits, Verdict::StayOut(Objection::NoMajority)];
+    assert_eq!([leaderless(restored, 2), last_old, swapped].each_ref().map(decide), expected);
+}
+
+/// What counts is which cluster expects the member here, not whether it is alone or has a majority.
+#[test]
+fn a_member_at_the_address_of_another_cluster_stops() {
+    for members in [1, 3] {
+        let expected_there = Member { id: MemberId(8), peer_urls: vec!["http://a3:2380".to_owned()], ..started(1) };
+        let mut elsewhere = running(data(members), led(), &[list(OTHER, &[expected_there, started(7)])]);
+        elsewhere.flags.peer_urls = vec!["http://a3:2380".to_owned()];
+        elsewhere.peer_port.strangers = vec![caller(OTHER, 7)];
+        let text = explained(&elsewhere);
+        assert!(text.contains("member 7 (http://b7:2380) connects here"), "{text}");
+        assert!(text.contains("at http://b1:2380, not at http://a3:2380"), "{text}");
+        assert!(!decide(&elsewhere).must_outlast_restart(), "the data are sound");
+
+        let harmless: [fn(&mut Evidence); 5] = [
+            // The member has moved, and no other cluster claims the address.
+            |evidence| evidence.peer_port.strangers.clear(),
+            // Its flags are outdated, but its own cluster reaches it here: the other cluster is wrong.
+            |evidence| evidence.peer_port.is_reached = true,
+            // It is still joining.
+            |evidence| evidence.disk = Disk::Data(data(0)),
+            // Without a leader it serves no client, and its own cluster may still reach it.
+            |evidence| evidence.running = Some(Running::default()),
+            |evidence| evidence.flags.peer_urls = vec![url(1)],
+        ];
+        for change in harmless {
+            let mut evidence = Evidence { answers: Default::default(), ..elsewhere.clone() };
+            change(&mut evidence);
+            assert_eq!(decide(&evidence), Verdict::Serve, "{evidence:?}");
+        }
+    }
+}

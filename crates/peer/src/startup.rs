@@ -1,0 +1,107 @@
+//! The peer port of a member that has not decided yet what to do with its disk. It records who calls, because a caller shows
+//! that a cluster expects a member here. It also tells other starting members what is on this member's disk.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::{FuturesUnordered, select_all, unfold};
+use http::header::CONNECTION;
+use http::{HeaderValue, Request, StatusCode};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use kvorum_cluster::verdict::PeerPort;
+use kvorum_cluster::{MEMBERS_PATH, PeerMembers};
+use kvorum_net::listener::{Acceptor, Listener};
+use kvorum_net::origins::ForeignPage;
+use kvorum_net::pages::HEAD_BYTES_MAX;
+use kvorum_net::tls::IncomingTls;
+use tokio::net::TcpStream;
+
+use super::answers::members_reply;
+use super::callers::Callers;
+use super::identity::{self, CLUSTER_ID, EMPTY_DISK};
+use super::reply::{Reply, failure};
+use super::timed;
+
+/// Connections that are served at once. Further ones wait in the system's queue.
+const CONNECTIONS_MAX: usize = 64;
+
+/// How long a connection may take for its TLS handshake and its one request.
+const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
+
+pub struct StartupPort {
+    /// The cluster in this member's data; `None` if the disk is empty.
+    cluster: Option<PeerMembers>,
+    callers: Callers,
+}
+
+impl StartupPort {
+    pub fn new(cluster: Option<PeerMembers>) -> Self {
+        Self { cluster, callers: Callers::default() }
+    }
+
+    /// Who has called so far. `listened` is how long calls have been recorded.
+    pub fn evidence(&self, listened: Duration) -> PeerPort {
+        self.callers.evidence(listened)
+    }
+
+    /// Answers until the future is dropped. The listeners stay open for the transport.
+    pub async fn serve(&self, listeners: &[(Option<Arc<IncomingTls>>, Listener)]) -> io::Result<Infallible> {
+        let mut ports = Vec::new();
+        for (tls, listener) in listeners {
+            let next = async move |acceptor: Acceptor| Some(((tls.as_deref(), acceptor.accept().await), acceptor));
+            ports.push(Box::pin(unfold(listener.duplicate()?.into_acceptor()?, next)));
+        }
+
+        let mut accepted = select_all(ports);
+        let mut connections = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                Some(_) = connections.next() => {}
+                Some((tls, stream)) = accepted.next(), if connections.len() < CONNECTIONS_MAX => {
+                    match stream.and_then(TcpStream::from_std) {
+                        Ok(stream) => connections.push(tokio::time::timeout(CONNECTION_TIME_MAX, self.answer(stream, tls))),
+                        Err(_) => tokio::time::sleep(kvorum_net::ACCEPT_PAUSE).await,
+                    }
+                }
+                else => std::future::pending().await,
+            }
+        }
+    }
+
+    async fn answer(&self, stream: TcpStream, tls: Option<&IncomingTls>) {
+        let Some(stream) = timed::accepted(stream, tls, CONNECTION_TIME_MAX).await else { return };
+        let service = service_fn(|request| {
+            let mut reply = self.respond(&request);
+            reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            std::future::ready(Ok::<_, Infallible>(reply))
+        });
+        let mut http = hyper::server::conn::http1::Builder::new();
+        // An error concerns only this connection, and members call again.
+        drop(http.max_header_size(HEAD_BYTES_MAX).serve_connection(TokioIo::new(stream), service).await);
+    }
+
+    fn respond(&self, request: &Request<Incoming>) -> Reply {
+        let headers = request.headers();
+        let mut unavailable = failure(StatusCode::SERVICE_UNAVAILABLE, "this member is starting");
+        if ForeignPage::of(request.method(), request.uri(), headers, true).is_some() {
+            return unavailable;
+        }
+
+        let callers_cluster = identity::text(headers, &CLUSTER_ID).and_then(identity::parse_id);
+        match &self.cluster {
+            Some(cluster) if request.uri().path() == MEMBERS_PATH => return members_reply(cluster),
+            Some(cluster) if callers_cluster == Some(cluster.cluster_id) => self.callers.record_own_cluster(),
+            Some(_) => self.callers.record_stranger(headers),
+            None => {
+                self.callers.record_stranger(headers);
+                unavailable.headers_mut().insert(EMPTY_DISK, 1.into());
+            }
+        }
+        unavailable
+    }
+}

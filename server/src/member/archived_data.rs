@@ -1,0 +1,74 @@
+//! Asks the archive whether it holds data, before a member founds a cluster. If the archive does not answer, the member
+//! founds the cluster anyway, and the question stays open.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvorum_archive::{Archive, Objects, Timeline};
+use kvorum_cluster::verdict::Archived;
+use tokio::sync::watch;
+
+/// The pause after an attempt that has failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The question is repeated until the archive answers, or this is dropped.
+pub struct ArchiveQuestion(watch::Receiver<Outcome>);
+
+enum Outcome {
+    Pending,
+    Failed,
+    /// The end of each timeline, the oldest timeline first.
+    Answered(Vec<Archived>),
+}
+
+impl ArchiveQuestion {
+    /// The question has a thread of its own, because a folder on a network file system may block it forever.
+    pub fn ask(objects: Arc<dyn Objects>) -> std::io::Result<Self> {
+        let (outcome, receiver) = watch::channel(Outcome::Pending);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let run = move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    () = outcome.closed() => {}
+                    () = ask_until_answered(Archive::new(objects, None), &outcome) => {}
+                }
+            });
+            runtime.shutdown_background();
+        };
+        std::thread::Builder::new().name("archive".to_owned()).spawn(run)?;
+        Ok(Self(receiver))
+    }
+
+    /// Waits for the end of the first attempt, for at most `time_max`. Returns whether the archive has answered.
+    pub async fn wait_for_first_attempt(&mut self, time_max: Duration) -> bool {
+        let attempt = self.0.wait_for(|outcome| !matches!(outcome, Outcome::Pending));
+        matches!(tokio::time::timeout(time_max, attempt).await, Ok(Ok(outcome)) if matches!(*outcome, Outcome::Answered(_)))
+    }
+
+    pub fn is_answered(&self) -> bool {
+        matches!(*self.0.borrow(), Outcome::Answered(_))
+    }
+
+    /// The newest timeline that reaches beyond this revision. `None` also while the archive has not answered.
+    pub fn data_after(&self, revision: i64) -> Option<Archived> {
+        let Outcome::Answered(ends) = &*self.0.borrow() else { return None };
+        ends.iter().rfind(|end| end.revision > revision).copied()
+    }
+}
+
+async fn ask_until_answered(archive: Archive, outcome: &watch::Sender<Outcome>) {
+    loop {
+        // The archiver reports a store that fails.
+        if let Ok(timelines) = archive.timelines().await {
+            outcome.send_replace(Outcome::Answered(timelines.iter().filter_map(end_of).collect()));
+            return;
+        }
+        outcome.send_replace(Outcome::Failed);
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn end_of(timeline: &Timeline) -> Option<Archived> {
+    let revision = timeline.copies.iter().chain(&timeline.last).map(|point| point.revision).max()?;
+    Some(Archived { timeline: timeline.number, revision })
+}

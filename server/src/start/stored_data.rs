@@ -1,0 +1,162 @@
+//! Finds out what a member's files hold, and changes no byte of them. A start and `kvorum --check` both judge the files here.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kvorum_api::LogIndex;
+use kvorum_cluster::verdict::Disk;
+use kvorum_cluster::{bootstrap, versions};
+use kvorum_config::Config;
+use kvorum_disk::directory::{self, DirectoryContents};
+use kvorum_disk::lmdb::{ExaminedBackend, LmdbBackend, OpenStep};
+use kvorum_disk::reopen::{self, Unopened};
+use kvorum_disk::{FileSystem, Inspected, REPLACE, RealFileSystem, ReopenError, WalOptions};
+use kvorum_node::restart::read_position;
+use kvorum_store::{Backend, Restored, StoredIndex, StoredRevisions, Version};
+use kvorum_telemetry::progress::{TaskKind, Tasks};
+
+use crate::index_workers::IndexWorkers;
+use crate::member::data_loss;
+use crate::start::folders::check_room_for_first_start;
+use crate::start::stored_log::{self, JudgedLog};
+use crate::start::stored_versions::{check_format, check_stored_versions};
+use crate::start::take_over::{self, check_entry};
+use crate::start::{StartError, is_first_start};
+
+/// The files of a member that is about to start.
+pub enum StoredData {
+    /// etcd's, which must be converted.
+    OfEtcd(JudgedLog),
+    Own(OwnData),
+}
+
+/// Files in Kvorum's format, or none yet.
+pub struct OwnData {
+    pub backend: ExaminedBackend,
+    /// Built in the pass that checks the database.
+    pub index: StoredIndex,
+    /// `None` at a first start.
+    pub log: Option<(Unopened, JudgedLog)>,
+}
+
+impl StoredData {
+    pub fn evidence(&self) -> Disk {
+        match self {
+            Self::OfEtcd(log) => log.evidence_of_etcd(),
+            Self::Own(OwnData { log: Some((_, log)), .. }) => Disk::Data(log.data.clone()),
+            Self::Own(OwnData { log: None, .. }) => Disk::Empty,
+        }
+    }
+}
+
+/// The error says why the files cannot be used. The caller holds the lock of the data directory, if that exists.
+pub fn examine(config: &Config, tasks: &Tasks) -> Result<StoredData, StartError> {
+    // Again, under the lock: a later release may have used the directory since the first check.
+    check_format(config)?;
+    check_note(config)?;
+    match directory::find(&config.member_paths()).map_err(take_over::failed)? {
+        DirectoryContents::Etcd => examine_etcd(config).map(StoredData::OfEtcd).map_err(take_over::failed),
+        DirectoryContents::Nothing | DirectoryContents::TakenOver => examine_own(config, tasks).map(StoredData::Own),
+    }
+}
+
+pub fn examine_own(config: &Config, tasks: &Tasks) -> Result<OwnData, StartError> {
+    let places = config.member_paths();
+    let reading = tasks.begin(TaskKind::Opening);
+    let mut revisions = StoredRevisions::new(config.store.value_budget_bytes, IndexWorkers::new());
+    let backend = LmdbBackend::examine(&places.backend(), &mut |step| match step {
+        OpenStep::Revision { key, value } => revisions.add(key, value),
+        OpenStep::Progress { done_bytes, total_bytes } => {
+            crate::huge_pages::allow_if_large(total_bytes);
+            reading.note(done_bytes, total_bytes);
+        }
+    });
+    let backend = backend.map_err(StartError::of)?;
+
+    let mut unopened = None;
+    let judged = judge_own(config, &backend, || {
+        let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
+        let (log, inspected) = reopen::examine(&file_system, &places.wal, &places.snapshots(), wal_options(config))?;
+        unopened = Some(log);
+        Ok(inspected)
+    })?;
+    let index = revisions.into_index().map_err(StartError::of)?;
+    Ok(OwnData { backend, index, log: unopened.zip(judged) })
+}
+
+/// Judges a database of Kvorum, or its absence, with the log. `None` if the disk is empty.
+pub fn judge_own(
+    config: &Config,
+    backend: &ExaminedBackend,
+    read_log: impl FnOnce() -> Result<Inspected, ReopenError>,
+) -> Result<Option<JudgedLog>, StartError> {
+    let restored = match backend.read_only().map_err(|error| StartError::of(format_args!("{error}. {REPLACE}")))? {
+        Some(database) => check_database(config, &database, &database.path())?,
+        None => Restored::default(),
+    };
+    if is_first_start(config)? {
+        check_room_for_first_start(config)?;
+        return check_without_log(&restored, config).map(|()| None);
+    }
+
+    let inspected = read_log().map_err(|error| match &error {
+        ReopenError::Wal(cause) if cause.is_damage() => StartError::of(format_args!("{error}. {REPLACE}")),
+        _ => StartError::of(error),
+    })?;
+    let is_received = backend.live.as_ref().is_some_and(|live| live.is_received);
+    stored_log::judge(config, inspected, &restored, is_received).map(Some).map_err(StartError::of)
+}
+
+/// Refuses data that an earlier run has found to be wrong, unless `--force-new-cluster` starts a new cluster from them.
+pub fn check_note(config: &Config) -> Result<(), StartError> {
+    let note = data_loss::read_note(&RealFileSystem, &config.member_dir());
+    match note.map_err(|error| StartError::new("data directory", error))? {
+        Some(description) if !config.cluster.force_new_cluster => Err(StartError::of(description)),
+        _ => Ok(()),
+    }
+}
+
+pub fn wal_options(config: &Config) -> WalOptions {
+    WalOptions {
+        segment_size_bytes: config.files.wal_segment_bytes,
+        unsafe_no_fsync: config.files.unsafe_no_fsync,
+        ..WalOptions::default()
+    }
+}
+
+fn examine_etcd(config: &Config) -> Result<JudgedLog, StartError> {
+    let places = config.member_paths();
+    let _lock = directory::lock_out_etcd(&places).map_err(StartError::of)?;
+    let source = directory::examine(&places, &check_entry, u64::MAX).map_err(StartError::of)?;
+    let database = source.database;
+    check_database(config, &database, &places.database())?;
+    stored_log::foresee(config, &database).map_err(|error| StartError::new(&places.wal.display().to_string(), error))
+}
+
+/// Checks the cluster in a database, as etcd does: it must not have a newer version than this member, or more learners than
+/// allowed.
+fn check_database(config: &Config, database: &dyn Backend, path: &Path) -> Result<Restored, StartError> {
+    check_stored_versions(database, path).map_err(StartError::of)?;
+    let restored = read_position(database).map_err(StartError::of)?;
+
+    let learners = restored.membership.learners();
+    bootstrap::check_learners(learners, config.cluster.max_learners)
+        .map_err(|error| StartError::of(format_args!("{error}: set --max-learners to {learners}")))?;
+    let version = restored.membership.cluster_version.as_ref().and_then(|text| text.parse::<Version>().ok());
+    versions::check_cluster_version(version.as_ref()).map_err(StartError::of)?;
+    Ok(restored)
+}
+
+/// Only an empty database may get a new log.
+fn check_without_log(restored: &Restored, config: &Config) -> Result<(), StartError> {
+    if restored.consistent_index == LogIndex(0) {
+        return Ok(());
+    }
+    Err(StartError::of(format!(
+        "the database holds entries up to {}, but there is no write-ahead log in {}. Wrong --wal-dir? If the log is \
+         lost, run `kvorumctl member replace` for this member, and start it on an empty data directory; if it is \
+         the only member, restore a snapshot",
+        restored.consistent_index,
+        config.effective_wal_dir().display()
+    )))
+}
