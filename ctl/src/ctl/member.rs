@@ -5,6 +5,7 @@ pub mod names;
 mod replace;
 mod restart;
 mod retire;
+mod server_flags;
 mod start;
 mod waiting;
 

@@ -1,6 +1,10 @@
 //! `member start`: the command of a container or a service, which is the same for a first start, a restart, a new member
 //! and one that has lost its data. It makes a place in the cluster if one is needed, and then becomes the server.
 //!
+//! A new cluster is founded by the servers, because only they can answer each other at their peer ports. If no member answers
+//! here, the server starts with `--wait-for-founders`. Should the cluster turn out to exist, the server waits, and a second
+//! process of this command makes the place for it.
+//!
 //! It never changes or deletes data, and removes only a member at its own peer URLs that runs nowhere.
 
 use std::ffi::OsString;
@@ -8,14 +12,20 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use kvorum_api::LogIndex;
 use kvorum_base::golang::printable;
 use kvorum_client::MemberId;
-use kvorum_disk::RealFileSystem;
+use kvorum_cluster::PeerMembers;
+use kvorum_cluster::verdict::{self, Answer, Disk, Evidence, Flags, Loss, Verdict};
 use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::lmdb::LmdbBackend;
 use kvorum_disk::wal::Wal;
+use kvorum_disk::{Generation, RealFileSystem};
+use kvorum_node::restart::read_position;
+use kvorum_store::Member;
 
-use super::changes::{add_learner, at_urls, is_connected, promote, remove};
+use super::changes::{add_learner, at_urls, is_connected, normal_urls, promote, remove};
+use super::server_flags::ServerFlags;
 use super::waiting::{Hold, Waiting, require_quorum};
 use super::{PEER_URLS, initial_cluster, peer_urls};
 use crate::command::{Action, Command, EXIT_ERROR, EXIT_INTERRUPTED, EXIT_IO, Failure, Flag, Parsed};
@@ -24,11 +34,15 @@ use crate::ctl::global::Settings;
 use crate::ctl::probe::Roster;
 use crate::ctl::session;
 
-const DATA_DIR: Flag = Flag::text("data-dir", "the member's data directory, which also holds its log");
-const FOUNDERS: Flag =
-    Flag::text("founders", "name=URL of the members that form a new cluster if none answers; leave it out afterwards");
-const PROMOTE_FOR: Flag =
-    Flag::number("promote-for", "only promote the member, while this parent process lives; the command sets it itself");
+const DATA_DIR: Flag = Flag::text("data-dir", "the member's data directory");
+const FOUNDERS: Flag = Flag::text(
+    "founders",
+    "name=URL of the members that form a new cluster, once all of them have answered that they have no data",
+);
+const PROMOTE_FOR: Flag = Flag::number(
+    "promote-for",
+    "only add and promote the member, while this parent process lives; the command sets it itself",
+);
 
 pub const COMMAND: Command = Command {
     name: "start",
@@ -36,8 +50,8 @@ pub const COMMAND: Command = Command {
     about: "Start a member, and first add or replace it if it has no data",
     long: "Start a member. If it has no data, first ask the cluster at --endpoints: remove the member that had these peer URLs,\n\
            as soon as that costs no quorum, and add a learner. A second process promotes the learner once it has caught up.\n\n\
-           The server replaces this process. It gets --name, --data-dir and the --initial- flags after its own, so it can use\n\
-           neither --config-file nor --wal-dir.",
+           The server replaces this process. It gets --name, --data-dir and the --initial- flags after its own, so it cannot\n\
+           use --config-file.",
     examples: &[(
         "Join a cluster, or continue in it",
         "kvorumctl member start d --endpoints=10.0.0.1:2379 --peer-urls=http://10.0.0.4:2380 --data-dir=d.etcd -- kvorum",
@@ -50,6 +64,7 @@ pub const COMMAND: Command = Command {
 struct Local<'a> {
     name: &'a str,
     peer_urls: Vec<String>,
+    data_dir: &'a Path,
     places: MemberPaths,
     founders: &'a str,
 }
@@ -57,7 +72,8 @@ struct Local<'a> {
 enum Start {
     /// With its log, a member knows its cluster.
     Continue,
-    Found,
+    /// No cluster answers, so the server asks the other founders.
+    AskFounders,
     /// With this `--initial-cluster`.
     Join(String),
 }
@@ -70,8 +86,17 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     if data_dir.is_empty() {
         return Err(Failure::usage("member start needs --data-dir"));
     }
-    let places = MemberPaths::new(Path::new(data_dir), None);
-    let local = Local { name, peer_urls: peer_urls(parsed)?, places, founders: parsed.value(&FOUNDERS) };
+    let given = ServerFlags::new(server_flags.iter().map(|flag| flag.os_text().to_owned()).collect());
+    let places = MemberPaths::new(Path::new(data_dir), given.value("wal-dir").as_deref().map(Path::new));
+    let founders = parsed.value(&FOUNDERS);
+    let local = Local { name, peer_urls: peer_urls(parsed)?, data_dir: Path::new(data_dir), places, founders };
+    if given.value("config-file").is_some() && !matches!(disk(&local)?, Disk::Unread) {
+        let failure = Failure::usage("member start cannot start a server that has a configuration file");
+        return Err(
+            failure.with_detail("the server would ignore its flags, and use other data; give its settings as flags")
+        );
+    }
+
     let settings = Settings::read(parsed)?;
     if parsed.is_given(&PROMOTE_FOR) {
         return session::block_on(promote_for(&settings, &local, parsed.number(&PROMOTE_FOR)));
@@ -88,7 +113,11 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     // `existing` also keeps a member whose log has just vanished from forming a cluster of its own.
     let (members, state) = match start {
         Start::Continue => (local.peer_urls.iter().map(named).collect::<Vec<_>>().join(","), "existing"),
-        Start::Found => (local.founders.to_owned(), "new"),
+        Start::AskFounders => {
+            // A variable, because etcd and earlier releases refuse flags that they do not know.
+            command.env("KVORUM_WAIT_FOR_FOUNDERS", "true");
+            (local.founders.to_owned(), "new")
+        }
         Start::Join(members) => (members, "existing"),
     };
     command.args([format!("--initial-cluster={members}"), format!("--initial-cluster-state={state}")]);
@@ -96,47 +125,107 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
 }
 
 async fn prepare(settings: &Settings, local: &Local<'_>) -> Result<Start, Failure> {
-    if Wal::exists(&RealFileSystem, &local.places.wal).map_err(unreadable)? {
+    if verdict::decide(&evidence(local, None)?) == Verdict::Serve {
         return Ok(Start::Continue);
     }
+
     // The first process of a container ignores the signals that it does not handle.
     let interrupted = session::interrupted()?;
     let mut waiting = Waiting::begin(settings, Duration::ZERO)?;
+    let step = async |roster: &Roster| {
+        let has_served = roster.members.iter().any(|member| !member.client_urls.is_empty());
+        if local.founders.is_empty() || has_served {
+            make_place(settings, roster, local).await
+        } else {
+            Ok(Start::AskFounders)
+        }
+    };
     tokio::select! {
-        start = waiting.until(async |roster| make_place(settings, roster, local).await) => start,
+        start = waiting.until(step) => start,
         () = interrupted => Err(Failure::new(EXIT_INTERRUPTED, "interrupted before the member was started")),
     }
 }
 
 /// Makes at most one change in a round, so that all voters know of the new member when it asks them.
 async fn make_place(settings: &Settings, roster: &Roster, local: &Local<'_>) -> Result<Start, Hold> {
-    let has_served = roster.members.iter().any(|member| !member.client_urls.is_empty());
-    if !local.founders.is_empty() && !has_served {
-        return Ok(Start::Found);
-    }
     require_quorum(roster)?;
     let name = printable(local.name);
-    let Some(member) = at_urls(roster, &local.peer_urls) else {
-        if let Some(namesake) = roster.members.iter().find(|member| member.name == local.name) {
-            let text = format!("{name} is a member at other peer URLs: {}", printable(&namesake.peer_urls.join(",")));
-            return Err(Failure::usage(text).with_detail("to move it, use `member replace` with --peer-urls").into());
+    let evidence = evidence(local, Some(roster))?;
+    match verdict::decide(&evidence) {
+        Verdict::Serve => Ok(Start::Continue),
+        Verdict::Join { member_id, .. } => {
+            Ok(Start::Join(initial_cluster(local.name, MemberId(member_id.0), &roster.members)))
         }
-        add_learner(roster, &local.peer_urls).await?;
-        return Err(Hold::Wait(format!("the voters learn of {name}")));
+        Verdict::Add => {
+            if let Some(namesake) = roster.members.iter().find(|member| member.name == local.name) {
+                let text =
+                    format!("{name} is a member at other peer URLs: {}", printable(&namesake.peer_urls.join(",")));
+                return Err(Failure::usage(text)
+                    .with_detail("to move it, use `member replace` with --peer-urls")
+                    .into());
+            }
+            add_learner(roster, &local.peer_urls).await?;
+            Err(Hold::Wait(format!("the voters learn of {name}")))
+        }
+        Verdict::Replace(Loss::Everything { member, .. }) => {
+            let id = MemberId(member.id.0);
+            if roster.seen(id).is_some() || is_connected(settings, roster, id).await {
+                return Err(Hold::Wait(format!(
+                    "{name} has no data here, but still runs or is connected to other members"
+                )));
+            }
+            remove(settings, roster, id).await?;
+            Err(Hold::Wait(format!("{name} had lost its data, and is added again")))
+        }
+        verdict @ Verdict::Wait(_) => Err(Hold::Wait(verdict.explain(&evidence))),
+        verdict => Err(Failure::new(EXIT_ERROR, verdict.explain(&evidence)).into()),
+    }
+}
+
+/// The files are looked at after the roster was made. So a member that the roster shows as started has its log by then.
+fn evidence(local: &Local<'_>, roster: Option<&Roster>) -> Result<Evidence, Failure> {
+    let flags = Flags {
+        name: local.name.to_owned(),
+        data_dir: local.data_dir.to_owned(),
+        peer_urls: normal_urls(&local.peer_urls),
+        ..Flags::default()
     };
-    let id = MemberId(member.id);
-    if member.client_urls.is_empty() {
-        return Ok(Start::Join(initial_cluster(local.name, id, &roster.members)));
+    let mut evidence = Evidence::of_files(flags, disk(local)?);
+    if let Some(roster) = roster {
+        let members = roster.members.iter().map(|member| Member {
+            id: kvorum_api::MemberId(member.id),
+            name: member.name.clone(),
+            peer_urls: normal_urls(&member.peer_urls),
+            client_urls: member.client_urls.clone(),
+            is_learner: member.is_learner,
+        });
+        let cluster = PeerMembers { cluster_id: roster.cluster_id, members: members.collect() };
+        evidence.record("--endpoints".to_owned(), Answer::Cluster(cluster));
     }
-    if roster.seen(id).is_some() || is_connected(settings, roster, id).await {
-        return Err(Hold::Wait(format!("{name} has no data here, but still runs or is connected to other members")));
+    Ok(evidence)
+}
+
+/// The server reads the files, and judges them again.
+fn disk(local: &Local<'_>) -> Result<Disk, Failure> {
+    let places = &local.places;
+    if Wal::exists(&RealFileSystem, &places.wal).map_err(unreadable)? {
+        return Ok(Disk::Unread);
     }
-    if LmdbBackend::exists(&local.places.backend()).map_err(unreadable)? || local.places.database().exists() {
-        let text = format!("{} has a database, but no log", local.places.member.display());
-        return Err(Failure::new(EXIT_ERROR, text).with_detail("to replace the member, move that folder away").into());
+
+    // An interrupted first start leaves a database without entries.
+    let live = LmdbBackend::find_live(&places.backend()).map_err(unreadable)?;
+    let has_entries = |file: &Path| {
+        let position = Generation::open_read_only(file).ok().and_then(|database| read_position(&database).ok());
+        position.is_none_or(|position| position.consistent_index > LogIndex(0))
+    };
+    if live.is_some_and(|live| has_entries(&live.file)) || places.database().exists() {
+        return Ok(Disk::Unusable(format!(
+            "{} has a database, but no log is in {}. To replace the member, move that folder away",
+            places.member.display(),
+            places.wal.display()
+        )));
     }
-    remove(settings, roster, id).await?;
-    Err(Hold::Wait(format!("{name} had lost its data, and is added again")))
+    Ok(Disk::Empty)
 }
 
 fn unreadable(error: impl std::error::Error) -> Failure {
@@ -152,13 +241,17 @@ fn start_promoter() -> Result<(), Failure> {
     started.map(drop).map_err(|error| Failure::new(EXIT_ERROR, format!("cannot start a second process: {error}")))
 }
 
-/// Ends when the member votes, or its process has ended.
+/// Makes a place for a server that waits for one, and promotes it. Ends when the member votes, or its process has ended.
 async fn promote_for(settings: &Settings, local: &Local<'_>, server: i64) -> Result<(), Failure> {
     let step = async |roster: &Roster| {
         if i64::from(std::os::unix::process::parent_id()) != server {
             return Ok(());
         }
         require_quorum(roster)?;
+        if !local.founders.is_empty() && matches!(disk(local)?, Disk::Empty) {
+            make_place(settings, roster, local).await?;
+            return Err(Hold::Wait(format!("{} has not joined yet", printable(local.name))));
+        }
         match at_urls(roster, &local.peer_urls) {
             Some(member) if member.is_learner => promote(roster, MemberId(member.id)).await,
             _ => Ok(()),

@@ -1,8 +1,8 @@
 //! `member start`, `member retire` and `auth enable --add-root`: the commands that a supervisor repeats until they succeed.
 
-use kvorum_testkit::process::{Member, Program};
+use kvorum_testkit::process::{Member, Program, initial_cluster};
 use kvorum_testkit::tools;
-use kvorum_testkit::wait::until;
+use kvorum_testkit::wait::{LONG, run, until};
 
 use super::Site;
 
@@ -68,6 +68,10 @@ async fn nothing_starts_or_changes_in_doubt(program: Program) {
     site.run(&moved).check(128, &["m-3 is a member at other peer URLs"]);
 
     site.cluster.members[2].kill();
+    site.run(&format!("{line} --data-dir=empty -- false --config-file member.yml")).check(128, &["configuration file"]);
+    let log = site.cluster.members[2].folder().file("data/member/wal");
+    site.run(&format!("{line} --data-dir=empty -- echo -wal-dir {log}"))
+        .check(0, &["--initial-cluster-state=existing"]);
     std::fs::remove_dir_all(site.cluster.members[2].folder().join("data/member/wal")).expect("the member has a log");
     site.run(&format!("{line} -- false")).check(1, &["has a database, but no log"]);
     drop(site.spawn_until("member retire m-2", "the quorum needs 2 healthy voters"));
@@ -77,6 +81,35 @@ async fn nothing_starts_or_changes_in_doubt(program: Program) {
     drop(site.spawn_until(&format!("{line} --data-dir=empty -- false"), "no voter is healthy"));
     let founding = format!("{line} --data-dir=empty --founders=a=b -- echo");
     site.run(&founding).check(0, &["--initial-cluster=a=b --initial-cluster-state=new"]);
+}
+
+/// The member without data starts first, so `member start` finds no cluster, and leaves the decision to the server.
+#[test]
+#[ignore = "long"]
+fn a_founder_without_data_waits_for_its_cluster_and_is_then_replaced() {
+    run(async {
+        let kvorum = Program::new("m", &tools::kvorum());
+        let mut site = Site::start(&kvorum, 3, &[]).await;
+        site.cluster.client(0).put("key", "value").await;
+        site.cluster.agree().await;
+        let before = until_voters(&site, 3).await;
+        site.cluster.members.iter_mut().for_each(|member| _ = member.stop());
+
+        let founders = initial_cluster(&site.cluster.members);
+        let start = start_line(&site, &site.cluster.members[2]);
+        let line = format!("{start} --founders={founders} -- {}", kvorum.binary.display());
+        let [others @ .., empty] = &mut site.cluster.members[..] else { unreachable!("there are three") };
+        std::fs::remove_dir_all(empty.folder().join("data")).expect("the member has data");
+        empty.set_program(&tools::kvorumctl(), &line.split(' ').collect::<Vec<_>>());
+        empty.launch().expect("the tool starts");
+        empty.until_logged("it waits for an answer from").await;
+        assert!(!empty.folder().join("data").exists());
+
+        others.iter_mut().for_each(|member| member.launch().expect("it starts"));
+        empty.wait_until_ready(LONG).expect("it joins");
+        assert_ne!(until_voters(&site, 3).await, before);
+        assert_eq!(site.cluster.client(2).get("key").await.as_deref(), Some("value"));
+    });
 }
 
 async fn root_is_added_once(program: Program) {

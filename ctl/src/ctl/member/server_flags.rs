@@ -1,0 +1,46 @@
+//! Reads single settings from the command line and the variables that `member start` passes to the server.
+
+use std::ffi::OsString;
+
+/// The arguments after the name of the server.
+pub struct ServerFlags(Vec<OsString>);
+
+impl ServerFlags {
+    pub fn new(arguments: Vec<OsString>) -> Self {
+        Self(arguments)
+    }
+
+    /// The value of a flag that takes one, or else of its variable. `None` if it is empty.
+    pub fn value(&self, flag: &str) -> Option<String> {
+        let variable = flag.to_uppercase().replace('-', "_");
+        let of_variable = |prefix| std::env::var(format!("{prefix}{variable}")).ok().filter(|value| !value.is_empty());
+        let value = self.last_given(flag).or_else(|| of_variable("KVORUM_")).or_else(|| of_variable("ETCD_"));
+        value.filter(|value| !value.is_empty())
+    }
+
+    /// As in Go, a flag begins with one dash or two, and its value follows `=` or is the next argument.
+    fn last_given(&self, flag: &str) -> Option<String> {
+        let arguments: Vec<_> = self.0.iter().map(|argument| argument.to_string_lossy()).collect();
+        arguments.iter().enumerate().rev().find_map(|(position, argument)| {
+            let name = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'))?;
+            match name.strip_prefix(flag)? {
+                "" => arguments.get(position + 1).map(ToString::to_string),
+                rest => rest.strip_prefix('=').map(str::to_owned),
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_form_of_a_flag_is_read_and_the_last_counts() {
+        let value = |line: &str| ServerFlags::new(line.split(' ').map(OsString::from).collect()).last_given("wal-dir");
+        for line in ["--wal-dir log", "-wal-dir log", "--wal-dir=log", "--wal-dir=old --name a -wal-dir=log --debug"] {
+            assert_eq!(value(line).as_deref(), Some("log"), "{line}");
+        }
+        assert_eq!(value("--wal-directory=log wal-dir log"), None);
+    }
+}
