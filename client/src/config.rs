@@ -212,7 +212,7 @@ impl Config {
         self
     }
 
-    /// Whether a member that has no leader refuses calls and ends streams at once, instead of letting them wait
+    /// Whether a member that has no leader refuses calls and ends streams, instead of letting them wait
     /// (clientv3's `WithRequireLeader`). On by default, so that the client switches to another member. Does not apply
     /// to serializable reads and to maintenance of a single member.
     #[must_use]

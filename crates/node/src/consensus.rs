@@ -1,6 +1,7 @@
 //! Drives the `raft` crate and keeps its types and panics inside: entries and messages go in and out in etcd's form,
 //! messages that would make it panic are refused first, and election timeouts come from our seed.
 
+mod binding;
 mod confirmation;
 mod convert;
 mod fences;
@@ -150,6 +151,8 @@ pub struct Consensus {
     sent_commit_index: u64,
     /// Term and index of this follower's last acknowledgement.
     acknowledged: (u64, u64),
+    /// The last term whose leader has said that it takes proposals that are bound to its term.
+    bindable_term: Option<Term>,
 }
 
 impl Consensus {
@@ -210,6 +213,7 @@ impl Consensus {
             applied: parts.applied,
             sent_commit_index: 0,
             acknowledged: (0, 0),
+            bindable_term: None,
         };
         consensus.pending_changes.note_appended(&parts.entries);
         consensus.pending_changes.note_applied(parts.applied);
@@ -223,7 +227,14 @@ impl Consensus {
     /// or leadership is being transferred.
     pub fn propose(&mut self, requests: impl Iterator<Item = Bytes>) -> bool {
         let entries: Vec<Entry> = requests.map(|data| Entry { data, ..Entry::default() }).collect();
-        entries.is_empty() || self.propose_entries(entries)
+        if entries.is_empty() {
+            return true;
+        }
+        let is_taken = self.propose_entries(entries);
+        if is_taken {
+            self.bind_last_proposal();
+        }
+        is_taken
     }
 
     /// Proposes a `ConfChange` in etcd's encoding. Returns false if it does not decode or cannot be proposed now.
@@ -303,7 +314,12 @@ impl Consensus {
         let answers_this_leader = self.role() == Role::Leader && message.term == self.raw.raft.term;
         // Raft's own refusals (a stale term, an unknown peer) are normal and not reported.
         match kind {
+            MessageType::MsgPropose if self.is_for_other_leader(&message) => {}
             MessageType::MsgPropose => drop(self.step_proposal(message)),
+            MessageType::MsgHeartbeat => {
+                self.note_binding_offer(&message);
+                drop(self.raw.step(message));
+            }
             MessageType::MsgAppend => self.step_append(message),
             MessageType::MsgAppendResponse if answers_this_leader => self.step_append_response(message),
             MessageType::MsgHeartbeatResponse if answers_this_leader => {
@@ -353,9 +369,9 @@ impl Consensus {
     }
 
     /// The peer's process is known to have stopped: nothing listens on its port. If it was the leader, this member acts
-    /// as if it had heard no heartbeat for an election timeout: it votes for other candidates, and campaigns itself
-    /// after the random part of its own timeout. Raft is safe with any timing, so a false report costs no more than an
-    /// election that the other members refuse.
+    /// as if it had heard no heartbeat for an election timeout: it has no [live leader](Self::has_live_leader), votes for
+    /// other candidates, and campaigns itself after the random part of its own timeout. Raft is safe with any timing, so
+    /// a false report costs no more than a wait for the next heartbeat, and an election that the other members refuse.
     pub fn report_gone(&mut self, member_id: MemberId) {
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Follower && MemberId::from_wire(raft.leader_id) == Some(member_id) {
@@ -575,6 +591,13 @@ impl Consensus {
 
     pub fn leader(&self) -> Option<MemberId> {
         MemberId::from_wire(self.raw.raft.leader_id)
+    }
+
+    /// Whether this member leads, or has heard from its leader within an election timeout and since that leader was last
+    /// [reported gone](Self::report_gone).
+    pub fn has_live_leader(&self) -> bool {
+        let is_heard = self.leader().is_some() && self.raw.raft.election_elapsed < self.election_ticks;
+        self.role() == Role::Leader || is_heard
     }
 
     /// The member that leadership is being transferred to.

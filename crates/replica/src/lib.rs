@@ -9,14 +9,16 @@
 //!
 //! In reading order: [`raft`], [`machine`], [`shared`] between them; [`durable`], the order in which log, store and snapshot
 //! files are written; [`requests`] encodes what goes into the log, and [`proposals`] owns it until it is answered; `reads`
-//! and `leases` wait for a confirmed leader, whom other members reach by a [`leader_call`] or their [`renewer`]; [`stalls`]
-//! notices what makes no progress, and `handover` decides when a leader resigns for it; [`auto_compaction`] decides when
-//! history is compacted; [`restore`] makes the files of a member from a saved database.
+//! and `leases` wait for a confirmed leader, whom other members reach by a [`leader_call`] or their [`renewer`];
+//! [`failover`] says how long a member that has lost its leader expects the next one; [`stalls`] notices what makes no
+//! progress, and `handover` decides when a leader resigns for it; [`auto_compaction`] decides when history is compacted;
+//! [`restore`] makes the files of a member from a saved database.
 
 #![deny(clippy::disallowed_methods)]
 
 pub mod auto_compaction;
 pub mod durable;
+pub mod failover;
 mod forwarded;
 mod handover;
 pub mod leader_call;

@@ -34,6 +34,10 @@ pub const FORWARDED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Requests deferred while there is no leader; more are refused with "too many requests".
 pub const PROPOSALS_DEFERRED_MAX: usize = 5_000;
 
+/// Bytes of proposals that a member keeps while it waits for their entries, to repeat those that are lost with a leader.
+/// Further ones are proposed too, but refused with "too many requests" if they are lost.
+pub const PROPOSAL_COPIES_BYTES_MAX: usize = 64 * 1024 * 1024;
+
 /// Entries that a thread with other duties applies in one go; the rest is left to the apply thread.
 pub const ENTRIES_APPLIED_INLINE_MAX: usize = 1_000;
 

@@ -3,11 +3,15 @@
 //! 1. Raft refuses it, or defers it while there is no leader. Its data are nowhere else, so an error is [`NotExecuted`].
 //! 2. It is appended or forwarded, once. Its waiter stays in `Waiters` until the entry is applied. An error is
 //!    [`InDoubt`].
+//! 3. If it was bound to a term, and this member has applied an entry of a later term first, it is lost: no log will ever
+//!    commit it. Then it is in the first state again.
 
-use kvorum_api::EtcdError;
+use bytes::Bytes;
+use kvorum_api::{EtcdError, Term};
 use kvorum_base::clock::MemberTime;
 
-use crate::requests::RequestMap;
+use crate::limits::PROPOSAL_COPIES_BYTES_MAX;
+use crate::requests::{Proposal, RequestMap};
 
 /// Why a proposal was discarded. It will never be applied, so its client may send it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +49,26 @@ pub(crate) struct Proposed<W> {
     pub id: u64,
     pub deadline: MemberTime,
     pub waiter: W,
+    /// The only term in which it can be appended. `None` if this member cannot tell when it is lost.
+    pub term: Option<Term>,
+    /// What to propose again if it is lost. `None` if there was no room for the copy, or if its client has left.
+    pub copy: Option<Bytes>,
+}
+
+impl<W> Proposed<W> {
+    /// `term` is [`Consensus::proposal_term`](kvorum_node::Consensus::proposal_term) when consensus gets the request.
+    pub(crate) fn new(Proposal { id, data, deadline, waiter }: Proposal<W>, term: Option<Term>) -> Self {
+        Self { id, deadline, waiter, term, copy: term.map(|_| data) }
+    }
+
+    /// A proposal that any later leader may still append.
+    pub(crate) fn unbound(id: u64, deadline: MemberTime, waiter: W) -> Self {
+        Self { id, deadline, waiter, term: None, copy: None }
+    }
+
+    fn copy_bytes(&self) -> usize {
+        self.copy.as_ref().map_or(0, Bytes::len)
+    }
 }
 
 /// Requests that wait for their entries.
@@ -52,16 +76,21 @@ pub(crate) struct Waiters<W> {
     by_id: RequestMap<Proposed<W>>,
     /// No deadline is earlier.
     first_deadline: MemberTime,
+    copies_bytes: usize,
 }
 
 impl<W> Default for Waiters<W> {
     fn default() -> Self {
-        Self { by_id: RequestMap::default(), first_deadline: MemberTime::END }
+        Self { by_id: RequestMap::default(), first_deadline: MemberTime::END, copies_bytes: 0 }
     }
 }
 
 impl<W> Waiters<W> {
-    pub(crate) fn insert(&mut self, proposed: Proposed<W>) {
+    pub(crate) fn insert(&mut self, mut proposed: Proposed<W>) {
+        if self.copies_bytes + proposed.copy_bytes() > PROPOSAL_COPIES_BYTES_MAX {
+            proposed.copy = None;
+        }
+        self.copies_bytes += proposed.copy_bytes();
         self.first_deadline = self.first_deadline.min(proposed.deadline);
         self.by_id.insert(proposed.id, proposed);
     }
@@ -71,7 +100,9 @@ impl<W> Waiters<W> {
     }
 
     pub(crate) fn remove(&mut self, id: u64) -> Option<W> {
-        self.by_id.remove(&id).map(|proposed| proposed.waiter)
+        let proposed = self.by_id.remove(&id)?;
+        self.copies_bytes -= proposed.copy_bytes();
+        Some(proposed.waiter)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -82,11 +113,36 @@ impl<W> Waiters<W> {
     pub(crate) fn take_expired(&mut self, now: MemberTime) -> impl Iterator<Item = W> + use<W> {
         let mut expired = Vec::new();
         if self.first_deadline <= now {
-            expired.extend(self.by_id.extract_if(|_, proposed| proposed.deadline <= now));
-            expired.sort_unstable_by_key(|(id, _)| *id);
+            expired = self.take(|proposed| proposed.deadline <= now);
             self.first_deadline =
                 self.by_id.values().map(|proposed| proposed.deadline).min().unwrap_or(MemberTime::END);
         }
-        expired.into_iter().map(|(_, proposed)| proposed.waiter)
+        expired.into_iter().map(|proposed| proposed.waiter)
+    }
+
+    /// Removes the proposals that are bound to a term before `applied_term`, in the order of their ids.
+    pub(crate) fn take_lost(&mut self, applied_term: Term) -> Vec<Proposed<W>> {
+        self.take(|proposed| proposed.term.is_some_and(|term| term < applied_term))
+    }
+
+    /// Makes sure that none of the present proposals is taken for lost.
+    pub(crate) fn forget_terms(&mut self) {
+        self.by_id.values_mut().for_each(|proposed| proposed.term = None);
+        self.drop_copies(|_| true);
+    }
+
+    /// Makes sure that the proposals of some waiters are not repeated.
+    pub(crate) fn drop_copies(&mut self, mut is_meant: impl FnMut(&W) -> bool) {
+        for proposed in self.by_id.values_mut().filter(|proposed| is_meant(&proposed.waiter)) {
+            self.copies_bytes -= proposed.copy_bytes();
+            proposed.copy = None;
+        }
+    }
+
+    fn take(&mut self, is_meant: impl Fn(&Proposed<W>) -> bool) -> Vec<Proposed<W>> {
+        let mut taken: Vec<_> = self.by_id.extract_if(|_, proposed| is_meant(proposed)).map(|(_, one)| one).collect();
+        taken.sort_unstable_by_key(|proposed| proposed.id);
+        self.copies_bytes -= taken.iter().map(Proposed::copy_bytes).sum::<usize>();
+        taken
     }
 }

@@ -16,6 +16,7 @@ use self::changes::Change;
 use self::proposing::Admission;
 use self::transfers::Transfer;
 use crate::durable::{Append, Synced, Write};
+use crate::failover::LeaderContact;
 use crate::handover::Handover;
 use crate::leases::{LeaseKeeper, RemainingTimes};
 use crate::limits::UNSYNCED_BYTES_MAX;
@@ -95,6 +96,7 @@ pub struct Raft<W> {
     /// The time of the current step.
     now: MemberTime,
     leader: Option<MemberId>,
+    leader_contact: LeaderContact,
     /// The term in which this member is the leader.
     leading_term: Option<Term>,
     ticks_as_leader: u64,
@@ -125,6 +127,7 @@ impl<W> Raft<W> {
             work: Vec::new(),
             now: MemberTime::START,
             leader: None,
+            leader_contact: LeaderContact::AT_START,
             leading_term: None,
             ticks_as_leader: 0,
             restored_index: LogIndex::default(),
@@ -150,6 +153,7 @@ impl<W> Raft<W> {
             while self.run_round(now, shared, output) {}
             let awaited = [
                 self.reads.first_confirmed(),
+                self.index_that_reveals_losses(),
                 self.leases.as_ref().and_then(|leases| leases.awaited_index(&self.consensus)),
             ];
             if shared.report_when_applied(awaited.into_iter().flatten().min()) {
@@ -184,6 +188,7 @@ impl<W> Raft<W> {
     /// Runs one round. Returns false if nothing was left to do.
     fn run_round(&mut self, now: MemberTime, shared: &SharedReplica<W>, output: &mut RaftOutput<W>) -> bool {
         self.track_leader(now, shared, output);
+        self.take_back_lost(shared, output);
         self.propose_kept(now, output);
         self.propose_changes(now, output);
         self.advance_transfers(now, output);
@@ -193,7 +198,7 @@ impl<W> Raft<W> {
         }
         let mut made_progress = false;
         while let Some(persist) = self.consensus.poll_persist() {
-            self.queue_write(persist);
+            self.queue_write(persist, shared);
             made_progress = true;
         }
         if let Some(leases) = &mut self.leases {
@@ -211,9 +216,11 @@ impl<W> Raft<W> {
         made_progress
     }
 
-    fn queue_write(&mut self, persist: Persist) {
+    fn queue_write(&mut self, persist: Persist, shared: &SharedReplica<W>) {
         if let Some(position) = &persist.snapshot {
             self.restored_index = position.index;
+            // The snapshot may contain proposals of this member, whose entries it will never see.
+            shared.waiters().forget_terms();
         }
         let separate = match self.writes.last_mut() {
             Some(last) => last.absorb(persist),
@@ -337,6 +344,7 @@ impl<W> Raft<W> {
             self.leases = leading_term.map(|_| LeaseKeeper::new(now, &self.consensus, self.config));
             self.work.push(leading_term.map_or(Work::StepDown, |term| Work::BecomeLeader { term }));
         }
+        self.leader_contact = self.leader_contact.next(now, &self.consensus, self.config.election_timeout);
         if self.leader != self.consensus.leader() {
             self.leader = self.consensus.leader();
             output.leader_changed = true;
@@ -412,6 +420,11 @@ impl<W> Raft<W> {
     /// Why this member has not been able to take writes for a while, as of the last tick.
     pub fn stuck(&self) -> Option<Stuck> {
         self.stalls.stuck(&self.config)
+    }
+
+    /// As of the last step.
+    pub fn leader_contact(&self) -> LeaderContact {
+        self.leader_contact
     }
 
     pub fn config(&self) -> &ReplicaConfig {

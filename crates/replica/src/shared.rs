@@ -37,7 +37,7 @@ pub(crate) enum Decision {
 struct Feedback {
     applied: LogIndex,
     decisions: Vec<Decision>,
-    /// Raft has reads or renewals that wait until this index is applied.
+    /// Raft has reads, renewals or lost proposals that wait until this index is applied.
     awaited_index: Option<LogIndex>,
 }
 
@@ -87,6 +87,11 @@ impl<W> SharedReplica<W> {
     /// The number of requests that wait for their entries.
     pub fn expected(&self) -> usize {
         self.waiters().len()
+    }
+
+    /// Makes sure that requests whose clients have left are not proposed again if they are lost with a leader.
+    pub fn abandon(&self, has_left: impl FnMut(&W) -> bool) {
+        self.waiters().drop_copies(has_left);
     }
 
     /// Hands work to the machine. The caller holds raft's lock, which keeps the order.

@@ -20,8 +20,8 @@ use crate::front::services::lease;
 use crate::front::services::parts::Parts;
 use crate::front::services::watch::{Watch, WatchStreams};
 use crate::front::services::{auth, cluster, election, health, keys, lock, maintenance, range_stream, snapshot};
-use crate::front::thread::CallContext;
-use crate::front::transport::{Call, MessageReader, Responder, Status, add_wait, deadline_reached};
+use crate::front::thread::{CallContext, LeaderCheck};
+use crate::front::transport::{BufferedBytesGuard, Call, MessageReader, Responder, Status, add_wait, deadline_reached};
 use crate::member::core::Core;
 use crate::member::hashes::HashTurns;
 use crate::member::task_waits;
@@ -60,7 +60,7 @@ impl Dispatcher {
         }
     }
 
-    /// Checks who is calling, then dispatches the call.
+    /// Checks whether this member can serve a unary call and who is calling, then dispatches the call.
     fn authorize(self: &Rc<Self>, mut call: Call, message: Bytes, respond: Responder) {
         // A member that has lost its files knows no leader, and an operator must log in there to save its data.
         if call.method == M::Authenticate && self.context.core.status.is_isolated() {
@@ -69,6 +69,32 @@ impl Dispatcher {
         if let Some(error) = refusal(&self.context.core, &call) {
             return self.context.replies.fail(call.method, respond, error);
         }
+        match LeaderCheck::of(&self.context.core, &call) {
+            LeaderCheck::Passed => self.identify(call, message, respond),
+            LeaderCheck::Undecided => self.hold(call, message, respond),
+            LeaderCheck::Failed => self.context.replies.fail(call.method, respond, EtcdError::NoLeader),
+        }
+    }
+
+    /// Keeps a call until the election has ended. Its request counts towards the bytes that its connection may buffer.
+    #[cold]
+    fn hold(self: &Rc<Self>, call: Call, message: Bytes, mut respond: Responder) {
+        let held_bytes = BufferedBytesGuard::new(respond.buffered(), message.len());
+        let this = Rc::clone(self);
+        tokio::task::spawn_local(async move {
+            let CallContext { core, replies, .. } = &*this.context;
+            let check = respond.unless_canceled(LeaderCheck::after_election(core, &call)).await;
+            drop(held_bytes);
+            match check {
+                Some(LeaderCheck::Passed) => this.identify(call, message, respond),
+                Some(_) => replies.fail(call.method, respond, EtcdError::NoLeader),
+                None => replies.fail(call.method, respond, Status::new(Code::Canceled, "context canceled")),
+            }
+        });
+    }
+
+    /// Checks who is calling, then dispatches the call.
+    fn identify(self: &Rc<Self>, call: Call, message: Bytes, respond: Responder) {
         if !self.context.callers.is_checked(&call.credentials) || matrix::row(call.method).0 == RequiredIdentity::Open {
             return self.dispatch(call, message, respond);
         }
@@ -217,7 +243,9 @@ impl Dispatcher {
         if self.context.core.status.is_learner() && !matches!(call.method, M::Snapshot | M::HealthWatch) {
             return respond.fail(&EtcdError::NotSupportedForLearner.into());
         }
-        if lacks_leader(&self.context.core, &call) {
+        // A stream need not wait for an election: it ends by itself if no leader comes.
+        let core = &self.context.core;
+        if is_turned_away(core, &call) || LeaderCheck::of(core, &call) == LeaderCheck::Failed {
             return respond.fail(&EtcdError::NoLeader.into());
         }
         messages.count_in(&self.context.core.metrics, call.method);
@@ -275,24 +303,24 @@ fn status_of(method: GrpcMethod, status: Status) -> Status {
     }
 }
 
-/// Why this member cannot serve a unary call at the moment: it is a learner, or the client requires a leader and there
-/// is none. Learners serve serializable ranges, see [`Kv`].
+/// Why this member cannot serve a unary call at the moment: it is a learner, or it refuses clients.
+/// Learners serve serializable ranges, see [`Kv`].
 fn refusal(core: &Core, call: &Call) -> Option<EtcdError> {
     if core.status.is_learner() && !(tells_state(call.method) || call.method == M::Range) {
         return Some(EtcdError::NotSupportedForLearner);
     }
-    lacks_leader(core, call).then_some(EtcdError::NoLeader)
+    is_turned_away(core, call).then_some(EtcdError::NoLeader)
 }
 
-/// Whether a call fails for lack of a leader. A member whose cluster was replaced serves only what an operator needs to
-/// see its state and to save its data.
-fn lacks_leader(core: &Core, call: &Call) -> bool {
+/// Whether a call fails because the member refuses clients: its cluster was replaced, or it has lost its files. Such a
+/// member serves only what an operator needs to see its state and to save its data.
+fn is_turned_away(core: &Core, call: &Call) -> bool {
     let is_for_operators = || match call.method {
         M::HealthWatch | M::Snapshot => true,
         M::Authenticate => core.status.is_isolated(),
         method => tells_state(method),
     };
-    core.leader().is_none() && (call.require_leader || (core.lifecycle.refuses_clients() && !is_for_operators()))
+    core.leader().is_none() && core.lifecycle.refuses_clients() && !is_for_operators()
 }
 
 /// The calls of `kvorumctl why`, which work before the member is ready, and with a password instead of a login.

@@ -2,6 +2,7 @@
 //! thread: other threads reach it only through its [`mailbox`](crate::member::mailbox) and the watch publisher.
 //!
 //! - [`callers`] identifies callers and checks their permissions.
+//! - [`leader_wait`] holds calls that require a leader during an election.
 //! - [`proposals`] and [`reads`] gather the writes and linearizable reads of one turn of the event loop, and keep them until
 //!   raft answers. The [`flush_signal`] tells that there are some.
 //! - [`replies`] ends calls and counts them ([`ended_call`]); [`streams`] sends the responses of streaming calls.
@@ -10,6 +11,7 @@
 mod callers;
 mod ended_call;
 mod flush_signal;
+mod leader_wait;
 mod proposals;
 mod reader_pool;
 mod reads;
@@ -24,6 +26,7 @@ use crate::member::core::Core;
 
 pub use callers::Callers;
 pub use flush_signal::FlushSignal;
+pub use leader_wait::LeaderCheck;
 pub use proposals::{Proposals, raise_no_space};
 pub use reader_pool::{on_reader_pool, read_status, timed_read};
 pub use reads::{Reads, linearize};

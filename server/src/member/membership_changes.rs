@@ -200,7 +200,8 @@ pub fn transfer_leadership_before_stop(core: &Core) {
     while transfer.try_recv() == Err(oneshot::error::TryRecvError::Empty) && std::time::Instant::now() < deadline {
         std::thread::sleep(SHUTDOWN_CHECK);
     }
-    // Other members keep forwarding requests to this one until they learn about the new leader. It passes them on.
+    // Other members keep forwarding requests to this one until they learn about the new leader. It passes on
+    // those that are not bound to its term, which nobody would repeat.
     std::thread::sleep(FORWARDING_TIME);
 }
 

@@ -31,6 +31,8 @@ pub enum Bug {
     RenewalByFollower,
     /// Forwarded proposals are sent twice.
     ProposalSentTwice,
+    /// Forwarded proposals lose the term that they are bound to, but their proposers still repeat them.
+    ProposalOutlivesTerm,
     /// A watch that resumes at another member starts one revision late.
     WatchResumesLate,
     /// A watch that resumes at another member repeats a revision.
@@ -88,7 +90,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 40] = [
+    pub const ALL: [Self; 41] = [
         Self::VoteNotPersisted,
         Self::AckBeforeSync,
         Self::LeaderCountsItself,
@@ -102,6 +104,7 @@ impl Bug {
         Self::LeaseClockAhead,
         Self::RenewalByFollower,
         Self::ProposalSentTwice,
+        Self::ProposalOutlivesTerm,
         Self::WatchResumesLate,
         Self::WatchRepeats,
         Self::GoneMembersVote,

@@ -173,9 +173,13 @@ fn check_header(message: &raftpb::Message) -> Result<MessageType, InvalidMessage
     }
     let message_term = message.term.unwrap_or(0);
     // Only requests that are forwarded to the leader carry no term. Raft would panic when it replies to any other
-    // message without one.
-    let is_forwarded = matches!(kind, MessageType::MsgPropose | MessageType::MsgReadIndex);
-    if is_forwarded != (message_term == 0) {
+    // message without one. A proposal has a term if it is bound to that term.
+    let is_term_valid = match kind {
+        MessageType::MsgPropose => true,
+        MessageType::MsgReadIndex => message_term == 0,
+        _ => message_term != 0,
+    };
+    if !is_term_valid {
         return Err(InvalidMessage::Term { kind: message.r#type(), term: message_term });
     }
     Ok(kind)

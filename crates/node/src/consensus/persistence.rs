@@ -6,7 +6,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::convert::{from_raft_conf_state, from_raft_entry, from_raft_message};
 use super::pending_changes::PendingChanges;
-use super::{Consensus, HardState, LogEntry, Persist, SnapshotPosition, fences};
+use super::{Consensus, HardState, LogEntry, Persist, SnapshotPosition, binding, fences};
 
 /// One batch of raft's output. Its messages may be sent once everything up to `number` is durable.
 pub(super) struct Unpersisted {
@@ -114,6 +114,7 @@ impl Consensus {
         message.commit = message.commit.min(self.announced_commit_index().0);
         if message.msg_type == MessageType::MsgHeartbeat {
             message.context = self.rounds.context();
+            binding::offer(message);
         }
     }
 

@@ -532,7 +532,7 @@ fn messages_that_would_make_the_raft_crate_panic_are_refused() {
         message(Kind::MsgHup),
         raftpb::Message { term: None, ..message(Kind::MsgProp) },
         raftpb::Message { term: None, ..message(Kind::MsgReadIndex) },
-        raftpb::Message { entries: vec![entry(0, 0)], ..message(Kind::MsgProp) },
+        raftpb::Message { entries: vec![entry(0, 0)], ..message(Kind::MsgReadIndex) },
         raftpb::Message { term: Some(0), ..message(Kind::MsgVote) },
         raftpb::Message { term: None, ..message(Kind::MsgAppResp) },
         raftpb::Message { term: Some(u64::MAX), ..message(Kind::MsgTimeoutNow) },

@@ -85,7 +85,9 @@ impl<W> Raft<W> {
                 Turn::Refuse(error) => change.discard(NotExecuted::Refused(error), output),
                 Turn::Propose => {
                     let deadline = change.deadline;
-                    self.admission.proposed.extend(change.caller.map(|(id, waiter)| Proposed { id, deadline, waiter }));
+                    // A change is never repeated: its caller checked it against the cluster as it was under that leader.
+                    let proposed = change.caller.map(|(id, waiter)| Proposed::unbound(id, deadline, waiter));
+                    self.admission.proposed.extend(proposed);
                     self.pass_to_consensus(change.message, output);
                 }
             }

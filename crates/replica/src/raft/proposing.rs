@@ -1,7 +1,7 @@
-//! Admits proposals, keeps them while there is no leader, and gives each to consensus at most once. Only this module and
-//! `changes` answer [`NotExecuted`].
+//! Admits proposals, keeps them while there is no live leader, and gives each to consensus once, or again if it is certainly
+//! lost. Only this module and `changes` answer [`NotExecuted`].
 
-use kvorum_api::{LogIndex, MemberId, raftpb};
+use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Role;
 
@@ -11,6 +11,7 @@ use crate::forwarded::ForwardedMessages;
 use crate::limits::{COMMIT_APPLY_GAP_MAX, COMMIT_APPLY_GAP_PRIORITY_MAX, PROPOSALS_DEFERRED_MAX};
 use crate::proposals::{NotExecuted, Proposed};
 use crate::requests::{self, Proposal};
+use crate::shared::SharedReplica;
 
 /// The proposals that raft's half owns.
 pub(super) struct Admission<W> {
@@ -20,13 +21,21 @@ pub(super) struct Admission<W> {
     forwarded: ForwardedMessages,
     /// Requests that were given to consensus in this step.
     pub(super) proposed: Vec<Proposed<W>>,
+    /// No proposal that waits for its entry is bound to an earlier term.
+    oldest_term: Term,
     /// This member stops, or was removed.
     pub(super) is_closed: bool,
 }
 
 impl<W> Default for Admission<W> {
     fn default() -> Self {
-        Self { deferred: Vec::new(), forwarded: ForwardedMessages::default(), proposed: Vec::new(), is_closed: false }
+        Self {
+            deferred: Vec::new(),
+            forwarded: ForwardedMessages::default(),
+            proposed: Vec::new(),
+            oldest_term: Term::default(),
+            is_closed: false,
+        }
     }
 }
 
@@ -79,6 +88,14 @@ impl<W> Raft<W> {
         self.admission.deferred.len()
     }
 
+    /// Whether requests wait for a leader, or may turn out to be lost with the last one. Then the host should report the
+    /// clients that have left, to [`Self::withdraw`] and [`SharedReplica::abandon`].
+    pub fn may_propose_later(&self) -> bool {
+        let is_changing_leader =
+            !self.consensus.has_live_leader() || self.admission.oldest_term < self.consensus.term();
+        is_changing_leader || self.held_requests() > 0
+    }
+
     /// A peer refused a message because its sender was removed from the cluster. Returns whether this member must stop:
     /// it also passes on messages in the names of others.
     pub fn handle_removal_notice(&mut self, sender: MemberId) -> bool {
@@ -97,7 +114,7 @@ impl<W> Raft<W> {
     pub(super) fn can_propose(&self) -> bool {
         match self.consensus.role() {
             Role::Leader => self.consensus.transferee().is_none() && !self.consensus.is_leaving_one_voter(),
-            _ => self.consensus.leader().is_some() && !self.consensus.is_removal_pending(),
+            _ => self.consensus.has_live_leader() && !self.consensus.is_removal_pending(),
         }
     }
 
@@ -129,12 +146,47 @@ impl<W> Raft<W> {
         }
         self.discard(|proposal| proposal.deadline <= now, NotExecuted::Expired, output);
         let Admission { deferred, proposed, .. } = &mut self.admission;
-        if self.consensus.propose(deferred.iter_mut().map(|proposal| std::mem::take(&mut proposal.data))) {
+        let term = self.consensus.proposal_term();
+        if self.consensus.propose(deferred.iter().map(|proposal| proposal.data.clone())) {
             let awaited = deferred.drain(..).filter(|proposal| proposal.id != 0);
-            proposed.extend(awaited.map(|Proposal { id, deadline, waiter, .. }| Proposed { id, deadline, waiter }));
+            proposed.extend(awaited.map(|proposal| Proposed::new(proposal, term)));
         } else {
             self.discard(|_| true, NotExecuted::NoLeader, output);
         }
+    }
+
+    /// Takes back the proposals that were lost with a leader, so that the next leader gets them. The machine removes a waiter
+    /// before it reports the entry as applied, so a proposal that still waits is not among the applied entries.
+    pub(super) fn take_back_lost(&mut self, shared: &SharedReplica<W>, output: &mut RaftOutput<W>) {
+        let Some(applied_term) = self.newer_term_at(self.consensus.applied_index()) else { return };
+        self.admission.oldest_term = applied_term;
+        let lost = shared.waiters().take_lost(applied_term);
+
+        let mut requests = Vec::new();
+        for Proposed { id, deadline, waiter, copy, .. } in lost {
+            match copy {
+                _ if self.admission.is_closed => output.not_executed.push((waiter, NotExecuted::NoLeader)),
+                Some(data) => requests.push(Proposal { id, data, deadline, waiter }),
+                None => output.not_executed.push((waiter, NotExecuted::Overloaded)),
+            }
+        }
+        // They arrived before the requests that have waited for the new leader.
+        self.admission.deferred.splice(..0, requests);
+    }
+
+    /// A committed entry that shows which proposals are lost, once it is applied.
+    pub(super) fn index_that_reveals_losses(&self) -> Option<LogIndex> {
+        let committed = self.consensus.commit_index();
+        self.newer_term_at(committed).map(|_| committed)
+    }
+
+    /// The term of an entry, if proposals that wait for their entries may be bound to an earlier one.
+    fn newer_term_at(&self, index: LogIndex) -> Option<Term> {
+        let oldest_term = self.admission.oldest_term;
+        if oldest_term == self.consensus.term() {
+            return None;
+        }
+        self.consensus.term_of_entry(index).filter(|term| *term > oldest_term)
     }
 
     pub(super) fn discard_expired(&mut self, now: MemberTime, output: &mut RaftOutput<W>) {

@@ -6,6 +6,7 @@ use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::{HardState, LeaseTimers, Start};
 use kvorum_replica::durable::Write;
+use kvorum_replica::requests::Proposal;
 use kvorum_replica::{RaftOutput, SharedReplica};
 
 /// The index of the database, which the read waits for too.
@@ -83,4 +84,41 @@ fn a_database_that_the_member_has_or_that_a_former_leader_sent_is_not_installed(
         assert_eq!(output.messages.first().map(raftpb::Message::index), (index == INDEX).then_some(INDEX));
         assert_eq!(member.raft.consensus().commit_index(), LogIndex(INDEX));
     }
+}
+
+/// The database may contain the write, although no entry has told the member so.
+#[test]
+fn a_write_that_a_database_overtakes_is_not_repeated() {
+    let conf_state = raftpb::ConfState { voters: vec![1, 2, 3], ..raftpb::ConfState::default() };
+    let mut member = Member::new(Start::Restart {
+        hard_state: HardState { term: Term(2), vote: Some(MemberId(2)), commit: LogIndex(0) },
+        conf_state: conf_state.clone(),
+        snapshot: Default::default(),
+        entries: Vec::new(),
+        applied: LogIndex(0),
+    });
+    let proposal_terms = |output: RaftOutput<_>| -> Vec<u64> {
+        assert!(output.not_executed.is_empty());
+        output.messages.iter().filter(|one| one.r#type() == MessageType::MsgProp).map(raftpb::Message::term).collect()
+    };
+    let heartbeat = raftpb::Message { log_term: Some(2), ..from_leader(MessageType::MsgHeartbeat, 0) };
+    member.step(|raft, output| raft.handle_message(heartbeat, output));
+    let write = Proposal { id: 9, data: "write".into(), deadline: MemberTime::from_millis(7_000), waiter: 0 };
+    assert_eq!(proposal_terms(member.step(|raft, output| raft.propose(std::iter::once(write), output))), [2]);
+
+    let metadata = raftpb::SnapshotMetadata { conf_state: Some(conf_state), index: Some(INDEX), term: Some(3) };
+    let snapshot = Some(raftpb::Snapshot { metadata: Some(metadata), data: None });
+    let message = raftpb::Message { snapshot, term: Some(3), ..from_leader(MessageType::MsgSnap, 0) };
+    let Member { raft, shared, .. } = &mut member;
+    let mut output = RaftOutput::default();
+    let taken = raft.step(MemberTime::START, shared, &mut output, |raft, output| raft.handle_message(message, output));
+    taken.expect("raft continues");
+    let number = raft.take_writes()[0].persist().number;
+    let synced =
+        raft.step(MemberTime::START, shared, &mut output, |raft, _| raft.consensus_mut().handle_persisted(number));
+    synced.expect("raft continues");
+
+    assert_eq!(raft.consensus().applied_index(), LogIndex(INDEX));
+    assert!(proposal_terms(output).is_empty());
+    assert_eq!(shared.expected(), 1);
 }

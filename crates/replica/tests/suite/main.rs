@@ -4,6 +4,7 @@ mod catching_up;
 mod cluster;
 mod databases;
 mod durable;
+mod failover;
 mod handover;
 mod leases;
 mod membership;

@@ -59,9 +59,9 @@ impl<T> Proposals<T> {
         self.waiting.borrow_mut().remove(slot)
     }
 
-    /// Withdraws the proposals of canceled calls, if they still wait for a leader.
+    /// Withdraws the proposals of canceled calls, if they wait for a leader or may have been lost with one.
     pub fn withdraw(&self, is_canceled: impl Fn(&mut T) -> bool) {
-        if self.core.raft().held_requests() == 0 {
+        if !self.core.raft().may_propose_later() {
             return;
         }
         let mut waiting = self.waiting.borrow_mut();
@@ -71,7 +71,7 @@ impl<T> Proposals<T> {
             Waiter::Slot { worker, slot } => *worker == self.worker && canceled.contains(slot),
             _ => false,
         };
-        self.core.with_raft(|raft, _, output| raft.withdraw(has_left, output));
+        self.core.with_raft(|raft, _, output| self.core.withdraw(raft, has_left, output));
     }
 }
 

@@ -16,7 +16,7 @@ pub struct Call {
     /// The authenticated caller, once identified. `None` before that, for anonymous callers, and while authentication
     /// is disabled.
     pub identity: Option<Identity>,
-    /// The client sent the metadata `hasleader: true`: fail immediately while there is no leader.
+    /// The client sent the metadata `hasleader: true`: fail if the member neither has a leader nor expects one.
     pub require_leader: bool,
     /// The client's address.
     pub client: Option<SocketAddr>,

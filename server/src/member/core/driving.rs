@@ -46,6 +46,19 @@ impl Core {
         }
     }
 
+    /// Keeps the requests of clients that have left from going to a later leader.
+    pub fn withdraw(
+        &self,
+        raft: &mut Raft<Waiter>,
+        has_left: impl Fn(&Waiter) -> bool,
+        output: &mut RaftOutput<Waiter>,
+    ) {
+        raft.withdraw(&has_left, output);
+        if raft.may_propose_later() {
+            self.shared.abandon(&has_left);
+        }
+    }
+
     /// Passes messages from a peer to raft, in order. If one shows that data was lost, returns its sender
     /// and the loss.
     pub fn receive(&self, messages: Vec<raftpb::Message>) -> Option<(MemberId, DataLoss)> {
@@ -112,7 +125,7 @@ impl Core {
         raft.note_database_backlog(self.backend.backlog_bytes());
         raft.step(now, &self.shared, output, |raft, output| act(raft, now, output))?;
         let consensus = raft.consensus();
-        self.status.update(consensus);
+        self.status.update(consensus, raft.leader_contact());
         self.records.timeline.note(
             moment,
             &[
@@ -140,7 +153,7 @@ impl Core {
         self.backend.note_tick(self.reader.applied_index());
         let root = (self.reader.auth_generation() != 0).then(|| self.reader.auth().revision());
         self.with_raft(|raft, now, output| {
-            raft.withdraw(|waiter| matches!(waiter, Waiter::Channel(sender) if sender.is_closed()), output);
+            self.withdraw(raft, |waiter| matches!(waiter, Waiter::Channel(sender) if sender.is_closed()), output);
             raft.note_database_commit(self.backend.running_commit());
             // The clock rounds down. Without this correction, a lease renewed late in a millisecond could expire a
             // fraction of a millisecond too early.

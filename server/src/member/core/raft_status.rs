@@ -7,6 +7,7 @@ use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Consensus;
 use kvorum_peer::metrics::RecentEvents;
+use kvorum_replica::failover::LeaderContact;
 use tokio::sync::watch;
 
 pub struct RaftStatus {
@@ -22,6 +23,9 @@ pub struct RaftStatus {
     is_isolated: AtomicBool,
     /// For tasks that wait for a change.
     leader_seen: watch::Sender<Option<MemberId>>,
+    leader_contact: watch::Sender<LeaderContact>,
+    /// Whether `leader_contact` is `Present`. Calls and steps read this, which takes no lock.
+    has_live_leader: AtomicBool,
     /// When the current leader was first seen.
     leader_elected_milliseconds: AtomicU64,
     /// When the last leader was lost; `u64::MAX` while there is one.
@@ -46,6 +50,8 @@ impl Default for RaftStatus {
             is_learner: AtomicBool::new(false),
             is_isolated: AtomicBool::new(false),
             leader_seen: watch::Sender::new(None),
+            leader_contact: watch::Sender::new(LeaderContact::AT_START),
+            has_live_leader: AtomicBool::new(false),
             leader_elected_milliseconds: AtomicU64::new(0),
             leader_lost_milliseconds: AtomicU64::new(0),
             transfers: RecentEvents::default(),
@@ -59,11 +65,32 @@ impl Default for RaftStatus {
 
 impl RaftStatus {
     /// Updates the status. The caller holds raft's lock.
-    pub fn update(&self, consensus: &Consensus) {
+    pub fn update(&self, consensus: &Consensus, contact: LeaderContact) {
         self.term.store(consensus.durable_term().0, Ordering::Relaxed);
         self.leader.store(MemberId::to_wire(consensus.leader()), Ordering::Relaxed);
+        // After the leader, which the tasks that this wakes will read.
+        self.set_leader_contact(contact);
         self.commit_index.store(consensus.commit_index().0, Ordering::Relaxed);
         self.is_alone.store(consensus.is_single_voter(), Ordering::Relaxed);
+    }
+
+    fn set_leader_contact(&self, contact: LeaderContact) {
+        if self.leader_contact() != contact {
+            self.leader_contact.send_replace(contact);
+            self.has_live_leader.store(contact == LeaderContact::Present, Ordering::Release);
+        }
+    }
+
+    pub fn leader_contact(&self) -> LeaderContact {
+        if self.has_live_leader.load(Ordering::Acquire) {
+            LeaderContact::Present
+        } else {
+            *self.leader_contact.borrow()
+        }
+    }
+
+    pub fn watch_leader_contact(&self) -> watch::Receiver<LeaderContact> {
+        self.leader_contact.subscribe()
     }
 
     pub fn term(&self) -> Term {

@@ -1,6 +1,7 @@
 //! Members on disks and connections that are slow, or that stall and resume: one staged fault in each test.
 
 mod disks;
+mod failover;
 mod leases;
 mod long_work;
 mod messages;

@@ -66,6 +66,12 @@ fn check_commit(commit: u64, last: u64) -> Result<(), String> {
     Ok(())
 }
 
+/// Go's leader does not offer to take proposals that are bound to its term, so none that is lost with it is repeated.
+pub fn offer_no_binding(messages: &mut [Message]) {
+    let heartbeats = messages.iter_mut().filter(|message| message.r#type() == MessageType::MsgHeartbeat);
+    heartbeats.for_each(|heartbeat| heartbeat.log_term = Some(0));
+}
+
 /// Go's leader sends every new commit index to all members at once, in an append without entries.
 pub fn send_commit_index(running: &mut Running, messages: &mut Vec<Message>) {
     let consensus = running.raft.consensus();

@@ -22,6 +22,7 @@ impl World {
     pub(super) fn send(&mut self, machine: usize, mut messages: Vec<Message>) -> Result<(), Violation> {
         if self.machines[machine].is_go {
             go_member::send_commit_index(self.running(machine), &mut messages);
+            go_member::offer_no_binding(&mut messages);
         }
         self.plant_in_sent(machine, &mut messages);
         for message in messages {

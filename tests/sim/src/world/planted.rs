@@ -46,6 +46,9 @@ impl World {
         match bug {
             Bug::AppendsJoinedBlindly => *messages = merge_blindly(std::mem::take(messages)),
             Bug::ProposalSentTwice => messages.extend(of_type(MessageType::MsgProp).cloned().collect::<Vec<_>>()),
+            Bug::ProposalOutlivesTerm => {
+                messages.iter_mut().filter(|one| one.r#type() == MessageType::MsgProp).for_each(|one| one.term = None);
+            }
             Bug::GoneMembersVote => messages.iter().for_each(|message| self.vote_for_gone(machine, message)),
             Bug::ApplyOutrunsLog if running.writing.is_some() => {
                 // Messages to other members wait for the sync; only the member itself runs ahead.

@@ -58,6 +58,7 @@ planted! {
     lease_timers_that_run_ahead => LeaseClockAhead, "lease not early";
     a_follower_that_answers_renewals => RenewalByFollower, "lease not early";
     a_proposal_sent_twice => ProposalSentTwice, "writes are applied at most once";
+    a_proposal_that_outlives_its_term => ProposalOutlivesTerm, "writes are applied at most once";
     a_watch_that_resumes_late => WatchResumesLate, "watch reliable";
     a_watch_that_repeats => WatchRepeats, "watch unique and ordered";
     votes_of_members_that_are_gone => GoneMembersVote, "a majority elects", Crashes;
