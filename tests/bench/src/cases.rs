@@ -19,6 +19,7 @@ mod h2load;
 mod heavy_client;
 mod keepalive;
 mod kubernetes;
+mod kubernetes_failover;
 mod large;
 mod large_delete;
 mod large_kubernetes;
@@ -114,5 +115,11 @@ pub const ALL: &[Case] = &[
 ];
 
 /// Cases that run only if `--only` names them: etcd cannot run the first two, and the others take long.
-pub const BY_NAME: &[Case] =
-    &[consoles::HUNDRED, consoles::LARGE_STORE, growth::CASE, large_kubernetes::STEADY, large_kubernetes::JOIN];
+pub const BY_NAME: &[Case] = &[
+    consoles::HUNDRED,
+    consoles::LARGE_STORE,
+    growth::CASE,
+    large_kubernetes::STEADY,
+    large_kubernetes::JOIN,
+    kubernetes_failover::CASE,
+];

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use bytes::Bytes;
 use h2::client::SendRequest;
-use http::{Method, Request};
+use http::{Method, Request, StatusCode};
 use kvorum_testkit::certificates::write;
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::{Folder, tools};
@@ -118,6 +118,12 @@ impl Api {
 
     /// Sends JSON and returns the body of a successful response.
     pub async fn call(&self, method: Method, path: &str, json: String) -> Result<String, String> {
+        let (status, text) = self.request(method, path, json).await?;
+        if status.is_success() { Ok(text) } else { Err(format!("{path}: {status}: {text}")) }
+    }
+
+    /// Sends JSON and returns the response, once it has ended.
+    pub async fn request(&self, method: Method, path: &str, json: String) -> Result<(StatusCode, String), String> {
         let failed = |error: h2::Error| format!("{path}: {error}");
         let kind = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
         let request = Request::builder().method(method).uri(format!("https://{}{path}", self.address));
@@ -130,9 +136,10 @@ impl Api {
         let (head, mut body) = response.await.map_err(failed)?.into_parts();
         let mut bytes = Vec::new();
         while let Some(data) = body.data().await {
-            bytes.extend_from_slice(&data.map_err(failed)?);
+            let data = data.map_err(failed)?;
+            body.flow_control().release_capacity(data.len()).map_err(failed)?;
+            bytes.extend_from_slice(&data);
         }
-        let text = String::from_utf8_lossy(&bytes).into_owned();
-        if head.status.is_success() { Ok(text) } else { Err(format!("{path}: {}: {text}", head.status)) }
+        Ok((head.status, String::from_utf8_lossy(&bytes).into_owned()))
     }
 }

@@ -20,6 +20,13 @@ pub enum Figure {
     LongestWait,
     /// Requests that failed, in all runs together.
     Errors,
+    /// Watches that Kubernetes' API server ended, kinds of objects that its watch cache listed again, and its answers with
+    /// a status of 500 or above.
+    EndedWatches,
+    Relists,
+    ServerErrors,
+    /// Seconds that the slowest request took.
+    LongestAnswer,
     /// The p99 under another load, divided by the p99 without it.
     OverQuiet,
     /// CPU seconds of the server per 100,000 requests.
@@ -45,7 +52,7 @@ pub enum Figure {
     RestPerPut,
     /// All bytes written to the disk.
     Written,
-    /// Requests to the store of the backups.
+    /// Requests to the store of the backups, or to the API server.
     Requests,
     /// Bytes of the database's file.
     FileSize,
@@ -84,6 +91,10 @@ impl Figure {
             Figure::P999 => "p999 ms",
             Figure::LongestWait => "longest wait s",
             Figure::Errors => "errors",
+            Figure::EndedWatches => "ended watches",
+            Figure::Relists => "relists",
+            Figure::ServerErrors => "HTTP 5xx",
+            Figure::LongestAnswer => "slowest s",
             Figure::OverQuiet => "p99 / quiet",
             Figure::ServerCpu => "CPU s/100k",
             Figure::CpuOverPlain => "CPU ratio",
@@ -119,6 +130,9 @@ impl Figure {
             Figure::CoreShare => format!("{:.2} %", value * 100.0),
             Figure::PerSecond
             | Figure::Errors
+            | Figure::EndedWatches
+            | Figure::Relists
+            | Figure::ServerErrors
             | Figure::Requests
             | Figure::Transfers
             | Figure::WrittenPerPut
@@ -139,6 +153,7 @@ impl Figure {
             | Figure::ClientCpu
             | Figure::WritesPerSecond
             | Figure::LongestWait
+            | Figure::LongestAnswer
             | Figure::WithoutLeader
             | Figure::WithoutLeaderLongest
             | Figure::UntilReady

@@ -133,7 +133,8 @@ fn deployment(number: usize) -> String {
     )
 }
 
-fn wait_until(plane: &mut ControlPlane, path: &'static str, is_done: fn(&str) -> bool) -> Result<(), String> {
+/// Waits until the API server answers a request for `path` with a text that `is_done` accepts.
+pub fn wait_until(plane: &mut ControlPlane, path: &'static str, is_done: fn(&str) -> bool) -> Result<(), String> {
     let began = Instant::now();
     loop {
         plane.check()?;
@@ -148,7 +149,7 @@ fn wait_until(plane: &mut ControlPlane, path: &'static str, is_done: fn(&str) ->
 }
 
 /// Sends one request on a new connection.
-fn call(plane: &ControlPlane, method: Method, path: &'static str, json: String) -> Result<String, String> {
+pub fn call(plane: &ControlPlane, method: Method, path: &'static str, json: String) -> Result<String, String> {
     let address = plane.address;
     let tls = plane.tls.clone();
     trial::run_task(move || async move { Api::open(address, &tls).await?.call(method, path, json).await })

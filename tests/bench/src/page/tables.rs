@@ -63,6 +63,14 @@ pub const ALL: &[Table] = &[
         ..USUAL
     },
     Table {
+        name: "kubernetes-failover",
+        cases: &["kubernetes-failover"],
+        columns: &[EndedWatches, Relists, ServerErrors, Requests, LongestAnswer],
+        seconds: 4.0,
+        runs: 1,
+        ..USUAL
+    },
+    Table {
         name: "puts",
         cases: &["put-10x50", "cluster-put", "put-100x1", "put-h2load", "put-1x1", "keepalive"],
         ..USUAL
