@@ -240,14 +240,16 @@ impl Consensus {
         }
     }
 
-    /// A member that has another leader than the sender is part of a majority, and only ignores the sender.
+    /// A member that has another leader than the sender is part of a majority, and only ignores the sender. The only voter is
+    /// not: if a member that it takes for a learner leads, its disk is a copy from before that member's promotion.
     pub(super) fn check_history(&self, message: &raftpb::Message) -> Result<(), Refusal> {
         let Some(told) = message.history.as_ref().filter(|told| !told.not_kept()) else { return Ok(()) };
         let Some(loss) = self.other_name(message, told).or_else(|| self.contradiction(told)) else { return Ok(()) };
         // A sender without a name may be of the history before a restore.
         let shares_history = told.name.is_some() || self.history.name.is_none_or(|name| name == HistoryName::ORIGINAL);
         let is_proof = is_from_leader(message.r#type()) || (shares_history && matches!(loss, DataLoss::Here { .. }));
-        if is_proof && self.leader().is_none_or(|leader| leader == message.sender()) {
+        let is_outgrown = is_from_leader(message.r#type()) && self.is_single_voter();
+        if is_proof && (is_outgrown || self.leader().is_none_or(|leader| leader == message.sender())) {
             return Err(Refusal::DataLoss(loss));
         }
         Err(InvalidMessage::OtherHistory.into())

@@ -81,3 +81,23 @@ fn a_database_of_another_history_is_not_imported() {
     };
     assert_eq!([RESTORED, HistoryName::ORIGINAL].map(is_needed), [true, false]);
 }
+
+#[test]
+fn a_copy_of_the_only_voter_stops_when_another_leader_knows_better() {
+    let alone = BootstrapMember { id: MemberId(1), name: String::new(), peer_urls: Vec::new() };
+    let mut copy = member(Start::Bootstrap { members: vec![alone] });
+    copy.campaign();
+    while let Some(persist) = copy.poll_persist() {
+        copy.handle_persisted(persist.number);
+        while let Some(entry) = copy.next_committed() {
+            copy.handle_applied(entry.index);
+        }
+        copy.campaign();
+    }
+    assert_eq!(copy.role(), Role::Leader);
+
+    let confirmations = vec![raftpb::Confirmation { member_id: Some(1), index: Some(90) }];
+    let history = raftpb::History { confirmations, ..raftpb::History::default() };
+    let refusal = copy.handle_message(message(MessageType::MsgHeartbeat, LEADER, Some(history)));
+    assert!(matches!(refusal, Err(Refusal::DataLoss(DataLoss::Here { .. }))), "{refusal:?}");
+}
