@@ -106,8 +106,11 @@ impl Consensus {
     /// While the only voter changes the configuration, its entries wait too. After a crash, a second voter with a longer
     /// log would refuse its vote, and would not campaign itself unless it knew that the change is committed.
     fn may_lead_before_persisted(&self, message: &Message) -> bool {
-        let may_gain_voter = !self.pending_changes.is_empty() && self.is_single_voter();
-        self.is_term_durable() && (!may_gain_voter || message.entries.is_empty())
+        self.is_term_durable() && (!self.may_gain_voter() || message.entries.is_empty())
+    }
+
+    pub(super) fn may_gain_voter(&self) -> bool {
+        !self.pending_changes.is_empty() && self.is_single_voter()
     }
 
     fn complete_leader_message(&self, message: &mut Message) {

@@ -235,6 +235,8 @@ impl Consensus {
     pub(super) fn follow_heartbeat_response(&mut self, id: u64) {
         let last = self.raw.raft.raft_log.last_index();
         let first_in_memory = self.raw.store().first_in_memory();
+        // The question would overtake entries that wait for this leader's disk, and its answer would have them sent again.
+        let are_entries_held = self.may_gain_voter() && !self.is_log_persisted();
         let Some(progress) = self.raw.raft.mut_prs().get_mut(id) else { return };
         progress.recent_active = true;
         let flow = self.flows.entry(id).or_default();
@@ -242,6 +244,7 @@ impl Consensus {
             flow.lagging_ticks = LAGGING_ELECTION_TIMEOUTS_MAX * self.election_ticks;
         }
         if progress.matched >= last
+            || are_entries_held
             || progress.state == ProgressState::Snapshot
             || std::mem::replace(&mut flow.was_asked, true)
         {
