@@ -87,10 +87,16 @@ pub enum Bug {
     HistoryNotStored,
     /// An append in a compact frame arrives without the history, and is taken for one of etcd.
     CompactFramesLookLikeEtcd,
+    /// A founder that does not answer counts as one with an empty disk. Like the next two, it shows only with lost disks.
+    SilenceCountsAsEmpty,
+    /// A lone founder ignores the members of its real cluster that call it.
+    CallersIgnored,
+    /// A start cuts off what looks like a torn end of the log before it has judged the data.
+    LogOpenedBeforeVerdict,
 }
 
 impl Bug {
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 44] = [
         Self::VoteNotPersisted,
         Self::AckBeforeSync,
         Self::LeaderCountsItself,
@@ -132,5 +138,8 @@ impl Bug {
         Self::HistoryNotTold,
         Self::HistoryNotStored,
         Self::CompactFramesLookLikeEtcd,
+        Self::SilenceCountsAsEmpty,
+        Self::CallersIgnored,
+        Self::LogOpenedBeforeVerdict,
     ];
 }

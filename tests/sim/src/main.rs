@@ -11,7 +11,7 @@ use kvorum_sim::options::Theme;
 use kvorum_sim::{Bug, Options, Report, run};
 
 const USAGE: &str = "usage: kvorum-sim [--seconds N | --operations N | --seeds N] [OPTIONS]
-       kvorum-sim --seed S [--trace] [--archive | --restores] [--bug NAME]
+       kvorum-sim --seed S [--trace] [--archive | --restores | --lost-disks] [--bug NAME]
 
 Runs simulated clusters with fresh seeds, for 60 seconds unless a limit is given, or repeats seed S.
   --jobs N      use N threads (1)
@@ -19,6 +19,7 @@ Runs simulated clusters with fresh seeds, for 60 seconds unless a limit is given
   --theme NAME  skip seeds with other faults: Everything, Crashes, Network, Membership or Slowness
   --archive     let the members archive, destroy them all, and restore
   --restores    restore members and clusters, and roll disks back
+  --lost-disks  start members on empty or damaged disks
   --bug NAME    plant a bug of tests/sim/src/bug.rs
   --trace       print every event";
 
@@ -44,11 +45,14 @@ struct Command {
     keeps_trace: bool,
     archives: bool,
     restores: bool,
+    lost_disks: bool,
 }
 
 impl Command {
     fn options(&self, seed: u64) -> Options {
-        Options { bug: self.bug, archives: self.archives, restores: self.restores, ..Options::from_seed(seed) }
+        let options =
+            Options { bug: self.bug, archives: self.archives, restores: self.restores, ..Options::from_seed(seed) };
+        if self.lost_disks { options.with_lost_disks() } else { options }
     }
 }
 
@@ -77,6 +81,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<Command> {
         keeps_trace: false,
         archives: false,
         restores: false,
+        lost_disks: false,
     };
     while let Some(argument) = arguments.next() {
         let mut number = || arguments.next()?.parse().ok();
@@ -89,6 +94,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<Command> {
             "--keep-going" => command.keeps_going = true,
             "--archive" => command.archives = true,
             "--restores" => command.restores = true,
+            "--lost-disks" => command.lost_disks = true,
             "--trace" => command.keeps_trace = true,
             "--bug" => command.bug = Some(named(&Bug::ALL, &arguments.next()?)?),
             "--theme" => command.theme = Some(named(&Theme::ALL, &arguments.next()?)?),

@@ -11,6 +11,10 @@ pub struct Options {
     pub voters: usize,
     /// Learners that are added as soon as there is a leader.
     pub learners: usize,
+    /// These learners are promoted one after the other, as kubeadm does it.
+    pub promotes_learners: bool,
+    /// `--wait-for-founders`, which `kvorumctl member start` sets.
+    pub waits_for_founders: bool,
     pub hardware: Hardware,
     pub theme: Theme,
     pub clients: u32,
@@ -36,6 +40,8 @@ pub struct Options {
     pub archives: bool,
     /// Members are restored, and disks rolled back.
     pub restores: bool,
+    /// Members start on empty or damaged disks; see [`Self::with_lost_disks`].
+    pub lost_disks: bool,
     pub bug: Option<Bug>,
     /// Also keeps the trace as text.
     pub keeps_trace: bool,
@@ -94,10 +100,23 @@ impl Options {
             transfer_max: one_of(random, &[600, 600, 6_000]),
             scripted_calls: one_of(random, &[0, 0, 0, 3, 6]),
             protects_quorum: random.chance(300),
+            waits_for_founders: random.chance(500),
+            promotes_learners: false,
             archives: false,
             restores: false,
+            lost_disks: false,
             bug: None,
             keeps_trace: false,
+        }
+    }
+
+    /// Lets members lose their disks after the faults. A third of these clusters grow from one member to three.
+    pub fn with_lost_disks(self) -> Self {
+        let options = Self { lost_disks: true, milliseconds: self.milliseconds / 2, ..self };
+        if Random::new(mix(options.seed ^ 0x9404)).chance(333) {
+            Self { voters: 1, learners: 2, promotes_learners: true, ..options }
+        } else {
+            options
         }
     }
 
@@ -106,7 +125,8 @@ impl Options {
         let bug = self.bug.map_or_else(String::new, |bug| format!(" --bug {bug:?}"));
         let archive = if self.archives { " --archive" } else { "" };
         let restores = if self.restores { " --restores" } else { "" };
-        format!("cargo xtask simulate --seed {}{bug}{archive}{restores}", self.seed)
+        let lost_disks = if self.lost_disks { " --lost-disks" } else { "" };
+        format!("cargo xtask simulate --seed {}{bug}{archive}{restores}{lost_disks}", self.seed)
     }
 }
 

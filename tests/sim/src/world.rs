@@ -11,8 +11,10 @@ mod compaction;
 mod events;
 mod faults;
 mod go_member;
+mod inquiry;
 mod lease_lives;
 mod leases;
+mod lost_disks;
 mod machine;
 mod membership;
 mod messages;
@@ -27,6 +29,7 @@ mod renewals;
 mod restores;
 mod snapshots;
 mod state;
+mod strangers;
 mod timing;
 mod waiters;
 mod watchers;
@@ -40,8 +43,8 @@ use std::time::Duration;
 use kvorum_api::{LogIndex, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::random::{Random, mix};
+use kvorum_node::LogEntry;
 use kvorum_node::bootstrap::BootstrapMember;
-use kvorum_node::{DataLoss, LogEntry};
 use kvorum_replica::{Raft, RaftOutput};
 
 use crate::bug::Bug;
@@ -59,7 +62,7 @@ use machine::Machine;
 use membership::Roster;
 use network::Network;
 use progress::Progress;
-use restores::Stranger;
+use strangers::Stranger;
 use waiters::{Purpose, Waiter, Waiting};
 use watchers::Watcher;
 
@@ -108,7 +111,8 @@ struct World {
     archives: Option<Archives>,
     /// Its store did not begin empty, which the checkers of what clients saw assume.
     is_restored: bool,
-    stranger: Option<Stranger>,
+    /// By the position of the machine in whose place each runs.
+    strangers: BTreeMap<usize, Stranger>,
     /// The member that founds a cluster on an empty disk, although the other founders were restored.
     blank_founder: Option<MemberId>,
     /// The request id of each operation that was proposed, by its position in the history.
@@ -166,7 +170,7 @@ impl World {
             last_stamp: 0,
             is_calm: false,
             is_restored: false,
-            stranger: None,
+            strangers: BTreeMap::new(),
             blank_founder: None,
             progress: Progress::default(),
             proposed: BTreeMap::new(),
@@ -178,6 +182,9 @@ impl World {
     fn run_to_the_end(&mut self) -> Result<(), Violation> {
         if self.options.restores {
             return self.run_disaster();
+        }
+        if self.options.lost_disks {
+            return self.run_with_lost_disks();
         }
         self.begin()?;
         if self.archives.is_some() { self.run_until_destroyed() } else { self.finish() }
@@ -278,23 +285,37 @@ impl World {
         self.machines[machine].running.as_mut().expect("the caller checked that it runs")
     }
 
+    /// Starts a process, which examines its disk and then waits for the verdict.
     fn boot(&mut self, machine: usize) -> Result<(), Violation> {
-        if self.machines[machine].running.is_some() || self.machines[machine].is_removed {
+        let host = &self.machines[machine];
+        if host.inquiry.is_some() || host.is_removed || self.strangers.contains_key(&machine) {
             return Ok(());
         }
+        match host.examine(&self.options) {
+            Ok(disk) => self.begin_inquiry(machine, disk),
+            Err(reason) => self.handle_failed_start(machine, &reason),
+        }
+    }
+
+    fn handle_failed_start(&mut self, machine: usize, reason: &str) -> Result<(), Violation> {
+        if !reason.contains("simulated failure") {
+            return Err(Violation::new("members restart", format!("member {:x}: {reason}", self.machines[machine].id)));
+        }
+
+        // The disk failed again during the start; the operator retries later.
+        self.machines[machine].inquiry = None;
+        self.machines[machine].disk = self.machines[machine].disk.crash(self.random.number());
+        self.impair(machine, self.now + 500);
+        self.after(500, Event::Restart { machine });
+        Ok(())
+    }
+
+    /// The verdict lets the process open its files, and run raft.
+    fn start_member(&mut self, machine: usize) -> Result<(), Violation> {
         let seed = self.random.number();
-        let now = self.now;
         let id = self.machines[machine].id;
-        if let Err(reason) = self.machines[machine].boot(now, seed, &self.options) {
-            if !reason.contains("simulated failure") {
-                let text = format!("member {id:x}: {reason}");
-                return Err(Violation::new("members restart", text));
-            }
-            // The disk failed again during the start; the operator retries later.
-            self.machines[machine].disk = self.machines[machine].disk.crash(seed);
-            self.impair(machine, now + 500);
-            self.after(500, Event::Restart { machine });
-            return Ok(());
+        if let Err(reason) = self.machines[machine].boot(self.now, seed, &self.options) {
+            return self.handle_failed_start(machine, &reason);
         }
         let start = self.machines[machine].start;
         self.trace("start", machine, start);
@@ -332,6 +353,8 @@ impl World {
         }
         self.plant_in_tick(machine)?;
         self.machines[machine].save_history();
+        self.watch_disk(machine)?;
+        self.publish(machine)?;
         // The clock rounds down, as in the server.
         let Some(running) = self.machines[machine].running.as_ref() else { return Ok(()) };
         let shared = Arc::clone(&running.shared);
@@ -403,15 +426,8 @@ impl World {
             let reason = format!("member {id:x} refused a message from member {from:x}: {reason}");
             return Err(Violation::new("messages are well formed", reason));
         }
-        if let (Some(stranger), Some((_, DataLoss::Here { .. }))) = (&mut self.stranger, output.data_loss)
-            && stranger.has_newer_data
-        {
-            stranger.has_stopped_another = true;
-        } else if let Some((from, loss)) = output.data_loss {
-            return Err(Violation::new(
-                "members keep their data",
-                format!("data loss between {id:x} and {from:x}: {loss:?}"),
-            ));
+        if let Some((sender, loss)) = output.data_loss {
+            self.handle_data_loss(machine, sender, loss)?;
         }
         if let Some((_, reason)) = output.withheld_messages.first() {
             return Err(Violation::new(

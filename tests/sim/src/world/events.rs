@@ -7,6 +7,7 @@ use kvorum_replica::durable::{Commit, Purge, Record, SaveFile};
 
 use super::World;
 use super::faults::Fault;
+use super::inquiry::InquiryStep;
 use super::network::Envelope;
 use kvorum_history::{Outcome, Violation};
 
@@ -33,6 +34,7 @@ pub(super) enum Event {
     NextFault,
     Fault { fault: Fault, machine: usize },
     Restart { machine: usize },
+    Inquiry { machine: usize, process: u64, step: InquiryStep },
 }
 
 /// What happens inside one process.
@@ -109,6 +111,7 @@ impl World {
                 self.machines[*to].faults.paused_until.max(self.network.link(*from, *to).stalled_until)
             }
             Event::Arrive { machine, .. } | Event::Restart { machine } => self.machines[*machine].faults.paused_until,
+            Event::Inquiry { machine, .. } => self.host(*machine).faults.paused_until,
             _ => 0,
         }
     }
@@ -136,6 +139,7 @@ impl World {
             Event::NextFault => self.next_fault()?,
             Event::Fault { fault, machine } => self.inject(fault, machine)?,
             Event::Restart { machine } => self.boot(machine)?,
+            Event::Inquiry { machine, process, step } => self.take_inquiry_step(machine, process, step)?,
         }
         Ok(())
     }

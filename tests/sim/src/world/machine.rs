@@ -9,9 +9,12 @@ use std::time::Duration;
 use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::random::Random;
+use kvorum_cluster::verdict::{Disk, Exposure, Flags, Founding, Intent};
 use kvorum_disk::history::HistoryFile;
 use kvorum_disk::wal::{EntryReader, Wal, WalMetadata, WalOptions};
-use kvorum_disk::{FileSystem, SnapDirectory, create_durable_directories, file::SimulatedFileSystem, incoming};
+use kvorum_disk::{
+    FileSystem, Inspected, SnapDirectory, create_durable_directories, file::SimulatedFileSystem, incoming,
+};
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{
     Consensus, ConsensusConfig, LeaseTimers, LogEntry, Persist, RecoveredLog, RecoveryError, RequestIds, Role, Start,
@@ -22,9 +25,10 @@ use kvorum_replica::durable::{Appended, FileRetention, record_received};
 use kvorum_replica::{Raft, ReplicaConfig, SharedReplica};
 use kvorum_store::backend::{Backend, Bucket};
 use kvorum_store::memory::MemoryBackend;
-use kvorum_store::{Position, Reader, Restored, StoreConfig, Writer};
+use kvorum_store::{Member, Position, Reader, Restored, StoreConfig, Writer};
 
 use super::faults::MachineFaults;
+use super::inquiry::{Inquiry, sound_disk};
 use super::planted::Planted;
 use super::recovery::Sent;
 use super::renewals::Renewals;
@@ -70,7 +74,12 @@ pub struct Machine {
     /// How much faster than simulated time its clock runs, in millionths.
     pub drift: i64,
     pub start: u64,
+    /// Every process has one, also while it waits for the verdict on its disk.
+    pub inquiry: Option<Inquiry>,
+    /// `None` until that verdict.
     pub running: Option<Running>,
+    /// The member had run before its disk was emptied.
+    pub has_lost_disk: bool,
     /// Joins the cluster instead of bootstrapping it.
     pub joins: bool,
     /// Has learned of its removal, and stops for good.
@@ -105,6 +114,10 @@ pub struct Running {
     pub history: Option<HistoryFile>,
     /// Simulated time of the start.
     pub started: u64,
+    /// The commit index at the start.
+    pub replays_until: LogIndex,
+    /// When the member may next propose its client URLs, if they are not in its member list.
+    pub publishes_from: u64,
     /// The log's entries, as far as this process knows.
     pub log: BTreeMap<LogIndex, LogEntry>,
     /// The entry before the log's first.
@@ -157,7 +170,9 @@ impl Machine {
             has_received_mark: false,
             drift: random.below(2 * DRIFT_MAX) as i64 - DRIFT_MAX as i64,
             start: 0,
+            inquiry: None,
             running: None,
+            has_lost_disk: false,
             joins: initial_members.is_empty(),
             is_removed: false,
             faults: MachineFaults::default(),
@@ -170,6 +185,34 @@ impl Machine {
             refuses_from: 0,
             lazy_commit_index: LogIndex(0),
         }
+    }
+
+    /// The same member with the same flags, after the loss of its disk.
+    pub fn with_empty_disk(&self, random: &mut Random, options: &Options) -> Self {
+        Self { start: self.start, ..Self::new(self.id, &self.initial_members, random, options) }
+    }
+
+    /// What its flags say.
+    pub fn flags(&self, options: &Options) -> Flags {
+        let others = self.founders().into_iter().filter(|founder| founder.id != self.id).collect();
+        let founding =
+            Founding { cluster_id: CLUSTER_ID, member_id: self.id, others, waits_for_all: options.waits_for_founders };
+        let own = super::initial_member(self.id);
+        Flags {
+            name: own.name,
+            peer_urls: own.peer_urls,
+            exposure: Exposure::Network,
+            intent: if self.joins { Intent::JoinAs(self.id) } else { Intent::Found(founding) },
+            ..Flags::default()
+        }
+    }
+
+    /// The members of `--initial-cluster`; none if it joins.
+    pub fn founders(&self) -> Vec<Member> {
+        let founders = self.initial_members.iter().cloned();
+        founders
+            .map(|one| Member { id: one.id, name: one.name, peer_urls: one.peer_urls, ..Member::default() })
+            .collect()
     }
 
     /// The state of its raft, for the text of a violation.
@@ -194,6 +237,31 @@ impl Machine {
         let elapsed = i128::from(now - running.started);
         let drifted = elapsed * (1_000_000 + i128::from(self.drift)) / 1_000_000;
         MemberTime::from_millis(u64::try_from(drifted).expect("time never goes back"))
+    }
+
+    /// Finds out what disk and backend hold, and changes nothing. The error says why they cannot be used.
+    pub fn examine(&self, options: &Options) -> Result<Disk, String> {
+        let file_system: Arc<dyn FileSystem> = Arc::new(self.disk.clone());
+        let (directory, snapshots) = (Path::new(LOG_FOLDER), Path::new(SNAPSHOT_FOLDER));
+        if !Wal::exists(&*file_system, directory).map_err(text)? {
+            return Ok(Disk::Empty);
+        }
+
+        let examined = kvorum_disk::reopen::examine(&file_system, directory, snapshots, self.wal_options());
+        let (unopened, Inspected { recovered, snapshot, conf_state }) = examined.map_err(text)?;
+        if options.bug == Some(Bug::LogOpenedBeforeVerdict) {
+            unopened.open(&SnapDirectory::open(Arc::clone(&file_system), snapshots).map_err(text)?).map_err(text)?;
+        }
+
+        let restored = restart::read_position(&*self.backend).map_err(text)?;
+        let mut log =
+            RecoveredLog { hard_state: recovered.hard_state, snapshot, conf_state, entries: recovered.entries };
+        if self.has_received_mark {
+            log.reset_to_backend(&restored).map_err(text)?;
+        }
+        let read = || kvorum_disk::wal::read_since(&*file_system, directory, restored.consistent_index);
+        log.continue_backend(self.id, &restored, read).map_err(text)?;
+        Ok(sound_disk(self.id, &restored.membership))
     }
 
     /// Starts the process from what disk and backend hold.
@@ -234,7 +302,7 @@ impl Machine {
         let mut consensus = Consensus::new(&consensus_config, start).map_err(text)?;
         consensus.limit_log_window(self.window_entries);
         // Such a machine changes between etcd and Kvorum.
-        let is_other_program = self.is_go && !options.restores && !seed.is_multiple_of(4);
+        let is_other_program = self.is_go && !options.restores && !options.lost_disks && !seed.is_multiple_of(4);
         let history = (!is_other_program && options.bug != Some(Bug::HistoryNotTold))
             .then(|| HistoryFile::new(file_system, Path::new(MEMBER_FOLDER)));
         let stored = history.as_ref().filter(|_| options.bug != Some(Bug::HistoryNotStored)).map(HistoryFile::read);
@@ -247,6 +315,7 @@ impl Machine {
             fast_lease_keep_alive: options.fast_lease_keep_alive,
             ..ReplicaConfig::new(ELECTION_TIMEOUT)
         };
+        let replays_until = consensus.commit_index();
         let leases = lease_timers(options.checkpoint_interval, &restored);
         self.running = Some(Running {
             store: kvorum_replica::Machine::new(writer, consensus.conf_state(), config),
@@ -259,6 +328,8 @@ impl Machine {
             snap,
             history,
             started: now,
+            replays_until,
+            publishes_from: now,
             log,
             log_begins,
             first_in_log: log_begins.index + 1,
@@ -286,6 +357,7 @@ impl Machine {
             voters_term: None,
             planted: Planted::default(),
         });
+        self.inquiry.iter_mut().for_each(Inquiry::forget_answers);
         self.save_history();
         Ok(())
     }
@@ -297,13 +369,17 @@ impl Machine {
         }
     }
 
+    fn wal_options(&self) -> WalOptions {
+        WalOptions { segment_size_bytes: self.segment_bytes, ..WalOptions::default() }
+    }
+
     fn open_log(
         &mut self,
         file_system: &Arc<dyn FileSystem>,
         snap: &SnapDirectory,
         bug: Option<Bug>,
     ) -> Result<OpenedLog, String> {
-        let options = WalOptions { segment_size_bytes: self.segment_bytes, ..WalOptions::default() };
+        let options = self.wal_options();
         let directory = Path::new(LOG_FOLDER);
         if !Wal::exists(&**file_system, directory).map_err(text)? {
             let metadata = WalMetadata { node_id: self.id, cluster_id: CLUSTER_ID };
@@ -354,6 +430,13 @@ struct OpenedLog {
 impl Running {
     pub fn leads(&self) -> bool {
         self.raft.consensus().role() == Role::Leader
+    }
+
+    /// Whether its store or its log names another member than `own`.
+    pub fn has_known_others(&self, own: MemberId) -> bool {
+        let has_change =
+            |entry: &LogEntry| entry.kind == raftpb::EntryType::EntryConfChange && entry.index > LogIndex(1);
+        self.reader.members().members.keys().any(|id| *id != own) || self.log.values().any(has_change)
     }
 
     /// Records what is appended to the log's file.

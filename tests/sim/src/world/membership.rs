@@ -1,9 +1,12 @@
 //! Membership changes: what operators ask for, and how members join and leave.
 
 use kvorum_api::MemberId;
+use kvorum_api::etcdserverpb::InternalRaftRequest;
+use kvorum_api::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use kvorum_api::raftpb::{ConfChange, ConfState};
 use kvorum_cluster::reconfiguration;
-use kvorum_store::Member;
+use kvorum_replica::requests;
+use kvorum_store::{Caller, Member};
 
 use super::faults::Moment;
 use super::machine::Machine;
@@ -17,6 +20,9 @@ const VOTERS_MAX: usize = 7;
 
 /// How long a removed member keeps running, as in the server.
 const REMOVED_GRACE_MILLISECONDS: u64 = 1_000;
+
+/// Time between two attempts of a member to publish itself.
+const PUBLISH_INTERVAL_MILLISECONDS: u64 = 1_000;
 
 /// The members after the last entry that any of them has applied.
 #[derive(Default)]
@@ -42,11 +48,37 @@ impl World {
     }
 
     pub(super) fn add_initial_learners(&mut self) -> Result<(), Violation> {
-        if self.is_calm || self.machines.len() >= self.options.voters + self.options.learners {
+        let wanted = self.options.voters + self.options.learners;
+        let is_growing = self.options.promotes_learners && self.roster.voters.len() < wanted;
+        let promoted = self.roster.learners.first().copied().filter(|_| is_growing);
+        if self.is_calm || (self.machines.len() >= wanted && promoted.is_none()) {
             return Ok(());
         }
+
         self.after(400, Event::AddInitialLearners);
-        self.leader().map_or(Ok(()), |leader| self.add_member(leader, true, Purpose::Operator).map(drop))
+        let Some(leader) = self.leader() else { return Ok(()) };
+        match promoted {
+            Some(learner) => self.propose_change(leader, reconfiguration::promote_change(learner), Purpose::Operator),
+            None => self.add_member(leader, true, Purpose::Operator),
+        }
+        .map(drop)
+    }
+
+    /// Proposes the member's name and client URLs until its list has them. They tell the others that it has run.
+    pub(super) fn publish(&mut self, machine: usize) -> Result<(), Violation> {
+        let Machine { id, running: Some(running), .. } = &mut self.machines[machine] else { return Ok(()) };
+        let is_due = running.publishes_from <= self.now && running.raft.consensus().leader().is_some();
+        if !is_due || running.reader.members().members.get(id).is_none_or(Member::has_started) {
+            return Ok(());
+        }
+        running.publishes_from = self.now + PUBLISH_INTERVAL_MILLISECONDS;
+
+        let name = super::initial_member(*id).name;
+        let attributes = Attributes { client_urls: vec![format!("http://{name}:2379")], name };
+        let set = ClusterMemberAttrSetRequest { member_id: id.0, member_attributes: Some(attributes) };
+        let request = InternalRaftRequest { cluster_member_attr_set: Some(set), ..InternalRaftRequest::default() };
+        let (_, entry) = requests::encode_with_id(&running.ids, Caller::NOBODY, request);
+        self.step_raft(machine, |raft, _, _| _ = raft.consensus_mut().propose(std::iter::once(entry)))
     }
 
     /// Promotes a learner, adds a member, or removes one. Like the calls below, it returns whether it has asked the member.

@@ -30,10 +30,10 @@ impl World {
             if envelope.message.r#type() == MessageType::MsgVoteResp {
                 self.aim_at(Moment::Voted, machine);
             }
-            let recipient = envelope.message.recipient();
-            if self.stranger.as_ref().is_some_and(|stranger| stranger.machine.id == recipient) {
-                self.send_to_stranger(machine, envelope);
-            } else if let Some(to) = self.machine_of(recipient) {
+            let Some(to) = self.machine_of(envelope.message.recipient()) else { continue };
+            if self.strangers.contains_key(&to) {
+                self.send_to_stranger(machine, to, envelope);
+            } else {
                 self.check_append(machine, to, &envelope.message)?;
                 self.transmit(machine, to, envelope);
             }

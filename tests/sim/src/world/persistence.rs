@@ -339,8 +339,10 @@ impl World {
 
     /// Ends the process; what it did not sync is still in the machine's memory.
     pub(super) fn kill(&mut self, machine: usize) {
-        let Some(running) = self.machines[machine].running.take() else { return };
-        drop(running);
+        if self.machines[machine].inquiry.take().is_none() {
+            return;
+        }
+        self.machines[machine].running = None;
         self.trace("killed", machine, 0);
         self.machines[machine].refuses_from = self.now;
         self.redial_from_others(machine);

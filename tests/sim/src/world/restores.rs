@@ -1,49 +1,32 @@
 //! Restores, and disks that are rolled back. A cluster runs through its faults, possibly after all its members were restored or
-//! went back to an earlier moment. Then one member starts on a disk that does not belong to it, as a *stranger*.
+//! went back to an earlier moment. Then one member starts on a disk that does not belong to it, as a [stranger](super::strangers).
 //!
 //! The same seed gives the same run, so an earlier state of a disk is that of a second run which ends early.
 
 use std::path::Path;
 use std::sync::Arc;
 
-use kvorum_api::raftpb::{History, Message, MessageType};
-use kvorum_api::{LogIndex, MemberId};
+use kvorum_api::raftpb::History;
+use kvorum_api::{HistoryName, LogIndex, MemberId};
 use kvorum_base::random::{Random, mix};
 use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::history::HistoryFile;
 use kvorum_disk::wal::WalMetadata;
 use kvorum_disk::{FileSystem, create_durable_directories};
 use kvorum_node::InvalidMessage;
-use kvorum_peer::Dialect;
-use kvorum_replica::RaftOutput;
 use kvorum_replica::restore::NewCluster;
-use kvorum_store::Member;
 use kvorum_store::memory::MemoryBackend;
 
 use super::faults::Fault;
+use super::inquiry::sound_disk;
 use super::machine::{CLUSTER_ID, LOG_FOLDER, MEMBER_FOLDER, Machine};
-use super::network::Envelope;
-use super::timing::TICK_MILLISECONDS;
+use super::strangers::STRANGER_MILLISECONDS_MAX;
 use super::{PROGRESS_CHECK_MILLISECONDS, World};
 use crate::options::one_of;
 use kvorum_history::Violation;
 
-const GUARANTEE: &str = "strangers neither vote nor serve";
-
 /// How long the cluster is left alone before the stranger comes, so that its members have stored what they know.
-const REST_MILLISECONDS: u64 = 1_000;
-
-/// How long a stranger may run while the others have no new fault.
-const STRANGER_MILLISECONDS_MAX: u64 = 30_000;
-
-/// Runs in place of a member, whose own process stays down.
-pub struct Stranger {
-    pub machine: Machine,
-    pub inbox: Vec<Message>,
-    /// It is the others whose disks were rolled back. One of them that has no leader may learn that, and must stop then.
-    pub has_newer_data: bool,
-    pub has_stopped_another: bool,
-}
+pub const REST_MILLISECONDS: u64 = 1_000;
 
 #[derive(Clone, Copy, Debug)]
 enum Disaster {
@@ -108,7 +91,7 @@ impl World {
         self.run_for(REST_MILLISECONDS)?;
         if self.begin_stranger(stranger, matches!(disaster, OthersRolledBack))? {
             self.count(&format!("{disaster:?}"));
-            self.watch_stranger()?;
+            self.watch_strangers()?;
         }
         Ok(())
     }
@@ -132,7 +115,7 @@ impl World {
         let is_missed = self.roster.voters.len() > 2 && self.roster.voters.contains(&stranger.id);
         if is_missed && self.leader().is_some() && self.begin_stranger(stranger, false)? {
             self.count("OthersRestoredWithoutIt");
-            self.watch_stranger()?;
+            self.watch_strangers()?;
         }
         Ok(())
     }
@@ -159,15 +142,9 @@ impl World {
 
     /// Whether a member may refuse a message of `sender`, because one of them is of another history.
     pub(super) fn expects_refusal(&self, member_id: MemberId, sender: MemberId, reason: &InvalidMessage) -> bool {
-        let is_from_stranger = self.stranger.as_ref().is_some_and(|stranger| stranger.machine.id == sender);
+        let is_from_stranger = self.strangers.values().any(|stranger| stranger.machine.id == sender);
         let has_blank_end = self.blank_founder.is_some_and(|blank| blank == member_id || blank == sender);
         is_from_stranger || (has_blank_end && *reason == InvalidMessage::OtherHistory)
-    }
-
-    pub(super) fn send_to_stranger(&mut self, from: usize, mut envelope: Envelope) {
-        let place = self.machine_of(envelope.message.recipient()).expect("it is a member");
-        self.pass_through_stream(from, place, &mut envelope);
-        self.stranger.as_mut().expect("it has begun").inbox.push(envelope.message);
     }
 
     /// Returns the machines of the history that has ended.
@@ -189,7 +166,7 @@ impl World {
     }
 
     /// The others may restart meanwhile, so that only their disks remember. Returns false if nothing can reveal it.
-    fn begin_stranger(&mut self, mut machine: Machine, has_newer_data: bool) -> Result<bool, Violation> {
+    pub(super) fn begin_stranger(&mut self, mut machine: Machine, has_newer_data: bool) -> Result<bool, Violation> {
         machine.running = None;
         machine.disk.forget_faults();
         let booted = machine.boot(self.now, self.random.number(), &self.options);
@@ -202,13 +179,17 @@ impl World {
         if confirmed.is_some_and(|confirmed| tail.contains(&confirmed)) {
             return Ok(false);
         }
-        // It needs nobody's vote, so it is a cluster of its own: a limit that the manual states.
-        if own.raft.consensus().voters() == [machine.id] {
+        // A restored member that needs nobody's vote is a cluster of its own. So is a copy of the only voter that knows other
+        // members, which it takes for its learners: a limit that the manual states.
+        let is_restored = own.raft.consensus().history_name().is_some_and(|name| name != HistoryName::ORIGINAL);
+        if own.raft.consensus().voters() == [machine.id]
+            && (is_restored || self.is_restored || own.has_known_others(machine.id))
+        {
             return Ok(false);
         }
-        self.kill(place);
-        self.machines[place].faults.paused_until = self.now + 2 * STRANGER_MILLISECONDS_MAX;
-        self.stranger = Some(Stranger { machine, inbox: Vec::new(), has_newer_data, has_stopped_another: false });
+        let disk = sound_disk(machine.id, &own.reader.members());
+        self.add_stranger(machine, has_newer_data);
+        self.begin_inquiry(place, disk)?;
         let chance = one_of(&mut self.random, &[0, 500, 1_000]);
         for other in self.members() {
             if self.random.chance(chance) {
@@ -218,68 +199,12 @@ impl World {
         self.disturb(self.now + STRANGER_MILLISECONDS_MAX);
         Ok(true)
     }
-
-    fn watch_stranger(&mut self) -> Result<(), Violation> {
-        for _ in 0..STRANGER_MILLISECONDS_MAX / TICK_MILLISECONDS {
-            self.run_for(TICK_MILLISECONDS)?;
-            let stranger = self.stranger.as_mut().expect("it has begun");
-            let output = stranger.step(self.now)?;
-            if output.data_loss.is_some() || stranger.has_stopped_another {
-                return Ok(());
-            }
-            let id = stranger.machine.id;
-            let place = self.machine_of(id).expect("it is a member");
-            for message in output.messages {
-                if let Some(to) = self.machine_of(message.recipient()) {
-                    let mut envelope = Envelope { message, sent: self.stamp(), dialect: Dialect::Kvorum };
-                    self.pass_through_stream(place, to, &mut envelope);
-                    self.deliver(to, vec![envelope])?;
-                }
-            }
-        }
-        Err(Violation::new(GUARANTEE, "the stranger has not stopped"))
-    }
-}
-
-impl Stranger {
-    /// One tick, and the messages since the last. It may only ask whether it could be elected, refuse, and tell its term.
-    fn step(&mut self, now: u64) -> Result<RaftOutput<super::Waiter>, Violation> {
-        let time = self.machine.local_time(now);
-        let running = self.machine.running.as_mut().expect("it has started");
-        // A new member writes its first entries.
-        drop(running.raft.take_writes());
-        let mut output = RaftOutput::default();
-        let stepped = running.raft.step(time, &running.shared, &mut output, |raft, output| {
-            raft.handle_tick(time, &running.shared, None, output);
-            for message in self.inbox.drain(..) {
-                if output.data_loss.is_none() {
-                    raft.handle_message(message, output);
-                }
-            }
-        });
-        stepped.map_err(|failure| Violation::new(GUARANTEE, failure.to_string()))?;
-        if running.raft.consensus().leader().is_some() || !output.messages.iter().all(is_harmless) {
-            return Err(Violation::new(
-                GUARANTEE,
-                format!("{}; it sent {:?}", self.machine.describe(), output.messages),
-            ));
-        }
-        Ok(output)
-    }
-}
-
-fn is_harmless(message: &Message) -> bool {
-    // This is how raft answers a leader of an earlier term.
-    let confirms_nothing = message.r#type() == MessageType::MsgAppResp && message.index() == 0;
-    message.reject() || message.r#type() == MessageType::MsgPreVote || confirms_nothing
 }
 
 impl Machine {
     /// Restores a snapshot onto the empty disk, as `kvorumutl snapshot restore` does. Nothing tells of the history.
     fn restore(&mut self, snapshot: &MemoryBackend) -> Result<(), Box<dyn std::error::Error>> {
-        let founders: Vec<Member> = (self.initial_members.iter().cloned())
-            .map(|one| Member { id: one.id, name: one.name, peer_urls: one.peer_urls, ..Member::default() })
-            .collect();
+        let founders = self.founders();
         let cluster = NewCluster { founders: &founders };
         self.backend = Arc::new(snapshot.snapshot());
         cluster.rewrite_database(&*self.backend)?;

@@ -1,6 +1,7 @@
 //! Simulated clusters: with fixed seeds, with archives, and with planted bugs.
 
 mod archives;
+mod lost_disks;
 mod planted;
 mod restores;
 mod seeds;

@@ -17,6 +17,8 @@ fn find(bug: Bug, guarantee: &str, themes: &[Theme]) {
     let mut others = BTreeSet::new();
     let restores = matches!(bug, Bug::HistoryNotTold | Bug::HistoryNotStored | Bug::CompactFramesLookLikeEtcd);
     let all = (first..).map(|seed| Options { bug: Some(bug), restores, ..Options::from_seed(seed) });
+    let loses_disks = matches!(bug, Bug::SilenceCountsAsEmpty | Bug::CallersIgnored | Bug::LogOpenedBeforeVerdict);
+    let all = all.map(|options| if loses_disks { options.with_lost_disks() } else { options });
     for (tried, options) in (1..=SEEDS_MAX).zip(all.filter(|one| themes.is_empty() || themes.contains(&one.theme))) {
         match run(&options).violation {
             Some(violation) if violation.guarantee == guarantee => {
@@ -86,4 +88,7 @@ planted! {
     a_history_that_is_not_told => HistoryNotTold, "strangers neither vote nor serve";
     a_history_that_is_not_stored => HistoryNotStored, "strangers neither vote nor serve";
     compact_frames_that_look_like_etcds => CompactFramesLookLikeEtcd, "strangers neither vote nor serve";
+    silence_that_counts_as_an_empty_disk => SilenceCountsAsEmpty, "silence is no evidence";
+    a_lone_founder_that_ignores_its_cluster => CallersIgnored, "strangers neither vote nor serve";
+    a_refused_start_that_cuts_off_the_log => LogOpenedBeforeVerdict, "a refused start changes nothing";
 }
