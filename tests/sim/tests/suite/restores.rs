@@ -32,9 +32,3 @@ fn strangers_stop_after_each_kind_of_disaster() {
         assert!(seen.contains(disaster), "too rare: {disaster}");
     }
 }
-
-/// Both histories have a term 6 that begins at the same entry, and only the leader's uncommitted term 7 tells them apart.
-#[test]
-fn newer_data_do_not_follow_a_leader_that_has_committed_nothing_yet() {
-    assert!(run_disaster(1_798_353_626_343_121).counts.contains_key("OthersRolledBack"));
-}

@@ -12,6 +12,18 @@ fn member(start: Start) -> Consensus {
     Consensus::new(&config, start).expect("a valid start")
 }
 
+/// Writes and applies all that is due.
+fn settle(member: &mut Consensus) {
+    loop {
+        let persist = member.poll_persist();
+        while let Some(entry) = member.next_committed() {
+            member.handle_applied(entry.index);
+        }
+        let Some(persist) = persist else { return };
+        member.handle_persisted(persist.number);
+    }
+}
+
 fn restored_founder() -> Consensus {
     let founder = |id| BootstrapMember { id: MemberId(id), name: String::new(), peer_urls: Vec::new() };
     let mut restored = member(Start::Bootstrap { members: [1, LEADER, ABSENT].map(founder).into() });
@@ -86,18 +98,40 @@ fn a_database_of_another_history_is_not_imported() {
 fn a_copy_of_the_only_voter_stops_when_another_leader_knows_better() {
     let alone = BootstrapMember { id: MemberId(1), name: String::new(), peer_urls: Vec::new() };
     let mut copy = member(Start::Bootstrap { members: vec![alone] });
+    settle(&mut copy);
     copy.campaign();
-    while let Some(persist) = copy.poll_persist() {
-        copy.handle_persisted(persist.number);
-        while let Some(entry) = copy.next_committed() {
-            copy.handle_applied(entry.index);
-        }
-        copy.campaign();
-    }
+    settle(&mut copy);
     assert_eq!(copy.role(), Role::Leader);
 
     let confirmations = vec![raftpb::Confirmation { member_id: Some(1), index: Some(90) }];
     let history = raftpb::History { confirmations, ..raftpb::History::default() };
     let refusal = copy.handle_message(message(MessageType::MsgHeartbeat, LEADER, Some(history)));
     assert!(matches!(refusal, Err(Refusal::DataLoss(DataLoss::Here { .. }))), "{refusal:?}");
+}
+
+/// Both logs end in term 6, and only the start of the leader's uncommitted term 7 tells them apart.
+#[test]
+fn newer_data_do_not_follow_a_leader_that_has_committed_nothing_yet() {
+    let committed_until = |index| {
+        member(Start::Restart {
+            hard_state: HardState { term: Term(6), vote: None, commit: LogIndex(index) },
+            conf_state: raftpb::ConfState { voters: vec![1, 2, 3], ..raftpb::ConfState::default() },
+            snapshot: kvorum_api::Position { index: LogIndex(index), term: Term(6) },
+            entries: Vec::new(),
+            applied: LogIndex(index),
+        })
+    };
+    let mut rolled_back = committed_until(11);
+    rolled_back.campaign();
+    for kind in [MessageType::MsgPreVoteResp, MessageType::MsgVoteResp] {
+        settle(&mut rolled_back);
+        rolled_back.handle_message(raftpb::Message { term: Some(7), ..message(kind, 3, None) }).expect("a valid vote");
+    }
+    rolled_back.tick();
+    settle(&mut rolled_back);
+    let heartbeat = rolled_back.take_messages().into_iter().find(|one| one.r#type() == MessageType::MsgHeartbeat);
+
+    let heartbeat = raftpb::Message { from: Some(LEADER), to: Some(1), ..heartbeat.expect("it leads") };
+    let refusal = committed_until(20).handle_message(heartbeat);
+    assert_eq!(refusal, Err(Refusal::DataLoss(DataLoss::AtTheLeader { index: LogIndex(20) })));
 }
