@@ -52,6 +52,19 @@ fn a_new_member_writes_etcds_first_entries_and_leads_at_term_2() {
 }
 
 #[test]
+fn the_only_voter_follows_no_leader_that_it_does_not_know() {
+    let mut consensus = single_member(bootstrap());
+    settle(&mut consensus);
+    consensus.campaign();
+    settle(&mut consensus);
+
+    let kind = Some(raftpb::MessageType::MsgHeartbeat as i32);
+    let heartbeat = raftpb::Message { r#type: kind, from: Some(8), to: Some(7), term: Some(3), ..Default::default() };
+    assert_eq!(consensus.handle_message(heartbeat), Err(InvalidMessage::OtherHistory.into()));
+    assert_eq!((consensus.term(), consensus.leader()), (Term(2), Some(MemberId(7))));
+}
+
+#[test]
 fn proposals_commit_only_after_they_are_persisted() {
     let mut consensus = single_member(bootstrap());
     settle(&mut consensus);

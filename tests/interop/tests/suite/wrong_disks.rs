@@ -98,7 +98,7 @@ async fn the_first_member_returns_without_its_data(others: &Program) {
     std::fs::remove_dir_all(data(first)).ok();
     std::fs::rename(first.folder().join("copy"), data(first)).expect("the copy exists");
     assert_ends_beside_its_cluster(first).await;
-    assert_refused(first, "ran as a cluster of its own");
+    assert_refused(first, "data loss: this member");
     put(&cluster.members[1], "the others serve").await;
 }
 
