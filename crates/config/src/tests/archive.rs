@@ -5,6 +5,7 @@ use super::*;
 #[test]
 fn flags_variables_and_files_give_the_same_archive() {
     let expected = Some(ArchiveConfig {
+        abandoned_timeline: 0,
         location: "s3://backups/a".to_owned(),
         retention: Some(Duration::from_secs(7200)),
         recipients: vec!["age1a".to_owned(), "age1b".to_owned()],
