@@ -291,11 +291,11 @@ impl Consensus {
         true
     }
 
-    /// The only voter has added every member itself, so a later term of an unknown sender belongs to another history. The two
-    /// logs may have different entries with the same index and term, and members of etcd send nothing that would show it.
+    /// The only voter has added every member itself, so an unknown sender with a later term was removed, or is of another history.
+    /// The two logs may then have different entries with the same index and term, and members of etcd send nothing that shows it.
     fn is_from_beyond_own_cluster(&self, message: &raftpb::Message) -> bool {
         let leads_alone = self.role() == Role::Leader && self.is_single_voter() && self.pending_changes.is_empty();
-        leads_alone && Term(message.term()) >= self.term() && self.raw.raft.prs().get(message.from()).is_none()
+        leads_alone && Term(message.term()) > self.term() && self.raw.raft.prs().get(message.from()).is_none()
     }
 
     /// Handles a message from a peer.
@@ -306,7 +306,7 @@ impl Consensus {
         let checked = self.check_history(&message).and_then(|()| fences::check_incoming(&message, &self.raw));
         let kind = checked.map_err(|refusal| self.blame_restore(refusal))?;
         if self.is_from_beyond_own_cluster(&message) {
-            return Err(InvalidMessage::OtherHistory.into());
+            return Ok(());
         }
         self.learn_history(&message);
         let Some(message) = self.insist_on_database(message) else { return Ok(()) };

@@ -60,7 +60,7 @@ fn the_only_voter_follows_no_leader_that_it_does_not_know() {
 
     let kind = Some(raftpb::MessageType::MsgHeartbeat as i32);
     let heartbeat = raftpb::Message { r#type: kind, from: Some(8), to: Some(7), term: Some(3), ..Default::default() };
-    assert_eq!(consensus.handle_message(heartbeat), Err(InvalidMessage::OtherHistory.into()));
+    assert_eq!(consensus.handle_message(heartbeat), Ok(()));
     assert_eq!((consensus.term(), consensus.leader()), (Term(2), Some(MemberId(7))));
 }
 
