@@ -277,7 +277,7 @@ impl Config {
             },
             cluster: ClusterConfig {
                 initial_cluster,
-                is_initial_cluster_given: values.is_given("initial-cluster"),
+                is_initial_cluster_given: values.text("initial-cluster") != DEFAULT_INITIAL_CLUSTER,
                 wait_for_founders: values.bool("wait-for-founders"),
                 initial_cluster_state: match values.text("initial-cluster-state").as_str() {
                     "existing" => ClusterState::Existing,
