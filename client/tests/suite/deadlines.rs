@@ -213,6 +213,7 @@ fn diagnostics_calls(client: &Client, answered: Survey) -> Calls<'_> {
         "diagnostics::activity" => client.diagnostics().activity(ActivityRequest::default()),
         "diagnostics::slow_requests" => client.diagnostics().slow_requests(SlowRequestsRequest::default()),
         "diagnostics::diagnose" => client.diagnostics().diagnose(),
+        "diagnostics::report" => client.diagnostics().report(),
         "diagnostics::examine" => client.diagnostics().examine(),
         "survey::ask" => survey(client),
         "survey::examine" => async {

@@ -341,10 +341,10 @@ fn is_same_member(flags: &Flags, ids: (u64, MemberId), cluster: &PeerMembers, me
 }
 
 /// The entries of all member lists for which `is_own` holds.
-fn entries<'a>(
-    evidence: &'a Evidence,
+fn entries(
+    evidence: &Evidence,
     is_own: impl Fn(&PeerMembers, &Member) -> bool + Clone,
-) -> impl Iterator<Item = (&'a PeerMembers, &'a Member)> + Clone {
+) -> impl Iterator<Item = (&PeerMembers, &Member)> + Clone {
     let all = evidence.clusters().flat_map(|(_, cluster)| cluster.members.iter().map(move |member| (cluster, member)));
     all.filter(move |(cluster, member)| is_own(cluster, member))
 }

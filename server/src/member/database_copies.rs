@@ -108,10 +108,10 @@ impl Databases {
 
     /// Like [`copy`], and reports its progress. A copy reads all `records` twice, and sends nothing the first time.
     pub fn copy(&self, task: Task, records: u64) -> mpsc::Receiver<CopyEvent> {
-        let count = Cell::new(0);
+        let count = Cell::new(0_u64);
         copy_observed(&self.backend, DatabaseFormat::Bolt, move || {
             count.set(count.get() + 1);
-            if count.get() % RECORDS_PER_PROGRESS_NOTE == 0 {
+            if count.get().is_multiple_of(RECORDS_PER_PROGRESS_NOTE) {
                 task.note(count.get(), 2 * records);
             }
         })
