@@ -35,6 +35,7 @@ use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
 use kvorum_disk::wal::Wal;
 use kvorum_disk::{LmdbBackend, RealFileSystem, SnapDirectory};
+use kvorum_node::bootstrap::BOOTSTRAP_TERM;
 use kvorum_replica::auto_compaction::AutoCompaction;
 use kvorum_store::Backend;
 use parking_lot::Mutex;
@@ -158,6 +159,11 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     let authenticator =
         Authenticator::new(&config.auth.auth_token, config.auth.auth_token_ttl_seconds, config.auth.bcrypt_cost)
             .map_err(|error| StartError::new("failed to create token provider", error))?;
+    // A missing right must refuse the start before any file changes.
+    if config.store.memory_mlock {
+        lock_memory()?;
+        unlock_memory();
+    }
     let network =
         Network { dialer: &dialer, peer_ports: &peers, opened: ports_opened, wait_reason: reception.wait_reason() };
     let opened = open(config, &network, &tasks)?;
@@ -166,6 +172,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         lock_memory()?;
     }
     let core = assemble(config, opened.replica, &opened.backend, authenticator);
+    let is_first_run = core.raft().consensus().term() <= BOOTSTRAP_TERM;
     core.backend.note_size(opened.backend.generation().sizes());
     core.machine().writer().set_backend_size(opened.backend.size_in_use_bytes());
     if opened.is_restart {
@@ -225,7 +232,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         dialer,
         attributes: attributes(core.config.member_id, config, &urls.clients),
         initial_ticks: (config.cluster.initial_election_tick_advance, config.election_ticks()),
-        misplaced_data: MisplacedDataCheck::new(&core, &bridge, opened.inquiry),
+        misplaced_data: MisplacedDataCheck::new(&core, &bridge, opened.inquiry, is_first_run),
         bridge,
     };
     // A member that is alone serves at once, others when the cluster has a leader.
@@ -341,6 +348,12 @@ fn lock_memory() -> Result<(), StartError> {
     }
     #[cfg(not(target_os = "linux"))]
     Err(StartError::of("--memory-mlock is only supported on Linux"))
+}
+
+/// The call fails only for reasons that do not apply after [`lock_memory`].
+fn unlock_memory() {
+    #[cfg(target_os = "linux")]
+    rustix::mm::munlockall().ok();
 }
 
 fn nonzero(interval: Duration) -> Option<Duration> {

@@ -13,8 +13,6 @@ use crate::bootstrap::InitialCluster;
 /// How the flags differ from the data.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FlagsDiffer {
-    #[error("they are those of {stored}, but the flags have the peer URL of {configured}")]
-    OtherMember { stored: Box<Member>, configured: Box<Member> },
     #[error("they have the members {}, and no trace of {} in --initial-cluster", listed(.stored), listed(.unknown))]
     UnknownMembers { stored: Vec<Member>, unknown: Vec<Member> },
 }
@@ -43,11 +41,6 @@ pub fn compare(flags: &InitialCluster, own_id: MemberId, membership: &Membership
     let Some((own, named)) = members.get(&own_id).zip(flags.named_members().ok()) else { return Ok(()) };
     let advertised: Vec<String> = flags.advertised_peer_urls.iter().map(ToString::to_string).collect();
     let is_at = |member: &Member, urls: &[String]| member.peer_urls.iter().any(|url| urls.contains(url));
-    if let Some(other) = members.values().find(|other| is_at(other, &advertised) && other.name == flags.name)
-        && !is_at(own, &advertised)
-    {
-        return Err(FlagsDiffer::OtherMember { stored: own.clone().into(), configured: other.clone().into() });
-    }
     let configured = named.into_iter().map(|(name, urls)| {
         let peer_urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
         Member { id: MemberId(ids::member_id(&peer_urls, &flags.token, None)), name, peer_urls, ..Member::default() }
@@ -137,8 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_of_another_member_or_cluster_are_noticed() {
-        assert!(matches!(judged(&[("m2", "b"), ("m1", "a")], &[]), Err(FlagsDiffer::OtherMember { .. })));
+    fn flags_of_another_cluster_are_noticed() {
         let unknown = |pairs, changes| match judged(pairs, changes) {
             Err(FlagsDiffer::UnknownMembers { unknown, .. }) => unknown.len(),
             other => panic!("{other:?}"),

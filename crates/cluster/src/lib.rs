@@ -21,7 +21,7 @@ use std::future::Future;
 use std::num::ParseIntError;
 use std::time::Duration;
 
-use kvorum_api::MemberId;
+use kvorum_api::{HistoryName, MemberId};
 use kvorum_store::{Member, members_from_json};
 
 use versions::Versions;
@@ -58,6 +58,8 @@ pub trait Peers {
 pub struct PeerMembers {
     pub cluster_id: u64,
     pub members: Vec<Member>,
+    /// The name of the peer's history. `None` if it has none yet, or runs a program that does not say it.
+    pub history: Option<HistoryName>,
 }
 
 /// Why a peer's answer about its cluster cannot be read.
@@ -75,12 +77,17 @@ impl PeerMembers {
         let members = members_from_json(body).map_err(|error| InvalidMemberList::Body(error.to_string()))?;
         let cluster_id = u64::from_str_radix(cluster_id, 16)
             .map_err(|error| InvalidMemberList::ClusterId { value: cluster_id.to_owned(), error })?;
-        Ok(Self { cluster_id, members })
+        Ok(Self { cluster_id, members, history: None })
     }
 
     /// Whether the member has published its client URLs, as it does at its first start.
     pub fn has_run(&self, member_id: MemberId) -> bool {
         self.members.iter().any(|member| member.id == member_id && member.has_started())
+    }
+
+    /// Whether the peer's history began with a restore or a forced new cluster.
+    pub fn is_restored(&self) -> bool {
+        self.history.is_some_and(|name| name != HistoryName::ORIGINAL)
     }
 
     /// Whether the cluster has had a leader, so that it may hold data.

@@ -89,6 +89,8 @@ pub enum Objection {
     LateArchive(Archived),
     /// The member runs as a cluster of its own, but the cluster that answers at `url` has `member` at this address.
     FormerCluster { url: String, member: Member, cluster_id: u64 },
+    /// The flags are those of this member of the cluster, but the data are another's.
+    DataOfOtherMember(Member),
     /// etcd's data have this member at an address that does not lead here.
     Unreachable,
     /// This is the address of a member of the caller's cluster, and the data have this member elsewhere.
@@ -147,6 +149,14 @@ fn before_founding(evidence: &Evidence, founding: &Founding) -> Verdict {
         return verdict;
     }
 
+    // Empty founders could elect one of themselves, and shut out the restored data. A joining member cannot be elected.
+    let is_restored_own = |cluster: &PeerMembers, member: &Member| {
+        cluster.is_restored() && is_same_member(&evidence.flags, founding.ids(), cluster, member)
+    };
+    if let Some((cluster, member)) = entries(evidence, is_restored_own).next() {
+        return Verdict::Join { member_id: member.id, cluster: cluster.clone() };
+    }
+
     // Only a cluster that has run can have added a member to the founders.
     let is_founder = |id| id == founding.member_id || founding.others.iter().any(|other| other.id == id);
     let mut strangers = evidence.peer_port.strangers.iter();
@@ -165,8 +175,8 @@ fn before_founding(evidence: &Evidence, founding: &Founding) -> Verdict {
         return Verdict::StayOut(Objection::Archive(archived));
     }
 
-    // Several founders serve only after an election, in which they hear from each other. A lone one would serve at once.
-    if founding.others.is_empty() && !has_listened_alone(evidence, LATE_CALLS_TIME) {
+    // Members that the cluster has gained since its founding are not in the flags. They can only call.
+    if !has_listened(evidence, LATE_CALLS_TIME) {
         return Verdict::Wait(Pending::Callers);
     }
     Verdict::Found
@@ -221,6 +231,13 @@ fn before_restart(evidence: &Evidence, data: &Data) -> Verdict {
         return Verdict::StayOut(Objection::Removed);
     }
 
+    // The member whose data these are may be running. Its twin would make that member, or the others, stop.
+    let is_configured = |member: &&Member| member.name == flags.name && flags.has_url_of(member);
+    let is_misplaced = !flags.is_forced && data.own().is_some_and(|own| !flags.has_url_of(own));
+    if let Some(configured) = data.members.values().find(is_configured).filter(|_| is_misplaced) {
+        return Verdict::StayOut(Objection::DataOfOtherMember(configured.clone()));
+    }
+
     // After a conversion, the operator could not simply start etcd again at the old addresses.
     let needs_others = !flags.is_forced && data.other_voters().next().is_some();
     if data.needs_conversion && needs_others && !is_at_own_address(evidence, data) {
@@ -269,15 +286,15 @@ fn while_running(evidence: &Evidence, data: &Data, running: &Running) -> Verdict
     }
 
     // The only voter needs no election, so only callers can show that its disk is an old copy.
-    if data.is_only_voter() && !running.is_restored && !has_listened_alone(evidence, CALLS_TIME) {
+    if data.is_only_voter() && !has_listened(evidence, CALLS_TIME) {
         return Verdict::Wait(Pending::Callers);
     }
     Verdict::Serve
 }
 
-/// Whether a member that needs no other has listened long enough for a cluster that expects it here. `over_network` is the
+/// Whether the member has listened long enough for a cluster that expects it here. `over_network` is the
 /// time for members on other machines.
-fn has_listened_alone(evidence: &Evidence, over_network: Duration) -> bool {
+fn has_listened(evidence: &Evidence, over_network: Duration) -> bool {
     let needed = match evidence.flags.exposure {
         Exposure::Private => Duration::ZERO,
         Exposure::Loopback => CALLS_TIME,
@@ -293,19 +310,23 @@ fn has_listened_alone(evidence: &Evidence, over_network: Duration) -> bool {
 fn former_cluster(evidence: &Evidence, data: &Data, running: &Running) -> Option<Objection> {
     let flags = &evidence.flags;
     let own = data.own()?;
-    if running.is_restored || !data.is_only_voter() {
+    if !data.is_only_voter() {
         return None;
     }
 
+    // A restore or a forced new cluster leaves the former cluster on purpose, but not the members that have joined since.
+    let is_original = running.history.is_none_or(|name| name == HistoryName::ORIGINAL);
     evidence.clusters().find_map(|(url, cluster)| {
-        let is_other_history = match cluster.cluster_id == data.cluster_id {
-            // The only voter knows every member that its cluster has ever had.
-            true => cluster.members.iter().any(|member| !data.knows(member.id)),
-            // If the data have this member elsewhere, they are sound, and only on the wrong machine.
-            false => flags.has_url_of(own),
+        let has_gone_on = if cluster.cluster_id == data.cluster_id {
+            let is_same_history = is_original || (cluster.history == running.history && !running.is_first_run);
+            // The only voter has made every change of its cluster's membership itself.
+            is_same_history && cluster.members.iter().any(|member| !data.knows(member))
+        } else {
+            // Older data may have been restored by etcd, which leaves no trace of that.
+            is_original && running.is_first_run
         };
         let is_own = |member: &&Member| is_same_member(flags, (data.cluster_id, own.id), cluster, member);
-        let member = cluster.members.iter().find(is_own).filter(|_| is_other_history && cluster.has_served())?;
+        let member = cluster.members.iter().find(is_own).filter(|_| has_gone_on && cluster.has_served())?;
         Some(Objection::FormerCluster { url: url.to_owned(), member: member.clone(), cluster_id: cluster.cluster_id })
     })
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::SharedTransport;
 use super::contract::{HashKvQuestion, LeaseRefusal};
 use super::http_client::{BodyError, collect};
-use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH};
+use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH, HISTORY};
 use super::reply::{Reply, answer, failure, with_cluster_id, wrong_method};
 use crate::limits::{PEER_LEASE_REQUEST_BYTES_MAX, PEER_REQUEST_BYTES_MAX};
 use kvorum_base::ids::to_hex;
@@ -104,12 +104,19 @@ fn members_page(shared: &SharedTransport, method: &Method) -> Reply {
     if method != Method::GET {
         return wrong_method(Some("GET"));
     }
-    members_reply(&PeerMembers { cluster_id: shared.config.cluster_id, members: shared.answers.members() })
+    members_reply(&PeerMembers {
+        cluster_id: shared.config.cluster_id,
+        members: shared.answers.members(),
+        history: shared.answers.history_name(),
+    })
 }
 
 pub(crate) fn members_reply(cluster: &PeerMembers) -> Reply {
     let mut reply = answer(StatusCode::OK, JSON, members_json(&cluster.members));
     reply.headers_mut().insert(CLUSTER_ID, identity::hex_value(cluster.cluster_id));
+    if let Some(name) = cluster.history {
+        reply.headers_mut().insert(HISTORY, identity::hex_value(name.0));
+    }
     reply
 }
 

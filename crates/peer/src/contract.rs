@@ -7,7 +7,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use kvorum_api::raftpb;
-use kvorum_api::{EtcdError, MemberId, Term};
+use kvorum_api::{EtcdError, HistoryName, MemberId, Term};
 use kvorum_store::Member;
 use serde::{Deserialize, Serialize};
 
@@ -90,6 +90,11 @@ pub type Answer<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 pub trait PeerAnswers: Send + Sync + 'static {
     /// The members by id, as applied so far (`/members`).
     fn members(&self) -> Vec<Member>;
+
+    /// The name of this member's history, which `/members` has in a header.
+    fn history_name(&self) -> Option<HistoryName> {
+        None
+    }
 
     /// `/version`.
     fn versions(&self) -> Versions;

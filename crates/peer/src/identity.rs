@@ -25,6 +25,9 @@ pub const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 /// Sent with every raft request and every stream, with the value 1: see [`Dialect`].
 pub const EXTENSIONS: HeaderName = HeaderName::from_static("x-kvorum-extensions");
 
+/// Sent with the member list: the name of the member's history.
+pub const HISTORY: HeaderName = HeaderName::from_static("x-kvorum-history");
+
 /// Sent with every answer, with the value 1, by a member that is starting with an empty disk.
 pub const EMPTY_DISK: HeaderName = HeaderName::from_static("x-kvorum-empty-disk");
 

@@ -14,12 +14,12 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::{
     HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     ResponseHeader,
 };
 use kvorum_api::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
+use kvorum_api::{HistoryName, MemberId};
 use kvorum_net::failure::{ConnectionFailure, FailureKind};
 use prost::Message as _;
 
@@ -28,7 +28,7 @@ use super::contract::HashKvQuestion;
 use super::contract::{HASH_COMPACTED, HASH_FUTURE, LeaseRefusal};
 use super::dialer::Dialer;
 use super::http_client::{collect, request};
-use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH, EMPTY_DISK};
+use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH, EMPTY_DISK, HISTORY, RAFT_TO};
 use super::idle_connections::{RequestConnection, is_closed_by_peer};
 use crate::limits::{PEER_ANSWER_BYTES_MAX, PEER_LEASE_PATIENCE};
 use kvorum_base::golang;
@@ -101,12 +101,13 @@ async fn evidence_at(dialer: &Dialer, url: &str, deadline: Duration) -> Answer {
     }
 }
 
-/// Calls a peer URL as a member of this cluster would. If the URL leads to the caller's own peer port, that port records the
-/// call.
-pub async fn call_as_member(dialer: &Dialer, url: &str, cluster_id: u64, deadline: Duration) {
+/// Calls a peer URL as a member of this cluster would call the member `to`. If the URL leads to the caller's own peer port, that
+/// port records the call.
+pub async fn call_as_member(dialer: &Dialer, url: &str, cluster_id: u64, to: MemberId, deadline: Duration) {
     let Ok(url) = Url::parse(url) else { return };
     let mut peer_request = PeerRequest::get("/raft/probing");
     peer_request.headers.insert(CLUSTER_ID, identity::hex_value(cluster_id));
+    peer_request.headers.insert(RAFT_TO, identity::hex_value(to));
     // The answer does not say whose port it is.
     drop(send_request(dialer, &url, peer_request, deadline).await);
 }
@@ -346,7 +347,8 @@ impl PeerResponse {
     /// As in etcd, the status is ignored; only the body decides.
     fn members(&self) -> Result<PeerMembers, Unanswered> {
         let cluster_id = identity::text(&self.headers, &CLUSTER_ID).unwrap_or_default();
-        PeerMembers::read(cluster_id, &self.body).map_err(unclear)
+        let history = identity::text(&self.headers, &HISTORY).and_then(HistoryName::parse);
+        Ok(PeerMembers { history, ..PeerMembers::read(cluster_id, &self.body).map_err(unclear)? })
     }
 
     fn text(&self) -> String {

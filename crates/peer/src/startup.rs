@@ -13,6 +13,7 @@ use http::{HeaderValue, Request, StatusCode};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use kvorum_api::MemberId;
 use kvorum_cluster::verdict::PeerPort;
 use kvorum_cluster::{MEMBERS_PATH, PeerMembers};
 use kvorum_net::listener::{Acceptor, Listener};
@@ -23,7 +24,7 @@ use tokio::net::TcpStream;
 
 use super::answers::members_reply;
 use super::callers::Callers;
-use super::identity::{self, CLUSTER_ID, EMPTY_DISK};
+use super::identity::{self, CLUSTER_ID, EMPTY_DISK, RAFT_TO};
 use super::reply::{Reply, failure};
 use super::timed;
 
@@ -34,14 +35,14 @@ const CONNECTIONS_MAX: usize = 64;
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub struct StartupPort {
-    /// The cluster in this member's data; `None` if the disk is empty.
-    cluster: Option<PeerMembers>,
+    /// The id and the cluster in this member's data; `None` if the disk is empty.
+    stored: Option<(MemberId, PeerMembers)>,
     callers: Callers,
 }
 
 impl StartupPort {
-    pub fn new(cluster: Option<PeerMembers>) -> Self {
-        Self { cluster, callers: Callers::default() }
+    pub fn new(stored: Option<(MemberId, PeerMembers)>) -> Self {
+        Self { stored, callers: Callers::default() }
     }
 
     /// Who has called so far. `listened` is how long calls have been recorded.
@@ -92,11 +93,14 @@ impl StartupPort {
             return unavailable;
         }
 
-        let callers_cluster = identity::text(headers, &CLUSTER_ID).and_then(identity::parse_id);
-        match &self.cluster {
-            Some(cluster) if request.uri().path() == MEMBERS_PATH => return members_reply(cluster),
-            Some(cluster) if callers_cluster == Some(cluster.cluster_id) => self.callers.record_own_cluster(),
-            Some(_) => self.callers.record_stranger(headers),
+        let id = |name| identity::text(headers, &name).and_then(identity::parse_id);
+        match &self.stored {
+            Some((_, cluster)) if request.uri().path() == MEMBERS_PATH => return members_reply(cluster),
+            // A call for another member of the cluster shows that this is that member's address.
+            Some((own, cluster)) if id(CLUSTER_ID) == Some(cluster.cluster_id) && id(RAFT_TO) == Some(own.0) => {
+                self.callers.record_own_cluster();
+            }
+            Some(_) => {}
             None => {
                 self.callers.record_stranger(headers);
                 unavailable.headers_mut().insert(EMPTY_DISK, 1.into());

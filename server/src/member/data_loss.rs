@@ -5,7 +5,7 @@
 use std::io;
 use std::path::Path;
 
-use kvorum_api::{HistoryName, MemberId};
+use kvorum_api::MemberId;
 use kvorum_cluster::verdict::{Data, Disk, Evidence, Flags, Running, Verdict};
 use kvorum_disk::RealFileSystem;
 use kvorum_disk::directory::MemberPaths;
@@ -30,7 +30,7 @@ pub fn evidence_of(core: &Core, flags: Flags) -> Evidence {
     let running = Running {
         has_leader: core.leader().is_some(),
         has_served: core.lifecycle.is_ready(),
-        is_restored: core.history_name().is_some_and(|name| name != HistoryName::ORIGINAL),
+        history: core.history_name(),
         ..Running::default()
     };
     Evidence { running: Some(running), ..Evidence::of_files(flags, Disk::Data(data)) }

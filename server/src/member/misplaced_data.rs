@@ -29,8 +29,8 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 /// What a start passes on to the checks of the running member.
 pub struct Inquiry {
     pub flags: Flags,
-    /// Calls wait in the system's queue from this moment on.
-    pub port_opened: Instant,
+    /// Since when calls have waited in the system's queue, if the transport can read them at once.
+    pub calls_queued_since: Option<Instant>,
     /// How long the start has already recorded callers.
     pub listened: Duration,
     /// Set if the cluster was founded before the archive answered.
@@ -41,20 +41,23 @@ pub struct MisplacedDataCheck {
     core: Arc<Core>,
     bridge: Arc<PeerBridge>,
     flags: Flags,
-    port_opened: Instant,
+    is_first_run: bool,
+    listening_since: Instant,
     listened: Duration,
     archive_question: RefCell<Option<ArchiveQuestion>>,
     archived: RefCell<Option<Archived>>,
 }
 
 impl MisplacedDataCheck {
-    pub fn new(core: &Arc<Core>, bridge: &Arc<PeerBridge>, inquiry: Inquiry) -> Self {
-        let Inquiry { flags, port_opened, listened, archive } = inquiry;
+    /// For `is_first_run`, see [`Running::is_first_run`].
+    pub fn new(core: &Arc<Core>, bridge: &Arc<PeerBridge>, inquiry: Inquiry, is_first_run: bool) -> Self {
+        let Inquiry { flags, calls_queued_since, listened, archive } = inquiry;
         Self {
             core: Arc::clone(core),
             bridge: Arc::clone(bridge),
             flags,
-            port_opened,
+            is_first_run,
+            listening_since: calls_queued_since.unwrap_or_else(Instant::now),
             listened,
             archive_question: RefCell::new(archive),
             archived: RefCell::default(),
@@ -148,9 +151,9 @@ impl MisplacedDataCheck {
         }
     }
 
-    /// The evidence with the member lists of unknown callers.
+    /// The evidence with the member lists of those who could contradict this member.
     async fn gather(&self) -> Evidence {
-        let evidence = self.local_evidence(self.port_opened.elapsed());
+        let evidence = self.local_evidence(self.listening_since.elapsed().max(self.listened));
         let Some(transport) = self.bridge.transport() else { return evidence };
         let answers = questions::ask_for_evidence(transport.dialer(), evidence.urls_to_ask(), ANSWER_TIME_MAX).await;
 
@@ -167,6 +170,7 @@ impl MisplacedDataCheck {
         evidence.archived = *self.archived.borrow();
         if let Some((transport, running)) = self.bridge.transport().zip(evidence.running.as_mut()) {
             evidence.peer_port = transport.peer_port(listened);
+            running.is_first_run = self.is_first_run;
             running.taken_addresses = self.taken_addresses(&transport);
         }
         evidence

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
-use kvorum_api::{EtcdError, MemberId, Term, raftpb};
+use kvorum_api::{EtcdError, HistoryName, MemberId, Term, raftpb};
 use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::wal::EntryReader;
 use kvorum_disk::{FileSystem, Wal};
@@ -379,6 +379,10 @@ impl PeerEvents for PeerBridge {
 impl PeerAnswers for PeerBridge {
     fn members(&self) -> Vec<Member> {
         self.core.upgrade().map(|core| core.reader.members().members.values().cloned().collect()).unwrap_or_default()
+    }
+
+    fn history_name(&self) -> Option<HistoryName> {
+        self.core.upgrade()?.history_name()
     }
 
     fn versions(&self) -> Versions {

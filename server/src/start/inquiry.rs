@@ -60,7 +60,10 @@ pub fn before_restart(config: &Config, network: &Network<'_>, disk: Disk) -> Res
     let mut verdict = verdict::decide(&evidence);
     if let (Verdict::Wait(_), Disk::Data(data)) = (&verdict, &evidence.disk) {
         let members = data.members.values().cloned().collect();
-        let port = StartupPort::new(Some(PeerMembers { cluster_id: data.cluster_id, members }));
+        let port = StartupPort::new(Some((
+            data.member_id,
+            PeerMembers { cluster_id: data.cluster_id, members, history: None },
+        )));
         verdict = while_serving(&port, network, async || ask(&mut evidence, &[], &port, network).await)?;
     }
 
@@ -92,6 +95,13 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
 
         let plan = match (ask(&mut evidence, &others, &port, network).await, plan) {
             (Verdict::Found, plan) | (Verdict::Join { .. }, plan @ BootstrapPlan::Join { .. }) => plan,
+            // Restored founders may not have decided their cluster's version yet, and founders compare none.
+            (
+                Verdict::Join { member_id, cluster: PeerMembers { cluster_id, members, .. } },
+                BootstrapPlan::New { .. },
+            ) if !evidence.shows_running_cluster() => {
+                BootstrapPlan::Join { cluster_id, member_id, members, remotes: Vec::new() }
+            }
             (Verdict::Join { member_id, cluster: running }, BootstrapPlan::New { .. }) => {
                 let plan = bootstrap::plan_join_as(member_id, running.members.clone(), running, &cluster, &peers);
                 plan.await.map_err(StartError::bootstrap)?
@@ -102,7 +112,7 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
     };
     let (plan, evidence) = while_serving(&port, network, decide)??;
 
-    let archive = archive.filter(|_| !evidence.shows_running_cluster());
+    let archive = archive.filter(|_| matches!(plan, BootstrapPlan::New { .. }) && !evidence.shows_running_cluster());
     if archive.is_some() {
         tracing::warn!(
             "the archive has not answered, so it is unknown whether this cluster had data before; founding a new cluster, which \
@@ -157,7 +167,8 @@ pub fn evidence_of_plan(config: &Config, plan: &BootstrapPlan) -> (Evidence, Vec
         BootstrapPlan::Join { remotes, .. } => {
             evidence.flags.intent = Intent::JoinAs(*member_id);
             // The list that the plan was made from counts as an answer, whichever URL gave it.
-            let answer = Answer::Cluster(PeerMembers { cluster_id: *cluster_id, members: remotes.clone() });
+            let answer =
+                Answer::Cluster(PeerMembers { cluster_id: *cluster_id, members: remotes.clone(), history: None });
             evidence.answers.insert(String::new(), answer);
         }
     }
@@ -222,9 +233,17 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
 async fn call_own_address(evidence: &Evidence, dialer: &Dialer) {
     let Disk::Data(data) = &evidence.disk else { return };
     let urls = data.members.get(&data.member_id).into_iter().flat_map(|own| &own.peer_urls);
-    join_all(urls.map(|url| questions::call_as_member(dialer, url, data.cluster_id, ANSWER_TIME_MAX))).await;
+    join_all(urls.map(|url| questions::call_as_member(dialer, url, data.cluster_id, data.member_id, ANSWER_TIME_MAX)))
+        .await;
 }
 
 fn inquiry(evidence: Evidence, network: &Network<'_>, archive: Option<ArchiveQuestion>) -> Inquiry {
-    Inquiry { flags: evidence.flags, port_opened: network.opened, listened: evidence.peer_port.listened, archive }
+    // A call that waits for its TLS handshake has not said yet whose it is.
+    let is_plain = network.peer_ports.iter().all(|(tls, _)| tls.is_none());
+    Inquiry {
+        flags: evidence.flags,
+        calls_queued_since: is_plain.then_some(network.opened),
+        listened: evidence.peer_port.listened,
+        archive,
+    }
 }

@@ -303,6 +303,9 @@ fn a_member_that_became_a_cluster_of_its_own_says_that_others_call_it() {
         let mut member = cluster.members.remove(2);
         member.kill();
         std::fs::remove_dir_all(member.folder().join("data")).expect("it exists");
+        // With the name or the id that the cluster knows, the member would not start.
+        member.name = "another".to_owned();
+        member.set_flags(vec!["--initial-cluster-token=another".to_owned()]);
         member.set_initial_cluster(format!("{}={}", member.name, member.peer_url()), false);
         let watched = Watched { metrics: member.url().trim_start_matches("http://").to_owned(), member }.start();
         until_value("the stranger is an incident", || watched.incidents("stranger"), |count| *count >= 1.0).await;

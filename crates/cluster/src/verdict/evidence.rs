@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kvorum_api::MemberId;
+use kvorum_api::{HistoryName, MemberId};
 use kvorum_node::DataLoss;
 use kvorum_store::Member;
 
@@ -39,15 +39,20 @@ impl Evidence {
         }
     }
 
-    /// The peer URLs of the unknown callers whose member lists could change the verdict.
+    /// The peer URLs of the members whose member lists could change the verdict: unknown callers, and the only voter's learners.
     pub fn urls_to_ask(&self) -> impl Iterator<Item = &str> {
-        let is_of_interest = |caller: &&Caller| match &self.disk {
-            Disk::Empty => matches!(self.flags.intent, Intent::Found(_)),
-            Disk::Data(data) => data.is_only_voter() && !data.removed.contains(&caller.member_id),
-            Disk::Unusable(_) | Disk::Unread => false,
+        let alone = match &self.disk {
+            Disk::Data(data) if data.is_only_voter() && self.running.is_some() => Some(data),
+            _ => None,
         };
-        let callers = self.peer_port.strangers.iter().filter(is_of_interest);
-        callers.flat_map(|caller| caller.peer_urls.split(','))
+        let is_founder = matches!((&self.disk, &self.flags.intent), (Disk::Empty, Intent::Found(_)));
+        let is_of_interest =
+            move |caller: &&Caller| is_founder || alone.is_some_and(|data| !data.removed.contains(&caller.member_id));
+        let callers =
+            self.peer_port.strangers.iter().filter(is_of_interest).flat_map(|caller| caller.peer_urls.split(','));
+
+        let learners = alone.into_iter().flat_map(|data| data.members.values()).filter(|member| member.is_learner);
+        callers.chain(learners.flat_map(|learner| &learner.peer_urls).map(String::as_str))
     }
 
     /// Whether any peer belongs to a cluster that has had a leader.
@@ -162,9 +167,10 @@ impl Data {
         self.own().is_some_and(|own| !own.is_learner) && self.other_voters().next().is_none()
     }
 
-    /// Whether the member with this id belongs to the cluster, or did once.
-    pub(super) fn knows(&self, id: MemberId) -> bool {
-        self.members.contains_key(&id) || self.removed.contains(&id)
+    /// Whether these data have the change of the membership that made `member` what it is.
+    pub(super) fn knows(&self, member: &Member) -> bool {
+        let own_entry = self.members.get(&member.id);
+        self.removed.contains(&member.id) || own_entry.is_some_and(|entry| member.is_learner || !entry.is_learner)
     }
 }
 
@@ -212,8 +218,9 @@ pub struct Running {
     pub has_leader: bool,
     /// It has served clients since it was started.
     pub has_served: bool,
-    /// Its history began with a restore or a forced new cluster, so the operator has left the former cluster on purpose.
-    pub is_restored: bool,
+    pub history: Option<HistoryName>,
+    /// This is the first run on these data: the member has founded its cluster, or was just restored.
+    pub is_first_run: bool,
     /// The other members at whose addresses another cluster answers, with the id of that cluster.
     pub taken_addresses: BTreeMap<MemberId, u64>,
     /// A raft message that contradicts this member's log, and its sender.

@@ -126,12 +126,18 @@ impl Subject<'_> {
             ),
             Objection::FormerCluster { url, member, cluster_id } => format!(
                 "data loss: this member ran as a cluster of its own, but it is the member {member} of cluster {}, which answers \
-                 at {url}. {} was emptied or replaced by an old copy. Move that directory away and keep it: writes that clients \
-                 sent here are only there. Then {}. To keep these data and leave that cluster instead, start this member once \
-                 with --force-new-cluster",
+                 at {url}. If {} was emptied or replaced by an old copy, move it away and keep it, because writes that clients \
+                 sent here are only there. Then {}. If it has the data that you want, as after a restore, start this member once \
+                 with --force-new-cluster instead, and stop the other cluster",
                 to_hex(*cluster_id),
                 self.member_dir(),
                 replace_member(member.id)
+            ),
+            Objection::DataOfOtherMember(configured) => format!(
+                "data directory {data_dir} belongs to the member {}, but the flags are those of {configured}. Wrong --data-dir, or \
+                 were volumes swapped? Start each member with its own directory. If that of {configured} is lost, {}",
+                self.member(self.data.member_id),
+                replace_member(configured.id)
             ),
             Objection::Unreachable => format!(
                 "the data of etcd in {data_dir} are not converted, because the other members could not reach this one: they \

@@ -27,7 +27,7 @@ fn replacement() -> Member {
 }
 
 fn cluster(cluster_id: u64, members: &[Member]) -> PeerMembers {
-    PeerMembers { cluster_id, members: members.to_vec() }
+    PeerMembers { cluster_id, members: members.to_vec(), history: None }
 }
 
 fn list(cluster_id: u64, members: &[Member]) -> Answer {
@@ -149,6 +149,25 @@ fn other_founders_begin_without_one_that_is_down_but_not_without_one_that_is_sta
 }
 
 #[test]
+fn an_empty_founder_joins_a_restored_one() {
+    let restored =
+        PeerMembers { history: Some(HistoryName(77)), ..cluster(OWN, &[founder(1), founder(2), founder(3)]) };
+    for waits_for_all in [false, true] {
+        let evidence = founding(3, waits_for_all, &[Answer::Empty, Answer::Cluster(restored.clone())]);
+        assert_eq!(decide(&evidence), Verdict::Join { member_id: MemberId(1), cluster: restored.clone() });
+    }
+}
+
+#[test]
+fn the_data_of_another_member_start_only_if_forced() {
+    let mut swapped = evidence(Disk::Data(Data { member_id: MemberId(2), ..data(3) }), Intent::Join, &[]);
+    assert_eq!(decide(&swapped), Verdict::StayOut(Objection::DataOfOtherMember(started(1))));
+    assert!(explained(&swapped).contains("kvorumctl member replace 1`"));
+    swapped.flags.is_forced = true;
+    assert_eq!(decide(&swapped), Verdict::Serve);
+}
+
+#[test]
 fn silence_does_not_take_back_a_member_list() {
     let mut evidence = founding(1, false, &[list(OWN, &[started(1), started(2)])]);
     evidence.record(url(2), Answer::Silent);
@@ -156,9 +175,9 @@ fn silence_does_not_take_back_a_member_list() {
 }
 
 #[test]
-fn a_lone_founder_listens_only_if_others_could_call() {
+fn founders_listen_only_if_others_could_call() {
     for (exposure, milliseconds) in [(Exposure::Private, 0), (Exposure::Loopback, 200), (Exposure::Network, 1200)] {
-        let mut evidence = founding(1, false, &[]);
+        let mut evidence = founding(3, true, &[Answer::Empty, Answer::Empty]);
         evidence.flags.exposure = exposure;
         evidence.peer_port.listened = Duration::from_millis(milliseconds);
         assert_eq!(decide(&evidence), Verdict::Found);
@@ -237,9 +256,22 @@ fn a_cluster_of_its_own_stops_when_its_real_cluster_answers() {
     let real = || list(OWN, &[started(1), started(2)]);
     assert!(stops(data(1), led(), real()));
     assert!(stops(data(1), led(), list(OWN, &[replacement(), started(2)])));
-    assert!(stops(data(1), led(), list(OTHER, &[Member { id: MemberId(7), ..started(1) }, started(2)])));
 
-    assert!(!stops(data(1), Running { is_restored: true, ..led() }, real()), "the operator has left that cluster");
+    let mut with_learner = data(2);
+    with_learner.members.insert(MemberId(2), Member { is_learner: true, ..started(2) });
+    assert!(stops(with_learner.clone(), led(), real()), "the learner was promoted after this copy");
+    assert!(!stops(with_learner.clone(), led(), list(OWN, &Vec::from_iter(with_learner.members.into_values()))));
+
+    let with_other_ids = || list(OTHER, &[Member { id: MemberId(7), ..started(1) }, started(2)]);
+    assert!(stops(data(1), Running { is_first_run: true, ..led() }, with_other_ids()));
+    assert!(!stops(data(1), led(), with_other_ids()), "etcd may have restored these data");
+
+    let history = Some(HistoryName(77));
+    let restored = |is_first_run| Running { history, is_first_run, ..led() };
+    let grown = || Answer::Cluster(PeerMembers { history, ..cluster(OWN, &[started(1), started(2)]) });
+    assert!(!stops(data(1), restored(false), real()), "the operator has left that cluster");
+    assert!(stops(data(1), restored(false), grown()), "the restored cluster has grown since this copy");
+    assert!(!stops(data(1), restored(true), grown()), "the restore was repeated");
     assert!(!stops(Data { removed: [MemberId(2)].into(), ..data(1) }, led(), real()), "a removed member calls");
     assert!(!stops(data(1), led(), list(OWN, &[started(2), started(3)])), "that cluster has nobody here");
     assert!(!stops(data(3), led(), list(OWN, &[started(1), started(4)])), "one forgotten machine ends no cluster");

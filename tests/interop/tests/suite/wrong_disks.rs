@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kvorum_api::etcdserverpb as pb;
-use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS, form_cluster, prepare_to_join};
+use kvorum_testkit::process::{
+    Cluster, Member, Program, QUICK_ELECTIONS, form_cluster, initial_cluster, prepare_to_join,
+};
 use kvorum_testkit::wait::{LONG, run, until};
 use kvorum_testkit::{Folder, command, http, ports, tools};
 
@@ -164,6 +166,43 @@ fn founders_that_wait_for_all_do_not_replace_a_silent_member_that_has_the_data()
         until_all_wait(empty, "has already been bootstrapped").await;
         assert!(empty.iter().all(|member| !data(member).exists()));
         assert!(survivor.is_running(), "{}", survivor.log());
+    });
+}
+
+#[test]
+fn empty_founders_take_the_data_of_a_restored_one() {
+    run(async {
+        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[QUICK_ELECTIONS, "--wait-for-founders"]).await;
+        put(&cluster.members[0], "key").await;
+        let founders = initial_cluster(&cluster.members);
+        let restored = &cluster.members[0];
+        let snapshot = restored.folder().file("snapshot");
+        let mut save = command::kvorumctl();
+        tools::run(save.args(["--endpoints", restored.url(), "snapshot", "save", &snapshot])).expect("a snapshot");
+        let mut restore = command::kvorumutl();
+        restore.args(["snapshot", "restore", &snapshot, "--name", &restored.name, "--initial-cluster", &founders]);
+        restore.args(["--initial-advertise-peer-urls", restored.peer_url(), "--data-dir"]).arg(data(restored));
+        cluster.members.iter_mut().for_each(lose_disk);
+        tools::run(&mut restore).expect("a restore");
+
+        cluster.members.iter_mut().for_each(|member| member.launch().expect("it starts"));
+        for member in &mut cluster.members {
+            member.wait_until_ready(LONG).expect("it serves");
+            assert_eq!(member.client().get("key").await.as_deref(), Some("value"));
+        }
+    });
+}
+
+#[test]
+fn a_member_does_not_start_on_the_data_of_another_member() {
+    run(async {
+        let mut cluster = Cluster::bootstrap(&[&kvorum(); 2], &[QUICK_ELECTIONS]).await;
+        cluster.agree().await;
+        let [member, other] = &mut cluster.members[..] else { unreachable!("there are two") };
+        other.stop();
+        lose_disk(member);
+        std::fs::rename(data(other), data(member)).expect("the data are moved");
+        assert_refused(member, &format!("belongs to the member {}", other.name));
     });
 }
 

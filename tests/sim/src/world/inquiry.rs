@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kvorum_api::{HistoryName, MemberId};
+use kvorum_api::MemberId;
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::verdict::{self, Answer, Caller, Data, Disk, Evidence, Pending, Verdict};
 use kvorum_history::Violation;
@@ -167,7 +167,13 @@ impl World {
         let id = self.machines[machine].id;
         match verdict {
             Verdict::Serve | Verdict::Wait(Pending::Callers) if evidence.running.is_some() => Ok(()),
-            Verdict::Serve | Verdict::Found | Verdict::Join { .. } => self.start_member(machine),
+            Verdict::Serve | Verdict::Found => self.start_member(machine),
+            Verdict::Join { .. } => {
+                // Also a founder joins, if the other founders were restored.
+                self.machines[machine].joins = true;
+                self.machines[machine].initial_members.clear();
+                self.start_member(machine)
+            }
             // It was removed before its first start.
             Verdict::Wait(_) | Verdict::Add if evidence.running.is_none() && !self.members().contains(&machine) => {
                 self.machines[machine].is_removed = true;
@@ -268,9 +274,10 @@ impl World {
         match (&host.inquiry, &host.running) {
             (None, _) => (host.refuses_from <= self.now).then_some(Answer::Silent),
             (Some(_), None) => (host.faults.paused_until <= self.now).then_some(Answer::Empty),
-            (Some(_), Some(_)) => {
+            (Some(_), Some(running)) => {
+                let history = running.raft.consensus().history_name();
                 let members = self.served_members(machine)?.members.values().cloned().collect();
-                Some(Answer::Cluster(PeerMembers { cluster_id: CLUSTER_ID, members }))
+                Some(Answer::Cluster(PeerMembers { cluster_id: CLUSTER_ID, members, history }))
             }
         }
     }
@@ -297,7 +304,7 @@ impl World {
             evidence.disk = sound_disk(host.id, &running.reader.members());
             evidence.running = Some(verdict::Running {
                 has_leader: consensus.leader().is_some(),
-                is_restored: consensus.history_name().is_some_and(|name| name != HistoryName::ORIGINAL),
+                history: consensus.history_name(),
                 ..verdict::Running::default()
             });
         }
