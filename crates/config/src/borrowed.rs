@@ -18,10 +18,13 @@ use super::{Config, ConfigError, Notice, certs_dir, logging};
 /// would be refused. It must change nothing.
 pub type StartCheck = fn(&Config) -> Result<(), String>;
 
+const RETENTION: &str = "archive-retention";
+
 /// Applies the borrowed variables that `values` has collected, and returns a log line for each.
 pub(super) fn apply(values: &mut Values, start_check: StartCheck) -> Vec<Notice> {
     let mut variables = std::mem::take(&mut values.borrowed);
     let mut notices = Vec::new();
+    let has_retention = variables.contains_key(RETENTION);
     for flag in BORROWING_FLAGS.into_iter().filter_map(flags::find) {
         let Some(text) = variables.remove(flag.name) else { continue };
         match with_variable(values, flag, &text, start_check) {
@@ -31,6 +34,14 @@ pub(super) fn apply(values: &mut Values, start_check: StartCheck) -> Vec<Notice>
             }
             Err(reason) => notices.push(warning(flag, &reason)),
         }
+    }
+
+    // The default could remove what the operator meant to keep for longer.
+    let is_retention_ignored = has_retention && !values.is_given(RETENTION) && !values.text("archive").is_empty();
+    if let Some(flag) = flags::find(RETENTION).filter(|_| is_retention_ignored) {
+        values.set(flag, "0").expect("0 is a duration");
+        let message = "nothing is removed from the archive, because ETCD_ARCHIVE_RETENTION was ignored";
+        notices.push(Notice::new(Level::Warn, message, Vec::new()));
     }
     notices
 }

@@ -49,6 +49,17 @@ fn no_value_of_a_script_stops_a_start() {
 }
 
 #[test]
+fn an_unusable_retention_removes_nothing_from_the_archive() {
+    for value in ["365 days", "1y", "1ms"] {
+        let (config, _) = started("", &[("ETCD_ARCHIVE", "folder"), ("ETCD_ARCHIVE_RETENTION", value)]);
+        assert!(config.archive.is_none_or(|archive| archive.retention.is_none()), "{value}");
+        let (config, ignored) = started("--archive folder", &[("ETCD_ARCHIVE_RETENTION", value)]);
+        assert_eq!(config.archive.map(|archive| archive.retention), Some(None), "{value}");
+        assert_eq!(ignored, [LogValue::text("ETCD_ARCHIVE_RETENTION")]);
+    }
+}
+
+#[test]
 fn a_folder_of_certificates_counts_if_the_member_can_start_with_it() {
     let (_folder, path) = certificates("a script", &COMPLETE);
     let (config, ignored) = started("", &[("ETCD_CERTS_DIR", &path)]);
