@@ -99,7 +99,8 @@ pub fn entry(cause: Cause) -> Entry {
         LostFiles => row("The [data directory of a running member](../problems/deleted-data-directory.md) was deleted, moved, replaced or unmounted.",
             "Do not stop or restart the member: its open files may be the last copy of the data. Save them with `kvorumctl \
              --endpoints=THIS_MEMBER snapshot save FILE`. If the files were moved or unmounted, put them back, and the member \
-             continues. Otherwise restore that snapshot, or replace the member if the others have a leader.")
+             continues. Otherwise replace the member if the others have a leader. If they have none, save a snapshot of each \
+             of them too, and restore the one with the highest revision.")
             .explains(&[NoLeader, MemberWithoutLeader, MemberNotServing, StalledDisk, StalledWrites, FailingRequests,
                         LeaderChanges, LaggingMember, LateFollower, RecentNoLeader, RecentDiskStall]),
         StalledDisk => row("A write to the log, or a commit of the database, does not end.",
