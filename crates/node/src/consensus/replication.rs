@@ -52,6 +52,8 @@ pub(super) struct Flow {
     sent_until: u64,
     /// The highest entry that was sent since the member last rejected an append.
     may_have: u64,
+    /// Index and term of the entry that the member offered to continue from, when it last rejected an append.
+    offered: (u64, u64),
     /// Each happens at most once in a tick.
     was_asked: bool,
     was_repeated: bool,
@@ -179,6 +181,13 @@ impl Consensus {
                     progress.next_idx = next;
                     return false;
                 }
+                // A member discards a database that ends with an entry of its log. A blank founder of a restored cluster would
+                // get such a one from a leader that has applied only the bootstrap. It is asked again instead.
+                let position = message.get_snapshot().get_metadata();
+                if (position.index, position.term) == flow.offered {
+                    progress.become_probe();
+                    return false;
+                }
                 // If it is held back, raft waits for the end of the other transfer or of the pause instead.
                 let transfers = self.transfers.entry(message.to).or_default();
                 transfers.pause_ticks_left == 0 && !std::mem::replace(&mut transfers.is_running, true)
@@ -211,6 +220,7 @@ impl Consensus {
         let flow = self.flows.entry(id).or_default();
         if response.reject {
             flow.may_have = 0;
+            flow.offered = (response.reject_hint, response.log_term);
         } else {
             flow.limit(progress, response.index);
             // It has caught up, so earlier failures say nothing about the next transfer.

@@ -135,3 +135,37 @@ fn newer_data_do_not_follow_a_leader_that_has_committed_nothing_yet() {
     let refusal = committed_until(20).handle_message(heartbeat);
     assert_eq!(refusal, Err(Refusal::DataLoss(DataLoss::AtTheLeader { index: LogIndex(20) })));
 }
+
+/// A blank founder has the entries of the bootstrap, so it would discard a database that ends with them.
+#[test]
+fn a_blank_founder_gets_no_database_before_the_leader_has_applied_more_than_the_bootstrap() {
+    let mut leader = restored_founder();
+    settle(&mut leader);
+    leader.release_applied_log();
+    let bootstrap_end = leader.last_index().0;
+    leader.campaign();
+    for kind in [MessageType::MsgPreVoteResp, MessageType::MsgVoteResp] {
+        settle(&mut leader);
+        leader.handle_message(message(kind, 2, None)).expect("a valid vote");
+    }
+    settle(&mut leader);
+
+    // The indexes of the databases that the leader sends after an answer to an append.
+    let mut databases_after = |answer: raftpb::Message| -> Vec<u64> {
+        leader.handle_message(answer).expect("a valid answer");
+        settle(&mut leader);
+        leader.take_messages().into_iter().filter_map(|sent| sent.snapshot?.metadata?.index).collect()
+    };
+    let rejection = raftpb::Message {
+        index: Some(bootstrap_end),
+        reject: Some(true),
+        reject_hint: Some(bootstrap_end),
+        log_term: Some(BOOTSTRAP_TERM.0),
+        ..message(MessageType::MsgAppResp, ABSENT, None)
+    };
+    let confirmation = raftpb::Message { index: Some(bootstrap_end + 1), ..message(MessageType::MsgAppResp, 2, None) };
+
+    assert_eq!(databases_after(rejection.clone()), [0; 0]);
+    assert_eq!(databases_after(confirmation), [0; 0]);
+    assert_eq!(databases_after(rejection), [bootstrap_end + 1]);
+}
