@@ -271,7 +271,7 @@ pub fn parse_for_start(
     environment: &[(String, String)],
 ) -> Result<kvorum_config::Command, Rejection> {
     let check_archive =
-        |config: &Grouped| crate::start::archive::destination(config).map(drop).map_err(|error| format!("{error:#}"));
+        |config: &Grouped| crate::archive_settings::destination(config).map(drop).map_err(|error| format!("{error:#}"));
     parse_with_mistake(arguments, environment, check_archive)
 }
 

@@ -13,9 +13,10 @@
 #![deny(missing_docs)]
 #![allow(rustdoc::private_intra_doc_links, reason = "hidden modules are documented for people who change them")]
 
+#[allow(missing_docs, reason = "fuzz targets use some of it")]
+mod archive_settings;
 pub mod config;
 pub mod embed;
-#[allow(missing_docs, reason = "fuzz targets use some of it")]
 mod front;
 #[doc(hidden)]
 pub mod fuzz_entry;

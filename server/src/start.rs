@@ -1,7 +1,7 @@
 //! Starts a member: opens its ports, decides what to do with its disk, recovers its data, elects it if it is alone, and then
 //! starts its threads.
 
-pub(crate) mod archive;
+mod archive;
 mod blocking;
 #[doc(hidden)]
 pub mod check;
@@ -40,6 +40,7 @@ use kvorum_replica::auto_compaction::AutoCompaction;
 use kvorum_store::Backend;
 use parking_lot::Mutex;
 
+use crate::archive_settings;
 use crate::front::resources::Resources;
 use crate::front::services::shared_answers::SharedAnswers;
 use crate::member::archive_tap::ArchiveTap;
@@ -140,7 +141,7 @@ pub fn begin(config: &crate::config::Config) -> Result<Running, StartError> {
 #[doc(hidden)]
 pub fn launch(config: &Config) -> Result<Running, StartError> {
     let shares = descriptors::shares().map_err(StartError::of)?;
-    let archive = archive::destination(config).map_err(|error| StartError::of(format_args!("{error:#}")))?;
+    let archive = archive_settings::destination(config).map_err(|error| StartError::of(format_args!("{error:#}")))?;
     let with_members = if is_first_start(config)? {
         // As in etcd, later starts do not even parse it.
         config.initial_cluster().named_members().map_err(StartError::of)?;

@@ -9,7 +9,8 @@ use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, BootstrapError};
 
 use super::{Findings, Severity};
-use crate::start::{archive, descriptors, is_first_start};
+use crate::archive_settings;
+use crate::start::{descriptors, is_first_start};
 use kvorum_auth::Authenticator;
 use kvorum_config::machine::{check_log_output, check_writable, folder_of};
 use kvorum_config::{Config, Notice};
@@ -58,7 +59,7 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
 }
 
 pub(super) fn check_archive(config: &Config, findings: &mut Findings<'_>) {
-    let location = match archive::destination(config) {
+    let location = match archive_settings::destination(config) {
         Ok(Some(destination)) => destination.location,
         Ok(None) => return,
         Err(error) => return findings.refuse(format_args!("{error:#}")),
