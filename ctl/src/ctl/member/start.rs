@@ -39,7 +39,7 @@ const FOUNDERS: Flag =
     Flag::text("founders", "name=URL of the members that form a new cluster once all say that they have no data");
 const PROMOTE_FOR: Flag = Flag::number(
     "promote-for",
-    "only add and promote the member, while this parent process lives; the command sets it itself",
+    "only add and promote the member while this parent process lives; set by the command",
 );
 
 pub const COMMAND: Command = Command {
