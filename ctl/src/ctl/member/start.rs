@@ -37,10 +37,8 @@ use crate::ctl::session;
 const DATA_DIR: Flag = Flag::text("data-dir", "the member's data directory");
 const FOUNDERS: Flag =
     Flag::text("founders", "name=URL of the members that form a new cluster once all say that they have no data");
-const PROMOTE_FOR: Flag = Flag::number(
-    "promote-for",
-    "only add and promote the member while this parent process lives; set by the command",
-);
+const PROMOTE_FOR: Flag =
+    Flag::number("promote-for", "only add and promote the member while this parent process lives; set by the command");
 
 pub const COMMAND: Command = Command {
     name: "start",
