@@ -12,6 +12,7 @@ mod events;
 mod faults;
 mod go_member;
 mod inquiry;
+mod inquiry_state;
 mod lease_lives;
 mod leases;
 mod lost_disks;

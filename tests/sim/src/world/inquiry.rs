@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use kvorum_api::MemberId;
 use kvorum_cluster::PeerMembers;
-use kvorum_cluster::verdict::{self, Answer, Caller, Data, Disk, Evidence, Pending, Verdict};
+use kvorum_cluster::verdict::{self, Answer, Caller, Disk, Evidence, Pending, Verdict};
 use kvorum_history::Violation;
 use kvorum_node::DataLoss;
 use kvorum_store::Membership;
 
-use super::machine::{CLUSTER_ID, Machine};
+use super::inquiry_state::{Inquiry, Round};
+use super::machine::{CLUSTER_ID, Machine, sound_disk};
 use super::{Event, World, peer_url};
 use crate::bug::Bug;
 
@@ -24,27 +25,6 @@ const POLL_MILLISECONDS: u64 = 50;
 const ANSWER_MILLISECONDS_MAX: u64 = 1_000;
 const STARTING_MILLISECONDS_MAX: u64 = 10_000;
 const CALLER_MILLISECONDS_MAX: u64 = 3_000;
-
-/// What one process has learned about the others.
-pub struct Inquiry {
-    /// Tells this process from the others of its machine.
-    process: u64,
-    pub began: u64,
-    evidence: Evidence,
-    /// The unknown members that have called, each with the time of its last call.
-    callers: BTreeMap<MemberId, u64>,
-    round: Option<Round>,
-    is_polling: bool,
-    /// The machines with data that this process could reach, and since when. Only the checks know this.
-    pub reachable_since: BTreeMap<usize, u64>,
-}
-
-/// Questions that were asked together.
-struct Round {
-    began: u64,
-    /// By machine; `None` while the answer is awaited.
-    answers: BTreeMap<usize, Option<Answer>>,
-}
 
 /// What happens to an inquiry. `peer` is a position in `World::machines`, and `round` the time at which a round began.
 pub enum InquiryStep {
@@ -314,22 +294,4 @@ impl World {
     fn inquiry(&mut self, machine: usize) -> &mut Inquiry {
         self.host_mut(machine).inquiry.as_mut().expect("every process has an inquiry")
     }
-}
-
-impl Inquiry {
-    /// Raft runs from here on. What the peers have answered before is not used again.
-    pub fn forget_answers(&mut self) {
-        self.evidence.answers.clear();
-    }
-}
-
-/// The evidence of a log and a database that belong together.
-pub fn sound_disk(member_id: MemberId, membership: &Membership) -> Disk {
-    Disk::Data(Data {
-        cluster_id: CLUSTER_ID,
-        member_id,
-        members: membership.members.clone(),
-        removed: membership.removed.clone(),
-        needs_conversion: false,
-    })
 }

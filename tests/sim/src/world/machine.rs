@@ -9,7 +9,7 @@ use std::time::Duration;
 use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::random::Random;
-use kvorum_cluster::verdict::{Disk, Exposure, Flags, Founding, Intent};
+use kvorum_cluster::verdict::{Data, Disk, Exposure, Flags, Founding, Intent};
 use kvorum_disk::history::HistoryFile;
 use kvorum_disk::wal::{EntryReader, Wal, WalMetadata, WalOptions};
 use kvorum_disk::{
@@ -25,10 +25,10 @@ use kvorum_replica::durable::{Appended, FileRetention, record_received};
 use kvorum_replica::{Raft, ReplicaConfig, SharedReplica};
 use kvorum_store::backend::{Backend, Bucket};
 use kvorum_store::memory::MemoryBackend;
-use kvorum_store::{Member, Position, Reader, Restored, StoreConfig, Writer};
+use kvorum_store::{Member, Membership, Position, Reader, Restored, StoreConfig, Writer};
 
 use super::faults::MachineFaults;
-use super::inquiry::{Inquiry, sound_disk};
+use super::inquiry_state::Inquiry;
 use super::planted::Planted;
 use super::recovery::Sent;
 use super::renewals::Renewals;
@@ -498,4 +498,15 @@ fn number(backend: &MemoryBackend, key: &[u8]) -> u64 {
 
 fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
+}
+
+/// The evidence of a log and a database that belong together.
+pub fn sound_disk(member_id: MemberId, membership: &Membership) -> Disk {
+    Disk::Data(Data {
+        cluster_id: CLUSTER_ID,
+        member_id,
+        members: membership.members.clone(),
+        removed: membership.removed.clone(),
+        needs_conversion: false,
+    })
 }

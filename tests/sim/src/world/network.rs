@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use kvorum_api::MemberId;
 use kvorum_api::raftpb::Message;
 use kvorum_base::random::Random;
-use kvorum_peer::Dialect;
-
-use super::wire::Codec;
 use kvorum_history::Time;
+use kvorum_peer::Dialect;
+use kvorum_peer::framing::{Decoder, Encoder, StreamKind};
 
 /// The longest time by which a straggler is late.
 pub const STRAGGLER_MILLISECONDS_MAX: u64 = 1_500;
@@ -20,6 +20,18 @@ pub struct Envelope {
     pub sent: Time,
     /// What the sending process announces on its connections.
     pub dialect: Dialect,
+}
+
+/// Both ends of one connection that carries a stream.
+pub struct Codec {
+    pub encoder: Encoder,
+    pub decoder: Decoder,
+}
+
+impl Codec {
+    pub fn new(kind: StreamKind, from: MemberId, to: MemberId) -> Self {
+        Self { encoder: Encoder::new(kind), decoder: Decoder::new(kind, to, from) }
+    }
 }
 
 /// One direction between two machines.

@@ -18,8 +18,7 @@ use kvorum_replica::restore::NewCluster;
 use kvorum_store::memory::MemoryBackend;
 
 use super::faults::Fault;
-use super::inquiry::sound_disk;
-use super::machine::{CLUSTER_ID, LOG_FOLDER, MEMBER_FOLDER, Machine};
+use super::machine::{CLUSTER_ID, LOG_FOLDER, MEMBER_FOLDER, Machine, sound_disk};
 use super::strangers::STRANGER_MILLISECONDS_MAX;
 use super::{PROGRESS_CHECK_MILLISECONDS, World};
 use crate::options::one_of;

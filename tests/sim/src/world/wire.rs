@@ -2,31 +2,18 @@
 //! a field that a frame cannot carry is lost here too.
 
 use bytes::BytesMut;
-use kvorum_api::MemberId;
 use kvorum_api::raftpb::{Message, MessageType};
-use kvorum_peer::framing::{Decoder, Encoder, EnvelopeDecoder, StreamKind, encode_message};
+use kvorum_peer::framing::{EnvelopeDecoder, StreamKind, encode_message};
 use kvorum_peer::limits::PEER_SNAPSHOT_MESSAGE_BYTES_MAX;
 use kvorum_peer::{Arrival, Dialect, origin};
 use prost::Message as _;
 
 use super::World;
-use super::network::Envelope;
+use super::network::{Codec, Envelope};
 use crate::bug::Bug;
 
 /// The first byte of an append that is sent without its position.
 const COMPACT_FRAME: u8 = 1;
-
-/// Both ends of one connection that carries a stream.
-pub struct Codec {
-    encoder: Encoder,
-    decoder: Decoder,
-}
-
-impl Codec {
-    fn new(kind: StreamKind, from: MemberId, to: MemberId) -> Self {
-        Self { encoder: Encoder::new(kind), decoder: Decoder::new(kind, to, from) }
-    }
-}
 
 /// The position in [`StreamKind::ALL`] of the stream that carries a message.
 pub fn stream_of(message: &Message) -> usize {
