@@ -272,23 +272,29 @@ async fn plan_join(
         return refuse(format!("error validating peerURLs {existing}: {reason}"));
     }
     let member_id = local.own(&config.name)?.id;
-    plan_join_as(member_id, local.members, existing, config, peers).await
+    Ok(BootstrapPlan::Join {
+        cluster_id: existing.cluster_id,
+        member_id,
+        members: local.members,
+        remotes: existing.members,
+    })
 }
 
-/// The plan to join `cluster` as its member `member_id`, if the cluster's version and its learners allow that. `members` are
-/// the members with the URLs at which this one reaches them.
-pub async fn plan_join_as(
-    member_id: MemberId,
-    members: Vec<Member>,
-    cluster: PeerMembers,
+/// Checks that the version and the learners of a running cluster allow the plan to join it. This can take one request timeout
+/// for each member, if the cluster has no leader. A plan without `remotes` is a founder's, and founders compare nothing.
+pub async fn check_admission(
+    plan: &BootstrapPlan,
     config: &InitialCluster,
     peers: &impl Peers,
-) -> Result<BootstrapPlan, BootstrapError> {
-    if !is_compatible(&members, member_id, config.request_timeout, peers).await {
+) -> Result<(), BootstrapError> {
+    let BootstrapPlan::Join { member_id, members, remotes, .. } = plan else { return Ok(()) };
+    if remotes.is_empty() {
+        return Ok(());
+    }
+    if !is_compatible(members, *member_id, config.request_timeout, peers).await {
         return refuse("incompatible with current running cluster");
     }
-    check_learners(cluster.members.iter().filter(|member| member.is_learner).count(), config.max_learners)?;
-    Ok(BootstrapPlan::Join { cluster_id: cluster.cluster_id, member_id, members, remotes: cluster.members })
+    check_learners(remotes.iter().filter(|member| member.is_learner).count(), config.max_learners)
 }
 
 /// Why the configured members are not those of the cluster, in etcd's words.

@@ -95,22 +95,23 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
 
         let plan = match (ask(&mut evidence, &others, &port, network).await, plan) {
             (Verdict::Found, plan) | (Verdict::Join { .. }, plan @ BootstrapPlan::Join { .. }) => plan,
-            // Restored founders may not have decided their cluster's version yet, and founders compare none.
             (
                 Verdict::Join { member_id, cluster: PeerMembers { cluster_id, members, .. } },
                 BootstrapPlan::New { .. },
-            ) if !evidence.shows_running_cluster() => {
-                BootstrapPlan::Join { cluster_id, member_id, members, remotes: Vec::new() }
-            }
-            (Verdict::Join { member_id, cluster: running }, BootstrapPlan::New { .. }) => {
-                let plan = bootstrap::plan_join_as(member_id, running.members.clone(), running, &cluster, &peers);
-                plan.await.map_err(StartError::bootstrap)?
+            ) => {
+                // Restored founders may not have decided their cluster's version yet, so they are no running cluster.
+                let remotes = if evidence.shows_running_cluster() { members.clone() } else { Vec::new() };
+                BootstrapPlan::Join { cluster_id, member_id, members, remotes }
             }
             (verdict, _) => return Err(StartError::new("discovery failed", verdict.explain(&evidence))),
         };
         Ok((plan, evidence))
     };
     let (plan, evidence) = while_serving(&port, network, decide)??;
+    // The port refuses raft messages, so it is silent during this check: what arrives meanwhile waits for the transport.
+    wait_for(async || bootstrap::check_admission(&plan, &cluster, &peers).await)
+        .map_err(|error| StartError::new("discovery failed", error))?
+        .map_err(StartError::bootstrap)?;
 
     let archive = archive.filter(|_| matches!(plan, BootstrapPlan::New { .. }) && !evidence.shows_running_cluster());
     if archive.is_some() {

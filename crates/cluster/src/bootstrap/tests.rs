@@ -36,7 +36,9 @@ fn flags(line: &str) -> InitialCluster {
 
 fn outcome(line: &str, peers: &Answers) -> Result<BootstrapPlan, String> {
     let names = Names(&[("a:1", "10.0.0.1:1"), ("alias:1", "10.0.0.1:1")]);
-    run(plan(&flags(line), peers, &names)).map_err(|error| error.to_string())
+    let plan = run(plan(&flags(line), peers, &names)).map_err(|error| error.to_string())?;
+    run(check_admission(&plan, &flags(line), peers)).map_err(|error| error.to_string())?;
+    Ok(plan)
 }
 
 fn member(id: MemberId, name: &str, port: u16, started: bool) -> Member {

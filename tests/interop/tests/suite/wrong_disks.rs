@@ -241,6 +241,28 @@ fn a_replaced_member_that_starts_with_its_old_flags_leaves_nothing_behind() {
     });
 }
 
+#[test]
+fn a_joining_member_refuses_no_raft_message_while_it_compares_versions() {
+    run(async {
+        let mut cluster = Cluster::bootstrap(&[&kvorum(); 2], &[QUICK_ELECTIONS]).await;
+        let mut joiner = cluster.prepare(&kvorum());
+        let addition = pb::MemberAddRequest { peer_urls: vec![joiner.peer_url().to_owned()], is_learner: true };
+        let client = cluster.client(0);
+        let added = until("a learner is added", async || client.cluster().member_add(addition.clone()).await).await;
+        prepare_to_join(&mut joiner, &added.into_inner().members);
+
+        // Without a quorum, the remaining member cannot say whether a downgrade is under way, and the joiner waits.
+        cluster.members[1].kill();
+        joiner.launch().expect("it starts");
+        let is_comparing = async || joiner.log().contains("failed to get version").then_some(()).ok_or("not yet");
+        until("the joiner compares versions", is_comparing).await;
+
+        // Only the transport looks at the message, and finds that it names no cluster.
+        let (status, text) = http::post(joiner.peer_url(), "/raft", "");
+        assert_eq!(status, 412, "{text}");
+    });
+}
+
 /// A member whose archive in `folder` has a key, and whose disk is lost.
 async fn lost_member_with_archive(archive: &str) -> Member {
     let mut member = Member::start(&tools::kvorum(), &[archive]).expect("it starts");

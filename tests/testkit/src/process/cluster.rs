@@ -70,7 +70,8 @@ impl Cluster {
         (cluster, equipment)
     }
 
-    fn prepare(&mut self, program: &Program) -> Member {
+    /// A member with the flags of this cluster, which is not started and not yet in `members`.
+    pub fn prepare(&mut self, program: &Program) -> Member {
         let flags: Vec<&str> = self.flags.iter().map(String::as_str).collect();
         let mut member = Member::prepare(&program.binary, &flags);
         self.members_named += 1;
