@@ -31,7 +31,7 @@ pub struct Inquiry {
     pub flags: Flags,
     /// Since when calls have waited in the system's queue, if the transport can read them at once.
     pub calls_queued_since: Option<Instant>,
-    /// How long the start has already recorded callers.
+    /// How long the peer port listened for other members' connections before the transport started.
     pub listened: Duration,
     /// Set if the cluster was founded before the archive answered.
     pub archive: Option<ArchiveQuestion>,

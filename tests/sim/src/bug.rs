@@ -81,13 +81,13 @@ pub enum Bug {
     RenewalSpins,
     /// Revocations of expired leases are not proposed.
     RevocationsLost,
-    /// Messages say nothing about the history. Like the next two, it shows only with restores.
+    /// Raft messages do not carry the history's name. This bug and the next two show only with restores.
     HistoryNotTold,
     /// A start does not read what the member knew about its history.
     HistoryNotStored,
     /// An append in a compact frame arrives without the history, and is taken for one of etcd.
     CompactFramesLookLikeEtcd,
-    /// A founder that does not answer counts as one with an empty disk. Like the next two, it shows only with lost disks.
+    /// A founder that does not answer counts as one with an empty disk. This bug and the next two need lost disks.
     SilenceCountsAsEmpty,
     /// A lone founder ignores the members of its real cluster that call it.
     CallersIgnored,

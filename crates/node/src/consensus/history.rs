@@ -255,7 +255,8 @@ impl Consensus {
         Err(InvalidMessage::OtherHistory.into())
     }
 
-    /// A member that a restore has set back to the beginning of its history has lost nothing that the operator wants.
+    /// Reports missing entries as the result of a restore, not as data loss, if this member has committed nothing since it
+    /// was restored.
     pub(super) fn blame_restore(&self, refusal: Refusal) -> Refusal {
         let is_as_restored = !self.is_blank()
             && self.history.name.is_some_and(|name| name != HistoryName::ORIGINAL)
