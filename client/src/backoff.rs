@@ -19,7 +19,7 @@ impl Backoff {
     pub fn pause(&mut self) -> Duration {
         let pause = self.next;
         self.next = (self.next * 2).min(self.max);
-        jittered(pause)
+        jittered_by(pause, 0.1)
     }
 
     /// Returns to the shortest pause, after a success.
@@ -35,10 +35,10 @@ impl Backoff {
     }
 }
 
-/// Adds a random jitter of ±10 %.
-fn jittered(pause: Duration) -> Duration {
+/// Lengthens or shortens a pause by a random share of at most `jitter`.
+pub fn jittered_by(pause: Duration, jitter: f64) -> Duration {
     let share = f64::from(u32::try_from(random() >> 32).unwrap_or(0)) / f64::from(u32::MAX);
-    pause.mul_f64(0.9 + 0.2 * share)
+    pause.mul_f64(1.0 - jitter + 2.0 * jitter * share)
 }
 
 /// A random number, good enough for jitter; the standard library seeds it differently each time.

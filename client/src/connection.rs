@@ -18,6 +18,7 @@ use tracing::Instrument;
 
 use crate::addresses::IntoAddresses;
 use crate::backoff::Backoff;
+use crate::budget::Budget;
 use crate::config::Config;
 use crate::error::{Code, Error, ErrorKind, EtcdError, Result};
 use crate::login::{Login, Token};
@@ -35,9 +36,9 @@ const TOKEN_PAUSES_MAX: usize = 5;
 /// this much, so that a member that never answers does not use up all of it.
 const ATTEMPT_MIN: Duration = Duration::from_millis(500);
 
-/// A request is overdue after a quarter of its timeout, within these bounds.
-const PATIENCE_MIN: Duration = Duration::from_millis(50);
-const PATIENCE_MAX: Duration = Duration::from_secs(1);
+/// A request is overdue after a quarter of the configured request timeout, within these bounds.
+const OVERDUE_MIN: Duration = Duration::from_millis(50);
+const OVERDUE_MAX: Duration = Duration::from_secs(1);
 
 /// Timeout of one automatic update of the endpoints (clientv3's `autoSync`).
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,6 +83,7 @@ impl fmt::Debug for Connection {
 /// The state shared by all clones of a connection. Background tasks hold only weak references to it.
 pub(crate) struct Inner {
     transport: Arc<dyn Transport>,
+    budget: Arc<Budget>,
     login: Login,
     config: Config,
     syncer: parking_lot::Mutex<Option<AbortHandle>>,
@@ -130,6 +132,7 @@ impl Connection {
     pub fn over(transport: impl Transport, config: Config) -> Self {
         let inner = Inner {
             transport: Arc::new(transport),
+            budget: Arc::new(Budget::new()),
             login: Login::new(config.credentials.clone()),
             syncer: parking_lot::Mutex::default(),
             config,
@@ -256,6 +259,11 @@ impl Connection {
         Backoff::new(self.inner.config.backoff_base, self.inner.config.backoff_max)
     }
 
+    /// The budget for all that the client sends because an answer is late. Prompt answers to calls refill it.
+    pub(crate) fn budget(&self) -> &Arc<Budget> {
+        &self.inner.budget
+    }
+
     fn requires_leader(&self, method: Method) -> bool {
         method.needs_leader && self.inner.config.require_leader
     }
@@ -296,6 +304,7 @@ impl Connection {
         runtime::check()?;
         let mut attempts = Attempts::new(self, method, deadline);
         loop {
+            let began = Instant::now();
             let outcome = match attempts.token().await {
                 Ok(token) => {
                     let head = attempts.head(&token);
@@ -305,7 +314,10 @@ impl Connection {
                 Err(error) => Err((error, None)),
             };
             match outcome {
-                Ok(answer) => return Ok(answer),
+                Ok(answer) => {
+                    self.inner.budget.record_answer(began);
+                    return Ok(answer);
+                }
                 Err((error, token)) => attempts.wait_or_fail(error, token.as_ref()).await?,
             }
         }
@@ -367,9 +379,10 @@ impl Connection {
         }
     }
 
-    /// How long a request may be without an answer before it is overdue.
-    pub(crate) fn patience(&self) -> Duration {
-        (self.timeout / 4).clamp(PATIENCE_MIN, PATIENCE_MAX)
+    /// How long a request may be without an answer before it is overdue. This is the same for all callers, since what
+    /// follows concerns the token and the streams that they share.
+    pub(crate) fn overdue_after(&self) -> Duration {
+        (self.inner.config.request_timeout / 4).clamp(OVERDUE_MIN, OVERDUE_MAX)
     }
 
     /// Waits for the answer to a request, and doubts its token if that is overdue.
@@ -377,7 +390,7 @@ impl Connection {
         let mut answer = std::pin::pin!(answer);
         if self.inner.login.can_refresh() {
             let mut wait = self.inner.login.begin_wait();
-            match tokio::time::timeout(self.patience().saturating_sub(wait.earlier_silence), &mut answer).await {
+            match tokio::time::timeout(self.overdue_after().saturating_sub(wait.earlier_silence), &mut answer).await {
                 Ok(answer) => {
                     wait.is_settled = !answer.as_ref().is_err_and(|error| error.code() == Code::DeadlineExceeded);
                     return answer;
@@ -574,11 +587,12 @@ impl<'a> Attempts<'a> {
     fn head(&self, token: &Token) -> CallHead {
         let has_others = self.connection.endpoint.is_none() && self.connection.inner.transport.endpoint_count() > 1;
         let may_move = self.method.repeat == Repeat::Always && has_others;
+        let leaves_time_for_retry = may_move && self.connection.budget().is_available();
         CallHead {
             path: self.method.path,
             token: token.text.clone(),
             require_leader: self.connection.requires_leader(self.method),
-            deadline: Some(if may_move { attempt_deadline(self.deadline) } else { self.deadline }),
+            deadline: Some(if leaves_time_for_retry { attempt_deadline(self.deadline) } else { self.deadline }),
             endpoint: self.connection.endpoint.clone(),
             may_move,
         }
@@ -625,6 +639,9 @@ impl<'a> Attempts<'a> {
             return Err(if self.method.path == method::USER_ADD.path { error } else { self.connection.explain(error) });
         }
         tracing::debug!(path = self.method.path, attempts = self.attempts, %error, "trying again");
+        if error.is_overload() {
+            self.connection.budget().charge();
+        }
         sleep(pause).await;
         Ok(())
     }

@@ -253,6 +253,13 @@ impl Error {
         }
     }
 
+    /// Whether the server has received the request, and was too slow or too busy for it.
+    pub(crate) fn is_overload(&self) -> bool {
+        use EtcdError::{RequestTooManyRequests, Timeout, TimeoutWaitAppliedIndex};
+        let timed_out = self.0.code == Code::DeadlineExceeded && self.0.sent != Sent::Never;
+        timed_out || matches!(self.0.kind, ErrorKind::Etcd(RequestTooManyRequests | Timeout | TimeoutWaitAppliedIndex))
+    }
+
     /// Whether the server rejected the token as stale: a new login may help.
     pub(crate) fn is_stale_login(&self) -> bool {
         self.is(EtcdError::InvalidAuthToken) || self.is(EtcdError::AuthOldRevision)

@@ -149,6 +149,7 @@ pub mod watcher;
 
 mod backoff;
 mod boxed;
+mod budget;
 mod buffer;
 mod debug;
 mod login;

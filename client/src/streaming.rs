@@ -4,8 +4,10 @@
 //!
 //! A stream whose answers are overdue, or whose token is stale, is *replaced*: a new one gets the open requests, and the
 //! old one is still read while it is of use. So a member that is only slow, or a token that expires, costs nothing.
+//! Replacing an overdue stream draws on the client's [budget](crate::budget).
 
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use crate::backoff::Backoff;
+use crate::budget::Priority;
 use crate::connection::{Connection, Stream};
 use crate::error::{Code, Error, ErrorKind};
 use crate::login::Token;
@@ -35,8 +38,8 @@ pub trait Owner {
 
     const METHOD: Method;
 
-    /// Whether users are lost if a login takes long. It is then repeated whenever [`Self::patience`] has passed.
-    const HURRIES_LOGINS: bool = false;
+    /// What is at stake while a stream or its login is overdue.
+    const PRIORITY: Priority = Priority::Normal;
 
     /// Whether no stream is needed now.
     fn is_idle(&self) -> bool;
@@ -47,7 +50,7 @@ pub trait Owner {
     }
 
     /// How long the newest stream may be silent; None while no answer is awaited.
-    fn patience(&self) -> Option<Duration>;
+    fn overdue_after(&self) -> Option<Duration>;
 
     /// What a replaced stream is still needed for.
     fn need(&self, stream: StreamId) -> Need;
@@ -127,6 +130,7 @@ where
         current: None,
         last_id: StreamId::default(),
         opening: None,
+        replacement: None,
         logins: JoinSet::new(),
         pause: Duration::ZERO,
         backoff,
@@ -147,6 +151,8 @@ struct Task<O: Owner> {
     current: Option<StreamId>,
     last_id: StreamId,
     opening: Option<BoxFuture<'static, Result<(Stream, Token), Error>>>,
+    /// Completes when the budget allows to replace the current stream, which is overdue.
+    replacement: Option<BoxFuture<'static, ()>>,
     /// Those that were added because the opening is overdue.
     logins: JoinSet<()>,
     /// Before the next stream is opened.
@@ -173,6 +179,8 @@ enum Event<O: Owner> {
     Opened(Result<(Stream, Token), Error>),
     /// From the stream with this index.
     Answer(usize, Result<Option<O::Answer>, Error>),
+    /// The current stream may be replaced.
+    Replace,
     Time,
 }
 
@@ -190,6 +198,7 @@ impl<O: Owner> Task<O> {
                 Event::Opened(Ok((stream, token))) => self.add(stream, token),
                 Event::Opened(Err(error)) => self.retry_or_fail(&error),
                 Event::Answer(index, answer) => self.handle_answer(index, answer),
+                Event::Replace => self.replace_current(),
                 Event::Time => {}
             }
             self.owner.handle_timers();
@@ -198,7 +207,7 @@ impl<O: Owner> Task<O> {
 
     /// An answer alone does not shorten the pauses: a refusal may follow it on every new stream.
     fn handle_command(&mut self, command: O::Command) {
-        if self.current.is_some() && self.owner.patience().is_none() {
+        if self.current.is_some() && self.owner.overdue_after().is_none() {
             self.backoff.reset();
         }
         self.owner.handle_command(command);
@@ -228,7 +237,9 @@ impl<O: Owner> Task<O> {
 
     fn close(&mut self, index: usize) {
         let id = self.streams.remove(index).origin.stream;
-        self.current.take_if(|current| *current == id);
+        if self.current.take_if(|current| *current == id).is_some() {
+            self.replacement = None;
+        }
         self.owner.on_close(id);
     }
 
@@ -257,7 +268,7 @@ impl<O: Owner> Task<O> {
 
     fn overdue_at(&self) -> Option<Instant> {
         let used = if self.current.is_some() { self.earlier_silence } else { Duration::ZERO };
-        self.silent_since?.checked_add(self.owner.patience()?.saturating_sub(used))
+        self.silent_since?.checked_add(self.owner.overdue_after()?.saturating_sub(used))
     }
 
     /// The member may hang, or wait for a leader that does. After a restore, etcd waits for the token instead.
@@ -266,7 +277,8 @@ impl<O: Owner> Task<O> {
             self.logins.abort_all();
         }
         while self.logins.try_join_next().is_some() {}
-        if self.owner.patience().is_none() {
+        if self.owner.overdue_after().is_none() {
+            self.replacement = None;
             self.earlier_silence += self.silent_since.take().map_or(Duration::ZERO, |since| since.elapsed());
             return;
         }
@@ -277,13 +289,19 @@ impl<O: Owner> Task<O> {
         }
         self.silent_since = Some(now);
         self.earlier_silence = Duration::ZERO;
+        if let Some(open) = self.current.and(self.streams.last()) {
+            self.connection.doubt(&open.token);
+            let budget = Arc::clone(self.connection.budget());
+            self.replacement.get_or_insert_with(|| Box::pin(async move { budget.draw(O::PRIORITY).await }));
+        } else if O::PRIORITY == Priority::Lease {
+            self.logins.spawn(self.connection.clone().hurry_login());
+        }
+    }
+
+    fn replace_current(&mut self) {
         if let Some(open) = self.current.take().and(self.streams.last()) {
             tracing::debug!(path = O::METHOD.path, "the stream does not answer; opening another");
             open.stream.receive.avoid_member();
-            self.connection.doubt(&open.token);
-            self.open_if_needed();
-        } else if O::HURRIES_LOGINS {
-            self.logins.spawn(self.connection.clone().hurry_login());
         }
     }
 
@@ -295,7 +313,10 @@ impl<O: Owner> Task<O> {
             open.origin.history = open.stream.receive.history().and_then(HistoryName::parse);
         }
         if is_current {
-            self.silent_since = None;
+            let was_overdue = self.replacement.take().is_some();
+            if let Some(awaited_since) = self.silent_since.take().filter(|_| is_open && !was_overdue) {
+                self.connection.budget().record_answer(awaited_since);
+            }
             self.earlier_silence = Duration::ZERO;
         }
         let ended = || Error::new(ErrorKind::Unavailable, Code::Unavailable, "the server ended the stream");
@@ -354,6 +375,9 @@ impl<O: Owner> Task<O> {
             if let Poll::Ready(answer) = self.streams[self.turn].stream.poll_receive(context) {
                 return Poll::Ready(Event::Answer(self.turn, answer));
             }
+        }
+        if self.replacement.take_if(|allowed| allowed.as_mut().poll(context).is_ready()).is_some() {
+            return Poll::Ready(Event::Replace);
         }
         timer.as_pin_mut().map_or(Poll::Pending, |timer| timer.poll(context).map(|()| Event::Time))
     }

@@ -102,7 +102,7 @@ impl Watcher {
     pub fn new(connection: &Connection) -> Self {
         // Each watch sends only a few commands, so the number of watches bounds this queue.
         let (commands, receiver) = mpsc::unbounded_channel();
-        streaming::start(connection.clone(), Task::new(connection.patience()), receiver);
+        streaming::start(connection.clone(), Task::new(connection.overdue_after()), receiver);
         Self { connection: connection.clone(), namespace: None, commands: Arc::new(Handle { commands }) }
     }
 

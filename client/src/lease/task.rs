@@ -11,6 +11,7 @@ use kvorum_api::etcdserverpb::LeaseKeepAliveRequest;
 use tokio::time::Instant;
 
 use super::{BUFFERED_ANSWERS_MAX, LeaseEnd};
+use crate::budget::Priority;
 use crate::buffer::Buffer;
 use crate::connection::Connection;
 use crate::error::Error;
@@ -20,8 +21,8 @@ use crate::streaming::{Need, Origin, Owner, StreamId};
 
 /// An unanswered renewal is also sent to another member after this share of the TTL, and again after each further one.
 /// With a TTL of 5 s, that leaves two attempts after an election of 2 s.
-const PATIENCE_DIVISOR: u32 = 10;
-const PATIENCE_MIN: Duration = Duration::from_millis(500);
+const OVERDUE_DIVISOR: u32 = 10;
+const OVERDUE_MIN: Duration = Duration::from_millis(500);
 
 pub type Answers = Buffer<Result<Renewal, LeaseEnd>>;
 
@@ -55,7 +56,7 @@ struct Entry {
     due: Instant,
     /// When the lease must be considered lost.
     end: Instant,
-    patience: Duration,
+    overdue_after: Duration,
 }
 
 /// The renewals on one stream.
@@ -74,7 +75,7 @@ pub struct Task {
     numbers: HashMap<u64, i64>,
     /// When to check a lease again; outdated entries are skipped.
     times: BinaryHeap<Reverse<(Instant, i64)>>,
-    /// The leases that wait for an answer, by their patience.
+    /// The leases that wait for an answer, by the time after which it is overdue.
     awaited: BTreeSet<(Duration, i64)>,
     channels: BTreeMap<StreamId, Channel>,
     /// The stream that was opened last; it may be closed.
@@ -87,14 +88,14 @@ impl Owner for Task {
     type Answer = LeaseKeepAliveResponse;
 
     const METHOD: Method = method::LEASE_KEEP_ALIVE;
-    const HURRIES_LOGINS: bool = true;
+    const PRIORITY: Priority = Priority::Lease;
 
     fn is_idle(&self) -> bool {
         self.entries.is_empty()
     }
 
-    fn patience(&self) -> Option<Duration> {
-        self.awaited.first().map(|(patience, _)| *patience)
+    fn overdue_after(&self) -> Option<Duration> {
+        self.awaited.first().map(|(overdue_after, _)| *overdue_after)
     }
 
     fn need(&self, stream: StreamId) -> Need {
@@ -113,7 +114,7 @@ impl Owner for Task {
                     readers: BTreeMap::new(),
                     due: now,
                     end: until,
-                    patience: patience(until.saturating_duration_since(now)),
+                    overdue_after: overdue_after(until.saturating_duration_since(now)),
                 });
                 entry.readers.insert(number, buffer);
                 self.times.push(Reverse((entry.due.max(now), id)));
@@ -158,8 +159,8 @@ impl Owner for Task {
             return Ok(());
         };
         let ttl = Duration::from_secs(ttl);
-        self.awaited.remove(&(entry.patience, id));
-        entry.patience = patience(ttl);
+        self.awaited.remove(&(entry.overdue_after, id));
+        entry.overdue_after = overdue_after(ttl);
         entry.due = sent + ttl / 3;
         // A slow answer does not shorten the wait for the next one, whose request is due at once.
         let until = sent + ttl;
@@ -202,7 +203,7 @@ impl Owner for Task {
 impl Task {
     fn renew(&mut self, id: i64) {
         let Some(entry) = self.entries.get(&id) else { return };
-        if self.awaited.insert((entry.patience, id)) {
+        if self.awaited.insert((entry.overdue_after, id)) {
             self.times.push(Reverse((entry.end, id)));
         }
         if let Some(channel) = self.channels.get_mut(&self.newest).filter(|channel| !channel.sent.contains_key(&id)) {
@@ -213,7 +214,7 @@ impl Task {
 
     fn remove(&mut self, id: i64) -> Option<Entry> {
         let entry = self.entries.remove(&id)?;
-        self.awaited.remove(&(entry.patience, id));
+        self.awaited.remove(&(entry.overdue_after, id));
         Some(entry)
     }
 
@@ -226,8 +227,8 @@ impl Task {
     }
 }
 
-fn patience(ttl: Duration) -> Duration {
-    (ttl / PATIENCE_DIVISOR).max(PATIENCE_MIN)
+fn overdue_after(ttl: Duration) -> Duration {
+    (ttl / OVERDUE_DIVISOR).max(OVERDUE_MIN)
 }
 
 #[cfg(test)]

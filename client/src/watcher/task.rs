@@ -212,7 +212,7 @@ impl Owner for Task {
         !self.waiting.is_empty()
     }
 
-    fn patience(&self) -> Option<Duration> {
+    fn overdue_after(&self) -> Option<Duration> {
         self.wants_stream().then_some(self.patience)
     }
 

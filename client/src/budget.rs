@@ -1,0 +1,210 @@
+//! The retry budget of a client. Whatever the client sends *because an answer is late* draws on it: further logins,
+//! probes, replacement streams, repeated reads, and new connections after a timeout. The callers' own requests never do.
+//!
+//! One bad member and an overloaded cluster look alike at first: an answer is late. With a bad member, the next request
+//! goes to another one and is answered promptly, which refills the budget. With an overloaded cluster it is late too, so
+//! the budget runs out, and the pauses between draws double.
+//!
+//! A retry after a prompt refusal, such as a closed port or "no leader", only follows [`crate::backoff`]. That server
+//! is not slow, and the client must be back as soon as the server is.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+use crate::backoff::jittered_by;
+
+/// How many draws need no pause.
+const BURST: u32 = 3;
+
+/// The pause after the burst. It doubles with each further draw, up to [`DOUBLINGS_MAX`] times.
+const FIRST_PAUSE: Duration = Duration::from_millis(500);
+const DOUBLINGS_MAX: u32 = 4;
+
+/// The share by which a pause varies in both directions, since all clients of a cluster see it slow at the same time.
+const JITTER: f64 = 0.25;
+
+/// Further draws without a pause for [`Priority::Lease`]. They last for all of the time that a lease of 5 s can wait.
+const LEASE_RESERVE: u32 = 8;
+
+/// One draw is refunded at this interval, so that the budget of a client without calls refills too.
+const REFUND_INTERVAL: Duration = Duration::from_secs(10);
+
+/// An answer within this time shows that its member is not overloaded.
+pub const PROMPT_ANSWER: Duration = Duration::from_millis(250);
+
+/// What is at stake if a request has to wait for the budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Priority {
+    /// Something takes longer.
+    Normal,
+    /// A lease may expire. These requests have a reserve that no others can use up.
+    Lease,
+}
+
+/// The budget, shared by all calls, streams and connections of a client.
+pub struct Budget {
+    balance: Mutex<Balance>,
+    /// Held by the waiter whose turn it is, so that waiters draw in the order of their arrival.
+    queue: tokio::sync::Mutex<()>,
+    refilled: Notify,
+}
+
+struct Balance {
+    spent: u32,
+    reserve_spent: u32,
+    last_draw: Instant,
+    /// [`FIRST_PAUSE`] with the jitter of the last draw.
+    pause_unit: Duration,
+    last_refund: Instant,
+}
+
+impl Budget {
+    pub fn new() -> Self {
+        let now = Instant::now();
+        let balance = Balance { spent: 0, reserve_spent: 0, last_draw: now, pause_unit: FIRST_PAUSE, last_refund: now };
+        Self { balance: Mutex::new(balance), queue: tokio::sync::Mutex::default(), refilled: Notify::new() }
+    }
+
+    /// Waits until one more request may be sent, and counts it. Dropping the future costs nothing.
+    pub async fn draw(&self, priority: Priority) {
+        tokio::select! {
+            biased;
+            () = self.draw_in_turn() => {}
+            () = self.draw_from_reserve(), if priority == Priority::Lease => {}
+        }
+    }
+
+    /// Whether a draw would need no pause.
+    pub fn is_available(&self) -> bool {
+        self.balance.lock().paused_until().is_none()
+    }
+
+    /// Counts a request that is sent without waiting for the budget.
+    pub fn charge(&self) {
+        self.balance.lock().spend();
+    }
+
+    /// Refunds half of what is spent if the answer to a request, which was sent at `sent_at`, has come promptly.
+    pub fn record_answer(&self, sent_at: Instant) {
+        let mut balance = self.balance.lock();
+        if balance.spent + balance.reserve_spent > 0 && sent_at.elapsed() <= PROMPT_ANSWER {
+            balance.spent /= 2;
+            balance.reserve_spent /= 2;
+            self.refilled.notify_waiters();
+        }
+    }
+
+    async fn draw_in_turn(&self) {
+        let _turn = self.queue.lock().await;
+        loop {
+            let refilled = self.refilled.notified();
+            let until = {
+                let mut balance = self.balance.lock();
+                let Some(until) = balance.paused_until() else { return balance.spend() };
+                until
+            };
+
+            tokio::select! {
+                biased;
+                () = refilled => {}
+                () = sleep_until(until) => {}
+            }
+        }
+    }
+
+    async fn draw_from_reserve(&self) {
+        loop {
+            let refilled = self.refilled.notified();
+            if self.balance.lock().spend_reserve() {
+                return;
+            }
+            refilled.await;
+        }
+    }
+}
+
+impl Balance {
+    /// When the next draw is allowed; None if it is allowed already.
+    fn paused_until(&mut self) -> Option<Instant> {
+        self.refund_for_elapsed_time();
+        let doublings = self.spent.checked_sub(BURST)?;
+        Some(self.last_draw + self.pause_unit * (1 << doublings)).filter(|until| *until > Instant::now())
+    }
+
+    fn spend(&mut self) {
+        self.refund_for_elapsed_time();
+        self.spent = (self.spent + 1).min(BURST + DOUBLINGS_MAX);
+        self.last_draw = Instant::now();
+        self.pause_unit = jittered_by(FIRST_PAUSE, JITTER);
+    }
+
+    /// False if the reserve is used up.
+    fn spend_reserve(&mut self) -> bool {
+        self.refund_for_elapsed_time();
+        let is_left = self.reserve_spent < LEASE_RESERVE;
+        self.reserve_spent += u32::from(is_left);
+        is_left
+    }
+
+    fn refund_for_elapsed_time(&mut self) {
+        while self.spent + self.reserve_spent > 0 && self.last_refund.elapsed() >= REFUND_INTERVAL {
+            self.spent = self.spent.saturating_sub(1);
+            self.reserve_spent = self.reserve_spent.saturating_sub(1);
+            self.last_refund += REFUND_INTERVAL;
+        }
+        if self.spent + self.reserve_spent == 0 {
+            self.last_refund = Instant::now();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    fn draws_without_pause(budget: &Budget, priority: Priority) -> u32 {
+        (0..).find(|_| budget.draw(priority).now_or_never().is_none()).unwrap_or(u32::MAX)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pauses_double_after_the_burst() {
+        let budget = Budget::new();
+        assert_eq!(draws_without_pause(&budget, Priority::Normal), BURST);
+
+        for expected in [0.5, 1.0, 2.0, 4.0] {
+            let began = Instant::now();
+            budget.draw(Priority::Normal).await;
+            let pause = began.elapsed().as_secs_f64();
+            assert!((expected * 0.75..=expected * 1.26).contains(&pause), "{pause} s instead of {expected} s");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn other_requests_cannot_use_up_the_reserve_of_leases() {
+        let budget = Budget::new();
+        (0..100).for_each(|_| budget.charge());
+        assert_eq!(draws_without_pause(&budget, Priority::Normal), 0);
+        assert_eq!(draws_without_pause(&budget, Priority::Lease), LEASE_RESERVE);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn prompt_answers_and_time_refill_the_budget_but_late_answers_do_not() {
+        let budget = Budget::new();
+        let began = Instant::now();
+        (0..100).for_each(|_| budget.charge());
+        tokio::time::sleep(2 * PROMPT_ANSWER).await;
+        (0..100).for_each(|_| budget.record_answer(began));
+        assert!(!budget.is_available());
+
+        (0..3).for_each(|_| budget.record_answer(Instant::now()));
+        assert_eq!(draws_without_pause(&budget, Priority::Normal), BURST);
+
+        tokio::time::sleep(BURST * REFUND_INTERVAL).await;
+        assert_eq!(draws_without_pause(&budget, Priority::Normal), BURST);
+    }
+}
