@@ -262,6 +262,10 @@ impl<W> Raft<W> {
 
     /// Handles a message from a peer.
     pub fn handle_message(&mut self, message: raftpb::Message, output: &mut RaftOutput<W>) {
+        if message.r#type() == raftpb::MessageType::MsgApp && Term(message.term()) >= self.consensus.term() {
+            self.stalls.leader_commit = LogIndex(message.commit());
+        }
+
         let is_log_full = self.consensus.unpersisted_bytes() > UNSYNCED_BYTES_MAX;
         // To a full follower, entries are as good as lost. It does not say so either, or they would be sent again.
         let needs_room = || !message.entries.is_empty() || LogIndex(message.index()) > self.consensus.last_index();
@@ -420,6 +424,12 @@ impl<W> Raft<W> {
     /// Why this member has not been able to take writes for a while, as of the last tick.
     pub fn stuck(&self) -> Option<Stuck> {
         self.stalls.stuck(&self.config)
+    }
+
+    /// Whether the cluster goes on without this member because its disk is stuck, as of the last tick. Its watches get no
+    /// events then, and other members would serve them better.
+    pub fn is_left_behind(&self) -> bool {
+        self.stalls.is_left_behind(&self.config)
     }
 
     /// As of the last step.

@@ -1,4 +1,5 @@
-//! Notices stages of a write that make no progress, for health checks and for `handover`.
+//! Notices stages of a write that make no progress, for health checks, for `handover`, and to end the watches of a member
+//! that its cluster has left behind.
 
 use std::time::Duration;
 
@@ -63,6 +64,10 @@ pub(crate) struct Stalls {
     backlog: Stall<u64>,
     /// This member leads, and a peer needs its database, which is exported only after the running commit.
     export: Stall<u64>,
+    /// The commit index in the leader's last append. A follower that has no room drops the append, so raft never sees it.
+    pub(crate) leader_commit: LogIndex,
+    /// The cluster has committed entries that are not on this member's disk. The position is the applied index.
+    lag: Stall<LogIndex>,
 }
 
 impl Stalls {
@@ -88,6 +93,16 @@ impl Stalls {
         self.backlog.observe(self.is_database_full.then(|| self.database_commit.unwrap_or(u64::MAX)), passed);
         let is_wanted = |_: &u64| self.leads && consensus.progress().iter().any(|peer| peer.in_snapshot);
         self.export.observe(self.database_commit.filter(is_wanted), passed);
+        let lacks_entries = consensus.persisted_index() < commit.max(self.leader_commit);
+        self.lag.observe(lacks_entries.then(|| consensus.applied_index()), passed);
+    }
+
+    /// Whether this member's disk is stuck, and it has applied nothing for a request timeout while the cluster went on.
+    ///
+    /// A majority has stored every committed entry, so this never holds for a majority: not for a lone member, and not when
+    /// all disks stall. An entry that takes long to apply, or a database that takes long to arrive, is no stuck disk.
+    pub(crate) fn is_left_behind(&self, config: &ReplicaConfig) -> bool {
+        self.lag.lasted >= config.request_timeout && matches!(self.stuck(config), Some(Stuck::Log | Stuck::Database))
     }
 
     pub(crate) fn stuck(&self, config: &ReplicaConfig) -> Option<Stuck> {

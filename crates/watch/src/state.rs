@@ -56,6 +56,8 @@ pub(super) struct Watcher {
     wants_fragments: bool,
     /// `None` if the watcher did not request progress notifications; otherwise whether it gets one at the next tick.
     progress_due: Option<bool>,
+    /// The revision of the last event that the watcher was sent; 0 before the first.
+    last_event_revision: i64,
     pub(super) user: Option<Arc<str>>,
     pub(super) key: Arc<[u8]>,
     end: WatchEnd,
@@ -273,6 +275,7 @@ impl HubState {
                 self.unsync(group[0].watcher, batch.revision, pin);
                 continue;
             }
+            watcher.last_event_revision = batch.revision;
             appended += append_events(&stream.outbox, watcher.begin_response(&field, &self.config), &events);
         }
         self.deliveries = deliveries;
@@ -473,6 +476,7 @@ impl HubState {
             wants_previous: watch.wants_previous,
             wants_fragments,
             progress_due: wants_progress.then_some(true),
+            last_event_revision: 0,
             user,
             key: Arc::clone(&watch.key),
             end: watch.end.clone(),
@@ -666,7 +670,23 @@ impl HubState {
                 *progress_due = true;
             }
         }
-        for watch_id in due {
+        self.notify_progress(stream, revision, due);
+    }
+
+    /// Reports progress to the synced watchers of a stream that is about to end, whether or not they requested it. Without
+    /// that, the client of an idle watcher would resume from its last event, which may be long compacted.
+    pub(super) fn report_last_progress(&mut self, stream: usize) {
+        let revision = self.current_revision();
+        let is_idle = |watcher: &Watcher| self.is_synced(watcher) && watcher.last_event_revision < revision;
+        let idle = self.streams[stream].watches.iter().filter_map(|(watch_id, entry)| match entry {
+            WatchEntry::Live(index) if is_idle(&self.watchers[*index as usize]) => Some(*watch_id),
+            _ => None,
+        });
+        self.notify_progress(stream, revision, idle.collect());
+    }
+
+    fn notify_progress(&mut self, stream: usize, revision: i64, watch_ids: Vec<i64>) {
+        for watch_id in watch_ids {
             // The client does not read, and progress notifications may be omitted.
             if self.streams[stream].outbox.is_full() {
                 break;
@@ -685,6 +705,8 @@ impl HubState {
         }
         self.queue.counters.add_events(events.len() as u64);
         let field = header_field(&*self.header, self.delivered);
+        watcher.last_event_revision =
+            events.last().map_or(watcher.last_event_revision, |last| last.event.revision.main);
         let shape = watcher.begin_response(&field, &self.config);
         while !events.is_empty() {
             let (response, rest) = events.split_at(response_events(shape, events));

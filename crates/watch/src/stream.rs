@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,6 +58,8 @@ pub enum StreamEnd<E> {
     /// The history of a watcher could not be read, for this reason. To be answered as UNAVAILABLE, so that clients
     /// reconnect and resume.
     HistoryFailed(String),
+    /// The member has ended the stream with this status, so that its client resumes at another member.
+    Interrupted(E),
 }
 
 /// Removes the stream and its watchers when the service ends, even if its future is dropped.
@@ -83,12 +85,15 @@ impl Drop for OpenStream<'_> {
 /// remain, as in etcd. Requests are not read while the outbox is full; `requests` limits how many are read in one turn
 /// of the thread. Must run on the hub's thread, with an outbox from [`WatchHub::outbox`]. After it returns, the
 /// receiver still gets what is queued. `retries` is shared by the streams of one client.
+///
+/// When `interruption` completes, the watchers get a last progress notification and the stream ends.
 pub async fn serve_stream<R, E>(
     hub: Rc<WatchHub>,
     mut requests: R,
     outbox: Outbox,
     gate: Rc<WatchGate>,
     retries: Rc<RefCell<Retries>>,
+    interruption: impl Future<Output = E>,
 ) -> StreamEnd<E>
 where
     R: Stream<Item = Result<WatchRequest, E>> + Unpin,
@@ -100,6 +105,7 @@ where
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let signal = outbox.signal();
     let mut requests_open = true;
+    let mut interruption = pin!(interruption);
     loop {
         if outbox.receiver_gone() {
             return StreamEnd::ReceiverGone;
@@ -116,6 +122,10 @@ where
         tokio::select! {
             biased;
             () = signal.notified() => {}
+            status = &mut interruption => {
+                hub.inner.change(|state| state.report_last_progress(index));
+                return StreamEnd::Interrupted(status);
+            }
             _ = ticks.tick() => stream.progress_tick(),
             () = tokio::time::sleep_until(next_start.unwrap_or_else(Instant::now)), if next_start.is_some() => {
                 stream.start_waiting();

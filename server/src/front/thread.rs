@@ -31,7 +31,7 @@ pub use proposals::{Proposals, raise_no_space};
 pub use reader_pool::{on_reader_pool, read_status, timed_read};
 pub use reads::{Reads, linearize};
 pub use replies::{Replies, StreamedCall};
-pub use streams::{ServerStream, StreamAborted, interruption};
+pub use streams::{ServerStream, StreamAborted, interruption, left_behind, refusal_while_left_behind};
 pub use watch_hub::attach_watch_hub;
 
 /// The parts that go with a call from its start to its end. Code that needs only one or two of them takes those.

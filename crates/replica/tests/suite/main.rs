@@ -7,6 +7,7 @@ mod durable;
 mod failover;
 mod handover;
 mod leases;
+mod left_behind;
 mod membership;
 mod proposals;
 mod reads;

@@ -241,6 +241,7 @@ impl World {
             outbox,
             Rc::new(|_, _| Ok(Some("reader".into()))),
             retries,
+            std::future::pending(),
         ));
         Client {
             requests: Some(requests),

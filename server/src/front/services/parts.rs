@@ -21,6 +21,7 @@ use kvorum_watch::{OutboxReceiver, StreamEnd, serve_stream};
 use prost::Message;
 
 use super::watch::Watch;
+use crate::front::thread::left_behind;
 use crate::front::transport::{BufferedBytes, Call, ReplyPart, Responder, Status};
 use crate::member::core::Core;
 
@@ -92,7 +93,8 @@ impl<'a> Parts<'a> {
         let gate = self.watch.gate(Rc::new(identity.into()));
         // The stream of requests stays open, and with it the watches.
         let requests = iter(requests).chain(pending());
-        let service = Box::pin(serve_stream(Rc::clone(&self.watch.hub), requests, outbox, gate, Rc::default()));
+        let hub = Rc::clone(&self.watch.hub);
+        let service = Box::pin(serve_stream(hub, requests, outbox, gate, Rc::default(), left_behind(self.core)));
         Events { service, receiver, responses: Unframer::default(), events: VecDeque::new() }
     }
 }
@@ -109,7 +111,7 @@ impl Events {
     /// The next event.
     ///
     /// # Errors
-    /// If the watch is canceled, for example because the caller may no longer read the key.
+    /// If the watch is canceled, for example because the caller may no longer read the key, or if the member is left behind.
     pub async fn next(&mut self) -> Result<mvccpb::Event, Status> {
         loop {
             if let Some(event) = self.events.pop_front() {
@@ -118,7 +120,10 @@ impl Events {
             let Some(message) = self.responses.take() else {
                 let frames = tokio::select! {
                     frames = poll_fn(|context| self.receiver.poll_next(context)) => frames,
-                    _ = &mut self.service => None,
+                    end = &mut self.service => match end {
+                        StreamEnd::Interrupted(status) => return Err(status),
+                        _ => None,
+                    },
                 };
                 self.responses.push(frames.ok_or(EtcdError::Stopped)?);
                 continue;

@@ -19,7 +19,7 @@ use kvorum_telemetry::activity::Load;
 use kvorum_watch::{OutboxReceiver, Retries, StreamEnd, WatchGate, WatchHub, reason, serve_stream};
 use tokio::sync::oneshot;
 
-use crate::front::thread::{CallContext, interruption};
+use crate::front::thread::{CallContext, interruption, left_behind, refusal_while_left_behind};
 use crate::front::transport::{Call, MessageReader, Responder, Status, StreamResponder, decode_streamed};
 use crate::limits::WATCH_REQUESTS_PER_TURN_MAX;
 
@@ -119,7 +119,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Starts a Watch stream, which lasts until the client disconnects or the member stops.
+    /// Starts a Watch stream, which lasts until the client disconnects, or the member stops or is left behind.
     pub fn begin(self: &Rc<Self>, call: Call, messages: MessageReader, respond: Responder, streams: &WatchStreams) {
         let Some(stream) = respond.stream_of(self.context.core.history_name()) else { return };
         let (outbox, receiver) = self.hub.outbox(call.client);
@@ -133,7 +133,15 @@ impl Watch {
             requests_left: Rc::clone(&streams.requests_left),
         };
         let gate = self.gate(Rc::clone(&caller_identity));
-        let service = serve_stream(Rc::clone(&self.hub), requests, outbox, gate, Rc::clone(&streams.retries));
+        let watch = Rc::clone(self);
+        let retries = Rc::clone(&streams.retries);
+        let service = async move {
+            let core = &watch.context.core;
+            match refusal_while_left_behind(core).await {
+                Some(status) => StreamEnd::Interrupted(status),
+                None => serve_stream(Rc::clone(&watch.hub), requests, outbox, gate, retries, left_behind(core)).await,
+            }
+        };
         let (ended, end) = oneshot::channel();
         streams.reading.push(Box::pin(async move {
             // The task that sends the responses may have ended already.
@@ -173,6 +181,7 @@ impl Watch {
         drop(receiver);
         let status = match end.await {
             Ok(StreamEnd::RequestFailed(status)) if status.code != Code::Canceled => status,
+            Ok(StreamEnd::Interrupted(status)) => status,
             Ok(StreamEnd::HistoryFailed(reason)) => Status::new(Code::Unavailable, reason),
             // An `Err` means that the connection closed.
             Ok(StreamEnd::RequestFailed(_) | StreamEnd::ReceiverGone) | Err(_) => EtcdError::WatchCanceled.into(),

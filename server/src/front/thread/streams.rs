@@ -1,15 +1,20 @@
 //! How streaming calls send their responses, and what ends them early.
 
 use std::future::poll_fn;
+use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_api::EtcdError;
+use kvorum_api::{Code, EtcdError};
 use kvorum_telemetry::activity::Load;
 
 use super::replies::Replies;
 use crate::front::transport::{Call, Responder, Status, StreamResponder, deadline_reached};
 use crate::member::core::Core;
 use crate::member::core::lifecycle::Lifecycle;
+
+/// How long a member that is left behind waits before it refuses a new watch stream. Go's client pauses for at most 100 ms
+/// before it opens the next stream, so it would spin if it has no other endpoint.
+const REFUSAL_DELAY: Duration = Duration::from_millis(500);
 
 /// Why a stream was aborted.
 pub enum StreamAborted {
@@ -72,6 +77,33 @@ pub async fn interruption(core: &Core, call: &Call) -> Status {
         () = leader_lost(core, call) => EtcdError::NoLeader.into(),
         () = isolation(core) => EtcdError::NoLeader.into(),
     }
+}
+
+/// Completes when watches must end, because the member's disk is stalled and the cluster goes on without it. Keep-alive
+/// streams continue, since a renewal needs no disk here.
+///
+/// Go's client resumes its watches after this status. After "no leader", it would close their channels.
+pub fn left_behind(core: &Core) -> impl Future<Output = Status> + use<> {
+    let mut is_left_behind = core.status.watch_left_behind();
+    async move {
+        // The sender lives as long as the member.
+        drop(is_left_behind.wait_for(|is_left_behind| *is_left_behind).await);
+        left_behind_status()
+    }
+}
+
+/// The status that refuses a new watch stream, after [`REFUSAL_DELAY`]. None as soon as the member is not left behind.
+pub async fn refusal_while_left_behind(core: &Core) -> Option<Status> {
+    let mut is_left_behind = core.status.watch_left_behind();
+    if !*is_left_behind.borrow() {
+        return None;
+    }
+    let recovery = is_left_behind.wait_for(|is_left_behind| !is_left_behind);
+    tokio::time::timeout(REFUSAL_DELAY, recovery).await.is_err().then(left_behind_status)
+}
+
+fn left_behind_status() -> Status {
+    Status::new(Code::Unavailable, "the member's disk is stalled, so it gets no events; use another member")
 }
 
 /// Completes when the member is cut off from raft, because it has lost its files.

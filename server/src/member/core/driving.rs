@@ -158,7 +158,23 @@ impl Core {
             // The clock rounds down. Without this correction, a lease renewed late in a millisecond could expire a
             // fraction of a millisecond too early.
             raft.handle_tick(now - Duration::from_millis(1), &self.shared, root, output);
+            self.publish_left_behind(raft.is_left_behind());
         });
+    }
+
+    /// Tells the watch streams whether the cluster has left this member behind, and logs each change.
+    fn publish_left_behind(&self, is_left_behind: bool) {
+        if !self.status.set_left_behind(is_left_behind) {
+            return;
+        }
+        if is_left_behind {
+            tracing::warn!(
+                "ending watches and waiting lock calls, because this member's disk is stalled and the cluster goes on \
+                 without it; check the disk"
+            );
+        } else {
+            tracing::info!("serving watches again");
+        }
     }
 
     /// Applies committed entries. Returns whether work is left that no other thread sees to.

@@ -21,6 +21,8 @@ pub struct RaftStatus {
     is_learner: AtomicBool,
     /// See `Core::isolate`.
     is_isolated: AtomicBool,
+    /// See `Raft::is_left_behind`.
+    is_left_behind: watch::Sender<bool>,
     /// For tasks that wait for a change.
     leader_seen: watch::Sender<Option<MemberId>>,
     leader_contact: watch::Sender<LeaderContact>,
@@ -49,6 +51,7 @@ impl Default for RaftStatus {
             is_alone: AtomicBool::new(true),
             is_learner: AtomicBool::new(false),
             is_isolated: AtomicBool::new(false),
+            is_left_behind: watch::Sender::new(false),
             leader_seen: watch::Sender::new(None),
             leader_contact: watch::Sender::new(LeaderContact::AT_START),
             has_live_leader: AtomicBool::new(false),
@@ -107,6 +110,15 @@ impl RaftStatus {
 
     pub fn set_isolated(&self, is_isolated: bool) {
         self.is_isolated.store(is_isolated, Ordering::Relaxed);
+    }
+
+    /// Returns whether the value has changed.
+    pub fn set_left_behind(&self, is_left_behind: bool) -> bool {
+        self.is_left_behind.send_if_modified(|known| std::mem::replace(known, is_left_behind) != is_left_behind)
+    }
+
+    pub fn watch_left_behind(&self) -> watch::Receiver<bool> {
+        self.is_left_behind.subscribe()
     }
 
     pub fn commit_index(&self) -> LogIndex {

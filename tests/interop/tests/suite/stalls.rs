@@ -8,6 +8,7 @@ mod messages;
 mod recovery;
 mod stops;
 mod tokens;
+mod watches;
 
 use std::time::Duration;
 
