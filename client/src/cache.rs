@@ -200,10 +200,11 @@ impl IntoFuture for CacheRequest {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let timeout = self.source.client.connection().timeout();
+            let connection = self.source.client.connection().clone();
             let (task, stream) = Task::start(self.source, self.check_interval).await?;
             let shared = Arc::clone(&task.shared);
-            Ok(Cache(Arc::new(Handle { shared, timeout, task: tokio::spawn(task.run(stream)).abort_handle() })))
+            let task = connection.spawn(task.run(stream)).abort_handle();
+            Ok(Cache(Arc::new(Handle { shared, timeout: connection.timeout(), task })))
         })
     }
 }

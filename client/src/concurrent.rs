@@ -21,6 +21,7 @@ use tokio::task::JoinHandle;
 /// # Panics
 /// Outside of a tokio runtime.
 #[track_caller]
+#[expect(clippy::disallowed_methods, reason = "this task is the caller's own")]
 pub fn spawn<R>(request: R) -> JoinHandle<R::Output>
 where
     R: IntoFuture<IntoFuture: Send + 'static, Output: Send + 'static>,

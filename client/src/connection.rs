@@ -2,7 +2,7 @@
 //! [`Connection::call`], [`Connection::download`] or [`Connection::open_stream`]; nothing else retries a call.
 
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use kvorum_api::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
 use prost::Message;
-use tokio::task::AbortHandle;
+use tokio::runtime::Handle;
+use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
@@ -87,6 +88,8 @@ pub(crate) struct Inner {
     login: Login,
     config: Config,
     syncer: parking_lot::Mutex<Option<AbortHandle>>,
+    /// See [`Connection::runtime`].
+    runtime: OnceLock<Handle>,
 }
 
 impl Drop for Inner {
@@ -121,7 +124,9 @@ impl Connection {
     /// Fails if the configuration is invalid, or outside of a tokio runtime.
     pub fn lazy(config: Config) -> Result<Self> {
         let transport = Http2::start(&config)?;
-        Ok(Self::over(transport, config))
+        let connection = Self::over(transport, config);
+        connection.inner.runtime.get_or_init(Handle::current);
+        Ok(connection)
     }
 
     /// Uses your own transport. Ignores the configured endpoints, keepalive, TLS, `max_receive_bytes` and
@@ -135,12 +140,13 @@ impl Connection {
             budget: Arc::new(Budget::new()),
             login: Login::new(config.credentials.clone()),
             syncer: parking_lot::Mutex::default(),
+            runtime: OnceLock::new(),
             config,
         };
         let timeout = inner.config.request_timeout;
         let connection = Self { inner: Arc::new(inner), timeout, endpoint: None };
         if let Some(interval) = connection.inner.config.auto_sync {
-            let syncer = tokio::spawn(keep_synced(Arc::downgrade(&connection.inner), interval));
+            let syncer = connection.spawn(keep_synced(Arc::downgrade(&connection.inner), interval));
             *connection.inner.syncer.lock() = Some(syncer.abort_handle());
         }
         connection
@@ -253,6 +259,17 @@ impl Connection {
         let started = list.members.into_iter().filter(|member| !member.name.is_empty() && !member.is_learner);
         let endpoints: Vec<String> = started.flat_map(|member| member.client_urls).collect();
         if endpoints.is_empty() { Ok(()) } else { self.set_endpoints(endpoints) }
+    }
+
+    /// The client's runtime: the one in which it was connected. With a transport of the user's, which may be wrapped
+    /// outside of any runtime, it is the one that starts the first task.
+    pub(crate) fn runtime(&self) -> &Handle {
+        self.inner.runtime.get_or_init(Handle::current)
+    }
+
+    /// Starts background work on the client's runtime. The caller's runtime may be another one, which is busy or ends.
+    pub(crate) fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+        self.runtime().spawn(work)
     }
 
     pub(crate) fn backoff(&self) -> Backoff {
@@ -409,7 +426,7 @@ impl Connection {
     pub(crate) fn doubt(&self, token: &Token) {
         if self.inner.login.begin_doubt(token) {
             let doubt = Doubt { connection: self.with_timeout(self.inner.config.request_timeout), login: None };
-            tokio::spawn(doubt.log_in());
+            self.spawn(doubt.log_in());
         }
     }
 
@@ -487,7 +504,7 @@ impl Connection {
     }
 }
 
-/// A login for a doubted token. It is also ended if its runtime is dropped, which need not be the client's.
+/// A login for a doubted token. It is also ended if its runtime is dropped.
 struct Doubt {
     connection: Connection,
     login: Option<Result<Option<String>>>,

@@ -138,7 +138,7 @@ where
         earlier_silence: Duration::ZERO,
         turn: 0,
     };
-    tokio::spawn(task.run());
+    task.connection.clone().spawn(task.run());
 }
 
 struct Task<O: Owner> {

@@ -87,7 +87,6 @@ pub struct LeaseGuard {
     /// Ends the keep-alive when dropped.
     follower: JoinSet<()>,
     revoke_on_drop: bool,
-    runtime: tokio::runtime::Handle,
 }
 
 debug_fields!(LeaseGuard: id, life);
@@ -98,8 +97,9 @@ impl LeaseGuard {
         let keep_alive = lease.keep_alive_from(id, until);
         let keys = OwnKeys::default();
         let mut follower = JoinSet::new();
-        follower.spawn(Follower::new(life.clone(), keep_alive, lease.clone(), keys.clone(), granted).run());
-        Self { lease, id, life, keys, follower, revoke_on_drop, runtime: tokio::runtime::Handle::current() }
+        let following = Follower::new(life.clone(), keep_alive, lease.clone(), keys.clone(), granted).run();
+        follower.spawn_on(following, lease.connection.runtime());
+        Self { lease, id, life, keys, follower, revoke_on_drop }
     }
 
     pub(crate) fn life(&self) -> &Life {
@@ -108,11 +108,6 @@ impl LeaseGuard {
 
     pub(crate) fn keys(&self) -> &OwnKeys {
         &self.keys
-    }
-
-    /// The runtime that renews the lease.
-    pub(crate) fn runtime(&self) -> &tokio::runtime::Handle {
-        &self.runtime
     }
 
     /// The lease.
@@ -156,7 +151,7 @@ impl Drop for LeaseGuard {
         if self.revoke_on_drop && !self.is_lost() {
             let lease = self.lease.clone();
             let id = self.id;
-            self.runtime.spawn(async move {
+            self.lease.connection.spawn(async move {
                 if let Err(error) = lease.revoke(id).await {
                     tracing::debug!(%error, "a lease was not revoked");
                 }

@@ -31,7 +31,7 @@ pub async fn register(client: &Client, service: &str, endpoint: Endpoint, ttl_se
         Keeper { client: client.clone(), key: key.clone(), value: endpoint.encode(), ttl_seconds, leases: Vec::new() };
     keeper.register().await?;
     let (stop, stopped) = oneshot::channel();
-    let task = tokio::spawn(async move {
+    let task = client.connection().spawn(async move {
         tokio::select! {
             () = keeper.stay_registered() => {}
             _ = stopped => {}

@@ -102,7 +102,7 @@ impl<'a> Entry<'a> {
             }
         };
         let mut task = JoinSet::new();
-        task.spawn_on(lookout, self.session.guard().runtime());
+        task.spawn_on(lookout, self.client.connection().runtime());
         (task, deleted)
     }
 

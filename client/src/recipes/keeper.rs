@@ -139,7 +139,7 @@ impl Keepers {
                 detached: None,
                 in_doubt_until: None,
             };
-            tokio::spawn(keeper.run(Arc::downgrade(&self.senders)));
+            client.connection().spawn(keeper.run(Arc::downgrade(&self.senders)));
             sender
         });
         drop(sender.send(Command::Create { client: client.clone(), value, rivals, reply }));

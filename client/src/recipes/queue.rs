@@ -33,7 +33,6 @@ use std::fmt;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use tokio::runtime::Handle;
 
 use super::waiting::next_put;
 use crate::client::Client;
@@ -182,7 +181,7 @@ impl Entries {
                 continue;
             };
             // The task outlasts a cancelled caller, and its result is dropped then.
-            let taken = tokio::spawn(self.clone().take(entry)).await.map_err(|_| runtime::ended())?;
+            let taken = self.client.connection().spawn(self.clone().take(entry)).await.map_err(|_| runtime::ended())?;
             if let Some(outcome) = taken.and_then(|mut taken| taken.outcome.take()) {
                 return outcome;
             }
@@ -200,7 +199,7 @@ impl Entries {
             Err(_) if delete.await.is_ok_and(|deletion| deletion.succeeded) => Ok(value),
             Err(error) => Err(PopError { error, in_doubt: Some(value) }),
         };
-        Some(Taken { entries: self, key, outcome: Some(outcome), runtime: Handle::current() })
+        Some(Taken { entries: self, key, outcome: Some(outcome) })
     }
 
     async fn push_again(self, key: Bytes, value: Bytes) {
@@ -226,13 +225,14 @@ struct Taken {
     entries: Entries,
     key: Bytes,
     outcome: Option<Result<Bytes, PopError>>,
-    runtime: Handle,
 }
 
 impl Drop for Taken {
     fn drop(&mut self) {
         match self.outcome.take() {
-            Some(Ok(value)) => drop(self.runtime.spawn(self.entries.clone().push_again(self.key.clone(), value))),
+            Some(Ok(value)) => {
+                self.entries.client.connection().spawn(self.entries.clone().push_again(self.key.clone(), value));
+            }
             Some(Err(PopError { error, in_doubt: Some(_) })) => warn_of_loss(&error),
             _ => {}
         }

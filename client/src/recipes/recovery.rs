@@ -71,7 +71,7 @@ impl RecoveringSession {
         let (sessions, latest) = watch::channel(Ok(Arc::clone(&first)));
         let (report, from_task) = broadcast::channel(BUFFERED_LOSSES_MAX);
         let mut task = JoinSet::new();
-        task.spawn(replace_lost(first, ttl_seconds, sessions, report));
+        task.spawn_on(replace_lost(first, ttl_seconds, sessions, report), client.connection().runtime());
         Ok(Self { latest, losses: Mutex::new(Losses { from_task, reported: None }), task })
     }
 
@@ -89,7 +89,7 @@ impl RecoveringSession {
     /// loses nothing.
     ///
     /// # Errors
-    /// If the runtime in which the session was started has ended.
+    /// If the client's runtime has ended.
     pub async fn next_loss(&self) -> Result<Loss> {
         let mut losses = self.losses.lock().await;
         let number = losses.reported.as_ref().map_or(1, |last| last.number + 1);

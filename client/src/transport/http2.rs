@@ -129,6 +129,7 @@ impl HttpConnection {
         };
         // If the caller is cancelled before the server answers, the connection's task ends, too.
         let mut unanswered = AbandonOnDrop(Some(Arc::clone(&shared)));
+        #[expect(clippy::disallowed_methods, reason = "only tasks on the client's runtime open connections")]
         tokio::spawn(drive(h2_connection, flusher, shared, config.clone()));
         tokio::select! {
             () = connection.shared.activity.first_received() => {}

@@ -52,6 +52,8 @@ debug_fields!(Http2);
 
 struct Pool {
     config: Config,
+    /// Runs the connections, whichever runtime changes the endpoints.
+    runtime: tokio::runtime::Handle,
     slots: RwLock<Vec<Arc<Slot>>>,
     next: AtomicUsize,
     chosen: Mutex<Chosen>,
@@ -171,8 +173,10 @@ impl Http2 {
     /// # Errors
     /// Fails if there is no endpoint, if one is invalid, or outside of a tokio runtime.
     pub fn start(config: &Config) -> Result<Self, Error> {
+        runtime::check()?;
         let pool = Pool {
             config: config.clone(),
+            runtime: tokio::runtime::Handle::current(),
             slots: RwLock::default(),
             next: AtomicUsize::new(usize::try_from(random() >> 40).unwrap_or(0)),
             chosen: Mutex::new(Chosen { choice: Choice::Any, in_use: None, wait_until: Instant::now() }),
@@ -232,7 +236,7 @@ impl Pool {
     fn wait_for_clusters(self: &Arc<Self>) {
         self.chosen.lock().wait_until = Instant::now() + CLUSTER_CHOICE_WAIT;
         let pool = Arc::downgrade(self);
-        tokio::spawn(async move {
+        self.runtime.spawn(async move {
             tokio::time::sleep(CLUSTER_CHOICE_WAIT).await;
             if let Some(pool) = pool.upgrade() {
                 pool.choose_cluster();
@@ -606,7 +610,7 @@ impl Transport for Http2 {
             let slot = Arc::new(slot);
             let keeper = Keeper { pool: Arc::downgrade(pool), slot: Arc::downgrade(&slot) };
             let work = keep_connected(keeper, endpoint, pool.config.clone());
-            *slot.keeper.lock() = Some(tokio::spawn(work).abort_handle());
+            *slot.keeper.lock() = Some(pool.runtime.spawn(work).abort_handle());
             slots.push(slot);
         }
         drop((slots, old));

@@ -70,7 +70,7 @@ impl History {
         let read = Kv::new(connection).get(readable(key)).at_revision(next_revision).count_only();
         let hold = buffer.hold();
         let buffer = buffer.clone();
-        let task = tokio::spawn(async move {
+        let task = connection.spawn(async move {
             if !read.await.is_err_and(|error| error.is(EtcdError::Compacted)) {
                 buffer.abort(Err(WatchError::HistoryChanged(error)));
             }
@@ -98,7 +98,7 @@ impl History {
         if is_behind || witness.is_some() {
             let key = readable(key);
             let check = Check { kv: Kv::new(connection), key, seen: self.seen, witness: witness.clone(), is_behind };
-            self.check = Some((tokio::spawn(check.run(buffer.clone(), buffer.hold())).abort_handle(), witness));
+            self.check = Some((connection.spawn(check.run(buffer.clone(), buffer.hold())).abort_handle(), witness));
         }
         if let Some((task, _)) = unfinished {
             task.abort();

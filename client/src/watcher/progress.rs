@@ -49,11 +49,10 @@ impl Progress {
     /// Finds out in the background, once, what [`Self::is_ordered`] returns.
     pub fn look_up_version(&mut self, connection: &Connection, member_id: u64) {
         if self.version_lookup.is_empty() {
-            let connection = connection.clone();
+            let asked = connection.clone();
             let is_ordered = Arc::clone(&self.is_ordered);
-            self.version_lookup.spawn(async move {
-                is_ordered.store(orders_progress(&connection, member_id).await, Ordering::Relaxed);
-            });
+            let lookup = async move { is_ordered.store(orders_progress(&asked, member_id).await, Ordering::Relaxed) };
+            self.version_lookup.spawn_on(lookup, connection.runtime());
         }
     }
 

@@ -87,9 +87,9 @@ impl Entry {
         self.request.start_revision = self.next_revision;
         let hold = self.buffer.hold();
         let buffer = self.buffer.clone();
-        let connection = connection.clone();
-        tokio::spawn(async move {
-            if !keeps_compacted_deletions(&connection, member_id).await {
+        let asked = connection.clone();
+        connection.spawn(async move {
+            if !keeps_compacted_deletions(&asked, member_id).await {
                 buffer.abort(Err(error));
             }
             drop(hold);

@@ -24,6 +24,7 @@ mod ordering;
 mod other_clusters;
 mod recipes;
 mod restorable;
+mod runtimes;
 mod tls;
 mod tracing;
 mod transports;
