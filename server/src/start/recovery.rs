@@ -25,7 +25,7 @@ use kvorum_node::{Consensus, ConsensusConfig, LeaseTimers, RecoveredLog, Request
 use kvorum_replica::durable::{self, FileRetention};
 use kvorum_replica::{Machine, Raft, ReplicaConfig, SharedReplica};
 use kvorum_store::{Backend, Member, Restored, StoreConfig};
-use kvorum_telemetry::progress::Tasks;
+use kvorum_telemetry::progress::{TaskKind, Tasks};
 use tracing::info;
 
 use crate::member::background::SnapshotPolicy;
@@ -80,7 +80,10 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         StoredData::OfEtcd(_) => stored_data::examine_own(config, tasks)?,
     };
     let lmdb_options = LmdbOptions { unsafe_no_fsync: config.files.unsafe_no_fsync };
+    // Opening syncs the database. If the disk stalls, `why` must say where the start is.
+    let opening = tasks.begin(TaskKind::Opening);
     let backend = Arc::new(LmdbBackend::open_examined(backend, lmdb_options).map_err(StartError::of)?);
+    drop(opening);
     crate::huge_pages::allow_if_large(backend.size_in_use_bytes());
     defragmentation::shrink_at_start(&backend, config.files.bootstrap_defrag_threshold_megabytes)
         .map_err(StartError::of)?;
