@@ -117,8 +117,12 @@ async fn a_write_on_its_way_to_a_leader_that_is_killed_is_applied_once() {
 
     cluster.members[LEADER].kill();
     write.await.expect("the task ends").expect("the next leader applies the write");
-    cluster.members[LEADER].restart().expect("the former leader starts");
+
+    // If the follower has won the election, the former leader cannot become ready while the follower's messages are held.
+    cluster.members[LEADER].launch().expect("the former leader starts");
+    eventually(|| cluster.members[LEADER].log().matches("starting local member").count() == 2).await;
     network.heal();
+    cluster.members[LEADER].wait_until_ready(kvorum_testkit::wait::LONG).expect("the former leader serves");
     wait_for_write(&cluster.client(LEADER)).await;
     let read = client.kv().range(key_range("key")).await.expect("a read succeeds").into_inner();
     assert_eq!(read.kvs[0].version, 1);
