@@ -77,11 +77,6 @@ impl Budget {
         }
     }
 
-    /// Whether a draw would need no pause.
-    pub fn is_available(&self) -> bool {
-        self.balance.lock().paused_until().is_none()
-    }
-
     /// Counts a request that is sent without waiting for the budget.
     pub fn charge(&self) {
         self.balance.lock().spend();
@@ -199,7 +194,7 @@ mod tests {
         (0..100).for_each(|_| budget.charge());
         tokio::time::sleep(2 * PROMPT_ANSWER).await;
         (0..100).for_each(|_| budget.record_answer(began));
-        assert!(!budget.is_available());
+        assert_eq!(draws_without_pause(&budget, Priority::Normal), 0);
 
         (0..3).for_each(|_| budget.record_answer(Instant::now()));
         assert_eq!(draws_without_pause(&budget, Priority::Normal), BURST);

@@ -112,6 +112,12 @@ impl Client {
         self.connection.endpoints()
     }
 
+    /// Replaces the user and password for all later logins, of all clones of this client: see [`Connection::set_user`].
+    #[doc(alias = "update_auth", alias = "set_password")]
+    pub fn set_user(&self, name: impl Into<String>, password: impl Into<String>) {
+        self.connection.set_user(name, password);
+    }
+
     /// The cluster's members: list, add, remove, promote.
     #[must_use]
     pub fn cluster(&self) -> &Cluster {

@@ -106,7 +106,8 @@ pub(crate) enum Credentials {
 /// A source of tokens that the client cannot request from the server, such as JSON web tokens that you sign.
 pub trait TokenSource: Send + Sync + 'static {
     /// Returns a fresh token. Called when the client logs in, whenever the server rejects the last token as stale, and
-    /// at most every 10 s while requests go unanswered.
+    /// when the server answers requests without that token but lets those with it wait. If a call takes seconds, a
+    /// further one may begin beside it.
     ///
     /// # Errors
     /// Convert a [`crate::error::Failure`] to make one. With [`crate::Code::Unavailable`], watches and leases ask again.
@@ -165,8 +166,9 @@ impl Config {
     }
 
     /// Pings the server after `time` (at least [`KEEPALIVE_TIME_MIN`]) without received data while calls are in flight,
-    /// and closes the connection if nothing arrives within `timeout`. A `time` of zero disables the pings: a watch then
-    /// does not notice that the server's machine or network has failed.
+    /// and closes the connection if nothing arrives within `timeout`. A `time` of zero disables these pings: a watch then
+    /// does not notice that the server's machine or network has failed, until a call times out on its connection. That
+    /// still causes a ping.
     #[must_use]
     pub fn keepalive(mut self, time: Duration, timeout: Duration) -> Self {
         self.keepalive_time = if time.is_zero() { time } else { time.max(KEEPALIVE_TIME_MIN) };
@@ -238,6 +240,7 @@ impl Config {
     }
 
     /// Logs in with a password when connecting, and again whenever the server rejects the token as stale.
+    /// [`crate::Client::set_user`] changes them later.
     #[must_use]
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
         self.credentials = Credentials::Password { user: name.into(), password: password.into() };

@@ -7,23 +7,22 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt as _, TryFutureExt as _};
-use kvorum_api::etcdserverpb::{
-    AuthenticateRequest, AuthenticateResponse, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
-};
+use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _};
+use kvorum_api::etcdserverpb::{MemberListRequest, MemberListResponse, StatusRequest, StatusResponse};
 use prost::Message;
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinHandle};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::Instrument;
 
 use crate::addresses::IntoAddresses;
 use crate::backoff::Backoff;
-use crate::budget::Budget;
+use crate::budget::{Budget, PROMPT_ANSWER, Priority};
 use crate::config::Config;
 use crate::error::{Code, Error, ErrorKind, EtcdError, Result};
-use crate::login::{Login, Token};
+use crate::login::{Login, Token, WaitEnd};
 use crate::method::{self, Method, Repeat};
+use crate::own_requests::OwnRequests;
 use crate::runtime;
 use crate::transport::{CallHead, Failure, Http2, ReceiveHalf, SendHalf, Sent, Transport};
 
@@ -66,7 +65,11 @@ const NO_USER: &str = "authentication is on, and this client has no user";
 /// refused it.
 ///
 /// After a restore from a snapshot, etcd neither accepts nor rejects an old token: it lets the call wait. So if requests
-/// have waited for a second without an answer, the client logs in again in the background, at most every 10 s. They may time out.
+/// have waited for a second, the client probes whether the cluster answers without the token but not with it, and only
+/// then logs in again. The calls that were sent before may time out.
+///
+/// A slow cluster gets few further requests. Probes, further logins, repeated reads and replacement streams share one
+/// budget. Once that is used up, their pauses double up to about 8 s, until answers are prompt again.
 #[derive(Clone)]
 pub struct Connection {
     inner: Arc<Inner>,
@@ -85,6 +88,7 @@ impl fmt::Debug for Connection {
 pub(crate) struct Inner {
     transport: Arc<dyn Transport>,
     budget: Arc<Budget>,
+    own_requests: Arc<OwnRequests>,
     login: Login,
     config: Config,
     syncer: parking_lot::Mutex<Option<AbortHandle>>,
@@ -124,7 +128,8 @@ impl Connection {
     /// Fails if the configuration is invalid, or outside of a tokio runtime.
     pub fn lazy(config: Config) -> Result<Self> {
         let transport = Http2::start(&config)?;
-        let connection = Self::over(transport, config);
+        let budget = transport.budget();
+        let connection = Self::with_budget(Arc::new(transport), budget, config);
         connection.inner.runtime.get_or_init(Handle::current);
         Ok(connection)
     }
@@ -135,10 +140,16 @@ impl Connection {
     /// # Panics
     /// Outside of a tokio runtime, if [`Config::auto_sync`] is on.
     pub fn over(transport: impl Transport, config: Config) -> Self {
+        Self::with_budget(Arc::new(transport), Arc::new(Budget::new()), config)
+    }
+
+    fn with_budget(transport: Arc<dyn Transport>, budget: Arc<Budget>, config: Config) -> Self {
+        let own_requests = Arc::new(OwnRequests::new(&config, Arc::clone(&transport), Arc::clone(&budget)));
         let inner = Inner {
-            transport: Arc::new(transport),
-            budget: Arc::new(Budget::new()),
-            login: Login::new(config.credentials.clone()),
+            login: Login::new(&config, Arc::clone(&own_requests)),
+            own_requests,
+            transport,
+            budget,
             syncer: parking_lot::Mutex::default(),
             runtime: OnceLock::new(),
             config,
@@ -159,7 +170,7 @@ impl Connection {
     pub async fn ready(&self) -> Result<()> {
         let dial_timeout = self.inner.config.dial_timeout;
         runtime::check()?;
-        match tokio::time::timeout(dial_timeout, self.inner.transport.ready()).await {
+        match timeout(dial_timeout, self.inner.transport.ready()).await {
             Ok(ready) => ready.map_err(Error::from),
             Err(_) => {
                 let trouble = self.inner.transport.trouble();
@@ -186,6 +197,20 @@ impl Connection {
             // Other failures say nothing about users, and may be over when the next call is made.
             _ => Ok(()),
         }
+    }
+
+    /// Replaces the user and password of this connection, and of all clients, watches and leases that share it. It sends
+    /// nothing: the next login uses them.
+    ///
+    /// For the same user, the token stays in use until the server rejects it. So to rotate a password, call this function
+    /// first and [`crate::Auth::change_password`] right after it; open watches and leases continue. A login with a
+    /// password that the server does not accept fails the calls, watches and leases that wait for it.
+    ///
+    /// For another user, all later calls and new watches log in as that user; [`Self::log_in`] does so at once. Open
+    /// watches and leases act as the former user until their stream is replaced.
+    #[doc(alias = "update_auth", alias = "set_password")]
+    pub fn set_user(&self, name: impl Into<String>, password: impl Into<String>) {
+        self.inner.login.set_user(name.into(), password.into());
     }
 
     /// Fails unless some endpoint runs the previous minor version or a later one (clientv3's `checkVersion`). All are
@@ -326,7 +351,8 @@ impl Connection {
                 Ok(token) => {
                     let head = attempts.head(&token);
                     let answer = self.inner.transport.unary(head, message.clone()).map_err(classify);
-                    self.doubting(&token, answer).await.map_err(|error| (error, Some(token)))
+                    let answer = self.wait_for_answer(method, &token, answer);
+                    attempts.wait_or_move(answer).await.map_err(|error| (error, Some(token)))
                 }
                 Err(error) => Err((error, None)),
             };
@@ -378,17 +404,19 @@ impl Connection {
                 Ok((mut stream, token)) => {
                     stream.send(request)?;
                     stream.send.close();
+                    let first = timeout_at(deadline, self.wait_for_answer(method, &token, stream.receive()));
+                    let first =
+                        first.unwrap_or_else(|_| Err(Error::deadline("context deadline exceeded", Sent::Maybe)));
                     // The first part of a range or snapshot may take long, on any member.
                     let is_quick = method.path == method::LEASE_KEEP_ALIVE.path;
-                    let limit = attempts.head(&token).deadline.filter(|_| is_quick).unwrap_or(deadline);
-                    match timeout_at(limit, self.doubting(&token, stream.receive())).await {
-                        Ok(Ok(first)) => return Ok((stream, first)),
-                        Ok(Err(error)) => (error, Some(token)),
-                        Err(_) => {
-                            stream.receive.avoid_member();
-                            (Error::deadline("context deadline exceeded", Sent::Maybe), Some(token))
-                        }
+                    let error = match if is_quick { attempts.wait_or_move(first).await } else { first.await } {
+                        Ok(first) => return Ok((stream, first)),
+                        Err(error) => error,
+                    };
+                    if error.code() == Code::DeadlineExceeded {
+                        stream.receive.avoid_member();
                     }
+                    (error, Some(token))
                 }
                 Err(error) => (error, None),
             };
@@ -402,40 +430,54 @@ impl Connection {
         (self.inner.config.request_timeout / 4).clamp(OVERDUE_MIN, OVERDUE_MAX)
     }
 
-    /// Waits for the answer to a request, and doubts its token if that is overdue.
-    async fn doubting<T>(&self, token: &Token, answer: impl Future<Output = Result<T>>) -> Result<T> {
+    /// Waits for the answer to a request, and has its token checked if the answer is overdue.
+    async fn wait_for_answer<T>(
+        &self,
+        method: Method,
+        token: &Token,
+        answer: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let Some(mut wait) = self.inner.login.begin_wait(token) else { return answer.await };
         let mut answer = std::pin::pin!(answer);
-        if self.inner.login.can_refresh() {
-            let mut wait = self.inner.login.begin_wait();
-            match tokio::time::timeout(self.overdue_after().saturating_sub(wait.earlier_silence), &mut answer).await {
-                Ok(answer) => {
-                    wait.is_settled = !answer.as_ref().is_err_and(|error| error.code() == Code::DeadlineExceeded);
-                    return answer;
-                }
-                Err(_) => {
-                    wait.is_settled = true;
-                    self.doubt(token);
-                }
+
+        let until_overdue = self.overdue_after().saturating_sub(wait.earlier_wait);
+        let outcome = match timeout(until_overdue, &mut answer).await {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                wait.set_overdue();
+                self.check_token(token);
+                answer.await
             }
+        };
+
+        match &outcome {
+            Ok(_) if method.verifies_token() => wait.end = Some(WaitEnd::TokenAccepted),
+            Err(error) if error.code() == Code::DeadlineExceeded => {}
+            _ => wait.end = Some(WaitEnd::Answered),
         }
-        answer.await
+        outcome
     }
 
-    /// Logs in again in the background. etcd waits until it has applied the log index in a token, which a restored
-    /// cluster may never reach.
-    pub(crate) fn doubt(&self, token: &Token) {
-        if self.inner.login.begin_doubt(token) {
-            let doubt = Doubt { connection: self.with_timeout(self.inner.config.request_timeout), login: None };
-            self.spawn(doubt.log_in());
+    /// Finds out in the background whether the cluster hangs on the token of an overdue request, and replaces it if so.
+    pub(crate) fn check_token(&self, token: &Token) {
+        if self.inner.login.can_refresh() {
+            self.inner.login.check_token(token, self.overdue_after(), self.runtime());
         }
     }
 
-    /// If there is no token, logs in beside the running login, whose member may hang. That one reports the errors.
-    pub(crate) async fn hurry_login(self) {
-        if self.inner.login.has_password() {
-            let authenticate = |user, password| self.authenticate(user, password, deadline_after(self.timeout));
-            drop(self.inner.login.token_out_of_turn(authenticate).await);
+    /// Waits until an overdue stream should be replaced, after `tried` streams have been silent for `interval` each.
+    /// While there are other members to try, that needs only the budget. After that, the cluster may be slow as a whole,
+    /// so a member must first answer a health check.
+    pub(crate) async fn wait_to_replace_stream(self, tried: usize, interval: Duration, priority: Priority) {
+        if self.endpoint.is_none() && tried < self.inner.transport.endpoint_count() {
+            self.inner.budget.draw(priority).await;
+        } else {
+            self.inner.own_requests.wait_until_responsive(self.endpoint.clone(), interval, priority).await;
         }
+    }
+
+    pub(crate) fn login(&self) -> &Login {
+        &self.inner.login
     }
 
     /// Marks a token as stale after the server rejected it.
@@ -458,75 +500,28 @@ impl Connection {
         if has_no_user { error.with_hint(NO_USER) } else { error }
     }
 
+    /// The token to use. Waits for a login until `deadline`, or without limit; the login itself continues after that.
     async fn token(&self, deadline: Option<Instant>) -> Result<Token> {
-        let authenticate = async |user: String, password: String| {
-            let deadline = deadline.unwrap_or_else(|| deadline_after(self.timeout));
-            self.authenticate(user, password, deadline).await
-        };
-        let token = self.inner.login.token(authenticate);
-        match deadline {
-            Some(deadline) => timeout_at(deadline, token).await.unwrap_or_else(|_| Err(slow_login())),
-            None => token.await,
+        if let Some(token) = self.inner.login.valid_token() {
+            return Ok(token);
         }
+        runtime::check()?;
+
+        let mut last_failure = None;
+        let token = self.inner.login.wait_for_token(&self.endpoint, self.runtime(), &mut last_failure);
+        let Some(deadline) = deadline else { return token.await };
+        let outcome = timeout_at(deadline, token).await;
+        outcome.unwrap_or_else(|_| Err(self.login_timeout(last_failure)))
     }
 
-    /// Returns a token, or None if authentication is disabled on the server, which is no error in clientv3 either.
-    async fn authenticate(&self, name: String, password: String, deadline: Instant) -> Result<Option<String>> {
-        let message = bytes::Bytes::from(AuthenticateRequest { name, password }.encode_to_vec());
-        let mut backoff = self.backoff();
-        loop {
-            let head = CallHead {
-                path: method::AUTHENTICATE.path,
-                token: None,
-                require_leader: self.requires_leader(method::AUTHENTICATE),
-                deadline: Some(attempt_deadline(deadline)),
-                endpoint: self.endpoint.clone(),
-                may_move: true,
-            };
-            let error = match self.inner.transport.unary(head, message.clone()).await {
-                Ok(answer) => {
-                    let answer = AuthenticateResponse::decode(answer);
-                    let answer = answer.map_err(|error| Error::protocol(format!("Authenticate: {error}")))?;
-                    return Ok(Some(answer.token));
-                }
-                Err(failure) => classify(failure),
-            };
-            if error.is(EtcdError::AuthNotEnabled) {
-                return Ok(None);
-            }
-            let pause = backoff.pause();
-            if !error.is_transient() || Instant::now() + pause >= deadline {
-                // The call that needed the login was not sent.
-                return Err(error.prefixed("login").with_sent(Sent::Never));
-            }
-            sleep(pause).await;
+    /// The error of a call whose time has run out while it waited for a login.
+    fn login_timeout(&self, last_failure: Option<Error>) -> Error {
+        if self.endpoint.is_none() && self.inner.transport.ready().now_or_never().is_none() {
+            let trouble = self.inner.transport.trouble();
+            return Error::deadline(format!("login: no endpoint is connected ({trouble})"), Sent::Never);
         }
+        last_failure.unwrap_or_else(|| Error::deadline("the login took too long", Sent::Never))
     }
-}
-
-/// A login for a doubted token. It is also ended if its runtime is dropped.
-struct Doubt {
-    connection: Connection,
-    login: Option<Result<Option<String>>>,
-}
-
-impl Doubt {
-    async fn log_in(mut self) {
-        let connection = &self.connection;
-        let deadline = deadline_after(connection.timeout);
-        let authenticate = |user, password| connection.authenticate(user, password, deadline);
-        self.login = timeout_at(deadline, connection.inner.login.request_token(authenticate)).await.ok();
-    }
-}
-
-impl Drop for Doubt {
-    fn drop(&mut self) {
-        self.connection.inner.login.end_doubt(self.login.take().unwrap_or_else(|| Err(slow_login())));
-    }
-}
-
-fn slow_login() -> Error {
-    Error::deadline("the login took too long", Sent::Never)
 }
 
 /// Updates the endpoints from the cluster at an interval, until the connection is dropped.
@@ -550,12 +545,6 @@ fn version(text: &str) -> Option<(u64, u64)> {
 pub(crate) fn deadline_after(timeout: Duration) -> Instant {
     let now = Instant::now();
     now.checked_add(timeout).unwrap_or_else(|| now + Duration::from_secs(365 * 24 * 3600))
-}
-
-fn attempt_deadline(deadline: Instant) -> Instant {
-    let now = Instant::now();
-    let share = deadline.saturating_duration_since(now) / 2;
-    deadline.min(now + share.max(ATTEMPT_MIN))
 }
 
 /// Derives from the server's status whether the request was executed.
@@ -601,17 +590,46 @@ impl<'a> Attempts<'a> {
         self.connection.token(Some(self.deadline)).await
     }
 
-    fn head(&self, token: &Token) -> CallHead {
+    /// Whether an attempt may be given up for one at another member.
+    fn may_move(&self) -> bool {
         let has_others = self.connection.endpoint.is_none() && self.connection.inner.transport.endpoint_count() > 1;
-        let may_move = self.method.repeat == Repeat::Always && has_others;
-        let leaves_time_for_retry = may_move && self.connection.budget().is_available();
+        self.method.repeat == Repeat::Always && has_others
+    }
+
+    fn head(&self, token: &Token) -> CallHead {
         CallHead {
             path: self.method.path,
             token: token.text.clone(),
             require_leader: self.connection.requires_leader(self.method),
-            deadline: Some(if leaves_time_for_retry { attempt_deadline(self.deadline) } else { self.deadline }),
+            deadline: Some(self.deadline),
             endpoint: self.connection.endpoint.clone(),
-            may_move,
+            may_move: self.may_move(),
+        }
+    }
+
+    /// Waits for the answer to an attempt. If the call may move, this fails after half of the remaining time, provided
+    /// that the budget allows another attempt. On a slow cluster it does not, and this attempt gets all of the time.
+    async fn wait_or_move<T>(&self, answer: impl Future<Output = Result<T>>) -> Result<T> {
+        if !self.may_move() {
+            return answer.await;
+        }
+
+        let move_is_due = async {
+            let time_left = self.deadline.saturating_duration_since(Instant::now());
+            sleep((time_left / 2).max(ATTEMPT_MIN)).await;
+
+            // While no member is connected, nothing is slow, and there is none to move to.
+            let is_connected = self.connection.inner.transport.ready().now_or_never().is_some();
+            let time_left = self.deadline.saturating_duration_since(Instant::now());
+            let draw = self.connection.budget().draw(Priority::Normal);
+            if !is_connected || time_left < PROMPT_ANSWER / 2 || timeout(time_left / 2, draw).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            outcome = answer => outcome,
+            () = move_is_due => Err(Error::deadline("context deadline exceeded", Sent::Maybe)),
         }
     }
 
@@ -655,10 +673,11 @@ impl<'a> Attempts<'a> {
             // Adding a user without a name fails with the same text.
             return Err(if self.method.path == method::USER_ADD.path { error } else { self.connection.explain(error) });
         }
-        tracing::debug!(path = self.method.path, attempts = self.attempts, %error, "trying again");
-        if error.is_overload() {
+        // An attempt that `wait_or_move` has ended is paid for already.
+        if error.is_overload() && error.code() != Code::DeadlineExceeded {
             self.connection.budget().charge();
         }
+        tracing::debug!(path = self.method.path, attempts = self.attempts, %error, "trying again");
         sleep(pause).await;
         Ok(())
     }

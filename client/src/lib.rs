@@ -155,6 +155,7 @@ mod buffer;
 mod debug;
 mod login;
 mod method;
+mod own_requests;
 mod runtime;
 #[cfg(test)]
 mod simulation;

@@ -1,196 +1,314 @@
-//! The authentication token of calls: requested when first needed, once for all waiting calls, and again after the
-//! server rejected it as stale or left a request with it unanswered. Passwords and tokens are never logged and never part of an error.
+//! The authentication token that all calls and streams of a client share. It is requested when first needed, and again
+//! after the server has rejected it or [has been found to hang on it](token_check).
+//!
+//! A login costs the server a password hash, which is slow on purpose, even if the client gives up on it. So a late answer alone
+//! never starts a login, and a login runs in a task of its own, which no caller's timeout or cancellation ends.
+//!
+//! Passwords and tokens are never logged and never part of an error.
 
+mod attempts;
+mod token_check;
+mod waiters;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use crate::config::Credentials;
-use crate::error::Result;
+use crate::config::{Config, Credentials};
+use crate::error::{Error, Result};
+use crate::own_requests::OwnRequests;
+use crate::runtime;
 
-/// The pause between logins for a token that was not rejected, so that they add little to the load of a slow cluster.
-const DOUBT_PAUSE: Duration = Duration::from_secs(10);
+use attempts::Attempts;
+use waiters::{Waiter, Waiters};
 
-/// A token and the number of the login that it came from.
+/// A token, and the login that it came from.
 #[derive(Clone, Default)]
 pub struct Token {
     pub text: Option<Arc<str>>,
+    /// Counts the logins.
     generation: u64,
+    /// Counts the changes of the user.
+    user_generation: u64,
 }
 
-/// The state of a login.
+/// The endpoint to which a caller is bound, if any.
+type FixedEndpoint = Option<Arc<str>>;
+
+/// The login of a client. Its tasks end when it is dropped.
 pub struct Login {
-    credentials: Credentials,
-    current: Mutex<Current>,
-    /// Locked during a login, while other calls wait for its token.
-    login_lock: tokio::sync::Mutex<()>,
-    /// Notified of each new token, which may come from a login that does not hold the lock.
-    replaced: Notify,
+    state: Arc<Mutex<State>>,
+    requests: Arc<OwnRequests>,
 }
 
-#[derive(Default)]
-struct Current {
+struct State {
+    credentials: Credentials,
     token: Token,
-    is_fresh: bool,
-    /// A login for a doubted token is running.
-    is_doubted: bool,
-    /// When the cluster last answered such a login.
-    doubted_at: Option<Instant>,
-    /// How long the requests since the last answer have waited before they were given up.
-    silence: Duration,
+    is_valid: bool,
+    /// Callers that are bound to an endpoint log in there, so that others do not wait for that endpoint. The first token
+    /// serves all.
+    running: BTreeMap<FixedEndpoint, RunningLogin>,
+    token_check: Option<Task>,
+    /// When a member last showed that it accepts the token.
+    accepted_at: Option<Instant>,
+    /// How long the requests since the last answer have waited before their callers gave up.
+    abandoned_wait: Duration,
+}
+
+struct RunningLogin {
+    waiters: Arc<Waiters>,
+    _task: Task,
+}
+
+/// Aborts its task when dropped.
+struct Task(AbortHandle);
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
 }
 
 impl Login {
-    pub fn new(credentials: Credentials) -> Self {
-        let mut current = Current::default();
-        match &credentials {
-            Credentials::None => current.is_fresh = true,
-            Credentials::Token(token) => {
-                current.token.text = Some(token.as_str().into());
-                current.is_fresh = true;
-            }
-            Credentials::Password { .. } | Credentials::Source(_) => {}
+    pub fn new(config: &Config, requests: Arc<OwnRequests>) -> Self {
+        let mut state = State {
+            credentials: config.credentials.clone(),
+            token: Token::default(),
+            is_valid: false,
+            running: BTreeMap::new(),
+            token_check: None,
+            accepted_at: None,
+            abandoned_wait: Duration::ZERO,
+        };
+        state.is_valid = !state.can_refresh();
+        if let Credentials::Token(token) = &config.credentials {
+            state.token.text = Some(token.as_str().into());
         }
-        Self {
-            credentials,
-            current: Mutex::new(current),
-            login_lock: tokio::sync::Mutex::default(),
-            replaced: Notify::new(),
-        }
+        Self { state: Arc::new(Mutex::new(state)), requests }
     }
 
     /// Whether neither a user nor a token is configured.
     pub fn is_anonymous(&self) -> bool {
-        matches!(self.credentials, Credentials::None)
+        matches!(self.state.lock().credentials, Credentials::None)
     }
 
     /// Whether a stale token can be replaced.
     pub fn can_refresh(&self) -> bool {
-        matches!(self.credentials, Credentials::Password { .. } | Credentials::Source(_))
+        self.state.lock().can_refresh()
     }
 
     /// Whether there is a password, so that "user name is empty" means that authentication was just enabled.
     pub fn has_password(&self) -> bool {
-        matches!(self.credentials, Credentials::Password { .. })
+        matches!(self.state.lock().credentials, Credentials::Password { .. })
+    }
+
+    /// Replaces the credentials for all later logins. The token stays in use if it belongs to the same user.
+    pub fn set_user(&self, user: String, password: String) {
+        let mut state = self.state.lock();
+        if !matches!(&state.credentials, Credentials::Password { user: current, .. } if *current == user) {
+            state.is_valid = false;
+            state.token.user_generation += 1;
+        }
+        state.credentials = Credentials::Password { user, password };
+        // The callers that wait for these start a login with the new credentials.
+        state.running.clear();
+    }
+
+    /// The token to use; None if a login is needed.
+    pub fn valid_token(&self) -> Option<Token> {
+        let state = self.state.lock();
+        state.is_valid.then(|| state.token.clone())
+    }
+
+    /// Whether new calls still use this token.
+    pub fn is_in_use(&self, token: &Token) -> bool {
+        self.state.lock().is_in_use(token)
+    }
+
+    /// Whether [`Self::set_user`] has named another user since this token was issued.
+    pub fn is_of_former_user(&self, token: &Token) -> bool {
+        self.state.lock().token.user_generation != token.user_generation
     }
 
     /// Marks `token` as stale after the server rejected it. A newer token stays in use.
     pub fn invalidate(&self, token: &Token) {
-        let mut current = self.current.lock();
-        if self.can_refresh() && current.token.generation == token.generation {
-            current.is_fresh = false;
-        }
+        self.state.lock().invalidate(token);
     }
 
-    /// The token to use. `authenticate` turns a user and a password into a token, or None if authentication is disabled
-    /// on the server.
-    pub async fn token<F>(&self, authenticate: impl FnOnce(String, String) -> F) -> Result<Token>
-    where
-        F: Future<Output = Result<Option<String>>>,
-    {
-        if let Some(token) = self.fresh() {
-            return Ok(token);
-        }
-        let in_turn = async {
-            let _lock = self.login_lock.lock().await;
-            self.token_out_of_turn(authenticate).await
-        };
-        tokio::select! {
-            biased;
-            token = self.wait_for_fresh() => Ok(token),
-            token = in_turn => token,
-        }
-    }
-
-    /// As [`Self::token`], but without waiting for a login that is running. The first answer serves all.
-    pub async fn token_out_of_turn<F>(&self, authenticate: impl FnOnce(String, String) -> F) -> Result<Token>
-    where
-        F: Future<Output = Result<Option<String>>>,
-    {
-        if let Some(token) = self.fresh() {
-            return Ok(token);
-        }
-        let text = self.request_token(authenticate).await?;
-        Ok(self.replace(&mut self.current.lock(), text))
-    }
-
-    /// Times a request until the result is dropped.
-    pub fn begin_wait(&self) -> Wait<'_> {
-        let earlier_silence = self.current.lock().silence;
-        Wait { login: self, began: Instant::now(), earlier_silence, is_settled: false }
-    }
-
-    /// Whether to replace a token whose request is overdue. If so, [`Self::end_doubt`] must follow.
-    pub fn begin_doubt(&self, token: &Token) -> bool {
-        let mut current = self.current.lock();
-        let is_in_use = current.is_fresh && current.token.generation == token.generation && token.text.is_some();
-        let is_due = !current.is_doubted && current.doubted_at.is_none_or(|last| last.elapsed() >= DOUBT_PAUSE);
-        let begins = self.can_refresh() && is_in_use && is_due;
-        current.is_doubted |= begins;
-        begins
-    }
-
-    /// If the login has failed, the token stays in use: it may still serve reads that need no quorum.
-    pub fn end_doubt(&self, login: Result<Option<String>>) {
-        let mut current = self.current.lock();
-        current.is_doubted = false;
-        if !login.as_ref().is_err_and(|error| error.is_transient()) {
-            current.doubted_at = Some(Instant::now());
-        }
-        if let Ok(text) = login {
-            self.replace(&mut current, text);
-        }
-    }
-
-    pub async fn request_token<F>(&self, authenticate: impl FnOnce(String, String) -> F) -> Result<Option<String>>
-    where
-        F: Future<Output = Result<Option<String>>>,
-    {
-        match &self.credentials {
-            Credentials::Password { user, password } => authenticate(user.clone(), password.clone()).await,
-            Credentials::Source(source) => source.token().await.map(Some),
-            Credentials::None | Credentials::Token(_) => Ok(None),
-        }
-    }
-
-    fn replace(&self, current: &mut Current, text: Option<String>) -> Token {
-        current.token = Token { text: text.map(Into::into), generation: current.token.generation + 1 };
-        current.is_fresh = true;
-        self.replaced.notify_waiters();
-        current.token.clone()
-    }
-
-    async fn wait_for_fresh(&self) -> Token {
+    /// Waits for a valid token, and starts a login on `runtime` unless one is running. Failed attempts that are
+    /// repeated are stored in `last_failure`, for a caller whose time runs out.
+    pub async fn wait_for_token(
+        &self,
+        endpoint: &FixedEndpoint,
+        runtime: &Handle,
+        last_failure: &mut Option<Error>,
+    ) -> Result<Token> {
         loop {
-            let replaced = self.replaced.notified();
-            if let Some(token) = self.fresh() {
-                return token;
+            let waiter = {
+                let mut state = self.state.lock();
+                if state.is_valid {
+                    return Ok(state.token.clone());
+                }
+                self.join_or_start(&mut state, endpoint, runtime)
+            };
+            waiter.wait(last_failure).await?;
+
+            // A login that has succeeded or was cancelled is off the list. Otherwise its task has died.
+            let mut state = self.state.lock();
+            if state.running.get(endpoint).is_some_and(|login| Arc::ptr_eq(&login.waiters, &waiter.waiters)) {
+                state.running.remove(endpoint);
+                return Err(runtime::ended());
             }
-            replaced.await;
         }
     }
 
-    fn fresh(&self) -> Option<Token> {
-        let current = self.current.lock();
-        current.is_fresh.then(|| current.token.clone())
+    /// Tells the running logins that a lease is at risk while it waits for them.
+    pub fn hurry(&self) {
+        self.state.lock().running.values().for_each(|login| login.waiters.hurried.notify_waiters());
+    }
+
+    /// Times a request with `token` until the result is dropped. None if the token could not be replaced anyway.
+    pub fn begin_wait<'a>(&'a self, token: &'a Token) -> Option<AnswerWait<'a>> {
+        let state = self.state.lock();
+        let earlier_wait = state.abandoned_wait;
+        state.can_refresh().then(|| AnswerWait { login: self, token, began: Instant::now(), earlier_wait, end: None })
+    }
+
+    /// Finds out in the background whether the cluster hangs on `token`, with which a request has waited for `waited`.
+    /// If so, the token becomes stale.
+    pub fn check_token(&self, token: &Token, waited: Duration, runtime: &Handle) {
+        let mut state = self.state.lock();
+        let is_running = state.token_check.as_ref().is_some_and(|check| !check.0.is_finished());
+        let was_accepted = state.accepted_at.is_some_and(|accepted_at| accepted_at.elapsed() < waited);
+        if is_running || was_accepted || !state.can_refresh() || !state.is_in_use(token) {
+            return;
+        }
+        let Some(text) = token.text.clone() else { return };
+
+        let shared = Arc::clone(&self.state);
+        let requests = Arc::clone(&self.requests);
+        let token = token.clone();
+        let accepted_before = state.accepted_at;
+        let check = runtime.spawn(async move {
+            let was_accepted = || shared.lock().accepted_at != accepted_before;
+            if token_check::cluster_hangs_on(text, &requests, was_accepted).await {
+                tracing::debug!("the cluster answers requests without the token, but none with it; logging in again");
+                shared.lock().invalidate(&token);
+            }
+        });
+        state.token_check = Some(Task(check.abort_handle()));
+    }
+
+    fn join_or_start(&self, state: &mut State, endpoint: &FixedEndpoint, runtime: &Handle) -> Waiter {
+        if let Some(login) = state.running.get(endpoint) {
+            return login.waiters.join();
+        }
+
+        let waiters = Arc::new(Waiters::default());
+        let waiter = waiters.join();
+        let attempts = Attempts {
+            requests: Arc::clone(&self.requests),
+            credentials: state.credentials.clone(),
+            endpoint: endpoint.clone(),
+            waiters: Arc::clone(&waiters),
+        };
+        let shared = Arc::clone(&self.state);
+        let user_generation = state.token.user_generation;
+        let task = runtime.spawn(async move {
+            let text = attempts.until_success().await;
+            // Aborting does not stop a task that is just running on another thread.
+            let mut state = shared.lock();
+            if state.token.user_generation == user_generation {
+                state.replace_token(text);
+            }
+        });
+
+        let login = RunningLogin { waiters, _task: Task(task.abort_handle()) };
+        state.running.insert(endpoint.clone(), login);
+        waiter
     }
 }
 
-/// The wait for one answer. Waits that are given up add up, since a caller may end each before it is overdue.
-pub struct Wait<'a> {
-    login: &'a Login,
-    began: Instant,
-    pub earlier_silence: Duration,
-    /// The request was answered, or its token doubted: the count begins again.
-    pub is_settled: bool,
+impl Drop for Login {
+    fn drop(&mut self) {
+        let mut state = self.state.lock();
+        state.running.clear();
+        state.token_check = None;
+    }
 }
 
-impl Drop for Wait<'_> {
+impl State {
+    fn can_refresh(&self) -> bool {
+        matches!(self.credentials, Credentials::Password { .. } | Credentials::Source(_))
+    }
+
+    fn is_in_use(&self, token: &Token) -> bool {
+        self.is_valid && self.token.generation == token.generation
+    }
+
+    fn invalidate(&mut self, token: &Token) {
+        if self.can_refresh() && self.is_in_use(token) {
+            self.is_valid = false;
+            self.token_check = None;
+        }
+    }
+
+    fn replace_token(&mut self, text: Option<String>) {
+        self.token.text = text.map(Into::into);
+        self.token.generation += 1;
+        self.is_valid = true;
+        self.running.clear();
+        self.token_check = None;
+        self.accepted_at = None;
+        self.abandoned_wait = Duration::ZERO;
+    }
+}
+
+/// The wait for one answer. Waits that are abandoned add up, since callers may end each before it is overdue.
+pub struct AnswerWait<'a> {
+    login: &'a Login,
+    token: &'a Token,
+    began: Instant,
+    /// The sum of the abandoned waits before this one.
+    pub earlier_wait: Duration,
+    /// None if the wait is abandoned.
+    pub end: Option<WaitEnd>,
+}
+
+impl AnswerWait<'_> {
+    /// Starts the sum of abandoned waits anew, since the token is being checked.
+    pub fn set_overdue(&mut self) {
+        self.login.state.lock().abandoned_wait = Duration::ZERO;
+        self.end = Some(WaitEnd::Overdue);
+    }
+}
+
+/// How the wait for an answer has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum WaitEnd {
+    /// The answer shows that the member has verified the token.
+    TokenAccepted,
+    /// Any other answer or failure.
+    Answered,
+    /// The request became overdue, and was not answered after that.
+    Overdue,
+}
+
+impl Drop for AnswerWait<'_> {
     fn drop(&mut self) {
-        let mut current = self.login.current.lock();
-        current.silence = if self.is_settled { Duration::ZERO } else { current.silence + self.began.elapsed() };
+        let mut state = self.login.state.lock();
+        let now = Instant::now();
+        state.abandoned_wait = match self.end {
+            Some(_) => Duration::ZERO,
+            None => state.abandoned_wait + (now - self.began),
+        };
+        if self.end == Some(WaitEnd::TokenAccepted) && state.is_in_use(self.token) {
+            state.accepted_at = Some(now);
+        }
     }
 }

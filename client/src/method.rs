@@ -40,6 +40,12 @@ impl Method {
         Self { needs_leader: false, ..self }
     }
 
+    /// Whether a successful answer proves that the member has verified the token. For some other methods, such as
+    /// `Status`, older versions of etcd ignore it.
+    pub fn verifies_token(self) -> bool {
+        [RANGE, PUT, DELETE_RANGE, TXN].iter().any(|method| method.path == self.path)
+    }
+
     /// The same method with another retry rule.
     pub const fn repeated(self, repeat: Repeat) -> Self {
         Self { repeat, ..self }
@@ -82,6 +88,9 @@ pub const SLOW_REQUESTS: Method = local("/kvorumpb.Diagnostics/SlowRequests");
 pub const DIAGNOSE: Method = local("/kvorumpb.Diagnostics/Diagnose");
 pub const EXAMINE: Method = local("/kvorumpb.Diagnostics/Examine");
 pub const REPORT: Method = local("/kvorumpb.Diagnostics/Report");
+
+/// gRPC's own health check, with which the client probes a member.
+pub const HEALTH_CHECK: Method = read("/grpc.health.v1.Health/Check");
 
 pub const AUTH_ENABLE: Method = write("/etcdserverpb.Auth/AuthEnable");
 pub const AUTH_DISABLE: Method = write("/etcdserverpb.Auth/AuthDisable");

@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod cluster;
+mod isolation;
 mod sessions;
 mod store;
 mod watches;

@@ -4,23 +4,21 @@
 //!
 //! A stream whose answers are overdue, or whose token is stale, is *replaced*: a new one gets the open requests, and the
 //! old one is still read while it is of use. So a member that is only slow, or a token that expires, costs nothing.
-//! Replacing an overdue stream draws on the client's [budget](crate::budget).
+//! Replacing an overdue stream draws on the client's [budget](crate::budget), so an overloaded cluster gets few of them.
 
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use kvorum_api::HistoryName;
 use prost::Message;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use crate::backoff::Backoff;
 use crate::budget::Priority;
 use crate::connection::{Connection, Stream};
-use crate::error::{Code, Error, ErrorKind};
+use crate::error::{Code, Error, ErrorKind, EtcdError};
 use crate::login::Token;
 use crate::method::Method;
 use crate::runtime;
@@ -75,6 +73,12 @@ pub trait Owner {
 
     /// Handles an answer. If the error is a stale token, the stream is replaced; after any other it is closed.
     fn handle_answer(&mut self, answer: Self::Answer, origin: Origin, connection: &Connection) -> Result<(), Error>;
+
+    /// Called before a stream is closed that the server has ended with "permission denied". Returns true if the owner
+    /// fails only the user who has caused that, now or after a further stream. Otherwise all waiting users fail.
+    fn isolate_refusal(&mut self, _stream: StreamId, _error: &Error) -> bool {
+        false
+    }
 
     /// Fails the users that need a new stream, since none can be opened.
     fn fail_waiting(&mut self, error: &Error) {
@@ -131,8 +135,9 @@ where
         last_id: StreamId::default(),
         opening: None,
         replacement: None,
-        logins: JoinSet::new(),
+        overdue_streams: 0,
         pause: Duration::ZERO,
+        is_server_overloaded: false,
         backoff,
         silent_since: None,
         earlier_silence: Duration::ZERO,
@@ -151,12 +156,14 @@ struct Task<O: Owner> {
     current: Option<StreamId>,
     last_id: StreamId,
     opening: Option<BoxFuture<'static, Result<(Stream, Token), Error>>>,
-    /// Completes when the budget allows to replace the current stream, which is overdue.
+    /// Completes when the current stream, which is overdue, should be replaced.
     replacement: Option<BoxFuture<'static, ()>>,
-    /// Those that were added because the opening is overdue.
-    logins: JoinSet<()>,
+    /// How many streams have become overdue since one last answered in time.
+    overdue_streams: usize,
     /// Before the next stream is opened.
     pause: Duration,
+    /// Whether the last stream has failed from overload, so that the next one draws on the budget.
+    is_server_overloaded: bool,
     backoff: Backoff,
     /// Since when the owner waits for the current stream, or for its opening, without any answer.
     silent_since: Option<Instant>,
@@ -188,8 +195,8 @@ impl<O: Owner> Task<O> {
     async fn run(mut self) {
         loop {
             self.close_unneeded();
-            self.open_if_needed();
             self.handle_silence();
+            self.open_if_needed();
             let wake_at = self.owner.next_timer().into_iter().chain(self.overdue_at()).min();
             let mut timer = pin!(wake_at.map(sleep_until));
             match std::future::poll_fn(|context| self.poll_event(timer.as_mut(), context)).await {
@@ -209,6 +216,13 @@ impl<O: Owner> Task<O> {
     fn handle_command(&mut self, command: O::Command) {
         if self.current.is_some() && self.owner.overdue_after().is_none() {
             self.backoff.reset();
+        }
+
+        // A new watch must not get the permissions of a former user.
+        let current = self.current.and(self.streams.last());
+        if current.is_some_and(|open| self.connection.login().is_of_former_user(&open.token)) {
+            self.current = None;
+            self.replacement = None;
         }
         self.owner.handle_command(command);
     }
@@ -248,9 +262,13 @@ impl<O: Owner> Task<O> {
             let connection = self.connection.clone();
             let method = O::METHOD;
             let pause = std::mem::take(&mut self.pause);
+            let needs_budget = std::mem::take(&mut self.is_server_overloaded);
             self.opening = Some(Box::pin(async move {
                 if !pause.is_zero() {
                     sleep(pause).await;
+                }
+                if needs_budget {
+                    connection.budget().draw(O::PRIORITY).await;
                 }
                 connection.open_stream(method, None).await
             }));
@@ -273,15 +291,12 @@ impl<O: Owner> Task<O> {
 
     /// The member may hang, or wait for a leader that does. After a restore, etcd waits for the token instead.
     fn handle_silence(&mut self) {
-        if self.opening.is_none() {
-            self.logins.abort_all();
-        }
-        while self.logins.try_join_next().is_some() {}
-        if self.owner.overdue_after().is_none() {
+        let Some(overdue_after) = self.owner.overdue_after() else {
             self.replacement = None;
             self.earlier_silence += self.silent_since.take().map_or(Duration::ZERO, |since| since.elapsed());
             return;
-        }
+        };
+
         let now = Instant::now();
         self.silent_since.get_or_insert(now);
         if self.overdue_at().is_none_or(|overdue_at| now < overdue_at) {
@@ -289,16 +304,29 @@ impl<O: Owner> Task<O> {
         }
         self.silent_since = Some(now);
         self.earlier_silence = Duration::ZERO;
-        if let Some(open) = self.current.and(self.streams.last()) {
-            self.connection.doubt(&open.token);
-            let budget = Arc::clone(self.connection.budget());
-            self.replacement.get_or_insert_with(|| Box::pin(async move { budget.draw(O::PRIORITY).await }));
-        } else if O::PRIORITY == Priority::Lease {
-            self.logins.spawn(self.connection.clone().hurry_login());
+
+        let Some(open) = self.current.and(self.streams.last()) else {
+            if O::PRIORITY == Priority::Lease {
+                self.connection.login().hurry();
+            }
+            return;
+        };
+        if !self.connection.login().is_in_use(&open.token) {
+            // The stream may hang on its old token. That happens only once for each login, so it needs no budget.
+            return self.replace_current();
+        }
+        self.connection.check_token(&open.token);
+        if self.replacement.is_none() {
+            open.stream.receive.avoid_member();
+            self.overdue_streams += 1;
+            let is_due =
+                self.connection.clone().wait_to_replace_stream(self.overdue_streams, overdue_after, O::PRIORITY);
+            self.replacement = Some(Box::pin(is_due));
         }
     }
 
     fn replace_current(&mut self) {
+        self.replacement = None;
         if let Some(open) = self.current.take().and(self.streams.last()) {
             tracing::debug!(path = O::METHOD.path, "the stream does not answer; opening another");
             open.stream.receive.avoid_member();
@@ -316,6 +344,7 @@ impl<O: Owner> Task<O> {
             let was_overdue = self.replacement.take().is_some();
             if let Some(awaited_since) = self.silent_since.take().filter(|_| is_open && !was_overdue) {
                 self.connection.budget().record_answer(awaited_since);
+                self.overdue_streams = 0;
             }
             self.earlier_silence = Duration::ZERO;
         }
@@ -335,12 +364,16 @@ impl<O: Owner> Task<O> {
         if is_current {
             self.backoff.reset_if_lasted(open.opened_at.elapsed());
         }
+        let is_isolated =
+            error.is(EtcdError::PermissionDenied) && self.owner.isolate_refusal(open.origin.stream, &error);
         if !(is_stale && is_open) {
             self.close(index);
         }
         if is_current {
             self.current = None;
-            self.retry_or_fail(&error);
+            if !is_isolated {
+                self.retry_or_fail(&error);
+            }
         }
     }
 
@@ -350,6 +383,7 @@ impl<O: Owner> Task<O> {
         } else {
             tracing::debug!(path = O::METHOD.path, %error, "the stream failed; reopening it");
             self.pause = self.backoff.pause();
+            self.is_server_overloaded = error.is_overload();
         }
     }
 

@@ -53,6 +53,7 @@ mod endpoint;
 mod framing;
 mod http2;
 mod io;
+mod ping_allowance;
 mod pool;
 
 use std::sync::Arc;

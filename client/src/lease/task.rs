@@ -3,7 +3,7 @@
 //! the request, so that it never ends later than the server's. The task must never wait for a reader.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -67,6 +67,13 @@ struct Channel {
     outgoing: VecDeque<i64>,
 }
 
+impl Channel {
+    /// How many renewals the server has received and not answered.
+    fn in_flight(&self) -> usize {
+        self.sent.len().saturating_sub(self.outgoing.len())
+    }
+}
+
 /// The owner of the streams of all keep-alives.
 #[derive(Default)]
 pub struct Task {
@@ -80,6 +87,9 @@ pub struct Task {
     channels: BTreeMap<StreamId, Channel>,
     /// The stream that was opened last; it may be closed.
     newest: StreamId,
+    /// A server that refuses a renewal ends the stream without naming the lease. To find it, renewals are then sent one
+    /// at a time, until all leases have been renewed.
+    seeks_refused_lease: bool,
 }
 
 impl Owner for Task {
@@ -134,7 +144,8 @@ impl Owner for Task {
     fn on_open(&mut self, stream: StreamId) {
         self.channels.insert(stream, Channel::default());
         self.newest = stream;
-        let ids: Vec<i64> = self.entries.keys().copied().collect();
+        let mut ids: Vec<i64> = self.entries.keys().copied().collect();
+        ids.sort_by_key(|id| self.entries[id].end);
         ids.into_iter().for_each(|id| self.renew(id));
     }
 
@@ -143,7 +154,8 @@ impl Owner for Task {
     }
 
     fn has_request(&self, stream: StreamId) -> bool {
-        !self.channels[&stream].outgoing.is_empty()
+        let channel = &self.channels[&stream];
+        !channel.outgoing.is_empty() && (!self.seeks_refused_lease || channel.in_flight() == 0)
     }
 
     fn next_request(&mut self, stream: StreamId) -> Option<LeaseKeepAliveRequest> {
@@ -153,6 +165,9 @@ impl Owner for Task {
     fn handle_answer(&mut self, message: LeaseKeepAliveResponse, origin: Origin, _: &Connection) -> Result<(), Error> {
         let id = message.id;
         let sent = self.channels.get_mut(&origin.stream).and_then(|channel| channel.sent.remove(&id));
+        if self.channels.get(&self.newest).is_some_and(|channel| channel.sent.is_empty()) {
+            self.seeks_refused_lease = false;
+        }
         let Some((sent, entry)) = sent.zip(self.entries.get_mut(&id)) else { return Ok(()) };
         let Some(ttl) = u64::try_from(message.ttl).ok().filter(|&seconds| seconds > 0) else {
             self.finish(id, &LeaseEnd::NotFound);
@@ -170,6 +185,19 @@ impl Owner for Task {
         }
         self.times.push(Reverse((entry.due, id)));
         Ok(())
+    }
+
+    fn isolate_refusal(&mut self, stream: StreamId, error: &Error) -> bool {
+        let channel = &self.channels[&stream];
+        let in_flight = channel.in_flight();
+        if in_flight == 1 {
+            let unsent: HashSet<&i64> = channel.outgoing.iter().collect();
+            if let Some(&id) = channel.sent.keys().find(|id| !unsent.contains(id)) {
+                self.finish(id, &LeaseEnd::Failed(error.clone()));
+            }
+        }
+        self.seeks_refused_lease |= in_flight > 1;
+        in_flight > 0
     }
 
     fn fail_all(&mut self, error: &Error) {

@@ -30,8 +30,8 @@ const ELECTION_TIME: Duration = Duration::from_secs(2);
 /// After this time, pings have closed the connections to a frozen member.
 const PING_TIME: Duration = Duration::from_secs(15);
 
-/// After this time, the pool avoids a member that has not answered a login.
-const SLOW_LOGIN_TIME: Duration = Duration::from_millis(400);
+/// After this time, the pool prefers other members to one that has not answered a read or a login.
+const OVERDUE_TIME: Duration = Duration::from_millis(400);
 
 #[derive(Clone)]
 pub(super) struct Cluster {
@@ -54,6 +54,8 @@ pub(super) struct ClusterState {
     pub(super) refusal: streams::Refusal,
     pub(super) renewal_time: Duration,
     pub(super) login_time: Duration,
+    /// Leases with a key that the user may not write. Renewing one ends the stream.
+    pub(super) refused_leases: BTreeSet<i64>,
     /// How often each method was called.
     pub(super) calls: BTreeMap<&'static str, usize>,
     members: [Member; MEMBERS],
@@ -61,6 +63,7 @@ pub(super) struct ClusterState {
     election_end: Option<Instant>,
     log_index: u64,
     tokens: BTreeSet<String>,
+    overdue_calls: [usize; MEMBERS],
     /// Each open stream has a clone.
     stream_counter: Arc<()>,
     last_id: i64,
@@ -190,7 +193,8 @@ impl Cluster {
         let first = below(MEMBERS);
         let reachable = (first..first + MEMBERS).map(|turn| turn % MEMBERS).filter(|&it| !members[it].is_unreachable);
         let avoided_until = |&member: &usize| members[member].avoided_until.filter(|until| *until > Instant::now());
-        let member = reachable.min_by_key(avoided_until).unwrap();
+        let overdue_calls = self.state().overdue_calls;
+        let member = reachable.min_by_key(|member| (avoided_until(member), overdue_calls[*member])).unwrap();
         Link { member, breaks: members[member].breaks }
     }
 
@@ -240,6 +244,15 @@ impl Cluster {
 
     async fn answer(&self, link: Link, head: &CallHead, message: Bytes) -> Result<Bytes, EtcdError> {
         self.delay(link).await;
+        let is_empty_transaction = head.path == method::TXN.path && message.is_empty();
+        if is_empty_transaction || head.path == method::HEALTH_CHECK.path {
+            // A member answers these without the leader.
+            if head.token.is_some() {
+                self.verify(head.token.as_deref()).await?;
+            }
+            return Ok(Bytes::new());
+        }
+
         if head.path == method::AUTHENTICATE.path {
             let login_time = self.state().login_time;
             sleep(login_time).await;
@@ -309,18 +322,46 @@ pub(super) fn decode<M: Message + Default>(message: Bytes) -> M {
     M::decode(message).unwrap()
 }
 
+/// As in the pool, an overdue call counts against its member. That is avoided at once for a login, and afterwards for a read.
+struct OverdueCall {
+    cluster: Cluster,
+    link: Link,
+    is_login: bool,
+}
+
+impl OverdueCall {
+    fn new(cluster: &Cluster, link: Link, is_login: bool) -> Self {
+        cluster.state().overdue_calls[link.member] += 1;
+        if is_login {
+            cluster.avoid(link);
+        }
+        Self { cluster: cluster.clone(), link, is_login }
+    }
+}
+
+impl Drop for OverdueCall {
+    fn drop(&mut self) {
+        self.cluster.state().overdue_calls[self.link.member] -= 1;
+        if !self.is_login {
+            self.cluster.avoid(self.link);
+        }
+    }
+}
+
 impl Transport for Cluster {
     fn unary(&self, head: CallHead, message: Bytes) -> BoxFuture<'static, Result<Bytes, Failure>> {
         let cluster = self.clone();
         let link = self.connect();
         Box::pin(async move {
             let mut call = std::pin::pin!(cluster.over(link, cluster.answer(link, &head, message)));
-            if head.path == method::AUTHENTICATE.path {
-                match timeout(SLOW_LOGIN_TIME, &mut call).await {
-                    Ok(answer) => return answer,
-                    Err(_) => cluster.avoid(link),
+            let _overdue;
+            if head.may_move && head.deadline.unwrap() > Instant::now() + OVERDUE_TIME {
+                if let Ok(answer) = timeout(OVERDUE_TIME, &mut call).await {
+                    return answer;
                 }
+                _overdue = OverdueCall::new(&cluster, link, head.path == method::AUTHENTICATE.path);
             }
+
             let timed_out = Failure::new(Code::DeadlineExceeded, "context deadline exceeded", Sent::Maybe);
             timeout_at(head.deadline.unwrap(), call)
                 .await

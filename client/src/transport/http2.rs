@@ -21,16 +21,20 @@ use super::connect::dial;
 use super::endpoint::Endpoint;
 use super::framing::{Frame, Messages, http_failure, request, status};
 use super::io::{Activity, Flusher, GatheringSocket, gather};
+use super::ping_allowance::PingAllowance;
 use super::{CallHead, Failure, ReceiveHalf, SendHalf, Sent};
-use crate::config::{Config, KEEPALIVE_TIME_MIN};
+use crate::config::Config;
 use crate::error::Code;
 
 /// Flow-control window of a stream: how much of a large answer may wait for a slow reader.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 
-/// Flow-control window of a connection: larger than that of several streams, so that one slow reader does not block the
-/// others.
-const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
+/// Flow-control window of a connection. The windows of its streams bound the memory. This one is so large that hundreds
+/// of streams that nobody reads do not block the others.
+const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024 * 1024;
+
+/// The timeout of a ping if the configuration turns keepalive off with a timeout of zero.
+const FALLBACK_PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A stream accepts a message once it may send this many bytes; the rest of a longer message waits inside h2.
 const SEND_CAPACITY_BYTES: usize = 1024;
@@ -53,14 +57,16 @@ pub struct HttpConnection {
 struct ConnectionState {
     activity: Arc<Activity>,
     calls: AtomicUsize,
+    overdue_calls: AtomicUsize,
     /// No new call may start: the connection is closed or about to close.
     retired: AtomicBool,
     retirement: Notify,
-    /// Requests to the task: [`ABANDON`], [`PROBE`].
+    /// Requests to the task: [`ABANDON`], and each [`Probe`].
     signals: AtomicU8,
     task: AtomicWaker,
     /// When the ping in flight was sent.
     pinged: Mutex<Option<Instant>>,
+    ping_allowance: Mutex<PingAllowance>,
     avoided_until: Mutex<Option<Instant>>,
     /// Why the connection ended, such as the TLS alert of a server that rejects our certificate.
     reason: OnceLock<ConnectionFailure>,
@@ -68,8 +74,19 @@ struct ConnectionState {
 
 /// Drop the connection.
 const ABANDON: u8 = 1;
-/// Ping the server.
-const PROBE: u8 = 2;
+
+/// The reason for a ping. Each is also a signal to the connection's task.
+#[derive(Clone, Copy)]
+#[repr(u8)]
+pub enum Probe {
+    /// A call still waits, although its member has answered a ping since it began. This ping is never sent early.
+    Repeated = 2,
+    /// A call or stream has become overdue.
+    Overdue = 4,
+    /// A call has timed out on a silent connection. This ping is sent even if keepalive is off, since nothing else would
+    /// ever close a dead connection then.
+    TimedOut = 8,
+}
 
 impl ConnectionState {
     fn retire(&self) {
@@ -113,11 +130,13 @@ impl HttpConnection {
         let shared = Arc::new(ConnectionState {
             activity,
             calls: AtomicUsize::new(0),
+            overdue_calls: AtomicUsize::new(0),
             retired: AtomicBool::new(false),
             retirement: Notify::new(),
             signals: AtomicU8::new(0),
             task: AtomicWaker::new(),
             pinged: Mutex::default(),
+            ping_allowance: Mutex::default(),
             avoided_until: Mutex::default(),
             reason: OnceLock::new(),
         });
@@ -159,11 +178,9 @@ impl HttpConnection {
         self.shared.signal(ABANDON);
     }
 
-    /// Closes the connection if nothing was received on it since `began`.
-    pub fn abandon_if_silent_since(&self, began: Instant) {
-        if self.shared.activity.last_received() < began {
-            self.abandon();
-        }
+    /// Whether the connection was closed because a ping was not answered.
+    pub fn has_timed_out(&self) -> bool {
+        self.shared.reason.get().is_some_and(|reason| reason.kind == FailureKind::TimedOut)
     }
 
     /// When data was last received.
@@ -171,9 +188,10 @@ impl HttpConnection {
         self.shared.activity.last_received()
     }
 
-    /// Pings the server, unless the last ping is too recent or pings are disabled.
-    pub fn probe(&self) {
-        self.shared.signal(PROBE);
+    /// Pings the server, unless a ping is in flight or the server would take another one for abuse. The connection is
+    /// closed if nothing arrives within the keepalive timeout.
+    pub fn probe(&self, probe: Probe) {
+        self.shared.signal(probe as u8);
     }
 
     /// When the ping in flight was sent, if there is one.
@@ -189,6 +207,21 @@ impl HttpConnection {
     /// Lets calls prefer other members for a while.
     pub fn avoid(&self) {
         self.shared.avoid();
+    }
+
+    /// Counts a read or a login as overdue, until the result is dropped. Its next attempt should go to another member.
+    /// For a login, that attempt runs beside this one, so the member is avoided now; for a read, when this one ends.
+    pub fn begin_overdue_call(&self, is_login: bool) -> OverdueCall {
+        self.shared.overdue_calls.fetch_add(1, Ordering::Relaxed);
+        if is_login {
+            self.avoid();
+        }
+        OverdueCall { shared: Arc::clone(&self.shared), avoids_at_end: !is_login }
+    }
+
+    /// How many calls are counted by [`Self::begin_overdue_call`].
+    pub fn overdue_calls(&self) -> usize {
+        self.shared.overdue_calls.load(Ordering::Relaxed)
     }
 
     /// None if the member is not avoided.
@@ -254,6 +287,21 @@ impl Drop for AbandonOnDrop {
     fn drop(&mut self) {
         if let Some(shared) = &self.0 {
             shared.signal(ABANDON);
+        }
+    }
+}
+
+/// See [`HttpConnection::begin_overdue_call`].
+pub struct OverdueCall {
+    shared: Arc<ConnectionState>,
+    avoids_at_end: bool,
+}
+
+impl Drop for OverdueCall {
+    fn drop(&mut self) {
+        self.shared.overdue_calls.fetch_sub(1, Ordering::Relaxed);
+        if self.avoids_at_end {
+            self.shared.avoid();
         }
     }
 }
@@ -344,6 +392,7 @@ impl Receiver {
             let response = ready!(Pin::new(response).poll(context));
             self.response = None;
             let (head, body) = response.map_err(|error| stream_failure(&error, &self.endpoint))?.into_parts();
+            self.call.0.ping_allowance.lock().record_response();
             if let Some(status) = status(&head.headers) {
                 return Poll::Ready(status.map(|()| None));
             }
@@ -387,7 +436,7 @@ impl ReceiveHalf for Receiver {
     fn avoid_member(&self) {
         self.call.0.avoid();
         // If the member hangs, the ping keeps calls away from it, and soon moves its other streams.
-        self.call.0.signal(PROBE);
+        self.call.0.signal(Probe::Overdue as u8);
     }
 
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Failure>> {
@@ -473,24 +522,29 @@ async fn drive(
 ) {
     // Retires the connection even if the runtime is dropped: otherwise calls would wait for answers that nobody reads.
     let _retired = RetireOnDrop(Arc::clone(&shared));
+    let has_no_timeout = config.keepalive_time.is_zero() && config.keepalive_timeout.is_zero();
     let mut keepalive = Keepalive {
-        ping_pong: connection.ping_pong().filter(|_| !config.keepalive_time.is_zero()),
+        ping_pong: connection.ping_pong(),
         timer: Box::pin(tokio::time::sleep(config.keepalive_time)),
         pinged: None,
-        last_pinged: None,
         time: config.keepalive_time,
-        timeout: config.keepalive_timeout,
+        timeout: if has_no_timeout { FALLBACK_PING_TIMEOUT } else { config.keepalive_timeout },
         when_idle: config.keepalive_when_idle,
     };
     poll_fn(|context| {
         shared.task.register(context.waker());
         let signals = shared.signals.swap(0, Ordering::AcqRel);
-        if signals & PROBE != 0 {
-            keepalive.probe(&shared);
-        }
-        if signals & ABANDON != 0 || keepalive.poll_dead(&shared, context).is_ready() {
+        if signals & ABANDON != 0 {
             return Poll::Ready(());
         }
+        if signals != 0 {
+            keepalive.probe(signals, &shared);
+        }
+        if keepalive.poll_dead(&shared, context).is_ready() {
+            let _ = shared.reason.set(ConnectionFailure::new(FailureKind::TimedOut, "a ping was not answered"));
+            return Poll::Ready(());
+        }
+
         let ended = Pin::new(&mut connection).poll(context);
         if let Poll::Ready(Err(error)) = &ended {
             // Only the first reason is kept.
@@ -523,8 +577,7 @@ struct Keepalive {
     timer: Pin<Box<tokio::time::Sleep>>,
     /// When the ping in flight was sent.
     pinged: Option<Instant>,
-    /// When the last ping was sent, answered or not.
-    last_pinged: Option<Instant>,
+    /// Zero if keepalive is off.
     time: Duration,
     timeout: Duration,
     /// Also ping while no call is in flight.
@@ -532,11 +585,18 @@ struct Keepalive {
 }
 
 impl Keepalive {
-    /// Pings now, unless servers would treat a ping this soon after the last one as abuse.
-    fn probe(&mut self, shared: &ConnectionState) {
+    /// Pings now if one of the [`Probe`]s in `signals` allows it.
+    fn probe(&mut self, signals: u8, shared: &ConnectionState) {
         let now = Instant::now();
-        let too_soon = self.last_pinged.is_some_and(|last| now < last + KEEPALIVE_TIME_MIN);
-        if self.pinged.is_none() && !too_soon {
+        let has = |probe: Probe| signals & probe as u8 != 0;
+        let is_wanted = has(Probe::TimedOut) || !self.time.is_zero();
+        let is_allowed = if has(Probe::Overdue) || has(Probe::TimedOut) {
+            shared.ping_allowance.lock().allows_early_ping(now)
+        } else {
+            shared.ping_allowance.lock().allows_regular_ping(now)
+        };
+
+        if self.pinged.is_none() && is_wanted && is_allowed {
             self.ping(shared, now);
             self.timer.as_mut().reset(now + self.timeout);
         }
@@ -547,7 +607,7 @@ impl Keepalive {
         let is_sent = self.ping_pong.as_mut().is_some_and(|ping_pong| ping_pong.send_ping(Ping::opaque()).is_ok());
         if is_sent {
             self.pinged = Some(now);
-            self.last_pinged = Some(now);
+            shared.ping_allowance.lock().record_ping(now);
             *shared.pinged.lock() = self.pinged;
         }
         is_sent
@@ -558,7 +618,7 @@ impl Keepalive {
         if self.pinged.is_some() && self.poll_pong(shared, context) {
             self.timer.as_mut().reset(Instant::now() + self.time);
         }
-        if self.ping_pong.is_none() {
+        if self.time.is_zero() && self.pinged.is_none() {
             return Poll::Pending;
         }
         loop {
@@ -567,6 +627,7 @@ impl Keepalive {
             let now = Instant::now();
             let next = match self.pinged {
                 Some(pinged) if last_received < pinged => return Poll::Ready(()),
+                _ if self.time.is_zero() => return Poll::Pending,
                 // Something was received; the pong may still follow.
                 Some(_) => now + self.time,
                 None if !self.when_idle && shared.calls.load(Ordering::Relaxed) == 0 => now + self.time,
@@ -591,6 +652,7 @@ impl Keepalive {
         if is_answered {
             self.pinged = None;
             *shared.pinged.lock() = None;
+            shared.ping_allowance.lock().record_pong(Instant::now());
         }
         is_answered
     }

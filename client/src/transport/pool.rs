@@ -16,10 +16,11 @@ use tokio::time::{Instant, timeout};
 
 use super::clusters::{Choice, Membership, choose, cluster_of};
 use super::endpoint::Endpoint;
-use super::http2::{HttpConnection, PROBE_TIMEOUT};
+use super::http2::{HttpConnection, PROBE_TIMEOUT, Probe};
 use super::{BoxFuture, CallHead, Failure, ReceiveHalf, SendHalf, Sent, Transport};
 use crate::addresses::without_password;
-use crate::backoff::{Backoff, random};
+use crate::backoff::{Backoff, jittered_by, random};
+use crate::budget::{Budget, Priority};
 use crate::config::{Config, Credentials};
 use crate::debug::debug_fields;
 use crate::error::{Code, Error, EtcdError};
@@ -54,6 +55,7 @@ struct Pool {
     config: Config,
     /// Runs the connections, whichever runtime changes the endpoints.
     runtime: tokio::runtime::Handle,
+    budget: Arc<Budget>,
     slots: RwLock<Vec<Arc<Slot>>>,
     next: AtomicUsize,
     chosen: Mutex<Chosen>,
@@ -177,6 +179,7 @@ impl Http2 {
         let pool = Pool {
             config: config.clone(),
             runtime: tokio::runtime::Handle::current(),
+            budget: Arc::new(Budget::new()),
             slots: RwLock::default(),
             next: AtomicUsize::new(usize::try_from(random() >> 40).unwrap_or(0)),
             chosen: Mutex::new(Chosen { choice: Choice::Any, in_use: None, wait_until: Instant::now() }),
@@ -187,11 +190,16 @@ impl Http2 {
         transport.set_endpoints(&config.endpoints)?;
         Ok(transport)
     }
+
+    /// The budget on which new connections draw after a timeout.
+    pub(crate) fn budget(&self) -> Arc<Budget> {
+        Arc::clone(&self.0.budget)
+    }
 }
 
 impl Pool {
-    /// The next healthy endpoint; otherwise the one that was avoided first, and a silent one last. None if nothing is
-    /// connected.
+    /// The next healthy endpoint; otherwise the one with the fewest overdue calls, then the one that was avoided first,
+    /// and a silent one last. None if nothing is connected.
     fn pick(&self) -> Option<(Arc<Slot>, Arc<HttpConnection>)> {
         let slots = self.slots.read();
         let first = self.next.fetch_add(1, Ordering::Relaxed);
@@ -201,11 +209,11 @@ impl Pool {
             let slot = &slots[first.wrapping_add(offset) % slots.len()];
             let state = slot.state.lock();
             let Some(connection) = state.usable.as_ref().filter(|connection| connection.is_usable()) else { continue };
-            let trouble = (connection.is_silent(now), connection.avoided_until(now));
+            let trouble = (connection.is_silent(now), connection.avoided_until(now), connection.overdue_calls());
             if best.as_ref().is_none_or(|(least, _)| trouble < *least) {
                 best = Some((trouble, (Arc::clone(slot), Arc::clone(connection))));
             }
-            if trouble == (false, None) {
+            if trouble == (false, None, 0) {
                 break;
             }
         }
@@ -328,7 +336,7 @@ impl Pool {
         // Callers may drop each call before it would ping, so the next one does that at once.
         let was_awaited = slot.as_ref().is_some_and(|slot| slot.is_awaited.swap(true, Ordering::Relaxed));
         if was_awaited && connection.last_received() + PROBE_AFTER <= began {
-            connection.probe();
+            connection.probe(Probe::Overdue);
         }
         let mut call = std::pin::pin!(call(Arc::clone(&connection), head));
         let ended = tokio::select! {
@@ -343,8 +351,11 @@ impl Pool {
             let endpoint = slot.as_ref().map(|slot| Arc::clone(slot.endpoint.name()));
             let (code, text) = match end {
                 AbandonReason::DeadlineExceeded => {
-                    // A server that sent nothing during a whole call is considered dead.
-                    connection.abandon_if_silent_since(began);
+                    // The timeout may have been short, so only an unanswered ping closes the connection of other calls.
+                    let last_received = connection.last_received();
+                    if last_received < began && last_received.elapsed() >= PROBE_AFTER {
+                        connection.probe(Probe::TimedOut);
+                    }
                     (Code::DeadlineExceeded, "context deadline exceeded")
                 }
                 AbandonReason::PeerSilent => (Code::Unavailable, "the member is silent"),
@@ -358,8 +369,8 @@ impl Pool {
     }
 
     /// Waits until a call should be abandoned: at its deadline, or, if it may move to another member, when its own
-    /// member does not answer a ping. A member that is merely slow does answer pings. If it is slow with a login, it is
-    /// avoided, so that a further login goes to another.
+    /// member does not answer a ping. A member that is merely slow does answer pings, but other calls prefer
+    /// another member while this one is overdue.
     async fn wait_to_abandon(
         &self,
         connection: &HttpConnection,
@@ -370,10 +381,10 @@ impl Pool {
     ) -> AbandonReason {
         let by = |time: Instant| deadline.map_or(time, |deadline| deadline.min(time));
         let mut timer = std::pin::pin!(tokio::time::sleep_until(by(began + PROBE_AFTER)));
-        if is_login {
-            timer.as_mut().await;
-            connection.avoid();
-        }
+        timer.as_mut().await;
+        let _overdue = (may_move && began.elapsed() >= PROBE_AFTER).then(|| connection.begin_overdue_call(is_login));
+
+        let mut probe = Probe::Overdue;
         loop {
             timer.as_mut().await;
             let now = Instant::now();
@@ -391,7 +402,7 @@ impl Pool {
                 }
                 Some(pinged) => pinged + PROBE_TIMEOUT,
                 None if last_received + PROBE_AFTER <= now => {
-                    connection.probe();
+                    connection.probe(std::mem::replace(&mut probe, Probe::Repeated));
                     now + PROBE_TIMEOUT
                 }
                 None => last_received + PROBE_AFTER,
@@ -476,6 +487,7 @@ async fn open(endpoint: &Arc<Endpoint>, config: &Config) -> Result<HttpConnectio
 async fn keep_connected(keeper: Keeper, endpoint: Arc<Endpoint>, config: Config) {
     let mut backoff = Backoff::new(config.backoff_base, config.backoff_max);
     loop {
+        let has_timed_out;
         let trouble = match open(&endpoint, &config).await {
             Ok(connection) => {
                 let connection = Arc::new(connection);
@@ -492,20 +504,32 @@ async fn keep_connected(keeper: Keeper, endpoint: Arc<Endpoint>, config: Config)
                 connection.retired().await;
                 tracing::debug!(endpoint = %endpoint.name(), "connection lost");
                 backoff.reset_if_lasted(began.elapsed());
+                has_timed_out = connection.has_timed_out();
                 ConnectionFailure::new(FailureKind::Broken, "the connection was lost")
             }
             Err(error) => {
                 tracing::debug!(endpoint = %endpoint.name(), %error, "cannot connect");
+                has_timed_out = error.kind == FailureKind::TimedOut;
                 error
             }
         };
-        {
+
+        let budget = {
             let Some((pool, slot)) = keeper.upgrade() else { return };
             if slot.set_disconnected(trouble) {
                 pool.choose_cluster();
             }
+            // One member that stays unreachable must not use up the budget for the others.
+            let has_connection = pool.slots.read().iter().any(|slot| slot.state.lock().usable.is_some());
+            (has_timed_out && !has_connection).then(|| Arc::clone(&pool.budget))
+        };
+
+        // A machine that restarts looks slow too, so the budget delays an attempt by at most the longest backoff.
+        let next_attempt = Instant::now() + backoff.pause();
+        if let Some(budget) = budget {
+            drop(timeout(jittered_by(config.backoff_max, 0.1), budget.draw(Priority::Normal)).await);
         }
-        tokio::time::sleep(backoff.pause()).await;
+        tokio::time::sleep_until(next_attempt).await;
     }
 }
 
@@ -674,6 +698,87 @@ mod tests {
             timeout(PROBE_AFTER / 4, transport.unary(head.clone(), Bytes::new())).await.unwrap_err();
         }
         assert!(connection.is_silent(Instant::now()));
+    }
+
+    fn range_head(deadline: Option<Instant>) -> CallHead {
+        let path = method::RANGE.path;
+        CallHead { path, token: None, require_leader: false, deadline, endpoint: None, may_move: true }
+    }
+
+    /// A transport, its connection, and the server's end of it, which answers nothing unless it is polled.
+    async fn connect_to_manual_server(
+        keepalive_time: Duration,
+    ) -> (Http2, Arc<HttpConnection>, h2::server::Connection<tokio::net::TcpStream, Bytes>) {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let config = Config::new(listener.local_addr().unwrap().to_string());
+        let transport = Http2::start(&config.keepalive(keepalive_time, Duration::from_secs(3600))).unwrap();
+        let server = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
+        let (_, connection) = transport.0.wait_for_pick().await.unwrap();
+        (transport, connection, server)
+    }
+
+    #[tokio::test]
+    async fn only_an_unanswered_ping_closes_the_connection_of_a_call_that_timed_out() {
+        for keepalive_time in [Duration::ZERO, Duration::from_secs(36_000)] {
+            let (transport, connection, _server) = connect_to_manual_server(keepalive_time).await;
+            tokio::time::pause();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            for limit in [0, 100, 60_000].map(Duration::from_millis) {
+                transport.unary(range_head(Some(Instant::now() + limit)), Bytes::new()).await.unwrap_err();
+                assert!(connection.is_usable(), "closed by a timeout of {limit:?}");
+            }
+
+            timeout(Duration::from_secs(3600), connection.retired()).await.unwrap();
+            tokio::time::resume();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_member_that_becomes_silent_right_after_a_ping_is_pinged_again() {
+        let (transport, connection, mut server) = connect_to_manual_server(Duration::from_secs(3600)).await;
+        connection.probe(Probe::Repeated);
+        while connection.pinged().is_none() {
+            tokio::task::yield_now().await;
+        }
+        while connection.pinged().is_some() {
+            timeout(Duration::from_millis(10), server.accept()).await.map(drop).unwrap_err();
+        }
+
+        tokio::time::pause();
+        timeout(PROBE_AFTER + 2 * PROBE_TIMEOUT, transport.unary(range_head(None), Bytes::new())).await.unwrap_err();
+        assert!(connection.is_silent(Instant::now()));
+    }
+
+    #[tokio::test]
+    async fn streams_that_nobody_reads_do_not_block_others() {
+        const UNREAD_STREAMS: usize = 12;
+        let (transport, _, mut server) = connect_to_manual_server(Duration::from_secs(3600)).await;
+        let (report_sent, mut sent) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            while let Some(Ok((request, mut respond))) = server.accept().await {
+                let mut body = respond.send_response(http::Response::new(()), false).unwrap();
+                let report_sent = report_sent.clone();
+                tokio::spawn(async move {
+                    // As much as the window of one stream takes. Each five zeros are an empty message.
+                    let mut left = 2 * 1024 * 1024;
+                    body.reserve_capacity(left);
+                    while left > 0 {
+                        let capacity = std::future::poll_fn(|context| body.poll_capacity(context)).await;
+                        let bytes = capacity.unwrap().unwrap().min(left);
+                        body.send_data(vec![0; bytes].into(), false).unwrap();
+                        left -= bytes;
+                    }
+                    report_sent.send((request, body)).unwrap();
+                });
+            }
+        });
+
+        let mut streams = Vec::new();
+        for number in 0..UNREAD_STREAMS {
+            let stream = transport.stream(range_head(None)).await.unwrap();
+            let sent = timeout(Duration::from_secs(60), sent.recv()).await;
+            streams.push((stream, sent.unwrap_or_else(|_| panic!("{number} unread streams block the connection"))));
+        }
     }
 
     #[test]

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use kvorum_client::{Client, Code, Config, ErrorKind, EtcdError, EventExt, Header, Permission, WatchError};
+use kvorum_client::{Client, Code, Config, ErrorKind, EtcdError, EventExt, Header, LeaseEnd, Permission, WatchError};
 
 use kvorum_testkit::{Folder, tools};
 
 use crate::world::{World, retry_transient, tests_on};
 
-tests_on!(crate::world::ALL_SERVERS => users_and_roles, logging_in, tokens_are_renewed, configured_tokens, authentication_enabled_later);
+tests_on!(crate::world::ALL_SERVERS => users_and_roles, logging_in, tokens_are_renewed, configured_tokens, authentication_enabled_later,
+    the_password_is_changed_at_run_time, the_user_is_changed_at_run_time);
+tests_on!(crate::world::CURRENT_SERVERS => a_refused_renewal_ends_no_other_lease);
 
 /// Enables authentication, with root and a user who may read and write keys with the prefix "app/".
 pub async fn enable(client: &Client) {
@@ -221,4 +223,66 @@ async fn authentication_enabled_later(world: World) {
     let mut watch = app.watch("app/a").await.unwrap();
     app.put("app/a", "3").await.unwrap();
     assert_eq!(watch.next().await.unwrap().unwrap().events[0].value(), "3");
+}
+
+/// A new password ends the user's simple tokens, and a restart ends all streams.
+async fn the_password_is_changed_at_run_time(mut world: World) {
+    enable(&world.client).await;
+    let outdated = app(&world).await;
+    let app = app(&world).await;
+    let mut watch = app.watch("app/a").await.unwrap();
+    let lease = app.lease().grant(60).await.unwrap().id;
+    let mut renewals = app.lease().keep_alive(lease);
+    renewals.next().await.unwrap().unwrap();
+
+    app.clone().set_user("app", "new secret");
+    app.get("app/a").await.expect("the token is still valid");
+    root(&world).await.auth().change_password("app", "new secret").await.unwrap();
+    let revision = app.put("app/a", "1").await.unwrap().revision();
+    assert_eq!(watch.next().await.unwrap().unwrap().events[0].revision(), revision);
+
+    // A client whose logins were refused works again once it has the new password.
+    assert!(outdated.get("app/a").await.unwrap_err().is(EtcdError::AuthFailed));
+    outdated.set_user("app", "new secret");
+    outdated.get("app/a").await.unwrap();
+
+    world.restart();
+    let revision = retry_transient(|| app.put("app/a", "2").into_future()).await.revision();
+    while watch.next().await.unwrap().unwrap().events.last().is_none_or(|event| event.revision() < revision) {}
+    while renewals.next().await.unwrap().unwrap().revision() < revision {}
+}
+
+async fn the_user_is_changed_at_run_time(world: World) {
+    enable(&world.client).await;
+    let client = &world.client;
+    client.set_user("root", "root secret");
+    let mut of_root = client.watch("b").await.unwrap();
+
+    client.set_user("app", "app secret");
+    assert!(client.put("b", "1").await.unwrap_err().is(EtcdError::PermissionDenied));
+    match client.watch("b").await {
+        Err(WatchError::Cancelled(error)) => assert!(error.is(EtcdError::PermissionDenied), "{error:?}"),
+        other => panic!("{:?}", other.err()),
+    }
+
+    client.set_user("root", "root secret");
+    client.put("b", "1").await.unwrap();
+    assert_eq!(of_root.next().await.unwrap().unwrap().events[0].value(), "1");
+}
+
+/// A user may renew a lease only if it may write all keys of the lease. The refusal ends the stream of all renewals.
+async fn a_refused_renewal_ends_no_other_lease(world: World) {
+    enable(&world.client).await;
+    let app = app(&world).await;
+    let root = root(&world).await;
+    let kept = app.lease().hold(600).await.unwrap();
+    let foreign = root.lease().grant(600).await.unwrap().id;
+    root.put("b", "1").with_lease(foreign).await.unwrap();
+
+    let end = app.lease().keep_alive(foreign).next().await.unwrap().unwrap_err();
+    assert!(matches!(&end, LeaseEnd::Failed(error) if error.is(EtcdError::PermissionDenied)), "{end}");
+
+    let later = app.lease().grant(600).await.unwrap().id;
+    app.lease().keep_alive(later).next().await.unwrap().unwrap();
+    assert!(!kept.is_lost());
 }

@@ -335,12 +335,17 @@ const SHORTCUTS: [&str; 6] = [
 const WITHOUT_ANSWER: [&str; 3] = ["connection::ready", "connect::open_socket", "forward::forward_stream"];
 
 /// Files, and single futures, that users of the library cannot reach although they say `pub`.
-const INTERNAL: [&str; 15] = [
+const INTERNAL: [&str; 20] = [
+    "budget.rs",
     "cache/source.rs",
     "cache/task.rs",
     "lease/life.rs",
     "lease/own_keys.rs",
     "login.rs",
+    "login/attempts.rs",
+    "login/token_check.rs",
+    "login/waiters.rs",
+    "own_requests.rs",
     "recipes/entry.rs",
     "recipes/keeper.rs",
     "recipes/waiting.rs",
@@ -413,7 +418,7 @@ async fn every_future_ends_when_nothing_answers(world: World) {
         for (name, took, outcome) in futures_util::future::join_all(timed).await {
             assert!(took < SHORT + LATE, "{name} took {took:?}");
             match outcome {
-                // The call timed out, or another one that timed out first closed the connection.
+                // The call timed out, or an unanswered ping closed the connection.
                 Err(error) => {
                     assert!(error.is_transient() || error.kind() == ErrorKind::LeaseLost, "{name}: {error:?}")
                 }

@@ -116,6 +116,9 @@ impl Served {
             let LeaseKeepAliveRequest { id } = decode(request);
             self.cluster.delay(self.link).await;
             self.cluster.verify(self.token.as_deref()).await?;
+            if self.cluster.state().refused_leases.contains(&id) {
+                return Err(EtcdError::PermissionDenied);
+            }
             self.cluster.reach_leader().await;
             let header = Some(self.cluster.state().header());
             let ttl = self.cluster.state().store.renew(id);

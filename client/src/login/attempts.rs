@@ -1,0 +1,183 @@
+//! The attempts of one login, until the first succeeds. No attempt is started while nobody waits for the token.
+//!
+//! An attempt that has failed is repeated after a growing pause. One that is merely late is never cancelled. It may be
+//! *hedged*, since its member may hang: a further attempt then runs beside it. That needs the client's
+//! [budget](crate::budget), and a prompt answer to a health check, which an overloaded cluster does not give.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::waiters::Waiters;
+use crate::budget::{PROMPT_ANSWER, Priority};
+use crate::config::Credentials;
+use crate::error::{Error, Result, Sent};
+use crate::method;
+use crate::own_requests::{LOGIN_TIMEOUT, OwnRequests};
+
+/// The first hedge is due after half of the configured request timeout, within these bounds.
+const HEDGE_DELAY_MIN: Duration = Duration::from_millis(500);
+const HEDGE_DELAY_MAX: Duration = Duration::from_millis(2500);
+
+/// The same delay with a single endpoint. A hedge helps there only if a proxy has lost the request.
+const SINGLE_ENDPOINT_HEDGE_DELAY: Duration = Duration::from_secs(15);
+
+/// The work of a login's task.
+pub struct Attempts {
+    pub requests: Arc<OwnRequests>,
+    pub credentials: Credentials,
+    pub endpoint: Option<Arc<str>>,
+    pub waiters: Arc<Waiters>,
+}
+
+impl Drop for Attempts {
+    fn drop(&mut self) {
+        self.waiters.report_end();
+    }
+}
+
+/// Why an attempt has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RetryCause {
+    SlowServer,
+    Other,
+}
+
+impl Attempts {
+    /// Returns a token, or None if authentication is disabled on the server.
+    pub async fn until_success(&self) -> Option<String> {
+        let mut backoff = self.requests.backoff.clone();
+        let mut hedges = 0;
+        let mut retry = None;
+        let mut running = FuturesUnordered::new();
+        self.requests.budget.charge();
+        running.push(self.attempt());
+
+        loop {
+            let next_is_due = async {
+                match retry.take() {
+                    Some(cause) => self.wait_to_retry(cause, backoff.pause()).await,
+                    None => {
+                        self.wait_to_hedge(self.hedge_delay(hedges)).await;
+                        hedges += 1;
+                    }
+                }
+            };
+            tokio::select! {
+                biased;
+                Some(outcome) = running.next() => match outcome {
+                    Ok(token) => return token,
+                    Err(cause) => retry = Some(cause),
+                },
+                () = next_is_due => running.push(self.attempt()),
+            }
+        }
+    }
+
+    /// Makes one attempt, and tells the waiting callers if it fails.
+    async fn attempt(&self) -> Result<Option<String>, RetryCause> {
+        let began = Instant::now();
+        self.request_token().await.map_err(|error| {
+            self.report(&error);
+            // A wrong password is hashed too.
+            let was_refused_late = !error.is_transient() && began.elapsed() > PROMPT_ANSWER;
+            if error.is_overload() || was_refused_late { RetryCause::SlowServer } else { RetryCause::Other }
+        })
+    }
+
+    async fn request_token(&self) -> Result<Option<String>> {
+        match &self.credentials {
+            Credentials::Password { user, password } => {
+                self.requests.authenticate(user, password, self.endpoint.clone()).await
+            }
+            Credentials::Source(source) => match timeout(LOGIN_TIMEOUT, source.token()).await {
+                Ok(token) => token.map(Some),
+                Err(_) => Err(Error::deadline("the token source took too long", Sent::Never)),
+            },
+            Credentials::None | Credentials::Token(_) => Ok(None),
+        }
+    }
+
+    fn report(&self, error: &Error) {
+        if self.has_password() {
+            // The calls that need the login were not sent.
+            self.waiters.report_failure(error.clone().prefixed("login").with_sent(Sent::Never), !error.is_transient());
+        } else {
+            self.waiters.report_failure(error.clone(), true);
+        }
+    }
+
+    async fn wait_to_retry(&self, cause: RetryCause, pause: Duration) {
+        sleep(pause).await;
+        self.waiters.wait_for_any().await;
+        if cause == RetryCause::SlowServer {
+            tokio::select! {
+                biased;
+                () = self.requests.budget.draw(Priority::Normal) => {}
+                () = self.draw_for_lease() => {}
+            }
+        }
+    }
+
+    async fn wait_to_hedge(&self, delay: Duration) {
+        let began = Instant::now();
+        let may_hurry = self.has_password() && self.has_other_members();
+        let mut due = began + delay;
+        loop {
+            let regular_draw = async {
+                sleep_until(due).await;
+                self.waiters.wait_for_any().await;
+                self.wait_for_connection().await;
+                self.requests.budget.draw(Priority::Normal).await;
+            };
+            tokio::select! {
+                biased;
+                () = regular_draw => due = Instant::now() + HEDGE_DELAY_MIN,
+                () = self.draw_for_lease(), if may_hurry => {}
+            }
+
+            // On a busy processor, all requests slow down together. The check must be much faster than the login.
+            let limit = (began.elapsed() / 4).clamp(PROMPT_ANSWER / 2, PROMPT_ANSWER);
+            let health_check = self.requests.is_responsive(method::HEALTH_CHECK, self.endpoint.clone(), limit);
+            if !self.has_password() || health_check.await {
+                return;
+            }
+        }
+    }
+
+    async fn draw_for_lease(&self) {
+        self.waiters.hurried.notified().await;
+        self.wait_for_connection().await;
+        self.requests.budget.draw(Priority::Lease).await;
+    }
+
+    /// While no member is connected, nothing is slow, and the budget is kept for the time after.
+    async fn wait_for_connection(&self) {
+        if self.endpoint.is_none() {
+            drop(self.requests.transport.ready().await);
+        }
+    }
+
+    /// The second hedge follows after half of the first delay, so that a call can outlast an election and a member that
+    /// hangs. From then on, the delay doubles.
+    fn hedge_delay(&self, earlier_hedges: u32) -> Duration {
+        let first = if self.has_password() && !self.has_other_members() {
+            SINGLE_ENDPOINT_HEDGE_DELAY
+        } else {
+            (self.requests.request_timeout / 2).clamp(HEDGE_DELAY_MIN, HEDGE_DELAY_MAX)
+        };
+        let Some(doublings) = earlier_hedges.checked_sub(1) else { return first };
+        (first / 2).saturating_mul(2_u32.saturating_pow(doublings)).min(LOGIN_TIMEOUT)
+    }
+
+    fn has_password(&self) -> bool {
+        matches!(self.credentials, Credentials::Password { .. })
+    }
+
+    fn has_other_members(&self) -> bool {
+        self.endpoint.is_none() && self.requests.transport.endpoint_count() > 1
+    }
+}
