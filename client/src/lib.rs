@@ -122,6 +122,10 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![deny(missing_docs, missing_debug_implementations)]
 
+// The simulation of overload is also compiled outside of this crate, so it calls it by its name.
+#[cfg(test)]
+extern crate self as kvorum_client;
+
 // In reading order.
 mod addresses;
 pub mod auth;

@@ -7,6 +7,7 @@
 
 mod cluster;
 mod isolation;
+mod overload;
 mod sessions;
 mod store;
 mod watches;
