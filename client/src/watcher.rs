@@ -42,6 +42,8 @@
 //! Behind etcd's gRPC proxy a watch is not resumed, so it notices only the id, with the next event. A restore with
 //! `--bump-revision` and `--mark-compacted` ends every watch.
 
+mod channel;
+mod entry;
 pub(crate) mod history;
 mod progress;
 mod task;

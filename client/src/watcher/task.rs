@@ -1,19 +1,17 @@
 //! The watch protocol in the background task of a [`super::Watcher`]: it creates watches, re-creates them after their
 //! stream failed, and decides what each consumer sees. The task must never wait for a consumer.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kvorum_api::etcdserverpb::watch_request::RequestUnion;
-use kvorum_api::etcdserverpb::{
-    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse as Message,
-};
+use kvorum_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse as Message};
 use tokio::sync::oneshot;
 
+use super::channel::{Channel, Served};
+use super::entry::{Entry, WatchState};
 use super::history::History;
-use super::progress::{Beginning, Progress};
-use super::versions::keeps_compacted_deletions;
+use super::progress::Beginning;
 use super::{BUFFERED_BYTES_MAX, BUFFERED_EVENTS_MAX, Item, WatchError, WatchResponse};
 use crate::buffer::Buffer;
 use crate::connection::Connection;
@@ -45,145 +43,6 @@ pub enum Command {
 pub fn next_number() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     NEXT.fetch_add(1, Ordering::Relaxed)
-}
-
-/// One watch.
-struct Entry {
-    request: WatchCreateRequest,
-    buffer: Buffer<Item>,
-    /// Notified when the watch is created for the first time.
-    created: Option<oneshot::Sender<Result<ResponseHeader, WatchError>>>,
-    /// The first revision not yet delivered to the consumer; 0 until the server has reported its current revision.
-    next_revision: i64,
-    /// The events of an answer that has not arrived completely.
-    fragments: Vec<Event>,
-    state: WatchState,
-    /// The stream that confirmed it last.
-    stream: Option<StreamId>,
-    history: History,
-    /// Whether the watch continues after its stream was closed.
-    resumes: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum WatchState {
-    /// Requested on every new stream, until one of them confirms it.
-    Waiting,
-    Live(i64),
-    /// Cancelled on the server until the consumer has read its buffer.
-    Parked,
-}
-
-impl Entry {
-    /// etcd before 3.5.16 may silently omit a deletion at exactly the compacted revision. From one revision earlier, it reports
-    /// the compaction; repeated events are dropped.
-    fn start_revision(&self) -> i64 {
-        let has_advanced = self.next_revision > self.request.start_revision.max(1);
-        self.next_revision - i64::from(has_advanced && !self.history.is_named())
-    }
-
-    /// Gives up the earlier revision, which is compacted. The watch ends with `error` if the member may omit a deletion.
-    fn start_exactly(&mut self, error: WatchError, member_id: u64, connection: &Connection) {
-        self.request.start_revision = self.next_revision;
-        let hold = self.buffer.hold();
-        let buffer = self.buffer.clone();
-        let asked = connection.clone();
-        connection.spawn(async move {
-            if !keeps_compacted_deletions(&asked, member_id).await {
-                buffer.abort(Err(error));
-            }
-            drop(hold);
-        });
-    }
-
-    fn deliver_progress(&self, header: ResponseHeader) {
-        let response = WatchResponse { header, events: Vec::new() };
-        self.buffer.push_newest(Ok(response), usize::MAX, |last| matches!(last, Ok(last) if last.is_progress()));
-    }
-}
-
-/// What was requested on one stream.
-#[derive(Default)]
-struct Channel {
-    /// The live watches, by their id.
-    served: BTreeMap<i64, Served>,
-    /// In the order of the requests.
-    creating: VecDeque<Creation>,
-    last_id: i64,
-    /// That of the last creation that was sent.
-    sent_id: i64,
-    /// Whether the server has confirmed a watch with the id that the client chose.
-    keeps_ids: bool,
-    outgoing: VecDeque<RequestUnion>,
-    progress: Progress,
-    is_draining: bool,
-}
-
-struct Creation {
-    id: i64,
-    number: u64,
-    next_revision: i64,
-    earlier_progress_requests: u64,
-}
-
-struct Served {
-    number: u64,
-    beginning: Beginning,
-    /// The revision of the last answer to a progress request that covered the watch.
-    reported_revision: i64,
-    /// How many of the stream's progress requests it is not owed an answer for.
-    answered_requests: u64,
-}
-
-impl Channel {
-    /// Since etcd 3.4 the client may choose the id. Ours begin at 1, so those of etcd's gRPC proxy are always lower.
-    fn create(&mut self, number: u64, entry: &Entry) {
-        self.last_id += 1;
-        let id = self.last_id;
-        let next_revision = entry.next_revision;
-        let earlier_progress_requests = self.progress.requests();
-        self.creating.push_back(Creation { id, number, next_revision, earlier_progress_requests });
-        let start_revision = entry.start_revision();
-        // Without notifications, an idle watch would resume from a revision that is long compacted.
-        let request =
-            WatchCreateRequest { watch_id: id, start_revision, progress_notify: true, ..entry.request.clone() };
-        self.outgoing.push_back(RequestUnion::CreateRequest(request));
-    }
-
-    /// etcd's gRPC proxy chooses the ids itself and confirms in any order, so it may have only one creation to answer.
-    fn has_request(&self) -> bool {
-        let is_unanswered = self.creating.front().is_some_and(|creation| creation.id <= self.sent_id);
-        let must_wait = |request: &_| matches!(request, RequestUnion::CreateRequest(_)) && is_unanswered;
-        self.outgoing.front().is_some_and(|request| self.keeps_ids || !must_wait(request))
-    }
-
-    fn next_request(&mut self) -> Option<RequestUnion> {
-        let request = self.outgoing.pop_front()?;
-        if let RequestUnion::CreateRequest(create) = &request {
-            self.sent_id = create.watch_id;
-        }
-        Some(request)
-    }
-
-    /// The creation that an answer with this id is about. A refusal has no id, and comes in the order of the requests.
-    fn take_creation(&mut self, watch_id: i64) -> Option<Creation> {
-        let place = self.creating.iter().position(|creation| creation.id == watch_id);
-        self.keeps_ids |= place.is_some();
-        self.creating.remove(place.unwrap_or(0))
-    }
-
-    fn cancel(&mut self, watch_id: i64) {
-        self.served.remove(&watch_id);
-        self.outgoing.push_back(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
-    }
-
-    fn request_progress(&mut self) {
-        // One answer serves all pending requests.
-        if !matches!(self.outgoing.back(), Some(RequestUnion::ProgressRequest(_))) {
-            self.progress.record_request();
-            self.outgoing.push_back(RequestUnion::ProgressRequest(WatchProgressRequest {}));
-        }
-    }
 }
 
 /// The owner of the streams of all watches.

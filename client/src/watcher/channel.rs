@@ -1,0 +1,93 @@
+//! One gRPC stream in the task of a [`super::Watcher`]: the requests that wait to be sent or answered, and its watches.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use kvorum_api::etcdserverpb::watch_request::RequestUnion;
+use kvorum_api::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest};
+
+use super::entry::Entry;
+use super::progress::{Beginning, Progress};
+
+/// What was requested on one stream.
+#[derive(Default)]
+pub struct Channel {
+    /// The live watches, by their id.
+    pub served: BTreeMap<i64, Served>,
+    /// In the order of the requests.
+    pub creating: VecDeque<Creation>,
+    pub last_id: i64,
+    /// That of the last creation that was sent.
+    pub sent_id: i64,
+    /// Whether the server has confirmed a watch with the id that the client chose.
+    pub keeps_ids: bool,
+    pub outgoing: VecDeque<RequestUnion>,
+    pub progress: Progress,
+    pub is_draining: bool,
+}
+
+pub struct Creation {
+    pub id: i64,
+    pub number: u64,
+    pub next_revision: i64,
+    pub earlier_progress_requests: u64,
+}
+
+pub struct Served {
+    pub number: u64,
+    pub beginning: Beginning,
+    /// The revision of the last answer to a progress request that covered the watch.
+    pub reported_revision: i64,
+    /// How many of the stream's progress requests it is not owed an answer for.
+    pub answered_requests: u64,
+}
+
+impl Channel {
+    /// Since etcd 3.4 the client may choose the id. Ours begin at 1, so those of etcd's gRPC proxy are always lower.
+    pub fn create(&mut self, number: u64, entry: &Entry) {
+        self.last_id += 1;
+        let id = self.last_id;
+        let next_revision = entry.next_revision;
+        let earlier_progress_requests = self.progress.requests();
+        self.creating.push_back(Creation { id, number, next_revision, earlier_progress_requests });
+        let start_revision = entry.start_revision();
+        // Without notifications, an idle watch would resume from a revision that is long compacted.
+        let request =
+            WatchCreateRequest { watch_id: id, start_revision, progress_notify: true, ..entry.request.clone() };
+        self.outgoing.push_back(RequestUnion::CreateRequest(request));
+    }
+
+    /// etcd's gRPC proxy chooses the ids itself and confirms in any order, so it may have only one creation to answer.
+    pub fn has_request(&self) -> bool {
+        let is_unanswered = self.creating.front().is_some_and(|creation| creation.id <= self.sent_id);
+        let must_wait = |request: &_| matches!(request, RequestUnion::CreateRequest(_)) && is_unanswered;
+        self.outgoing.front().is_some_and(|request| self.keeps_ids || !must_wait(request))
+    }
+
+    pub fn next_request(&mut self) -> Option<RequestUnion> {
+        let request = self.outgoing.pop_front()?;
+        if let RequestUnion::CreateRequest(create) = &request {
+            self.sent_id = create.watch_id;
+        }
+        Some(request)
+    }
+
+    /// The creation that an answer with this id is about. A refusal has no id, and comes in the order of the requests.
+    pub fn take_creation(&mut self, watch_id: i64) -> Option<Creation> {
+        let place = self.creating.iter().position(|creation| creation.id == watch_id);
+        self.keeps_ids |= place.is_some();
+        self.creating.remove(place.unwrap_or(0))
+    }
+
+    pub fn cancel(&mut self, watch_id: i64) {
+        self.served.remove(&watch_id);
+        self.outgoing.push_back(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+    }
+
+    pub fn request_progress(&mut self) {
+        // One answer serves all pending requests.
+        if !matches!(self.outgoing.back(), Some(RequestUnion::ProgressRequest(_))) {
+            self.progress.record_request();
+            self.outgoing.push_back(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        }
+    }
+}

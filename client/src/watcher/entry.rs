@@ -1,0 +1,67 @@
+//! One watch in the task of a [`super::Watcher`]: what it has delivered, and from which revision it resumes.
+
+use kvorum_api::etcdserverpb::WatchCreateRequest;
+use tokio::sync::oneshot;
+
+use super::history::History;
+use super::versions::keeps_compacted_deletions;
+use super::{Item, WatchError, WatchResponse};
+use crate::buffer::Buffer;
+use crate::connection::Connection;
+use crate::response::{Event, ResponseHeader};
+use crate::streaming::StreamId;
+
+/// One watch.
+pub struct Entry {
+    pub request: WatchCreateRequest,
+    pub buffer: Buffer<Item>,
+    /// Notified when the watch is created for the first time.
+    pub created: Option<oneshot::Sender<Result<ResponseHeader, WatchError>>>,
+    /// The first revision not yet delivered to the consumer; 0 until the server has reported its current revision.
+    pub next_revision: i64,
+    /// The events of an answer that has not arrived completely.
+    pub fragments: Vec<Event>,
+    pub state: WatchState,
+    /// The stream that confirmed it last.
+    pub stream: Option<StreamId>,
+    pub history: History,
+    /// Whether the watch continues after its stream was closed.
+    pub resumes: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum WatchState {
+    /// Requested on every new stream, until one of them confirms it.
+    Waiting,
+    Live(i64),
+    /// Cancelled on the server until the consumer has read its buffer.
+    Parked,
+}
+
+impl Entry {
+    /// etcd before 3.5.16 may silently omit a deletion at exactly the compacted revision. From one revision earlier, it reports
+    /// the compaction; repeated events are dropped.
+    pub fn start_revision(&self) -> i64 {
+        let has_advanced = self.next_revision > self.request.start_revision.max(1);
+        self.next_revision - i64::from(has_advanced && !self.history.is_named())
+    }
+
+    /// Gives up the earlier revision, which is compacted. The watch ends with `error` if the member may omit a deletion.
+    pub fn start_exactly(&mut self, error: WatchError, member_id: u64, connection: &Connection) {
+        self.request.start_revision = self.next_revision;
+        let hold = self.buffer.hold();
+        let buffer = self.buffer.clone();
+        let asked = connection.clone();
+        connection.spawn(async move {
+            if !keeps_compacted_deletions(&asked, member_id).await {
+                buffer.abort(Err(error));
+            }
+            drop(hold);
+        });
+    }
+
+    pub fn deliver_progress(&self, header: ResponseHeader) {
+        let response = WatchResponse { header, events: Vec::new() };
+        self.buffer.push_newest(Ok(response), usize::MAX, |last| matches!(last, Ok(last) if last.is_progress()));
+    }
+}
