@@ -25,6 +25,7 @@ use crate::method::{self, Method, Repeat};
 use crate::own_requests::OwnRequests;
 use crate::runtime;
 use crate::transport::{CallHead, Failure, Http2, ReceiveHalf, SendHalf, Sent, Transport};
+use crate::watched_members::Monitor;
 
 /// How often one call may log in again. The second login covers a change of users between login and call.
 const LOGINS_MAX: usize = 2;
@@ -92,6 +93,7 @@ pub(crate) struct Inner {
     login: Login,
     config: Config,
     syncer: parking_lot::Mutex<Option<AbortHandle>>,
+    watch_monitor: parking_lot::Mutex<Weak<Monitor>>,
     /// See [`Connection::runtime`].
     runtime: OnceLock<Handle>,
 }
@@ -151,6 +153,7 @@ impl Connection {
             transport,
             budget,
             syncer: parking_lot::Mutex::default(),
+            watch_monitor: parking_lot::Mutex::default(),
             runtime: OnceLock::new(),
             config,
         };
@@ -306,6 +309,11 @@ impl Connection {
         &self.inner.budget
     }
 
+    /// The monitor of the members that serve watches, while there is one.
+    pub(crate) fn watch_monitor(&self) -> &parking_lot::Mutex<Weak<Monitor>> {
+        &self.inner.watch_monitor
+    }
+
     fn requires_leader(&self, method: Method) -> bool {
         method.needs_leader && self.inner.config.require_leader
     }
@@ -364,6 +372,35 @@ impl Connection {
                 Err((error, token)) => attempts.wait_or_fail(error, token.as_ref()).await?,
             }
         }
+    }
+
+    /// Sends an encoded request to one endpoint, without retrying. A login that it needs may go to any member, and does not
+    /// count towards `timeout`. A late answer starts no login.
+    pub(crate) async fn call_once_at(
+        &self,
+        endpoint: &str,
+        method: Method,
+        message: bytes::Bytes,
+        timeout: Duration,
+    ) -> Result<bytes::Bytes> {
+        let token = self.token(Some(deadline_after(self.inner.config.request_timeout))).await?;
+        let began = Instant::now();
+        let head = CallHead {
+            path: method.path,
+            token: token.text.clone(),
+            require_leader: self.requires_leader(method),
+            deadline: Some(began + timeout),
+            endpoint: Some(endpoint.into()),
+            may_move: false,
+        };
+
+        let answer = self.inner.transport.unary(head, message).await.map_err(classify);
+        match &answer {
+            Ok(_) => self.inner.budget.record_answer(began),
+            Err(error) if self.login_may_help(error) => self.invalidate(&token),
+            Err(_) => {}
+        }
+        answer
     }
 
     /// Opens a stream without retrying. Waits for a connection until `deadline`, or without limit.

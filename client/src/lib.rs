@@ -166,6 +166,7 @@ mod simulation;
 mod streaming;
 #[cfg(feature = "tls-no-provider")]
 mod tls;
+mod watched_members;
 
 pub use addresses::IntoAddresses;
 #[doc(hidden)]

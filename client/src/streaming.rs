@@ -7,6 +7,7 @@
 //! Replacing an overdue stream draws on the client's [budget](crate::budget), so an overloaded cluster gets few of them.
 
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -26,6 +27,9 @@ use crate::transport::BoxFuture;
 
 /// How many replaced streams a task keeps for each [`Need`]. Older ones are closed, or drained if they have users.
 pub const REPLACED_STREAMS_MAX: usize = 64;
+
+/// How long all calls prefer other members after a stream was closed because its member applies nothing.
+const STALLED_MEMBER_AVOIDED: Duration = Duration::from_secs(30);
 
 /// The protocol spoken on the streams. No method may block.
 pub trait Owner {
@@ -61,6 +65,14 @@ pub trait Owner {
 
     /// Called when a new stream is open. It must get all requests that still lack an answer.
     fn on_open(&mut self, stream: StreamId);
+
+    /// Called after [`Self::on_open`] if the stream's endpoint is known, and the client may use others.
+    fn on_endpoint(&mut self, _stream: StreamId, _endpoint: Arc<str>) {}
+
+    /// Whether a stream must be closed, and its member avoided, because that member applies nothing.
+    fn is_stalled(&self, _stream: StreamId) -> bool {
+        false
+    }
 
     /// Called when a stream is closed.
     fn on_close(&mut self, stream: StreamId);
@@ -240,6 +252,10 @@ impl<O: Owner> Task<O> {
         for index in (0..self.streams.len()).rev() {
             let id = self.streams[index].origin.stream;
             match self.owner.need(id) {
+                _ if self.owner.is_stalled(id) => {
+                    self.streams[index].stream.receive.avoid_member_for(STALLED_MEMBER_AVOIDED);
+                    self.close(index);
+                }
                 _ if self.current == Some(id) => {}
                 Need::Answers if with_answers < REPLACED_STREAMS_MAX => with_answers += 1,
                 Need::Users if with_users < REPLACED_STREAMS_MAX => with_users += 1,
@@ -276,12 +292,16 @@ impl<O: Owner> Task<O> {
     }
 
     fn add(&mut self, stream: Stream, token: Token) {
+        let endpoint = stream.receive.endpoint().filter(|_| !self.connection.has_fixed_endpoint());
         self.last_id.0 += 1;
         let origin = Origin { stream: self.last_id, history: None };
         self.streams.push(OpenStream { origin, stream, token, opened_at: Instant::now(), was_answered: false });
         self.current = Some(self.last_id);
         self.silent_since = None;
         self.owner.on_open(self.last_id);
+        if let Some(endpoint) = endpoint {
+            self.owner.on_endpoint(self.last_id, endpoint);
+        }
     }
 
     fn overdue_at(&self) -> Option<Instant> {

@@ -58,6 +58,7 @@ mod pool;
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -155,4 +156,15 @@ pub trait ReceiveHalf: Send {
     /// Called when the stream has failed or its answers are overdue: the next stream should go to another member.
     /// Without it, a lease with a short TTL may be lost to a member that hangs.
     fn avoid_member(&self) {}
+
+    /// Called when the stream's member applies nothing: all calls should prefer other members for this long.
+    fn avoid_member_for(&self, _duration: Duration) {
+        self.avoid_member();
+    }
+
+    /// The stream's endpoint, as in [`Transport::endpoints`] but without a password. Without it, watches do not leave
+    /// [a member that applies nothing](crate::watcher#a-member-that-applies-nothing).
+    fn endpoint(&self) -> Option<Arc<str>> {
+        None
+    }
 }

@@ -24,6 +24,15 @@
 //!
 //! Dropping a [`Watch`] cancels it and nothing else.
 //!
+//! # A member that applies nothing
+//!
+//! A member whose disk hangs still answers pings, but sends no events. Its watches move to another endpoint within 15 s.
+//! To notice such a member, a client with several endpoints reads one watched key there whenever the member has sent no new
+//! revision for 5 s. The watches stay unless another member answers that read while theirs does not.
+//!
+//! They resume from the last revision that the stalled member has applied. If the cluster has compacted later revisions,
+//! they end with [`WatchError::Compacted`].
+//!
 //! # Another history
 //!
 //! A cluster that is restored from a snapshot uses revisions a second time, so a watch that simply resumed would miss
@@ -45,6 +54,7 @@
 mod channel;
 mod entry;
 pub(crate) mod history;
+mod probes;
 mod progress;
 mod task;
 pub(crate) mod versions;
@@ -104,7 +114,7 @@ impl Watcher {
     pub fn new(connection: &Connection) -> Self {
         // Each watch sends only a few commands, so the number of watches bounds this queue.
         let (commands, receiver) = mpsc::unbounded_channel();
-        streaming::start(connection.clone(), Task::new(connection.overdue_after()), receiver);
+        streaming::start(connection.clone(), Task::new(connection.overdue_after(), commands.downgrade()), receiver);
         Self { connection: connection.clone(), namespace: None, commands: Arc::new(Handle { commands }) }
     }
 

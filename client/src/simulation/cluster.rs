@@ -1,5 +1,6 @@
 //! Three scripted members over one store: their faults, tokens and unary calls.
 
+mod stalls;
 pub mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +59,13 @@ pub(super) struct ClusterState {
     pub(super) refused_leases: BTreeSet<i64>,
     /// How often each method was called.
     pub(super) calls: BTreeMap<&'static str, usize>,
+    /// How many unary calls were sent, whether or not they were executed.
+    pub(super) sent_calls: usize,
+    pub(super) sent_events: usize,
+    /// The member of each watch stream that was opened.
+    pub(super) watched_members: Vec<usize>,
     members: [Member; MEMBERS],
+    stalled_stores: BTreeMap<usize, Store>,
     /// Requests that arrive before this time go to a leader that has failed, and get no answer.
     election_end: Option<Instant>,
     log_index: u64,
@@ -198,8 +205,19 @@ impl Cluster {
         Link { member, breaks: members[member].breaks }
     }
 
+    /// The member that a call names, or else any.
+    fn connect_for(&self, head: &CallHead) -> Link {
+        let named = self.endpoints().iter().position(|endpoint| Some(&**endpoint) == head.endpoint.as_deref());
+        named.map_or_else(|| self.connect(), |member| Link { member, breaks: self.state().members[member].breaks })
+    }
+
     pub(super) fn avoid(&self, link: Link) {
-        self.state().members[link.member].avoided_until = Some(Instant::now() + Duration::from_secs(1));
+        self.avoid_for(link, Duration::from_secs(1));
+    }
+
+    fn avoid_for(&self, link: Link, duration: Duration) {
+        let until = &mut self.state().members[link.member].avoided_until;
+        *until = (*until).max(Some(Instant::now() + duration));
     }
 
     /// Runs the work of a call until its connection breaks.
@@ -260,6 +278,7 @@ impl Cluster {
             self.verify(head.token.as_deref()).await?;
         }
         self.reach_leader().await;
+        self.apply_for(link, head.path).await;
         let answer = self.change(|state| state.execute(head.path, message));
         self.delay(link).await;
         answer.map(Bytes::from)
@@ -351,7 +370,8 @@ impl Drop for OverdueCall {
 impl Transport for Cluster {
     fn unary(&self, head: CallHead, message: Bytes) -> BoxFuture<'static, Result<Bytes, Failure>> {
         let cluster = self.clone();
-        let link = self.connect();
+        let link = self.connect_for(&head);
+        self.state().sent_calls += 1;
         Box::pin(async move {
             let mut call = std::pin::pin!(cluster.over(link, cluster.answer(link, &head, message)));
             let _overdue;

@@ -1,5 +1,7 @@
 //! Watches deliver every event once, and neither they nor calls depend on an old token.
 
+mod stalled_members;
+
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -8,7 +10,7 @@ use kvorum_api::HistoryName;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::streams::{PROGRESS_INTERVAL, REFUSED_KEY, Refusal};
-use super::cluster::{Cluster, Fault};
+use super::cluster::{Cluster, Fault, MEMBERS};
 use super::{below, for_each_seed, pause_below};
 use crate::streaming::REPLACED_STREAMS_MAX;
 use crate::{Client, EventExt, Watch, WatchError, method};
@@ -98,6 +100,19 @@ fn watches_outlast_a_bad_member_and_expired_tokens() {
             cluster.suffer([Fault::FrozenFollower, Fault::KilledFollower][below(2)]).await;
         };
         tokio::join!(biased; use_watches(&cluster, || cluster.expire_tokens()), fault);
+    });
+}
+
+#[test]
+fn watches_outlast_members_that_apply_nothing() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        cluster.state().is_old_etcd = below(2) == 0;
+        let stall = async {
+            pause_below(1_000).await;
+            cluster.stall(below(MEMBERS));
+        };
+        tokio::join!(biased; use_watches(&cluster, || {}), stall);
     });
 }
 

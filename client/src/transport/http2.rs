@@ -95,7 +95,12 @@ impl ConnectionState {
     }
 
     fn avoid(&self) {
-        *self.avoided_until.lock() = Some(Instant::now() + AVOID_DURATION);
+        self.avoid_for(AVOID_DURATION);
+    }
+
+    fn avoid_for(&self, duration: Duration) {
+        let mut until = self.avoided_until.lock();
+        *until = (*until).max(Some(Instant::now() + duration));
     }
 
     fn signal(&self, signal: u8) {
@@ -431,6 +436,14 @@ impl Receiver {
 impl ReceiveHalf for Receiver {
     fn history(&self) -> Option<&str> {
         self.history.as_ref()?.to_str().ok()
+    }
+
+    fn endpoint(&self) -> Option<Arc<str>> {
+        Some(Arc::clone(&self.endpoint))
+    }
+
+    fn avoid_member_for(&self, duration: Duration) {
+        self.call.0.avoid_for(duration);
     }
 
     fn avoid_member(&self) {

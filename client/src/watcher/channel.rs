@@ -1,11 +1,14 @@
 //! One gRPC stream in the task of a [`super::Watcher`]: the requests that wait to be sent or answered, and its watches.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use kvorum_api::etcdserverpb::watch_request::RequestUnion;
 use kvorum_api::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest};
+use tokio::time::Instant;
 
 use super::entry::Entry;
+use super::probes::Probing;
 use super::progress::{Beginning, Progress};
 
 /// What was requested on one stream.
@@ -23,6 +26,21 @@ pub struct Channel {
     pub outgoing: VecDeque<RequestUnion>,
     pub progress: Progress,
     pub is_draining: bool,
+    /// The stream's endpoint, until the first confirmed watch starts the probing of its member.
+    pub endpoint: Option<Arc<str>>,
+    pub probing: Option<Probing>,
+    pub health: Health,
+}
+
+/// What is known about the member of a stream.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Health {
+    #[default]
+    Serving,
+    /// The member applies nothing. The stream is still read, for the answer to a last progress request.
+    Leaving { until: Instant },
+    /// The stream is to be closed.
+    Stalled,
 }
 
 pub struct Creation {
@@ -37,11 +55,53 @@ pub struct Served {
     pub beginning: Beginning,
     /// The revision of the last answer to a progress request that covered the watch.
     pub reported_revision: i64,
+    /// The same for the last progress request at a stalled member, whose answer the consumer does not get.
+    pub final_revision: i64,
+    /// Whether the member was last seen to send the watch's events as they happen, rather than from its history.
+    pub is_synced: bool,
     /// How many of the stream's progress requests it is not owed an answer for.
     pub answered_requests: u64,
 }
 
+impl Served {
+    /// `revision` is the member's when it confirmed the watch.
+    pub fn new(creation: &Creation, revision: i64) -> Self {
+        Self {
+            number: creation.number,
+            beginning: Beginning { earlier_requests: creation.earlier_progress_requests, revision },
+            reported_revision: 0,
+            final_revision: 0,
+            is_synced: creation.next_revision == 0 || creation.next_revision > revision,
+            answered_requests: creation.earlier_progress_requests,
+        }
+    }
+}
+
 impl Channel {
+    /// When the stream is to be closed, if its member has stalled.
+    pub fn leaves_at(&self) -> Option<Instant> {
+        match self.health {
+            Health::Leaving { until } => Some(until),
+            Health::Serving | Health::Stalled => None,
+        }
+    }
+
+    /// Lets a watch that leaves this stream resume as late as the answers to progress requests allow.
+    pub fn pass_on_progress(&self, served: &Served, entry: &mut Entry) {
+        if self.progress.is_ordered() {
+            entry.next_revision = entry.next_revision.max(served.reported_revision.max(served.final_revision) + 1);
+            return;
+        }
+        if served.reported_revision >= entry.next_revision {
+            // The consumer knows of progress through this revision, so it may have compacted there.
+            entry.request.start_revision = entry.next_revision;
+        }
+        // A watch that reads history needs the member's disk, so it may lack events however long the stream was silent.
+        if served.is_synced && self.health == Health::Stalled {
+            entry.idle_through_revision = served.final_revision;
+        }
+    }
+
     /// Since etcd 3.4 the client may choose the id. Ours begin at 1, so those of etcd's gRPC proxy are always lower.
     pub fn create(&mut self, number: u64, entry: &Entry) {
         self.last_id += 1;

@@ -115,7 +115,7 @@ impl Drop for History {
 }
 
 /// The first key of a watch, as a read accepts it.
-fn readable(key: &Bytes) -> Bytes {
+pub fn readable(key: &Bytes) -> Bytes {
     if key.is_empty() { Bytes::from_static(&[0]) } else { key.clone() }
 }
 

@@ -2,16 +2,18 @@
 //! stream failed, and decides what each consumer sees. The task must never wait for a consumer.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse as Message};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
-use super::channel::{Channel, Served};
+use super::channel::{Channel, Health, Served};
 use super::entry::{Entry, WatchState};
 use super::history::History;
-use super::progress::Beginning;
+use super::probes::Probing;
 use super::{BUFFERED_BYTES_MAX, BUFFERED_EVENTS_MAX, Item, WatchError, WatchResponse};
 use crate::buffer::Buffer;
 use crate::connection::Connection;
@@ -22,6 +24,10 @@ use crate::streaming::{Need, Origin, Owner, StreamId};
 
 /// The watch id in answers about all watches, or about a refused one.
 const NO_ID: i64 = -1;
+
+/// How long the stream of a stalled member is still read after its last progress request. On older etcd, events may follow
+/// the answer.
+const LEAVING_TIME: Duration = Duration::from_secs(1);
 
 /// Commands from watchers and watches to the task.
 pub enum Command {
@@ -37,6 +43,8 @@ pub enum Command {
     /// The consumer of a parked watch has read everything.
     Resume(u64),
     Progress,
+    /// The member of this stream applies nothing, and another one does.
+    Leave(StreamId),
 }
 
 /// A number for a watch, unique within this process; the protocol's ids are valid only for one stream.
@@ -53,7 +61,9 @@ pub struct Task {
     channels: BTreeMap<StreamId, Channel>,
     /// The stream that gets new watches; it may be closed.
     newest: Option<StreamId>,
-    patience: Duration,
+    overdue_after: Duration,
+    /// The task's own queue, for the verdicts of probes.
+    commands: mpsc::WeakUnboundedSender<Command>,
 }
 
 impl Owner for Task {
@@ -72,7 +82,7 @@ impl Owner for Task {
     }
 
     fn overdue_after(&self) -> Option<Duration> {
-        self.wants_stream().then_some(self.patience)
+        self.wants_stream().then_some(self.overdue_after)
     }
 
     fn need(&self, stream: StreamId) -> Need {
@@ -97,6 +107,7 @@ impl Owner for Task {
                     buffer,
                     created: Some(created),
                     next_revision,
+                    idle_through_revision: 0,
                     fragments: Vec::new(),
                     state: WatchState::Waiting,
                     stream: None,
@@ -116,6 +127,13 @@ impl Owner for Task {
                 }
             }
             Command::Progress => self.channels.values_mut().for_each(Channel::request_progress),
+            Command::Leave(stream) => {
+                // The answer lets idle watches resume from the member's revision. Their own may be long compacted.
+                if let Some(channel) = self.channels.get_mut(&stream) {
+                    channel.request_progress();
+                    channel.health = Health::Leaving { until: Instant::now() + LEAVING_TIME };
+                }
+            }
         }
     }
 
@@ -124,6 +142,26 @@ impl Owner for Task {
         self.waiting.iter().for_each(|&number| channel.create(number, &self.entries[&number]));
         self.channels.insert(stream, channel);
         self.newest = Some(stream);
+    }
+
+    fn on_endpoint(&mut self, stream: StreamId, endpoint: Arc<str>) {
+        self.channels.entry(stream).and_modify(|channel| channel.endpoint = Some(endpoint));
+    }
+
+    fn is_stalled(&self, stream: StreamId) -> bool {
+        self.channels[&stream].health == Health::Stalled
+    }
+
+    fn next_timer(&self) -> Option<Instant> {
+        self.channels.values().filter_map(Channel::leaves_at).min()
+    }
+
+    fn handle_timers(&mut self) {
+        for channel in self.channels.values_mut() {
+            if channel.leaves_at().is_some_and(|until| until <= Instant::now()) {
+                channel.health = Health::Stalled;
+            }
+        }
     }
 
     fn on_close(&mut self, stream: StreamId) {
@@ -135,12 +173,7 @@ impl Owner for Task {
         }
         for served in channel.served.values() {
             let Some(entry) = self.entries.get_mut(&served.number) else { continue };
-            if channel.progress.is_ordered() {
-                entry.next_revision = entry.next_revision.max(served.reported_revision + 1);
-            } else if served.reported_revision >= entry.next_revision {
-                // The consumer knows of progress through this revision, so it may have compacted there.
-                entry.request.start_revision = entry.next_revision;
-            }
+            channel.pass_on_progress(served, entry);
             self.create(served.number);
         }
     }
@@ -155,6 +188,9 @@ impl Owner for Task {
     }
 
     fn handle_answer(&mut self, message: Message, origin: Origin, connection: &Connection) -> Result<(), Error> {
+        if let Some(probing) = self.channels.get_mut(&origin.stream).and_then(|channel| channel.probing.as_mut()) {
+            probing.record_header(message.header.unwrap_or_default());
+        }
         if message.created {
             return self.handle_created(message, origin, connection);
         }
@@ -179,11 +215,15 @@ impl Owner for Task {
                 self.create(number);
             });
         }
+
+        let revision = message.header.map_or(0, |header| header.revision);
+        served.is_synced = !message.fragment && message.events.last().is_none_or(|last| last.revision() == revision);
         let moves = channel.is_draining && !message.fragment;
         if message.events.is_empty() && !message.fragment && self.entries[&number].fragments.is_empty() {
             // Kvorum's gRPC proxy may answer a progress request for each watch separately.
-            let is_requested = served.answered_requests < channel.progress.requests();
-            served.answered_requests += u64::from(is_requested);
+            let is_answer = served.answered_requests < channel.progress.requests();
+            served.answered_requests += u64::from(is_answer);
+            let is_requested = is_answer && channel.health == Health::Serving;
             self.handle_notification(number, message.header.unwrap_or_default(), is_requested);
         } else {
             self.deliver_events(number, message);
@@ -209,9 +249,16 @@ impl Owner for Task {
 }
 
 impl Task {
-    /// `patience` is how long a stream may be silent while a watch waits for its confirmation.
-    pub fn new(patience: Duration) -> Self {
-        Self { entries: BTreeMap::new(), waiting: BTreeSet::new(), channels: BTreeMap::new(), newest: None, patience }
+    /// `overdue_after` is how long a stream may be silent while a watch waits for its confirmation.
+    pub fn new(overdue_after: Duration, commands: mpsc::WeakUnboundedSender<Command>) -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            waiting: BTreeSet::new(),
+            channels: BTreeMap::new(),
+            newest: None,
+            overdue_after,
+            commands,
+        }
     }
 
     /// Requests a watch from the server, now or on the next stream.
@@ -270,10 +317,14 @@ impl Task {
         if message.canceled {
             return self.handle_cancelled(number, &message, connection);
         }
+
         let header = message.header.unwrap_or_default();
-        let beginning = Beginning { earlier_requests: creation.earlier_progress_requests, revision: header.revision };
-        let answered_requests = beginning.earlier_requests;
-        channel.served.insert(message.watch_id, Served { number, beginning, reported_revision: 0, answered_requests });
+        channel.served.insert(message.watch_id, Served::new(&creation, header.revision));
+        if let Some(endpoint) = channel.endpoint.take() {
+            let commands = self.commands.clone();
+            let leave = move || drop(commands.upgrade().map(|commands| commands.send(Command::Leave(origin.stream))));
+            channel.probing = Some(Probing::start(connection, endpoint, &entry.request.key, header, Arc::new(leave)));
+        }
         self.waiting.remove(&number);
         entry.state = WatchState::Live(message.watch_id);
         let has_moved = entry.stream.replace(origin.stream).is_some_and(|last| last != origin.stream);
@@ -281,11 +332,13 @@ impl Task {
             self.end(number, WatchError::HistoryChanged(error));
             return Ok(());
         }
+
         if let Err(error) = entry.history.record_name(origin.history) {
             entry.history.end(error, &entry.request.key, entry.next_revision, connection, &entry.buffer);
         } else if has_moved {
             entry.history.check(header, &entry.request.key, connection, &entry.buffer);
         }
+
         if entry.next_revision == 0 {
             // Fixes the revision that the watch starts from, in case the stream fails before the first event.
             entry.next_revision = header.revision + 1;
@@ -313,7 +366,14 @@ impl Task {
                 if message.cancel_reason.is_empty() { Error::from_text(text) } else { connection.explain(error) };
             WatchError::Cancelled(error)
         };
+
         match self.entries.get_mut(&number) {
+            Some(entry)
+                if (entry.next_revision.max(1)..=entry.idle_through_revision).contains(&message.compact_revision) =>
+            {
+                entry.next_revision = entry.idle_through_revision + 1;
+                self.create(number);
+            }
             Some(entry)
                 if message.compact_revision == entry.next_revision && entry.start_revision() < entry.next_revision =>
             {
@@ -338,7 +398,10 @@ impl Task {
                 // This may have been the answer to a later request, which did cover the watch.
                 is_owed |= channel.progress.requests() > served.beginning.earlier_requests;
             } else if entry.fragments.is_empty() {
-                served.reported_revision = header.revision;
+                match channel.health {
+                    Health::Serving => served.reported_revision = header.revision,
+                    Health::Leaving { .. } | Health::Stalled => served.final_revision = header.revision,
+                }
                 served.answered_requests += 1;
                 covered.push(served.number);
             }
@@ -349,6 +412,9 @@ impl Task {
         if covered.iter().any(|number| self.entries[number].resumes) {
             channel.progress.look_up_version(connection, header.member_id);
         }
+
+        // No consumer has asked for the last progress of a stalled member.
+        covered.retain(|_| channel.health == Health::Serving);
         for number in covered {
             if let Some(entry) = self.record_progress(number, header) {
                 entry.deliver_progress(header);

@@ -20,8 +20,8 @@ use tokio::time::{Duration, Instant, interval_at, sleep};
 use super::{Cluster, ClusterState, Link, decode};
 use crate::simulation::below;
 use crate::simulation::store::covers;
-use crate::transport::{CallHead, Failure, ReceiveHalf, SendHalf};
-use crate::{Event, EventExt, method};
+use crate::transport::{CallHead, Failure, ReceiveHalf, SendHalf, Transport as _};
+use crate::{Event, EventExt, ResponseHeader, method};
 
 /// etcd's default.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
@@ -85,6 +85,14 @@ impl ReceiveHalf for Answers {
     fn avoid_member(&self) {
         self.cluster.avoid(self.link);
     }
+
+    fn avoid_member_for(&self, duration: Duration) {
+        self.cluster.avoid_for(self.link, duration);
+    }
+
+    fn endpoint(&self) -> Option<Arc<str>> {
+        Some(self.cluster.endpoints().remove(self.link.member).into())
+    }
 }
 
 struct Served {
@@ -131,7 +139,8 @@ impl Served {
     }
 
     async fn watch(&self, requests: UnboundedReceiver<Bytes>) -> Result<(), EtcdError> {
-        let watches = Mutex::new(Watches::default());
+        let watches = Mutex::new(Watches { member: self.link.member, ..Watches::default() });
+        self.cluster.state().watched_members.push(self.link.member);
         tokio::select! {
             biased;
             () = self.receive_loop(requests, &watches) => {}
@@ -166,7 +175,10 @@ impl Served {
             self.cluster.delay(self.link).await;
             let sent = watches.lock().step(&self.cluster.state());
             match sent {
-                Some(answers) => answers.iter().for_each(|answer| self.send(answer)),
+                Some(answers) => {
+                    self.cluster.state().sent_events += answers.iter().map(|answer| answer.events.len()).sum::<usize>();
+                    answers.iter().for_each(|answer| self.send(answer));
+                }
                 None => tokio::select! {
                     biased;
                     _ = ticks.tick() => watches.lock().notify_progress(&self.cluster.state()),
@@ -180,11 +192,12 @@ impl Served {
 /// The watches of a stream, as in `v3rpc/watch.go`: two queues, which are sent in any order.
 #[derive(Default)]
 struct Watches {
+    member: usize,
     watchers: BTreeMap<i64, Watcher>,
     control: VecDeque<WatchResponse>,
     data: VecDeque<WatchResponse>,
     announced: BTreeSet<i64>,
-    /// Data of watches whose creation is not sent yet.
+    /// Data of watches whose creation is not sent yet, or whose cancellation is sent.
     held: Vec<WatchResponse>,
     next_proxy_id: i64,
 }
@@ -198,10 +211,10 @@ struct Watcher {
 impl Watches {
     fn create(&mut self, state: &ClusterState, request: WatchCreateRequest, permitted: Result<(), EtcdError>) {
         let id = if state.is_etcd_proxy { self.next_proxy_id } else { request.watch_id };
-        let created = WatchResponse { created: true, ..answer(state, id) };
+        let created = WatchResponse { created: true, ..answer(state, self.member, id) };
         if permitted.is_err() || request.key == REFUSED_KEY {
             let cancel_reason = permitted.err().unwrap_or(EtcdError::InvalidAuthToken).text().to_owned();
-            let refused = WatchResponse { canceled: true, cancel_reason, ..answer(state, id) };
+            let refused = WatchResponse { canceled: true, cancel_reason, ..answer(state, self.member, id) };
             return match state.refusal {
                 Refusal::AtCreation => {
                     self.control.push_back(WatchResponse { watch_id: NO_ID, created: true, ..refused })
@@ -210,15 +223,16 @@ impl Watches {
             };
         }
         self.next_proxy_id += 1;
-        let next_revision = if request.start_revision == 0 { state.store.revision + 1 } else { request.start_revision };
-        let is_synced = next_revision > state.store.revision;
+        let next_revision =
+            if request.start_revision == 0 { state.store_at(self.member).revision + 1 } else { request.start_revision };
+        let is_synced = next_revision > state.store_at(self.member).revision;
         self.watchers.insert(id, Watcher { request, next_revision, is_synced });
         self.control.push_back(created);
     }
 
     fn cancel(&mut self, state: &ClusterState, id: i64) {
         if self.watchers.remove(&id).is_some() {
-            self.control.push_back(WatchResponse { canceled: true, ..answer(state, id) });
+            self.control.push_back(WatchResponse { canceled: true, ..answer(state, self.member, id) });
         }
     }
 
@@ -228,36 +242,41 @@ impl Watches {
         }
         self.collect(state, false);
         if state.is_old_etcd {
-            self.control.push_back(answer(state, NO_ID));
+            self.control.push_back(answer(state, self.member, NO_ID));
         } else if !self.watchers.is_empty() && self.watchers.values().all(|watcher| watcher.is_synced) {
-            self.data.push_back(answer(state, NO_ID));
+            self.data.push_back(answer(state, self.member, NO_ID));
         }
     }
 
     fn notify_progress(&mut self, state: &ClusterState) {
         self.collect(state, false);
         let notified = self.watchers.iter().filter(|(_, watcher)| watcher.is_synced && watcher.request.progress_notify);
-        self.data.extend(notified.map(|(id, _)| answer(state, *id)));
+        self.data.extend(notified.map(|(id, _)| answer(state, self.member, *id)));
     }
 
     /// Queues new events, and with `catches_up` those of watches that began in the past.
     fn collect(&mut self, state: &ClusterState, catches_up: bool) {
         for (&id, watcher) in self.watchers.iter_mut().filter(|(_, watcher)| watcher.is_synced || catches_up) {
-            if !watcher.is_synced && watcher.next_revision < state.store.compacted {
-                let compact_revision = state.store.compacted;
-                self.data.push_back(WatchResponse { canceled: true, compact_revision, ..answer(state, id) });
+            if !watcher.is_synced && watcher.next_revision < state.store_at(self.member).compacted {
+                let compact_revision = state.store_at(self.member).compacted;
+                self.data.push_back(WatchResponse {
+                    canceled: true,
+                    compact_revision,
+                    ..answer(state, self.member, id)
+                });
                 watcher.next_revision = i64::MAX;
             }
-            let first = state.store.events.partition_point(|event| event.revision() < watcher.next_revision);
+            let first =
+                state.store_at(self.member).events.partition_point(|event| event.revision() < watcher.next_revision);
             let mut events: Vec<Event> =
-                state.store.events[first..].iter().filter(|it| watcher.wants(it)).cloned().collect();
+                state.store_at(self.member).events[first..].iter().filter(|it| watcher.wants(it)).cloned().collect();
             if state.is_old_etcd && !watcher.is_synced {
-                events.retain(|event| !event.is_delete() || event.revision() != state.store.compacted);
+                events.retain(|event| !event.is_delete() || event.revision() != state.store_at(self.member).compacted);
             }
             if !events.is_empty() {
-                self.data.push_back(WatchResponse { events, ..answer(state, id) });
+                self.data.push_back(WatchResponse { events, ..answer(state, self.member, id) });
             }
-            watcher.next_revision = watcher.next_revision.max(state.store.revision + 1);
+            watcher.next_revision = watcher.next_revision.max(state.store_at(self.member).revision + 1);
             watcher.is_synced = true;
         }
     }
@@ -271,7 +290,11 @@ impl Watches {
         if self.data.is_empty() || (!self.control.is_empty() && below(2) == 0) {
             let control = self.control.remove(if state.is_etcd_proxy { below(self.control.len()) } else { 0 })?;
             let id = control.watch_id;
-            self.announced.insert(id);
+            if control.canceled {
+                self.announced.remove(&id);
+            } else {
+                self.announced.insert(id);
+            }
             return Some([control].into_iter().chain(self.held.extract_if(.., |held| held.watch_id == id)).collect());
         }
         let data = self.data.pop_front()?;
@@ -291,6 +314,7 @@ impl Watcher {
     }
 }
 
-fn answer(state: &ClusterState, watch_id: i64) -> WatchResponse {
-    WatchResponse { header: Some(state.header()), watch_id, ..WatchResponse::default() }
+fn answer(state: &ClusterState, member: usize, watch_id: i64) -> WatchResponse {
+    let header = ResponseHeader { revision: state.store_at(member).revision, ..state.header() };
+    WatchResponse { header: Some(header), watch_id, ..WatchResponse::default() }
 }

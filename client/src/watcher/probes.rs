@@ -1,0 +1,199 @@
+//! Notices that the member of a watch stream answers, but applies nothing.
+//!
+//! When a follower's disk hangs, it still answers pings, Status and progress requests, and its watches look as if nobody
+//! wrote their keys. Only a linearizable read shows the difference, since it waits until the member has applied what the
+//! cluster has committed. So a member that has sent no new revision for a while gets a *probe*: such a read of one watched
+//! key, which returns no value.
+//!
+//! A late answer alone proves nothing, because the whole cluster may be slow. A member counts as stalled if it misses one
+//! probe, another member then answers one, and the first member misses one more. A client has one probe in flight at most,
+//! and none if it knows no other endpoint.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvorum_api::etcdserverpb::{RangeRequest, RangeResponse};
+use prost::Message as _;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::history::readable;
+use crate::addresses::without_password;
+use crate::budget::Priority;
+use crate::connection::Connection;
+use crate::method;
+use crate::response::{Header as _, ResponseHeader};
+use crate::watched_members::{Monitor, OnStall, PROBE_INTERVAL, Target, WatchedMembers};
+
+/// A member misses a probe if it does not answer within this time.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The last probe also waits this many times as long as the other member took, so that watches move only to a member that is
+/// clearly faster.
+const SPEEDUP_MIN: u32 = 4;
+
+/// The pause after a probe that was refused for good, for example because the password has changed.
+const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(60);
+
+/// Has the member of one stream probed, for as long as this lives.
+pub struct Probing {
+    monitor: Arc<Monitor>,
+    endpoint: Arc<str>,
+    /// The highest revision on this stream. Answers without a higher one take no lock.
+    revision: i64,
+    _on_stall: Arc<OnStall>,
+}
+
+impl Probing {
+    /// `key` is watched on the stream, and `header` is that of its confirmation.
+    pub fn start(
+        connection: &Connection,
+        endpoint: Arc<str>,
+        key: &Bytes,
+        header: ResponseHeader,
+        on_stall: Arc<OnStall>,
+    ) -> Self {
+        let monitor = shared_monitor(connection);
+        monitor.members.add_stream(&endpoint, &readable(key), header, &on_stall);
+        Self { monitor, endpoint, revision: header.revision, _on_stall: on_stall }
+    }
+
+    pub fn record_header(&mut self, header: ResponseHeader) {
+        if header.revision > self.revision {
+            self.revision = header.revision;
+            self.monitor.members.record_header(&self.endpoint, header);
+        }
+    }
+}
+
+/// The monitor of the connection. The first stream starts it.
+fn shared_monitor(connection: &Connection) -> Arc<Monitor> {
+    let mut shared = connection.watch_monitor().lock();
+    shared.upgrade().unwrap_or_else(|| {
+        let members = Arc::new(WatchedMembers::default());
+        let task = connection.spawn(keep_probing(connection.clone(), Arc::clone(&members))).abort_handle();
+        let monitor = Arc::new(Monitor { members, task });
+        *shared = Arc::downgrade(&monitor);
+        monitor
+    })
+}
+
+async fn keep_probing(connection: Connection, members: Arc<WatchedMembers>) {
+    loop {
+        let Some(target) = members.next_target() else {
+            sleep(PROBE_INTERVAL).await;
+            continue;
+        };
+        // A member that is added meanwhile is due one interval later, so no sleep may be longer.
+        if target.probe_at > Instant::now() {
+            sleep_until(target.probe_at.min(Instant::now() + PROBE_INTERVAL)).await;
+            continue;
+        }
+
+        let began = Instant::now();
+        let mut check = Check { connection: &connection, target: &target, probes: 0 };
+        match check.run().await {
+            Verdict::Stalled => {
+                if members.report_stall(&target) {
+                    let endpoint = &*target.endpoint;
+                    tracing::warn!(endpoint, "a member applies no writes, so its watches move; check its disk");
+                }
+            }
+            // Each probe counts for one interval, so a slow cluster gets no more of them than a healthy one.
+            Verdict::Stay => {
+                let pause = (PROBE_INTERVAL * check.probes).saturating_sub(began.elapsed());
+                members.postpone(&target.endpoint, pause.max(PROBE_INTERVAL));
+            }
+            Verdict::Refused => members.postpone(&target.endpoint, PAUSE_AFTER_REFUSAL),
+        }
+    }
+}
+
+enum Verdict {
+    /// The member applies entries, or no other is known to do better.
+    Stay,
+    Stalled,
+    Refused,
+}
+
+/// The outcome of one probe.
+enum Outcome {
+    Answered {
+        took: Duration,
+    },
+    Missed,
+    /// For a reason that may pass, or at an endpoint that cannot take the watches.
+    Failed,
+    Refused,
+}
+
+/// The probes that lead to one verdict.
+struct Check<'a> {
+    connection: &'a Connection,
+    target: &'a Target,
+    /// How many were answered or missed.
+    probes: u32,
+}
+
+impl Check<'_> {
+    async fn run(&mut self) -> Verdict {
+        let own = &*self.target.endpoint;
+        let mut others = self.connection.endpoints();
+        others.retain(|endpoint| without_password(endpoint) != own);
+        if others.is_empty() {
+            return Verdict::Stay;
+        }
+
+        match self.probe(own, PROBE_TIMEOUT).await {
+            Outcome::Missed => {}
+            Outcome::Answered { .. } | Outcome::Failed => return Verdict::Stay,
+            Outcome::Refused => return Verdict::Refused,
+        }
+        let Some(other_took) = self.first_answer(&others).await else { return Verdict::Stay };
+
+        // The whole cluster may have paused during the first probe, as in an election.
+        self.connection.budget().draw(Priority::Normal).await;
+        match self.probe(own, PROBE_TIMEOUT.max(other_took * SPEEDUP_MIN)).await {
+            Outcome::Missed => Verdict::Stalled,
+            _ => Verdict::Stay,
+        }
+    }
+
+    /// Probes the endpoints in turn until one answers, and returns how long that one took.
+    async fn first_answer(&mut self, endpoints: &[String]) -> Option<Duration> {
+        let mut was_missed = true;
+        for endpoint in endpoints {
+            if was_missed {
+                self.connection.budget().draw(Priority::Normal).await;
+            }
+            match self.probe(endpoint, PROBE_TIMEOUT).await {
+                Outcome::Answered { took } => return Some(took),
+                outcome => was_missed = matches!(outcome, Outcome::Missed),
+            }
+        }
+        None
+    }
+
+    async fn probe(&mut self, endpoint: &str, timeout: Duration) -> Outcome {
+        let request = RangeRequest { key: self.target.key.clone(), count_only: true, ..RangeRequest::default() };
+        let send = || self.connection.call_once_at(endpoint, method::RANGE, request.encode_to_vec().into(), timeout);
+        let mut began = Instant::now();
+        let mut answer = send().await;
+        if answer.as_ref().is_err_and(|error| self.connection.login_may_help(error)) {
+            began = Instant::now();
+            answer = send().await;
+        }
+
+        let outcome = match answer.map(RangeResponse::decode) {
+            Ok(Ok(response)) if [0, response.header().cluster_id].contains(&self.target.cluster_id) => {
+                Outcome::Answered { took: began.elapsed().min(timeout) }
+            }
+            Ok(_) => Outcome::Failed,
+            Err(error) if error.is_overload() => Outcome::Missed,
+            Err(error) if error.is_transient() || self.connection.login_may_help(&error) => Outcome::Failed,
+            Err(_) => Outcome::Refused,
+        };
+        self.probes += u32::from(matches!(outcome, Outcome::Answered { .. } | Outcome::Missed));
+        outcome
+    }
+}
