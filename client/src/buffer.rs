@@ -1,5 +1,5 @@
 //! A bounded queue between a task and the consumer of its answers, so that a slow consumer uses a limited amount of memory. The
-//! task sets the limit: [`Buffer::push_or_park`] reports when it is reached.
+//! task sets the limit, and stops when [`Buffer::is_full`] says that it is reached.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,6 +21,12 @@ struct BufferState<T> {
     holds: usize,
 }
 
+impl<T> BufferState<T> {
+    fn is_full(&self, limit: usize) -> bool {
+        self.weight >= limit || self.is_closed
+    }
+}
+
 impl<T> Clone for Buffer<T> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
@@ -40,21 +46,30 @@ impl<T> Buffer<T> {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// Adds an item unless the queue's weight has reached `limit`. In that case the item is returned, and the consumer
-    /// reports when the queue is empty ([`Taken::was_parked`]).
-    pub fn push_or_park(&self, item: T, weight: usize, limit: usize) -> Result<(), T> {
+    /// Adds an item, unless the queue is closed.
+    pub fn push(&self, item: T, weight: usize) {
         let waker = {
             let mut state = self.0.lock();
-            if state.weight >= limit || state.is_closed {
-                state.is_parked = true;
-                return Err(item);
+            if state.is_closed {
+                return;
             }
             state.weight += weight;
             state.items.push_back((item, weight));
             state.waker.take()
         };
         wake(waker);
-        Ok(())
+    }
+
+    /// Whether the producer must stop, because the queue's weight has reached `limit` or the queue is closed.
+    pub fn is_full(&self, limit: usize) -> bool {
+        self.0.lock().is_full(limit)
+    }
+
+    /// As [`Self::is_full`]. If so, the consumer reports when the queue is empty ([`Taken::was_parked`]).
+    pub fn park_if_full(&self, limit: usize) -> bool {
+        let mut state = self.0.lock();
+        state.is_parked = state.is_full(limit);
+        state.is_parked
     }
 
     /// Adds an item without weight. It replaces the last one if `replaces` returns true; beyond `limit` items the

@@ -423,7 +423,7 @@ impl Connection {
             None => opening.await,
         };
         let (send, receive) = opened.map_err(classify)?;
-        Ok((Stream { send, receive }, token))
+        Ok((Stream { send, receive, undecodable: None }, token))
     }
 
     /// A server-streaming call: one request, many answers. Retried as the method's rule allows until the first answer,
@@ -724,6 +724,7 @@ impl<'a> Attempts<'a> {
 pub(crate) struct Stream {
     pub(crate) send: Box<dyn SendHalf>,
     pub(crate) receive: Box<dyn ReceiveHalf>,
+    undecodable: Option<bytes::Bytes>,
 }
 
 impl Stream {
@@ -739,7 +740,13 @@ impl Stream {
     pub(crate) fn poll_receive<A: Message + Default>(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<A>>> {
         let message = std::task::ready!(self.receive.poll_receive(context)).map_err(classify)?;
         let Some(message) = message else { return Poll::Ready(Ok(None)) };
-        Poll::Ready(A::decode(message).map(Some).map_err(|error| Error::protocol(error.to_string())))
+        let answer = A::decode(message.clone()).inspect_err(|_| self.undecodable = Some(message));
+        Poll::Ready(answer.map(Some).map_err(|error| Error::protocol(error.to_string())))
+    }
+
+    /// After an error that concerns only one answer: the first bytes of that answer. The stream continues with the next.
+    pub(crate) fn skip_unreadable(&mut self) -> Option<bytes::Bytes> {
+        self.undecodable.take().or_else(|| self.receive.skip_oversized())
     }
 }
 

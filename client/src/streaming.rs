@@ -92,6 +92,11 @@ pub trait Owner {
         false
     }
 
+    /// Handles an answer that is invalid or too large, given its first bytes. Returns true if the stream continues.
+    fn handle_unreadable(&mut self, _start: &[u8], _stream: StreamId, _error: &Error) -> bool {
+        false
+    }
+
     /// Fails the users that need a new stream, since none can be opened.
     fn fail_waiting(&mut self, error: &Error) {
         self.fail_all(error);
@@ -355,6 +360,13 @@ impl<O: Owner> Task<O> {
 
     fn handle_answer(&mut self, index: usize, answer: Result<Option<O::Answer>, Error>) {
         let open = &mut self.streams[index];
+        if let Err(error) = &answer
+            && let Some(start) = open.stream.skip_unreadable()
+            && self.owner.handle_unreadable(&start, open.origin.stream, error)
+        {
+            return;
+        }
+
         let is_current = self.current == Some(open.origin.stream);
         let is_open = matches!(answer, Ok(Some(_)));
         if is_open && !std::mem::replace(&mut open.was_answered, true) {

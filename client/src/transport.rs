@@ -73,6 +73,8 @@ pub use crate::tls::Tls;
 pub use connect::{Socket, open_socket};
 #[doc(hidden)]
 pub use endpoint::refuse_split_password;
+#[cfg(test)]
+pub(crate) use framing::SKIPPED_START_BYTES;
 #[doc(hidden)]
 pub use framing::admit_answers;
 pub use futures_util::future::BoxFuture;
@@ -146,6 +148,12 @@ pub trait SendHalf: Send {
 pub trait ReceiveHalf: Send {
     /// The next message; None at the end with status OK. No message may be lost if the caller stops waiting.
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Failure>>;
+
+    /// Called after [`Self::poll_receive`] has failed. If a message was too large, returns its first 64 bytes, and the stream
+    /// continues with the next message. Without it, such a message ends all watches of the stream.
+    fn skip_oversized(&mut self) -> Option<Bytes> {
+        None
+    }
 
     /// The response's header `kvorum-history`, once a message has arrived. Without it, watches
     /// [notice fewer restores](crate::watcher#another-history).

@@ -14,9 +14,12 @@
 //! ```
 //!
 //! All watches of a [`Watcher`] share one gRPC stream. A slow consumer neither delays the others nor uses unlimited
-//! memory: beyond [`BUFFERED_EVENTS_MAX`] events its watch is cancelled on the server, and re-created from the same
-//! revision once the consumer has caught up. If the history was compacted meanwhile, the watch ends with
-//! [`WatchError::Compacted`].
+//! memory: beyond [`BUFFERED_EVENTS_MAX`] events its watch is cancelled on the server. The events that are already on
+//! their way are kept, up to 8 MiB, and the watch resumes after them once the consumer has caught up. If the history was
+//! compacted meanwhile, the watch ends with [`WatchError::Compacted`].
+//!
+//! A refused permission, or an answer that is invalid or larger than [`crate::Config::max_receive_bytes`], ends only the
+//! watch that it concerns.
 //!
 //! New watches use a new stream if the old one has a stale token, or confirms no watch for a second. The others stay
 //! where they are. A watch without events resumes from the member's last progress notification (every 10 minutes by
@@ -57,6 +60,7 @@ pub(crate) mod history;
 mod probes;
 mod progress;
 mod task;
+mod unreadable;
 pub(crate) mod versions;
 
 use std::future::IntoFuture;
@@ -68,6 +72,7 @@ use bytes::Bytes;
 use futures_core::Stream;
 use kvorum_api::etcdserverpb::WatchCreateRequest;
 use kvorum_api::etcdserverpb::watch_create_request::FilterType;
+use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::buffer::Buffer;
@@ -84,11 +89,17 @@ use task::{Command, Task};
 
 type Item = Result<WatchResponse, WatchError>;
 
-/// How many events may wait for one consumer before its watch is paused. The answer that exceeds the limit is still accepted.
+/// How many events may wait for one consumer before its watch is paused. Answers that are already on their way are still
+/// accepted.
 pub const BUFFERED_EVENTS_MAX: usize = 1_024;
 
 /// How many bytes of keys and values may wait for one consumer, with the same effect.
 pub const BUFFERED_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// How many bytes of answers a paused watch still accepts, because the server has sent them before it learned of the pause.
+/// This is more than fits into a stream's flow-control window and a Kvorum member's queue. The answer that exceeds the limit is
+/// still accepted. Later ones are dropped and requested again.
+pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The watch API of a cluster. All its watches share one gRPC stream.
 #[derive(Clone)]
@@ -215,6 +226,9 @@ impl IntoFuture for WatchRequest {
             if let Some(prefix) = &watcher.namespace {
                 namespace::enter(prefix, &mut request.key, &mut request.range_end);
             }
+            // The server would end the whole stream.
+            watcher.connection.check_size(request.encoded_len()).map_err(WatchError::Failed)?;
+
             let buffer = Buffer::new();
             let (created, creation) = oneshot::channel();
             let number = task::next_number();

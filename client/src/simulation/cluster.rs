@@ -62,6 +62,8 @@ pub(super) struct ClusterState {
     /// How many unary calls were sent, whether or not they were executed.
     pub(super) sent_calls: usize,
     pub(super) sent_events: usize,
+    /// Like a member that sends events, but does not get around to the requests that cancel their watch.
+    pub(super) ignores_cancellations: bool,
     /// The member of each watch stream that was opened.
     pub(super) watched_members: Vec<usize>,
     members: [Member; MEMBERS],

@@ -1,5 +1,6 @@
 //! Watches deliver every event once, and neither they nor calls depend on an old token.
 
+mod slow_consumers;
 mod stalled_members;
 
 use std::time::Duration;
@@ -9,11 +10,11 @@ use futures_util::future::join_all;
 use kvorum_api::HistoryName;
 use tokio::time::{sleep, timeout};
 
-use super::cluster::streams::{PROGRESS_INTERVAL, REFUSED_KEY, Refusal};
+use super::cluster::streams::{GARBLED_KEY, PROGRESS_INTERVAL, REFUSED_KEY, Refusal};
 use super::cluster::{Cluster, Fault, MEMBERS};
 use super::{below, for_each_seed, pause_below};
 use crate::streaming::REPLACED_STREAMS_MAX;
-use crate::{Client, EventExt, Watch, WatchError, method};
+use crate::{Client, ErrorKind, EventExt, Watch, WatchError, method};
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
 const SECOND: Duration = Duration::from_secs(1);
@@ -148,6 +149,25 @@ async fn assert_delivers(cluster: &Cluster, watch: &mut Watch, key: &'static str
             return assert_eq!(event.revision(), revision);
         }
     }
+}
+
+#[test]
+fn an_invalid_answer_ends_only_its_watch() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        cluster.state().is_etcd_proxy = below(2) == 0;
+        let client = cluster.client();
+        let mut garbled = client.watch(GARBLED_KEY).await.unwrap();
+        let mut other = client.watch("a").without_resuming().await.unwrap();
+        for _ in 0..3 {
+            cluster.put(GARBLED_KEY);
+            pause_below(4).await;
+        }
+
+        let error = garbled.next().await.unwrap().unwrap_err();
+        assert_eq!(error.error().unwrap().kind(), ErrorKind::Protocol);
+        assert_delivers(&cluster, &mut other, "a").await;
+    });
 }
 
 #[test]

@@ -17,6 +17,9 @@ use crate::error::Code;
 /// How many bytes to reserve at most for the missing part of a message.
 const RESERVE_BYTES_MAX: usize = 1024 * 1024;
 
+/// How many bytes of a message that is too large are kept: enough for a response's header and a watch id.
+pub const SKIPPED_START_BYTES: usize = 64;
+
 /// The API version of this client (`api/version` in etcd); servers count requests by it.
 const API_VERSION: &str = "3.7";
 
@@ -84,15 +87,63 @@ pub fn admit_answers<F: Future>(
 pub struct Messages {
     unframer: Unframer,
     message_bytes_max: usize,
+    /// Kept only if messages may be skipped, since the start of a message that is too large is at the end of this piece.
+    last_piece: Option<Bytes>,
+    oversized: Option<Oversized>,
+}
+
+/// A message that is too large, while its bytes arrive and are dropped.
+#[derive(Debug)]
+struct Oversized {
+    length: usize,
+    missing_bytes: usize,
+    start: Vec<u8>,
+    /// What has arrived after the message.
+    rest: Bytes,
+    is_skipped: bool,
+}
+
+impl Oversized {
+    fn has_start(&self) -> bool {
+        self.start.len() == self.length.min(SKIPPED_START_BYTES)
+    }
+
+    fn consume(&mut self, mut piece: Bytes) {
+        let own = piece.split_to(self.missing_bytes.min(piece.len()));
+        self.missing_bytes -= own.len();
+        self.start.extend(own.iter().take(SKIPPED_START_BYTES - self.start.len()));
+        self.rest = piece;
+    }
 }
 
 impl Messages {
     pub fn new(message_bytes_max: usize) -> Self {
-        Self { unframer: Unframer::default(), message_bytes_max }
+        Self { unframer: Unframer::default(), message_bytes_max, last_piece: None, oversized: None }
     }
 
-    /// Adds a piece of data and returns the next complete message. A message within a single piece is not copied.
+    /// Enables [`Self::skip_oversized`]. A message that is too large is then refused only once its start has arrived.
+    pub fn allow_skipping(&mut self) {
+        self.last_piece = Some(Bytes::new());
+    }
+
+    /// After a message was refused as too large: returns its start, and continues with the next message.
+    pub fn skip_oversized(&mut self) -> Option<Bytes> {
+        let oversized = self.oversized.as_mut().filter(|oversized| !oversized.is_skipped && oversized.has_start())?;
+        oversized.is_skipped = true;
+        Some(Bytes::copy_from_slice(&oversized.start))
+    }
+
+    /// Adds a piece of data and returns the next complete message. A message within a single piece is not copied. Call
+    /// this only after [`Self::next`] has returned None.
     pub fn push(&mut self, piece: Bytes) -> Result<Option<Bytes>, Failure> {
+        if let Some(oversized) = &mut self.oversized {
+            oversized.consume(piece);
+            return self.next();
+        }
+        if let Some(last_piece) = &mut self.last_piece {
+            last_piece.clone_from(&piece);
+        }
+
         if let Some((_, length)) = self.unframer.head() {
             let missing = (HEAD_BYTES + length).saturating_sub(self.unframer.waiting_bytes());
             self.unframer.reserve(missing.min(RESERVE_BYTES_MAX));
@@ -103,14 +154,27 @@ impl Messages {
 
     /// The next message that has already arrived.
     pub fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+        if let Some(done) = self.oversized.take_if(|oversized| oversized.is_skipped && oversized.missing_bytes == 0) {
+            return self.push(done.rest);
+        }
+        if let Some(oversized) = &self.oversized {
+            let is_refused = oversized.has_start() && !oversized.is_skipped;
+            return if is_refused { Err(self.too_large(oversized.length)) } else { Ok(None) };
+        }
+
         let Some((compressed, length)) = self.unframer.head() else { return Ok(None) };
         if compressed != 0 {
             let text = "grpc: received an unexpected compressed message";
             return Err(Failure::new(Code::Internal, text, Sent::Maybe));
         }
         if length > self.message_bytes_max {
-            let text = format!("grpc: received message larger than max ({length} vs. {})", self.message_bytes_max);
-            return Err(Failure::new(Code::ResourceExhausted, text, Sent::Maybe));
+            let Some(last_piece) = &self.last_piece else { return Err(self.too_large(length)) };
+            let arrived_bytes = std::mem::take(&mut self.unframer).waiting_bytes() - HEAD_BYTES;
+            let arrived = last_piece.slice(last_piece.len() - arrived_bytes..);
+            let oversized =
+                Oversized { length, missing_bytes: length, start: Vec::new(), rest: Bytes::new(), is_skipped: false };
+            self.oversized = Some(oversized);
+            return self.push(arrived);
         }
         if ADMISSION.try_with(|admit| admit(length)) == Ok(false) {
             let text = format!("no room for an answer of {length} bytes");
@@ -121,7 +185,12 @@ impl Messages {
 
     /// Whether no part of another message has arrived.
     pub fn is_empty(&self) -> bool {
-        self.unframer.is_empty()
+        self.unframer.is_empty() && self.oversized.is_none()
+    }
+
+    fn too_large(&self, length: usize) -> Failure {
+        let text = format!("grpc: received message larger than max ({length} vs. {})", self.message_bytes_max);
+        Failure::new(Code::ResourceExhausted, text, Sent::Maybe)
     }
 }
 
@@ -247,6 +316,26 @@ mod tests {
         assert_eq!(push(&[0, 0, 0, 0, 5]).unwrap_err().code, Code::ResourceExhausted);
         assert_eq!(push(b"\0\0\0\0\x041234").unwrap(), Some(Bytes::from_static(b"1234")));
         assert_eq!(push(&[1, 0, 0, 0, 0]).unwrap_err().code, Code::Internal);
+    }
+
+    #[test]
+    fn oversized_messages_are_skipped_however_the_bytes_are_split() {
+        let bodies: [&[u8]; 6] = [b"one", &[7; 200], b"12345", b"two", &[8; 65], b""];
+        let bytes: Vec<u8> = bodies.iter().flat_map(|body| [&head(body.len())[..], body].concat()).collect();
+        for piece_bytes in 1..=bytes.len() {
+            let mut messages = Messages::new(4);
+            messages.allow_skipping();
+            let mut received = Vec::new();
+            for piece in bytes.chunks(piece_bytes) {
+                let mut next = messages.push(Bytes::copy_from_slice(piece));
+                while let Some(message) = next.unwrap_or_else(|_| Some(messages.skip_oversized().unwrap())) {
+                    received.push(message);
+                    next = messages.next();
+                }
+            }
+            assert_eq!(received, bodies.map(|body| &body[..body.len().min(SKIPPED_START_BYTES)]), "{piece_bytes}");
+            assert!(messages.is_empty());
+        }
     }
 
     #[test]

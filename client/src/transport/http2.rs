@@ -249,7 +249,8 @@ impl HttpConnection {
 
     /// Opens a stream.
     pub async fn stream(&self, head: &CallHead) -> Result<(Box<dyn SendHalf>, Box<dyn ReceiveHalf>), Failure> {
-        let (send, receive) = self.begin(head, None).await?;
+        let (send, mut receive) = self.begin(head, None).await?;
+        receive.messages.allow_skipping();
         Ok((Box::new(send), Box::new(receive)))
     }
 
@@ -436,6 +437,10 @@ impl Receiver {
 impl ReceiveHalf for Receiver {
     fn history(&self) -> Option<&str> {
         self.history.as_ref()?.to_str().ok()
+    }
+
+    fn skip_oversized(&mut self) -> Option<Bytes> {
+        self.messages.skip_oversized().inspect(|_| self.ended = false)
     }
 
     fn endpoint(&self) -> Option<Arc<str>> {

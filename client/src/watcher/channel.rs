@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use kvorum_api::etcdserverpb::watch_request::RequestUnion;
-use kvorum_api::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest};
+use kvorum_api::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchResponse};
+use prost::Message as _;
 use tokio::time::Instant;
 
+use super::IN_FLIGHT_BYTES_MAX;
 use super::entry::Entry;
 use super::probes::Probing;
 use super::progress::{Beginning, Progress};
@@ -61,6 +63,8 @@ pub struct Served {
     pub is_synced: bool,
     /// How many of the stream's progress requests it is not owed an answer for.
     pub answered_requests: u64,
+    /// Set once the watch is cancelled because its buffer is full: the bytes of answers that have arrived since.
+    pub in_flight_bytes: Option<usize>,
 }
 
 impl Served {
@@ -73,7 +77,13 @@ impl Served {
             final_revision: 0,
             is_synced: creation.next_revision == 0 || creation.next_revision > revision,
             answered_requests: creation.earlier_progress_requests,
+            in_flight_bytes: None,
         }
+    }
+
+    /// Whether the watch waits for the server to confirm its pause.
+    pub fn is_pausing(&self) -> bool {
+        self.in_flight_bytes.is_some()
     }
 }
 
@@ -138,9 +148,29 @@ impl Channel {
         self.creating.remove(place.unwrap_or(0))
     }
 
+    /// Cancels a watch on the server, and ignores its further answers.
     pub fn cancel(&mut self, watch_id: i64) {
-        self.served.remove(&watch_id);
-        self.outgoing.push_back(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+        if !self.served.remove(&watch_id).is_some_and(|served| served.is_pausing()) {
+            self.outgoing.push_back(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+        }
+    }
+
+    /// Cancels a watch on the server, but keeps it until the server confirms that. If its answers in flight were dropped, the
+    /// server would have to send them again.
+    pub fn pause(&mut self, watch_id: i64) {
+        if let Some(served) = self.served.get_mut(&watch_id).filter(|served| !served.is_pausing()) {
+            served.in_flight_bytes = Some(0);
+            self.outgoing.push_back(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+        }
+    }
+
+    /// Counts an answer for a watch that is pausing. Returns false once the watch must accept no further one.
+    pub fn count_in_flight(&mut self, watch_id: i64, answer: &WatchResponse) -> bool {
+        let Some(bytes) = self.served.get_mut(&watch_id).and_then(|served| served.in_flight_bytes.as_mut()) else {
+            return true;
+        };
+        *bytes += answer.encoded_len();
+        answer.fragment || *bytes < IN_FLIGHT_BYTES_MAX
     }
 
     pub fn request_progress(&mut self) {

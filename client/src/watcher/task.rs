@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse as Message};
+use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -14,7 +15,7 @@ use super::channel::{Channel, Health, Served};
 use super::entry::{Entry, WatchState};
 use super::history::History;
 use super::probes::Probing;
-use super::{BUFFERED_BYTES_MAX, BUFFERED_EVENTS_MAX, Item, WatchError, WatchResponse};
+use super::{BUFFERED_BYTES_MAX, BUFFERED_EVENTS_MAX, Item, WatchError, WatchResponse, unreadable};
 use crate::buffer::Buffer;
 use crate::connection::Connection;
 use crate::error::{Code, Error, ErrorKind, EtcdError};
@@ -73,8 +74,9 @@ impl Owner for Task {
 
     const METHOD: Method = method::WATCH;
 
+    /// A parked watch keeps its stream open, so that a slow consumer does not cost a new stream for each full buffer.
     fn is_idle(&self) -> bool {
-        self.entries.values().all(|entry| entry.state == WatchState::Parked && entry.resumes)
+        self.entries.is_empty()
     }
 
     fn wants_stream(&self) -> bool {
@@ -198,44 +200,35 @@ impl Owner for Task {
             self.handle_progress(message.header.unwrap_or_default(), origin.stream, connection);
             return Ok(());
         }
-        let Some(channel) = self.channels.get_mut(&origin.stream) else { return Ok(()) };
-        // Answers for an unknown id belong to a watch whose cancellation is in flight.
-        let Some(served) = channel.served.get_mut(&message.watch_id) else { return Ok(()) };
-        let number = served.number;
         if message.canceled {
-            channel.served.remove(&message.watch_id);
-            if message.compact_revision > 0 {
-                // Until the client cancels such a watch, etcd waits for it to catch up before answering a progress
-                // request.
-                channel.cancel(message.watch_id);
-            }
-            return self.handle_cancelled(number, &message, connection).inspect_err(|_| {
-                // Its stream would refuse it again at once.
-                self.newest.take_if(|newest| *newest == origin.stream);
-                self.create(number);
-            });
+            return self.handle_end(&message, origin.stream, connection);
         }
-
-        let revision = message.header.map_or(0, |header| header.revision);
-        served.is_synced = !message.fragment && message.events.last().is_none_or(|last| last.revision() == revision);
-        let moves = channel.is_draining && !message.fragment;
-        if message.events.is_empty() && !message.fragment && self.entries[&number].fragments.is_empty() {
-            // Kvorum's gRPC proxy may answer a progress request for each watch separately.
-            let is_answer = served.answered_requests < channel.progress.requests();
-            served.answered_requests += u64::from(is_answer);
-            let is_requested = is_answer && channel.health == Health::Serving;
-            self.handle_notification(number, message.header.unwrap_or_default(), is_requested);
-        } else {
-            self.deliver_events(number, message);
-        }
-        if moves && self.entries.get(&number).is_some_and(|entry| entry.resumes && entry.state != WatchState::Parked) {
-            self.stop(number);
-            self.create(number);
-        }
+        self.handle_update(message, origin.stream);
         Ok(())
     }
 
+    fn handle_unreadable(&mut self, start: &[u8], stream: StreamId, error: &Error) -> bool {
+        let Some(watch_id) = unreadable::watch_id(start) else { return false };
+        let channel = &self.channels[&stream];
+        match channel.served.get(&watch_id) {
+            Some(served) => {
+                self.end(served.number, WatchError::Failed(error.clone()));
+                true
+            }
+            // The answer is for a watch that has ended, unless it is an invalid confirmation that a watch waits for.
+            None => error.kind() == ErrorKind::TooLarge || channel.creating.is_empty(),
+        }
+    }
+
     fn fail_waiting(&mut self, error: &Error) {
+        // A server ends the stream after a request above its size limit. It has accepted those of the confirmed watches.
+        let unconfirmed = self.waiting.iter().filter(|number| self.entries[number].created.is_some());
+        if error.kind() == ErrorKind::TooLarge
+            && let Some(&largest) = unconfirmed.max_by_key(|number| self.entries[number].request.encoded_len())
+        {
+            return self.end(largest, WatchError::Failed(error.clone()));
+        }
+
         for number in std::mem::take(&mut self.waiting) {
             self.end(number, WatchError::Failed(error.clone()));
         }
@@ -261,11 +254,17 @@ impl Task {
         }
     }
 
-    /// Requests a watch from the server, now or on the next stream.
+    /// Requests a watch from the server, now or on the next stream. If its buffer is full, the watch is parked instead.
     fn create(&mut self, number: u64) {
         let Some(entry) = self.entries.get_mut(&number) else { return };
-        entry.state = WatchState::Waiting;
         entry.fragments.clear();
+        if entry.buffer.park_if_full(BUFFERED_EVENTS_MAX) {
+            entry.state = WatchState::Parked;
+            self.waiting.remove(&number);
+            return;
+        }
+
+        entry.state = WatchState::Waiting;
         self.waiting.insert(number);
         if let Some(channel) = self.newest.and_then(|newest| self.channels.get_mut(&newest)) {
             channel.create(number, entry);
@@ -350,6 +349,59 @@ impl Task {
         Ok(())
     }
 
+    /// The server has cancelled a confirmed watch, or confirms its pause.
+    fn handle_end(&mut self, message: &Message, stream: StreamId, connection: &Connection) -> Result<(), Error> {
+        let Some(channel) = self.channels.get_mut(&stream) else { return Ok(()) };
+        let Some(served) = channel.served.remove(&message.watch_id) else { return Ok(()) };
+        if served.is_pausing() && message.compact_revision == 0 && message.cancel_reason.is_empty() {
+            self.create(served.number);
+            return Ok(());
+        }
+
+        if message.compact_revision > 0 && !served.is_pausing() {
+            // Until the client cancels such a watch, etcd waits for it to catch up before answering a progress request.
+            channel.cancel(message.watch_id);
+        }
+        self.handle_cancelled(served.number, message, connection).inspect_err(|_| {
+            // Its stream would refuse it again at once.
+            self.newest.take_if(|newest| *newest == stream);
+            self.create(served.number);
+        })
+    }
+
+    /// Events for one watch, or its progress notification.
+    fn handle_update(&mut self, message: Message, stream: StreamId) {
+        let Some(channel) = self.channels.get_mut(&stream) else { return };
+        let watch_id = message.watch_id;
+        // Answers for an unknown id belong to a watch whose cancellation is in flight.
+        let Some(served) = channel.served.get_mut(&watch_id) else { return };
+        let number = served.number;
+        let entry = &self.entries[&number];
+        let header = message.header.unwrap_or_default();
+        let last_event = message.events.last();
+        served.is_synced = !message.fragment && last_event.is_none_or(|last| last.revision() == header.revision);
+        let mut must_leave_stream = channel.is_draining && entry.resumes && !message.fragment;
+
+        if last_event.is_none() && !message.fragment && entry.fragments.is_empty() {
+            // Kvorum's gRPC proxy may answer a progress request for each watch separately.
+            let is_answer = served.answered_requests < channel.progress.requests();
+            served.answered_requests += u64::from(is_answer);
+            let is_requested = is_answer && channel.health == Health::Serving;
+            self.handle_notification(number, header, is_requested);
+        } else {
+            if entry.buffer.is_full(BUFFERED_EVENTS_MAX) {
+                channel.pause(watch_id);
+            }
+            must_leave_stream |= !channel.count_in_flight(watch_id, &message);
+            self.deliver_events(number, message);
+        }
+
+        if must_leave_stream {
+            self.stop(number);
+            self.create(number);
+        }
+    }
+
     /// Ends the watch, unless the stream's token is stale, or only a revision that it has delivered is compacted.
     fn handle_cancelled(&mut self, number: u64, message: &Message, connection: &Connection) -> Result<(), Error> {
         let error = Error::from_text(&message.cancel_reason);
@@ -392,7 +444,8 @@ impl Task {
         let preceding = channel.progress.record_answer(header.revision, beginnings);
         let mut covered = Vec::new();
         let mut is_owed = false;
-        for served in channel.served.values_mut() {
+        // The server may have cancelled a pausing watch already, so that the answer says nothing about its events.
+        for served in channel.served.values_mut().filter(|served| !served.is_pausing()) {
             let entry = &self.entries[&served.number];
             if served.beginning.earlier_requests > preceding && entry.next_revision <= header.revision {
                 // This may have been the answer to a later request, which did cover the watch.
@@ -454,18 +507,14 @@ impl Task {
         // A server may resume too early; the consumer must not see an event twice.
         events.retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision >= entry.next_revision));
         let Some(last) = events.last() else { return };
-        let next_revision = last.revision() + 1;
+
+        entry.next_revision = last.revision() + 1;
         // A filter may hide a later event of the same key and revision, which is the one that a read would find.
         if entry.request.filters.is_empty() {
             entry.history.record_event(last);
         }
         let weight = weight(&events);
-        let response = WatchResponse { header, events };
-        match entry.buffer.push_or_park(Ok(response), weight, BUFFERED_EVENTS_MAX) {
-            Ok(()) => entry.next_revision = next_revision,
-            // The rejected events are requested again when the consumer has caught up.
-            Err(_) => self.stop(number),
-        }
+        entry.buffer.push(Ok(WatchResponse { header, events }), weight);
     }
 }
 

@@ -5,7 +5,8 @@ use std::task::Poll;
 
 use futures_util::StreamExt;
 use kvorum_client::watcher::BUFFERED_EVENTS_MAX;
-use kvorum_client::{Client, EventExt, Header, Put, Watch, WatchError, Watcher};
+use kvorum_client::{Client, ErrorKind, EtcdError, EventExt, Header, Put, Watch, WatchError, Watcher};
+use kvorum_testkit::http;
 
 use crate::world::{Mode, World, tests_on};
 
@@ -20,6 +21,10 @@ tests_on!(crate::world::ALL_SERVERS =>
     compaction_while_disconnected,
     progress,
     slow_consumers_do_not_delay_others,
+    a_slow_consumer_is_sent_its_events_about_once,
+    an_answer_that_is_too_large_ends_only_its_watch,
+    a_request_that_is_too_large_ends_only_its_watch,
+    a_refused_watch_ends_no_other,
     large_revisions_are_not_split,
     ten_thousand_watches,
     cancelling_does_not_affect_other_watches,
@@ -203,6 +208,84 @@ async fn slow_consumers_do_not_delay_others(world: World) {
     assert_eq!(next_revisions(&mut slow, expected.len()).await, expected);
     let revision = put(client, "a/0").await;
     assert_eq!(next_revisions(&mut slow, 1).await, [revision]);
+}
+
+async fn a_slow_consumer_is_sent_its_events_about_once(world: World) {
+    const REVISIONS: usize = 2_400;
+    const EVENTS: usize = REVISIONS * 8;
+    const VALUE: [u8; 1_000] = [b'v'; 1_000];
+    let client = &world.client;
+    let put_some =
+        || client.txn().then((0..EVENTS / REVISIONS).map(|n| Put::new(format!("a/{n}"), VALUE)).collect::<Vec<_>>());
+    for _ in 0..REVISIONS / 100 {
+        futures_util::future::try_join_all((0..100).map(|_| put_some().into_future())).await.unwrap();
+    }
+    let sent_bytes = || http::metric(&world.direct_url(), "etcd_network_client_grpc_sent_bytes_total").unwrap();
+    let before = sent_bytes();
+
+    let mut watch = client.watch("a/").prefix().from_revision(1).await.unwrap();
+    let mut seen = 0;
+    while seen < EVENTS {
+        let events = watch.next().await.unwrap().unwrap().events.len();
+        seen += events;
+        tokio::time::sleep(std::time::Duration::from_micros(100) * u32::try_from(events).unwrap()).await;
+    }
+    assert_eq!(seen, EVENTS);
+    let times = (sent_bytes() - before) / (EVENTS * VALUE.len()) as f64;
+    assert!(times < 1.1, "the events were sent {times:.2} times");
+}
+
+fn is_too_large(error: &WatchError) -> bool {
+    error.error().is_some_and(|error| error.kind() == ErrorKind::TooLarge)
+}
+
+async fn an_answer_that_is_too_large_ends_only_its_watch(world: World) {
+    let client = Client::connect_with(world.config().max_receive_bytes(10_000)).await.unwrap();
+    let mut other = client.watch("small").without_resuming().await.unwrap();
+    for bytes in [10_001, 1_000_000] {
+        let mut large = client.watch("large").await.unwrap();
+        for _ in 0..3 {
+            world.client.put("large", vec![b'v'; bytes]).await.unwrap();
+        }
+        let revision = put(&world.client, "small").await;
+        let error = large.next().await.unwrap().unwrap_err();
+        assert!(is_too_large(&error), "{error}");
+        assert_eq!(next_revisions(&mut other, 1).await, [revision]);
+    }
+}
+
+async fn a_request_that_is_too_large_ends_only_its_watch(world: World) {
+    // First the client's limit refuses the request, then the server's.
+    for config in [world.config(), world.config().max_send_bytes(usize::MAX)] {
+        let client = Client::connect_with(config).await.unwrap();
+        let mut other = client.watch("small").await.unwrap();
+        let error = client.watch(vec![b'k'; 3_000_000]).await.unwrap_err();
+        assert!(is_too_large(&error), "{error}");
+        let revision = put(&client, "small").await;
+        assert_eq!(next_revisions(&mut other, 1).await, [revision]);
+    }
+}
+
+async fn a_refused_watch_ends_no_other(world: World) {
+    let auth = world.client.auth();
+    for name in ["root", "reader"] {
+        auth.add_user(name, "secret").await.unwrap();
+        auth.add_role(name).await.unwrap();
+        auth.grant_role(name, name).await.unwrap();
+    }
+    auth.grant_permission("reader", kvorum_client::auth::Permission::read("allowed")).await.unwrap();
+    auth.enable().await.unwrap();
+    let root = Client::connect_with(world.config().user("root", "secret")).await.unwrap();
+    let reader = Client::connect_with(world.config().user("reader", "secret")).await.unwrap();
+
+    let watch = |key| reader.watch(key).without_resuming().into_future();
+    let (before, denied, after) = tokio::join!(watch("allowed"), watch("denied"), watch("allowed"));
+    let error = denied.unwrap_err();
+    assert!(error.error().is_some_and(|error| error.is(EtcdError::PermissionDenied)), "{error}");
+    let revision = put(&root, "allowed").await;
+    for mut watch in [before.unwrap(), after.unwrap()] {
+        assert_eq!(next_revisions(&mut watch, 1).await, [revision]);
+    }
 }
 
 async fn large_revisions_are_not_split(world: World) {

@@ -29,6 +29,9 @@ pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 /// No token is valid for a watch of this key.
 pub const REFUSED_KEY: &str = "refused";
 
+/// Answers with events of this key cannot be decoded.
+pub const GARBLED_KEY: &str = "garbled";
+
 const NO_ID: i64 = -1;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -118,6 +121,14 @@ impl Served {
         self.answers.send(Ok(answer.encode_to_vec().into())).ok();
     }
 
+    fn send_watch_answer(&self, answer: &WatchResponse) {
+        let mut encoded = answer.encode_to_vec();
+        if answer.events.iter().any(|event| event.key() == GARBLED_KEY.as_bytes()) {
+            encoded.pop();
+        }
+        self.answers.send(Ok(encoded.into())).ok();
+    }
+
     /// One renewal at a time, as in `v3rpc/lease.go`.
     async fn renew(&self, mut requests: UnboundedReceiver<Bytes>) -> Result<(), EtcdError> {
         while let Some(request) = requests.recv().await {
@@ -177,7 +188,7 @@ impl Served {
             match sent {
                 Some(answers) => {
                     self.cluster.state().sent_events += answers.iter().map(|answer| answer.events.len()).sum::<usize>();
-                    answers.iter().for_each(|answer| self.send(answer));
+                    answers.iter().for_each(|answer| self.send_watch_answer(answer));
                 }
                 None => tokio::select! {
                     biased;
@@ -231,7 +242,7 @@ impl Watches {
     }
 
     fn cancel(&mut self, state: &ClusterState, id: i64) {
-        if self.watchers.remove(&id).is_some() {
+        if !state.ignores_cancellations && self.watchers.remove(&id).is_some() {
             self.control.push_back(WatchResponse { canceled: true, ..answer(state, self.member, id) });
         }
     }

@@ -1,5 +1,6 @@
 //! Members on disks and connections that are slow, or that stall and resume: one staged fault in each test.
 
+mod client;
 mod disks;
 mod failover;
 mod leases;
@@ -10,6 +11,7 @@ mod stops;
 mod tokens;
 mod watches;
 
+use std::path::Path;
 use std::time::Duration;
 
 use kvorum_api::{EtcdError, etcdserverpb as pb};
@@ -40,7 +42,11 @@ struct Stage {
 
 impl Stage {
     async fn start(size: usize, flags: &[&str]) -> Option<Stage> {
-        let program = Program::new("member", &tools::server_under_test());
+        Self::start_with(&tools::server_under_test(), size, flags).await
+    }
+
+    async fn start_with(server: &Path, size: usize, flags: &[&str]) -> Option<Stage> {
+        let program = Program::new("member", server);
         let disks: Vec<SlowDisk> = tools::or_skip((0..size).map(|_| SlowDisk::new()).collect())?;
         let (cluster, network) = Cluster::bootstrap_with(&vec![&program; size], flags, |members| {
             members.iter_mut().zip(&disks).for_each(|(member, disk)| member.set_disk(disk));

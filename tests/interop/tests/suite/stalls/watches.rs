@@ -84,7 +84,9 @@ async fn a_lock_call_at_a_member_that_is_left_behind_gives_up_its_place() {
     LockClient::new(leader.channel()).unlock(UnlockRequest { key: held.key }).await.expect("the lock is released");
 
     in_time("the next waiter is answered", next_waiter).await.expect("no panic").expect("it gets the lock");
-    in_time("the stalled waiter is answered", stalled_waiter).await.expect("no panic").expect_err("it gets no lock");
+    let answer = in_time("the stalled waiter is answered", stalled_waiter).await.expect("no panic");
+    let status = answer.expect_err("it gets no lock");
+    assert!(status.message().contains("disk is stalled"), "{status}");
 }
 
 #[tokio::test]

@@ -1,0 +1,70 @@
+//! Kvorum's client leaves a member of etcd whose disk stalls. Unlike Kvorum, etcd keeps its watch streams open then.
+
+use std::path::PathBuf;
+
+use kvorum_client::recipes::{mutex::Mutex, session::Session};
+use kvorum_client::{EventExt as _, Header as _};
+use kvorum_testkit::http;
+use kvorum_testkit::slow_disk::ALL_FILES;
+
+use super::*;
+
+async fn a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(etcd: Result<PathBuf, String>) {
+    let Some(etcd) = tools::or_skip(etcd) else { return };
+    let Some(stage) = Stage::start_with(&etcd, 3, &[QUICK_ELECTIONS]).await else { return };
+    let urls = stage.cluster.urls();
+    let other = kvorum_client::Client::connect(&*urls[LEADER]).await.expect("a connection");
+    let other_session = Session::new(&other, 600).await.expect("a session");
+    let other_guard = Mutex::new(&other_session, "awaited").lock().await.expect("the lock is free");
+
+    // The streams open at the follower. Then the client gets all endpoints.
+    let client = kvorum_client::Client::connect(&*urls[FOLLOWER]).await.expect("a connection");
+    let session = Session::new(&client, 600).await.expect("a session");
+    let mut watch = client.watch("config").await.expect("a watch");
+    let guard = Mutex::new(&session, "held").lock().await.expect("the lock is free");
+    let awaited = Mutex::new(&session, "awaited");
+    let mut waits = std::pin::pin!(async { tokio::join!(awaited.lock(), guard.lost()) });
+    let watchers = || http::metric(&urls[FOLLOWER], "etcd_debugging_mvcc_watcher_total");
+    tokio::select! {
+        _ = &mut waits => panic!("nothing has happened to the locks"),
+        () = eventually(|| watchers() == Some(4.0)) => {}
+    }
+    client.connection().set_endpoints(urls.clone()).expect("valid endpoints");
+
+    // The idle watch cannot resume from where it began.
+    let follower = stage.cluster.client(FOLLOWER);
+    follower.compact(follower.put("unrelated", "").await, true).await.expect("a compaction succeeds");
+
+    // etcd applies an entry while it writes it, so the first one still reaches the watches.
+    stage.disks[FOLLOWER].stall(ALL_FILES);
+    other.put("unrelated", "").await.expect("a put succeeds");
+    eventually(|| stage.disks[FOLLOWER].has_stalled_sync()).await;
+    let revision = other.put("config", "new").await.expect("a put succeeds").revision();
+    other.delete("held/").prefix().await.expect("a delete succeeds");
+    other_guard.unlock().await.expect("the lock is released");
+
+    let (locked, _end) = in_time("the waiter gets the lock, and the holder loses its own", waits).await;
+    let _guard = locked.expect("the waiter has no error");
+    let response = in_time("the watch gets the event", watch.next()).await.expect("no end").expect("no error");
+    assert_eq!(response.events.iter().map(|event| event.revision()).collect::<Vec<_>>(), [revision]);
+}
+
+#[tokio::test]
+async fn the_client_leaves_a_stalled_follower_of_etcd_3_4() {
+    a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(tools::etcd_34()).await;
+}
+
+#[tokio::test]
+async fn the_client_leaves_a_stalled_follower_of_etcd_3_5() {
+    a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(tools::etcd_35()).await;
+}
+
+#[tokio::test]
+async fn the_client_leaves_a_stalled_follower_of_etcd_3_6() {
+    a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(tools::previous_etcd()).await;
+}
+
+#[tokio::test]
+async fn the_client_leaves_a_stalled_follower_of_etcd_3_7() {
+    a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(tools::etcd()).await;
+}
