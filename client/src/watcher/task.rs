@@ -1,5 +1,7 @@
 //! The watch protocol in the background task of a [`super::Watcher`]: it creates watches, re-creates them after their
-//! stream failed, and decides what each consumer sees. The task must never wait for a consumer.
+//! stream failed, and decides what each consumer sees ([`answers`]). The task must never wait for a consumer.
+
+mod answers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,16 +13,15 @@ use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::channel::{Channel, Health, Served};
+use super::channel::{Channel, Health};
 use super::entry::{Entry, WatchState};
 use super::history::History;
-use super::probes::Probing;
-use super::{BUFFERED_BYTES_MAX, BUFFERED_EVENTS_MAX, Item, WatchError, WatchResponse, unreadable};
+use super::{BUFFERED_EVENTS_MAX, Item, WatchError, unreadable};
 use crate::buffer::Buffer;
 use crate::connection::Connection;
-use crate::error::{Code, Error, ErrorKind, EtcdError};
+use crate::error::{Code, Error, ErrorKind};
 use crate::method::{self, Method};
-use crate::response::{Event, EventExt, ResponseHeader};
+use crate::response::ResponseHeader;
 use crate::streaming::{Need, Origin, Owner, StreamId};
 
 /// The watch id in answers about all watches, or about a refused one.
@@ -296,231 +297,4 @@ impl Task {
             None => entry.buffer.finish(Err(error)),
         }
     }
-
-    fn handle_created(&mut self, message: Message, origin: Origin, connection: &Connection) -> Result<(), Error> {
-        let Some(channel) = self.channels.get_mut(&origin.stream) else { return Ok(()) };
-        let Some(creation) = channel.take_creation(message.watch_id) else {
-            return Err(Error::protocol("the server created a watch that was not requested"));
-        };
-        let number = creation.number;
-        // The watch may have been dropped, or confirmed on another stream.
-        let wanted = self.entries.get_mut(&number);
-        let wanted =
-            wanted.filter(|entry| entry.state == WatchState::Waiting && entry.next_revision == creation.next_revision);
-        let Some(entry) = wanted else {
-            if !message.canceled {
-                channel.cancel(message.watch_id);
-            }
-            return Ok(());
-        };
-        if message.canceled {
-            return self.handle_cancelled(number, &message, connection);
-        }
-
-        let header = message.header.unwrap_or_default();
-        channel.served.insert(message.watch_id, Served::new(&creation, header.revision));
-        if let Some(endpoint) = channel.endpoint.take() {
-            let commands = self.commands.clone();
-            let leave = move || drop(commands.upgrade().map(|commands| commands.send(Command::Leave(origin.stream))));
-            channel.probing = Some(Probing::start(connection, endpoint, &entry.request.key, header, Arc::new(leave)));
-        }
-        self.waiting.remove(&number);
-        entry.state = WatchState::Live(message.watch_id);
-        let has_moved = entry.stream.replace(origin.stream).is_some_and(|last| last != origin.stream);
-        if let Err(error) = entry.history.record_header(header) {
-            self.end(number, WatchError::HistoryChanged(error));
-            return Ok(());
-        }
-
-        if let Err(error) = entry.history.record_name(origin.history) {
-            entry.history.end(error, &entry.request.key, entry.next_revision, connection, &entry.buffer);
-        } else if has_moved {
-            entry.history.check(header, &entry.request.key, connection, &entry.buffer);
-        }
-
-        if entry.next_revision == 0 {
-            // Fixes the revision that the watch starts from, in case the stream fails before the first event.
-            entry.next_revision = header.revision + 1;
-        }
-        if let Some(created) = entry.created.take() {
-            // If the caller was cancelled, the watch is dropped, which sends a cancel command.
-            drop(created.send(Ok(header)));
-        }
-        Ok(())
-    }
-
-    /// The server has cancelled a confirmed watch, or confirms its pause.
-    fn handle_end(&mut self, message: &Message, stream: StreamId, connection: &Connection) -> Result<(), Error> {
-        let Some(channel) = self.channels.get_mut(&stream) else { return Ok(()) };
-        let Some(served) = channel.served.remove(&message.watch_id) else { return Ok(()) };
-        if served.is_pausing() && message.compact_revision == 0 && message.cancel_reason.is_empty() {
-            self.create(served.number);
-            return Ok(());
-        }
-
-        if message.compact_revision > 0 && !served.is_pausing() {
-            // Until the client cancels such a watch, etcd waits for it to catch up before answering a progress request.
-            channel.cancel(message.watch_id);
-        }
-        self.handle_cancelled(served.number, message, connection).inspect_err(|_| {
-            // Its stream would refuse it again at once.
-            self.newest.take_if(|newest| *newest == stream);
-            self.create(served.number);
-        })
-    }
-
-    /// Events for one watch, or its progress notification.
-    fn handle_update(&mut self, message: Message, stream: StreamId) {
-        let Some(channel) = self.channels.get_mut(&stream) else { return };
-        let watch_id = message.watch_id;
-        // Answers for an unknown id belong to a watch whose cancellation is in flight.
-        let Some(served) = channel.served.get_mut(&watch_id) else { return };
-        let number = served.number;
-        let entry = &self.entries[&number];
-        let header = message.header.unwrap_or_default();
-        let last_event = message.events.last();
-        served.is_synced = !message.fragment && last_event.is_none_or(|last| last.revision() == header.revision);
-        let mut must_leave_stream = channel.is_draining && entry.resumes && !message.fragment;
-
-        if last_event.is_none() && !message.fragment && entry.fragments.is_empty() {
-            // Kvorum's gRPC proxy may answer a progress request for each watch separately.
-            let is_answer = served.answered_requests < channel.progress.requests();
-            served.answered_requests += u64::from(is_answer);
-            let is_requested = is_answer && channel.health == Health::Serving;
-            self.handle_notification(number, header, is_requested);
-        } else {
-            if entry.buffer.is_full(BUFFERED_EVENTS_MAX) {
-                channel.pause(watch_id);
-            }
-            must_leave_stream |= !channel.count_in_flight(watch_id, &message);
-            self.deliver_events(number, message);
-        }
-
-        if must_leave_stream {
-            self.stop(number);
-            self.create(number);
-        }
-    }
-
-    /// Ends the watch, unless the stream's token is stale, or only a revision that it has delivered is compacted.
-    fn handle_cancelled(&mut self, number: u64, message: &Message, connection: &Connection) -> Result<(), Error> {
-        let error = Error::from_text(&message.cancel_reason);
-        if connection.login_may_help(&error) {
-            return Err(error);
-        }
-        let error = if message.compact_revision > 0 || error.is(EtcdError::Compacted) {
-            WatchError::Compacted { revision: message.compact_revision, header: message.header.unwrap_or_default() }
-        } else if error.kind() == ErrorKind::HistoryChanged {
-            WatchError::HistoryChanged(error)
-        } else {
-            let text = "the server gave no reason";
-            let error =
-                if message.cancel_reason.is_empty() { Error::from_text(text) } else { connection.explain(error) };
-            WatchError::Cancelled(error)
-        };
-
-        match self.entries.get_mut(&number) {
-            Some(entry)
-                if (entry.next_revision.max(1)..=entry.idle_through_revision).contains(&message.compact_revision) =>
-            {
-                entry.next_revision = entry.idle_through_revision + 1;
-                self.create(number);
-            }
-            Some(entry)
-                if message.compact_revision == entry.next_revision && entry.start_revision() < entry.next_revision =>
-            {
-                entry.start_exactly(error, message.header.unwrap_or_default().member_id, connection);
-                self.create(number);
-            }
-            _ => self.end(number, error),
-        }
-        Ok(())
-    }
-
-    /// The answer to a progress request. Events that it has overtaken may still arrive, so it changes no `next_revision`.
-    fn handle_progress(&mut self, header: ResponseHeader, stream: StreamId, connection: &Connection) {
-        let Some(channel) = self.channels.get_mut(&stream) else { return };
-        let beginnings = channel.served.values().map(|served| served.beginning);
-        let preceding = channel.progress.record_answer(header.revision, beginnings);
-        let mut covered = Vec::new();
-        let mut is_owed = false;
-        // The server may have cancelled a pausing watch already, so that the answer says nothing about its events.
-        for served in channel.served.values_mut().filter(|served| !served.is_pausing()) {
-            let entry = &self.entries[&served.number];
-            if served.beginning.earlier_requests > preceding && entry.next_revision <= header.revision {
-                // This may have been the answer to a later request, which did cover the watch.
-                is_owed |= channel.progress.requests() > served.beginning.earlier_requests;
-            } else if entry.fragments.is_empty() {
-                match channel.health {
-                    Health::Serving => served.reported_revision = header.revision,
-                    Health::Leaving { .. } | Health::Stalled => served.final_revision = header.revision,
-                }
-                served.answered_requests += 1;
-                covered.push(served.number);
-            }
-        }
-        if is_owed {
-            channel.request_progress();
-        }
-        if covered.iter().any(|number| self.entries[number].resumes) {
-            channel.progress.look_up_version(connection, header.member_id);
-        }
-
-        // No consumer has asked for the last progress of a stalled member.
-        covered.retain(|_| channel.health == Health::Serving);
-        for number in covered {
-            if let Some(entry) = self.record_progress(number, header) {
-                entry.deliver_progress(header);
-            }
-        }
-    }
-
-    /// The progress of one watch, which all servers send after its events.
-    fn handle_notification(&mut self, number: u64, header: ResponseHeader, is_requested: bool) {
-        let Some(entry) = self.record_progress(number, header) else { return };
-        entry.next_revision = entry.next_revision.max(header.revision + 1);
-        if is_requested || entry.request.progress_notify {
-            entry.deliver_progress(header);
-        }
-    }
-
-    /// None if the header has no revision, or ends the watch.
-    fn record_progress(&mut self, number: u64, header: ResponseHeader) -> Option<&mut Entry> {
-        let entry = self.entries.get_mut(&number).filter(|_| header.revision > 0)?;
-        if let Err(error) = entry.history.record_header(header) {
-            self.end(number, WatchError::HistoryChanged(error));
-        }
-        self.entries.get_mut(&number)
-    }
-
-    fn deliver_events(&mut self, number: u64, message: Message) {
-        let Some(entry) = self.entries.get_mut(&number) else { return };
-        let header = message.header.unwrap_or_default();
-        if let Err(error) = entry.history.record_header(header) {
-            return self.end(number, WatchError::HistoryChanged(error));
-        }
-        entry.fragments.extend(message.events);
-        if message.fragment {
-            return;
-        }
-        let mut events = std::mem::take(&mut entry.fragments);
-        // A server may resume too early; the consumer must not see an event twice.
-        events.retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision >= entry.next_revision));
-        let Some(last) = events.last() else { return };
-
-        entry.next_revision = last.revision() + 1;
-        // A filter may hide a later event of the same key and revision, which is the one that a read would find.
-        if entry.request.filters.is_empty() {
-            entry.history.record_event(last);
-        }
-        let weight = weight(&events);
-        entry.buffer.push(Ok(WatchResponse { header, events }), weight);
-    }
-}
-
-/// How much of [`BUFFERED_EVENTS_MAX`] an answer takes: its events, or the same share of [`BUFFERED_BYTES_MAX`].
-fn weight(events: &[Event]) -> usize {
-    let pairs = events.iter().flat_map(|event| event.kv.iter().chain(&event.prev_kv));
-    let bytes: usize = pairs.map(|kv| kv.key.len() + kv.value.len()).sum();
-    events.len().max(bytes / (BUFFERED_BYTES_MAX / BUFFERED_EVENTS_MAX))
 }
