@@ -464,8 +464,10 @@ impl ReceiveHalf for Receiver {
         let mut polled = ready!(self.poll_inner(context));
         if let Err(failure) = &mut polled {
             failure.endpoint.get_or_insert_with(|| Arc::clone(&self.endpoint));
-            // The server also knows the deadline, and may act on it first: grpc-go resets the stream then.
-            if failure.code == Code::Canceled && self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+            // The server also knows the deadline, and may act on it first: grpc-go resets the stream then, and etcd 3.4
+            // answers with the code Unknown.
+            let may_be_timeout = matches!(failure.code, Code::Canceled | Code::Unknown);
+            if may_be_timeout && self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
                 failure.code = Code::DeadlineExceeded;
                 "context deadline exceeded".clone_into(&mut failure.text);
             }
@@ -715,6 +717,27 @@ mod tests {
         assert_eq!(call(Some(now)).await.code, Code::DeadlineExceeded);
         assert_eq!(call(Some(now + Duration::from_secs(3600))).await.code, Code::Canceled);
         assert_eq!(call(None).await.code, Code::Canceled);
+    }
+
+    #[tokio::test]
+    async fn an_unknown_error_at_its_deadline_is_deadline_exceeded() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
+            while let Some(Ok((_request, mut respond))) = connection.accept().await {
+                let unknown = http::Response::builder().header("grpc-status", "2").body(()).unwrap();
+                respond.send_response(unknown, true).unwrap();
+            }
+        });
+        let endpoint = Arc::new(Endpoint::parse(&url, false).unwrap());
+        let connection = HttpConnection::open(&endpoint, &Config::new([url])).await.unwrap();
+
+        for (deadline, code) in [(Some(Instant::now()), Code::DeadlineExceeded), (None, Code::Unknown)] {
+            let path = "/etcdserverpb.KV/Range";
+            let head = CallHead { path, token: None, require_leader: false, deadline, endpoint: None, may_move: false };
+            assert_eq!(connection.unary(&head, Bytes::new()).await.unwrap_err().code, code);
+        }
     }
 
     #[tokio::test]
