@@ -54,12 +54,15 @@ pub trait Peers {
 }
 
 /// A peer's answer about its cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerMembers {
     pub cluster_id: u64,
     pub members: Vec<Member>,
     /// The name of the peer's history. `None` if it has none yet, or runs a program that does not say it.
     pub history: Option<HistoryName>,
+    /// The number that the first leader after the bootstrap or restore drew. `None` if that leader was no Kvorum, or its term
+    /// is too long ago.
+    pub first_election: Option<u64>,
 }
 
 /// Why a peer's answer about its cluster cannot be read.
@@ -77,7 +80,7 @@ impl PeerMembers {
         let members = members_from_json(body).map_err(|error| InvalidMemberList::Body(error.to_string()))?;
         let cluster_id = u64::from_str_radix(cluster_id, 16)
             .map_err(|error| InvalidMemberList::ClusterId { value: cluster_id.to_owned(), error })?;
-        Ok(Self { cluster_id, members, history: None })
+        Ok(Self { cluster_id, members, ..Self::default() })
     }
 
     /// Whether the member has published its client URLs, as it does at its first start.

@@ -89,6 +89,8 @@ pub enum Objection {
     LateArchive(Archived),
     /// The member runs as a cluster of its own, but the cluster that answers at `url` has `member` at this address.
     FormerCluster { url: String, member: Member, cluster_id: u64 },
+    /// The member runs as a cluster of its own, but a member of that very cluster calls, which its data do not know.
+    CalledByFormerCluster(Caller),
     /// The flags are those of this member of the cluster, but the data are another's.
     DataOfOtherMember(Member),
     /// etcd's data have this member at an address that does not lead here.
@@ -111,9 +113,10 @@ impl Verdict {
     pub fn must_outlast_restart(&self) -> bool {
         match self {
             Self::Replace(loss) => matches!(loss, Loss::EndOfLog { .. }),
-            Self::StayOut(objection) => {
-                matches!(objection, Objection::FormerCluster { .. } | Objection::LateArchive(_))
-            }
+            Self::StayOut(objection) => matches!(
+                objection,
+                Objection::FormerCluster { .. } | Objection::CalledByFormerCluster(_) | Objection::LateArchive(_)
+            ),
             _ => false,
         }
     }
@@ -192,7 +195,10 @@ fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Ve
     let entries = entries(evidence, is_own);
 
     if let Some((cluster, member)) = entries.clone().find(|(_, member)| !has_run(evidence, member.id)) {
-        return Some(if (cluster.cluster_id, member.id) == founding.ids() {
+        let awaited = missing_witnesses(evidence, founding, cluster, member);
+        return Some(if founding.waits_for_all && !awaited.is_empty() {
+            Verdict::Wait(Pending::Founders(awaited))
+        } else if (cluster.cluster_id, member.id) == founding.ids() {
             // The other founders have begun without this one.
             Verdict::Found
         } else if founding.waits_for_all {
@@ -209,6 +215,20 @@ fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Ve
     clusters
         .any(|(_, cluster)| cluster.cluster_id == founding.cluster_id && cluster.has_served())
         .then_some(Verdict::Add)
+}
+
+/// The founders that have given no member list, if `member` could have run with them alone as a majority. The members that
+/// have answered would know nothing of that run.
+fn missing_witnesses(evidence: &Evidence, founding: &Founding, cluster: &PeerMembers, member: &Member) -> Vec<Member> {
+    let voters: Vec<&Member> = cluster.members.iter().filter(|member| !member.is_learner).collect();
+    let is_missing = |other: &&Member| {
+        let is_voter = voters.iter().any(|voter| voter.peer_urls.iter().any(|url| other.peer_urls.contains(url)));
+        is_voter && !evidence.clusters().any(|(url, _)| other.peer_urls.iter().any(|own| own == url))
+    };
+    let missing: Vec<Member> = founding.others.iter().filter(is_missing).cloned().collect();
+
+    let votes = missing.len() + usize::from(!member.is_learner);
+    if votes > voters.len() / 2 { missing } else { Vec::new() }
 }
 
 /// Whether the founding must wait for another founder. As in etcd, a majority may begin without a founder that is down,
@@ -232,7 +252,9 @@ fn before_restart(evidence: &Evidence, data: &Data) -> Verdict {
     }
 
     // The member whose data these are may be running. Its twin would make that member, or the others, stop.
-    let is_configured = |member: &&Member| member.name == flags.name && flags.has_url_of(member);
+    // A member that was added has no name until its first start.
+    let is_configured =
+        |member: &&Member| (member.name.is_empty() || member.name == flags.name) && flags.has_url_of(member);
     let is_misplaced = !flags.is_forced && data.own().is_some_and(|own| !flags.has_url_of(own));
     if let Some(configured) = data.members.values().find(is_configured).filter(|_| is_misplaced) {
         return Verdict::StayOut(Objection::DataOfOtherMember(configured.clone()));
@@ -314,21 +336,37 @@ fn former_cluster(evidence: &Evidence, data: &Data, running: &Running) -> Option
         return None;
     }
 
-    // A restore or a forced new cluster leaves the former cluster on purpose, but not the members that have joined since.
-    let is_original = running.history.is_none_or(|name| name == HistoryName::ORIGINAL);
-    evidence.clusters().find_map(|(url, cluster)| {
-        let has_gone_on = if cluster.cluster_id == data.cluster_id {
-            let is_same_history = is_original || (cluster.history == running.history && !running.is_first_run);
-            // The only voter has made every change of its cluster's membership itself.
-            is_same_history && cluster.members.iter().any(|member| !data.knows(member))
-        } else {
-            // Older data may have been restored by etcd, which leaves no trace of that.
-            is_original && running.is_first_run
-        };
+    let listed = evidence.clusters().find_map(|(url, cluster)| {
         let is_own = |member: &&Member| is_same_member(flags, (data.cluster_id, own.id), cluster, member);
-        let member = cluster.members.iter().find(is_own).filter(|_| has_gone_on && cluster.has_served())?;
+        let member = cluster.members.iter().find(is_own).filter(|_| is_ahead(cluster, data, running))?;
         Some(Objection::FormerCluster { url: url.to_owned(), member: member.clone(), cluster_id: cluster.cluster_id })
+    });
+
+    // A caller's member list is out of reach if it announces a wrong peer URL, as it may after a restart with fewer flags.
+    listed.or_else(|| {
+        let caller =
+            evidence.unknown_members().next().filter(|_| running.is_original() && running.knows_all_members)?;
+        Some(Objection::CalledByFormerCluster(caller.clone()))
     })
+}
+
+/// Whether `cluster` has gone on without the only voter's data. A restore or a forced new cluster leaves the former cluster
+/// on purpose, so only members that have joined since count then.
+fn is_ahead(cluster: &PeerMembers, data: &Data, running: &Running) -> bool {
+    if !cluster.has_served() {
+        return false;
+    }
+    if cluster.cluster_id != data.cluster_id {
+        // Data that Kvorum has not begun may have been restored by etcd, which leaves no trace of that.
+        return running.is_original() && (running.is_first_run || running.first_election.is_some());
+    }
+
+    // Two restores of one snapshot give their histories the same name.
+    let is_other_restore =
+        running.is_first_run || cluster.first_election.zip(running.first_election).is_some_and(|(its, own)| its != own);
+    let is_same_history = running.is_original() || (cluster.history == running.history && !is_other_restore);
+    // The only voter has made every change of its cluster's membership itself.
+    is_same_history && cluster.members.iter().any(|member| !data.knows(member))
 }
 
 /// Whether the cluster can still elect a leader, although another cluster answers at some of its addresses.

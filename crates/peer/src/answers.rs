@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::SharedTransport;
 use super::contract::{HashKvQuestion, LeaseRefusal};
 use super::http_client::{BodyError, collect};
-use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH, HISTORY};
+use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH, FIRST_ELECTION, HISTORY};
 use super::reply::{Reply, answer, failure, with_cluster_id, wrong_method};
 use crate::limits::{PEER_LEASE_REQUEST_BYTES_MAX, PEER_REQUEST_BYTES_MAX};
 use kvorum_base::ids::to_hex;
@@ -108,6 +108,7 @@ fn members_page(shared: &SharedTransport, method: &Method) -> Reply {
         cluster_id: shared.config.cluster_id,
         members: shared.answers.members(),
         history: shared.answers.history_name(),
+        first_election: shared.answers.first_election(),
     })
 }
 
@@ -116,6 +117,9 @@ pub(crate) fn members_reply(cluster: &PeerMembers) -> Reply {
     reply.headers_mut().insert(CLUSTER_ID, identity::hex_value(cluster.cluster_id));
     if let Some(name) = cluster.history {
         reply.headers_mut().insert(HISTORY, identity::hex_value(name.0));
+    }
+    if let Some(number) = cluster.first_election {
+        reply.headers_mut().insert(FIRST_ELECTION, identity::hex_value(number));
     }
     reply
 }

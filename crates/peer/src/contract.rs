@@ -96,6 +96,11 @@ pub trait PeerAnswers: Send + Sync + 'static {
         None
     }
 
+    /// The number that the cluster's first leader drew, which `/members` has in another header.
+    fn first_election(&self) -> Option<u64> {
+        None
+    }
+
     /// `/version`.
     fn versions(&self) -> Versions;
 

@@ -27,6 +27,8 @@ pub const EXTENSIONS: HeaderName = HeaderName::from_static("x-kvorum-extensions"
 
 /// Sent with the member list: the name of the member's history.
 pub const HISTORY: HeaderName = HeaderName::from_static("x-kvorum-history");
+/// Sent with the member list: the number that the cluster's first leader drew.
+pub const FIRST_ELECTION: HeaderName = HeaderName::from_static("x-kvorum-first-election");
 
 /// Sent with every answer, with the value 1, by a member that is starting with an empty disk.
 pub const EMPTY_DISK: HeaderName = HeaderName::from_static("x-kvorum-empty-disk");

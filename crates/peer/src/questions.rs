@@ -28,7 +28,7 @@ use super::contract::HashKvQuestion;
 use super::contract::{HASH_COMPACTED, HASH_FUTURE, LeaseRefusal};
 use super::dialer::Dialer;
 use super::http_client::{collect, request};
-use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH, EMPTY_DISK, HISTORY, RAFT_TO};
+use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH, EMPTY_DISK, FIRST_ELECTION, HISTORY, RAFT_TO};
 use super::idle_connections::{RequestConnection, is_closed_by_peer};
 use crate::limits::{PEER_ANSWER_BYTES_MAX, PEER_LEASE_PATIENCE};
 use kvorum_base::golang;
@@ -348,7 +348,8 @@ impl PeerResponse {
     fn members(&self) -> Result<PeerMembers, Unanswered> {
         let cluster_id = identity::text(&self.headers, &CLUSTER_ID).unwrap_or_default();
         let history = identity::text(&self.headers, &HISTORY).and_then(HistoryName::parse);
-        Ok(PeerMembers { history, ..PeerMembers::read(cluster_id, &self.body).map_err(unclear)? })
+        let first_election = identity::text(&self.headers, &FIRST_ELECTION).and_then(identity::parse_id);
+        Ok(PeerMembers { history, first_election, ..PeerMembers::read(cluster_id, &self.body).map_err(unclear)? })
     }
 
     fn text(&self) -> String {

@@ -27,7 +27,9 @@ pub fn evidence_of(core: &Core, flags: Flags) -> Evidence {
         removed: membership.removed.clone(),
         needs_conversion: false,
     };
+    let first_election = core.raft().consensus().first_election();
     let running = Running {
+        first_election,
         has_leader: core.leader().is_some(),
         has_served: core.lifecycle.is_ready(),
         history: core.history_name(),

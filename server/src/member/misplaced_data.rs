@@ -157,12 +157,15 @@ impl MisplacedDataCheck {
         let Some(transport) = self.bridge.transport() else { return evidence };
         let answers = questions::ask_for_evidence(transport.dialer(), evidence.urls_to_ask(), ANSWER_TIME_MAX).await;
 
-        // This member's own list must be at least as recent as the answers, or a new member would look unknown.
+        // This member's own list must be at least as recent as the answers and calls, or a new member would look unknown.
         let has_list = answers.values().any(|answer| matches!(answer, Answer::Cluster(_)));
-        if !has_list || self.core.linearize().await.is_err() {
+        let is_contradicted = has_list || evidence.unknown_members().next().is_some();
+        if !is_contradicted || self.core.linearize().await.is_err() {
             return evidence;
         }
-        Evidence { answers, ..self.local_evidence(evidence.peer_port.listened) }
+        let current = self.local_evidence(evidence.peer_port.listened);
+        let running = current.running.map(|running| Running { knows_all_members: true, ..running });
+        Evidence { answers, running, peer_port: evidence.peer_port, ..current }
     }
 
     fn local_evidence(&self, listened: Duration) -> Evidence {

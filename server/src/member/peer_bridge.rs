@@ -385,6 +385,10 @@ impl PeerAnswers for PeerBridge {
         self.core.upgrade()?.history_name()
     }
 
+    fn first_election(&self) -> Option<u64> {
+        self.core.upgrade()?.raft().consensus().first_election()
+    }
+
     fn versions(&self) -> Versions {
         let cluster = self.core.upgrade().and_then(|core| core.reader.cluster_version());
         Versions {

@@ -62,7 +62,7 @@ pub fn before_restart(config: &Config, network: &Network<'_>, disk: Disk) -> Res
         let members = data.members.values().cloned().collect();
         let port = StartupPort::new(Some((
             data.member_id,
-            PeerMembers { cluster_id: data.cluster_id, members, history: None },
+            PeerMembers { cluster_id: data.cluster_id, members, ..PeerMembers::default() },
         )));
         verdict = while_serving(&port, network, async || ask(&mut evidence, &[], &port, network).await)?;
     }
@@ -168,8 +168,11 @@ pub fn evidence_of_plan(config: &Config, plan: &BootstrapPlan) -> (Evidence, Vec
         BootstrapPlan::Join { remotes, .. } => {
             evidence.flags.intent = Intent::JoinAs(*member_id);
             // The list that the plan was made from counts as an answer, whichever URL gave it.
-            let answer =
-                Answer::Cluster(PeerMembers { cluster_id: *cluster_id, members: remotes.clone(), history: None });
+            let answer = Answer::Cluster(PeerMembers {
+                cluster_id: *cluster_id,
+                members: remotes.clone(),
+                ..PeerMembers::default()
+            });
             evidence.answers.insert(String::new(), answer);
         }
     }

@@ -164,7 +164,9 @@ fn cluster(port: u16) -> Answers {
         Member { is_learner: true, ..member(MemberId(0x3dc6_4535_08cd_bddd), "", port, false) },
     ];
     let mut peers = Answers::default();
-    peers.members.insert(local(24511), PeerMembers { cluster_id: 0x6659_246c_29ed_93c4, members, history: None });
+    peers
+        .members
+        .insert(local(24511), PeerMembers { cluster_id: 0x6659_246c_29ed_93c4, members, ..PeerMembers::default() });
     let versions = Versions { cluster: "3.7.0".to_owned(), ..Versions::default() };
     peers.versions.insert(local(24511), versions);
     peers.downgrade_enabled.insert(local(24511), false);

@@ -55,6 +55,16 @@ impl Evidence {
         callers.chain(learners.flat_map(|learner| &learner.peer_urls).map(String::as_str))
     }
 
+    /// The callers that have the id of the only voter's cluster, but that its data know neither as members nor as removed.
+    pub fn unknown_members(&self) -> impl Iterator<Item = &Caller> {
+        self.peer_port.strangers.iter().filter(|caller| {
+            let Disk::Data(data) = &self.disk else { return false };
+            let id = &caller.member_id;
+            let is_known = data.members.contains_key(id) || data.removed.contains(id);
+            data.is_only_voter() && caller.cluster_id == data.cluster_id && !is_known
+        })
+    }
+
     /// Whether any peer belongs to a cluster that has had a leader.
     pub fn shows_running_cluster(&self) -> bool {
         self.clusters().any(|(_, cluster)| cluster.has_served())
@@ -221,8 +231,19 @@ pub struct Running {
     pub history: Option<HistoryName>,
     /// This is the first run on these data: the member has founded its cluster, or was just restored.
     pub is_first_run: bool,
+    /// See [`PeerMembers::first_election`].
+    pub first_election: Option<u64>,
+    /// The member has applied all that was committed when the callers called, so none of them was added just now.
+    pub knows_all_members: bool,
     /// The other members at whose addresses another cluster answers, with the id of that cluster.
     pub taken_addresses: BTreeMap<MemberId, u64>,
     /// A raft message that contradicts this member's log, and its sender.
     pub contradiction: Option<(MemberId, DataLoss)>,
+}
+
+impl Running {
+    /// Whether the data are not known to come from a restore or a forced new cluster.
+    pub(super) fn is_original(&self) -> bool {
+        self.history.is_none_or(|name| name == HistoryName::ORIGINAL)
+    }
 }

@@ -42,7 +42,7 @@ impl Subject<'_> {
         match pending {
             Pending::Callers => "listening for members that expect a peer at this address".to_owned(),
             Pending::Founders(awaited) => format!(
-                "data directory {} is empty. Before this member founds a new cluster, it waits for an answer from {}, which may \
+                "data directory {} is empty. Before this member starts with it, it waits for an answer from {}, which may \
                  have the cluster's data. If this is a first start, start all members of --initial-cluster",
                 self.data_dir,
                 awaited.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
@@ -126,12 +126,16 @@ impl Subject<'_> {
             ),
             Objection::FormerCluster { url, member, cluster_id } => format!(
                 "data loss: this member ran as a cluster of its own, but it is the member {member} of cluster {}, which answers \
-                 at {url}. If {} was emptied or replaced by an old copy, move it away and keep it, because writes that clients \
-                 sent here are only there. Then {}. If it has the data that you want, as after a restore, start this member once \
-                 with --force-new-cluster instead, and stop the other cluster",
+                 at {url}. {}",
                 to_hex(*cluster_id),
-                self.member_dir(),
-                replace_member(member.id)
+                self.rejoin_or_force(member.id)
+            ),
+            Objection::CalledByFormerCluster(caller) => format!(
+                "data loss: this member ran as a cluster of its own, but cluster {own_cluster} has a member {} ({}), which \
+                 connects here. {}",
+                to_hex(caller.member_id),
+                caller.peer_urls,
+                self.rejoin_or_force(self.data.member_id)
             ),
             Objection::DataOfOtherMember(configured) => format!(
                 "data directory {data_dir} belongs to the member {}, but the flags are those of {configured}. Wrong --data-dir, or \
@@ -183,6 +187,17 @@ impl Subject<'_> {
                 self.member(*leader)
             ),
         }
+    }
+
+    /// The two ways out for a member that ran as a cluster of its own. `id` is what its real cluster knows it by.
+    fn rejoin_or_force(&self, id: MemberId) -> String {
+        format!(
+            "If {} was emptied or replaced by an old copy, move it away and keep it, because writes that clients sent here are \
+             only there. Then {}. If it has the data that you want, as after a restore, start this member once with \
+             --force-new-cluster instead, and stop the other cluster",
+            self.member_dir(),
+            replace_member(id)
+        )
     }
 
     fn no_majority(&self) -> String {

@@ -27,7 +27,7 @@ fn replacement() -> Member {
 }
 
 fn cluster(cluster_id: u64, members: &[Member]) -> PeerMembers {
-    PeerMembers { cluster_id, members: members.to_vec(), history: None }
+    PeerMembers { cluster_id, members: members.to_vec(), ..PeerMembers::default() }
 }
 
 fn list(cluster_id: u64, members: &[Member]) -> Answer {
@@ -165,6 +165,10 @@ fn the_data_of_another_member_start_only_if_forced() {
     assert!(explained(&swapped).contains("kvorumctl member replace 1`"));
     swapped.flags.is_forced = true;
     assert_eq!(decide(&swapped), Verdict::Serve);
+
+    let members = [started(2), replacement()].map(|member| (member.id, member)).into();
+    let cloned = evidence(Disk::Data(Data { member_id: MemberId(2), members, ..data(0) }), Intent::Join, &[]);
+    assert_eq!(decide(&cloned), Verdict::StayOut(Objection::DataOfOtherMember(replacement())));
 }
 
 #[test]
@@ -265,6 +269,7 @@ fn a_cluster_of_its_own_stops_when_its_real_cluster_answers() {
     let with_other_ids = || list(OTHER, &[Member { id: MemberId(7), ..started(1) }, started(2)]);
     assert!(stops(data(1), Running { is_first_run: true, ..led() }, with_other_ids()));
     assert!(!stops(data(1), led(), with_other_ids()), "etcd may have restored these data");
+    assert!(stops(data(1), Running { first_election: Some(1), ..led() }, with_other_ids()), "Kvorum has founded it");
 
     let history = Some(HistoryName(77));
     let restored = |is_first_run| Running { history, is_first_run, ..led() };
@@ -272,9 +277,40 @@ fn a_cluster_of_its_own_stops_when_its_real_cluster_answers() {
     assert!(!stops(data(1), restored(false), real()), "the operator has left that cluster");
     assert!(stops(data(1), restored(false), grown()), "the restored cluster has grown since this copy");
     assert!(!stops(data(1), restored(true), grown()), "the restore was repeated");
+    let elected = |number| Running { first_election: Some(number), ..restored(false) };
+    let grown_after = PeerMembers { history, first_election: Some(1), ..cluster(OWN, &[started(1), started(2)]) };
+    assert!(stops(data(1), elected(1), Answer::Cluster(grown_after.clone())));
+    assert!(!stops(data(1), elected(2), Answer::Cluster(grown_after)), "the repeated restore has been restarted");
     assert!(!stops(Data { removed: [MemberId(2)].into(), ..data(1) }, led(), real()), "a removed member calls");
     assert!(!stops(data(1), led(), list(OWN, &[started(2), started(3)])), "that cluster has nobody here");
     assert!(!stops(data(3), led(), list(OWN, &[started(1), started(4)])), "one forgotten machine ends no cluster");
+}
+
+#[test]
+fn a_cluster_of_its_own_stops_when_an_unknown_member_calls_whose_list_is_out_of_reach() {
+    let current = || Running { knows_all_members: true, ..led() };
+    let stops = |data, running_member, caller| {
+        let mut evidence = running(data, running_member, &[Answer::Silent]);
+        evidence.peer_port.strangers = vec![caller];
+        decide(&evidence).must_outlast_restart()
+    };
+    assert!(stops(data(1), current(), caller(OWN, 2)));
+    assert!(!stops(data(1), led(), caller(OWN, 2)), "the caller may have been added just now");
+    assert!(!stops(data(1), current(), caller(OTHER, 2)));
+    assert!(!stops(Data { removed: [MemberId(2)].into(), ..data(1) }, current(), caller(OWN, 2)));
+    assert!(!stops(data(1), Running { history: Some(HistoryName(77)), ..current() }, caller(OWN, 2)));
+    assert!(!stops(data(3), current(), caller(OWN, 4)));
+}
+
+#[test]
+fn a_founder_that_waits_for_all_needs_a_witness_from_every_majority() {
+    let lagging = |members| list(OWN, &Vec::from_iter([founder(1)].into_iter().chain((2..=members).map(started))));
+    let awaits = |awaited: &[u64]| Verdict::Wait(Pending::Founders(awaited.iter().copied().map(founder).collect()));
+    assert_eq!(decide(&founding(3, true, &[lagging(3), Answer::Silent])), awaits(&[3]));
+    assert_eq!(decide(&founding(3, true, &[lagging(3), Answer::Empty])), awaits(&[3]));
+    assert_eq!(decide(&founding(3, true, &[lagging(3), lagging(3)])), Verdict::Found);
+    assert_eq!(decide(&founding(5, true, &[lagging(5), lagging(5)])), awaits(&[4, 5]));
+    assert_eq!(decide(&founding(5, true, &[lagging(5), lagging(5), lagging(5)])), Verdict::Found);
 }
 
 /// m1 of a cluster without a leader. Another cluster answers at the addresses of the last `taken` members.

@@ -158,6 +158,12 @@ impl Consensus {
         self.history.name
     }
 
+    /// The number that the leader of the first term after the bootstrap drew, while this member has the record of that term.
+    pub fn first_election(&self) -> Option<u64> {
+        let oldest = self.history.terms.values().next()?;
+        (oldest.previous == BOOTSTRAP_TERM).then_some(oldest.nonce)
+    }
+
     /// What the next start should know. It may be stored late, or lost.
     pub fn history(&self) -> raftpb::History {
         let mut history = self.history.to_message(TERM_STARTS_MAX);

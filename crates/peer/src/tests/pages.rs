@@ -21,7 +21,7 @@ const DEADLINE: Duration = Duration::from_secs(120);
 async fn requests_get_the_expected_responses() {
     let node = Node::start(1);
     let url = node.url();
-    let expected = PeerMembers { cluster_id: CLUSTER, members: members(), history: None };
+    let expected = PeerMembers { cluster_id: CLUSTER, members: members(), ..PeerMembers::default() };
     assert_eq!(members_of(&dialer(), &url, DEADLINE).await, Ok(expected));
     let versions = version_of(&dialer(), &url, DEADLINE).await.expect("answered");
     assert_eq!((versions.server.as_str(), versions.cluster.as_str()), ("3.7.1", "3.7.0"));

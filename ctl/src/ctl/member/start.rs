@@ -195,7 +195,8 @@ fn evidence(local: &Local<'_>, roster: Option<&Roster>) -> Result<Evidence, Fail
             client_urls: member.client_urls.clone(),
             is_learner: member.is_learner,
         });
-        let cluster = PeerMembers { cluster_id: roster.cluster_id, members: members.collect(), history: None };
+        let cluster =
+            PeerMembers { cluster_id: roster.cluster_id, members: members.collect(), ..PeerMembers::default() };
         evidence.record("--endpoints".to_owned(), Answer::Cluster(cluster));
     }
     Ok(evidence)

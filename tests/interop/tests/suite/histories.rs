@@ -329,6 +329,32 @@ fn members_that_are_restored_one_by_one_start_once_all_are_also_from_the_same_sn
 
 /// That tool leaves the old cluster's term and members in the database.
 #[test]
+fn a_member_that_joined_an_earlier_restore_of_the_same_snapshot_does_not_stop_the_next_one() {
+    run(async {
+        let kvorum = Program::new("kvorum", &tools::kvorum());
+        let mut cluster = Cluster::bootstrap(&[&kvorum], &[QUICK_ELECTIONS]).await;
+        put(&cluster.members[0], "saved").await;
+        let snapshot = save(&cluster.members[0], "snapshot");
+        let restore_alone = |member: &mut Member| {
+            member.stop();
+            restore_among(member, &initial_cluster([&*member]), &tools::kvorumutl(), &snapshot, &[]);
+            member.restart().expect("the restored member serves");
+        };
+        restore_alone(&mut cluster.members[0]);
+        cluster.join(&kvorum, false, 0).await;
+        until_all_know(&cluster.members[0]).await;
+
+        let restored = &mut cluster.members[0];
+        restore_alone(restored);
+        until_all_know(restored).await;
+        restored.stop();
+        restored.restart().expect("it serves after a restart");
+        until_all_know(restored).await;
+        assert!(restored.is_running(), "{}", restored.log());
+    });
+}
+
+#[test]
 fn a_restore_by_etcdctl_3_4_starts_with_the_members_that_it_was_given() {
     run(async {
         let Some(etcdctl) = tools::or_skip(tools::etcdctl_34()) else { return };

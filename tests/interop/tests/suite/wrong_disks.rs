@@ -140,6 +140,66 @@ fn a_cluster_of_its_own_stops_when_the_real_one_returns_and_serves_again_only_if
 }
 
 #[test]
+fn an_old_copy_stops_beside_members_that_announce_a_wrong_peer_url() {
+    run(async {
+        let mut cluster = grown_cluster(&kvorum()).await;
+        cluster.members.iter_mut().for_each(Member::kill);
+        let [first, second, _] = &mut cluster.members[..] else { unreachable!("there are three") };
+        lose_disk(first);
+        std::fs::rename(first.folder().join("copy"), data(first)).expect("the copy exists");
+
+        // As after a restart without the `--initial-*` flags, which a member with data does not need.
+        add_flags(second, &[&format!("--initial-advertise-peer-urls=http://{}", ports::free_address())]);
+        second.launch().expect("it starts");
+        assert_ends_beside_its_cluster(first).await;
+    });
+}
+
+#[test]
+fn a_cluster_of_its_own_stops_beside_the_real_one_of_another_id_also_after_a_restart() {
+    run(async {
+        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[QUICK_ELECTIONS]).await;
+        cluster.agree().await;
+        cluster.members.iter_mut().for_each(Member::kill);
+        let [first, second, _] = &mut cluster.members[..] else { unreachable!("there are three") };
+        lose_disk(first);
+        form_cluster(&mut [first]);
+        first.restart().expect("nothing shows that the cluster exists");
+        put(first, "only here").await;
+        first.stop();
+
+        second.launch().expect("it starts");
+        assert_ends_beside_its_cluster(first).await;
+    });
+}
+
+#[test]
+fn a_founder_that_waits_for_all_does_not_believe_one_member_that_has_missed_its_first_run() {
+    run(async {
+        let mut cluster = Cluster::bootstrap(&[], &[QUICK_ELECTIONS]).await;
+        let [mut late, mut current, mut lagging] = [(); 3].map(|()| cluster.prepare(&kvorum()));
+        form_cluster(&mut [&mut late, &mut current, &mut lagging]);
+        [&mut current, &mut lagging].into_iter().for_each(|member| member.launch().expect("it starts"));
+        lagging.wait_until_ready(LONG).expect("a majority serves");
+        lagging.stop();
+        late.restart().expect("it starts as the third founder");
+        put(&late, "key").await;
+        current.stop();
+        lose_disk(&mut late);
+
+        lagging.launch().expect("it starts");
+        until("it answers its peers", async || http::try_begin(lagging.peer_url(), "GET", "/members", "").map(drop))
+            .await;
+        add_flags(&mut late, &["--wait-for-founders"]);
+        late.launch().expect("it starts");
+        let late = [late];
+        until_all_wait(&late, &format!("waits for an answer from {} (", current.name)).await;
+        current.launch().expect("it starts");
+        until_all_wait(&late, "has already been bootstrapped").await;
+    });
+}
+
+#[test]
 fn founders_that_wait_for_all_do_not_replace_a_silent_member_that_has_the_data() {
     run(async {
         let flags = [QUICK_ELECTIONS, "--wait-for-founders"];

@@ -256,8 +256,9 @@ impl World {
             (Some(_), None) => (host.faults.paused_until <= self.now).then_some(Answer::Empty),
             (Some(_), Some(running)) => {
                 let history = running.raft.consensus().history_name();
+                let first_election = running.raft.consensus().first_election();
                 let members = self.served_members(machine)?.members.values().cloned().collect();
-                Some(Answer::Cluster(PeerMembers { cluster_id: CLUSTER_ID, members, history }))
+                Some(Answer::Cluster(PeerMembers { cluster_id: CLUSTER_ID, members, history, first_election }))
             }
         }
     }
@@ -285,6 +286,8 @@ impl World {
             evidence.running = Some(verdict::Running {
                 has_leader: consensus.leader().is_some(),
                 history: consensus.history_name(),
+                first_election: consensus.first_election(),
+                knows_all_members: running.raft.is_linearized(running.reader.applied_index()),
                 ..verdict::Running::default()
             });
         }
