@@ -1,7 +1,7 @@
 //! A tour of the six modules: cluster, kv, watcher, lease, auth and maintenance. It needs a server on `localhost:2379`,
 //! or at the given endpoints, and cleans up after itself.
 
-use kvorum_client::recipes::{mutex::Mutex, session::Session};
+use kvorum_client::recipes::{lock::Lock, session::Session};
 use kvorum_client::{Client, Compare, ErrorKind, EventExt, Get, Header, KeyValueExt, Put};
 
 type Outcome = Result<(), Box<dyn std::error::Error>>;
@@ -70,7 +70,7 @@ async fn watcher(client: &Client) -> Outcome {
 async fn lease(client: &Client) -> Outcome {
     let session = Session::new(client, 10).await?;
     client.put("here", "I am").with_lease(session.lease()).await?;
-    let lock = Mutex::new(&session, "lock").lock().await?;
+    let lock = Lock::new(&session, "lock").lock().await?;
     println!("lease: {} holds the lock {}", session.lease(), lock.key());
     lock.unlock().await?;
     session.close().await?;

@@ -3,10 +3,10 @@
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-//! use kvorum_client::recipes::{mutex::Mutex, session::Session};
+//! use kvorum_client::recipes::{lock::Lock, session::Session};
 //!
 //! let session = Session::new(&client, 10).await?;
-//! let lock = Mutex::new(&session, "jobs/nightly").lock().await?;
+//! let lock = Lock::new(&session, "jobs/nightly").lock().await?;
 //! // This write is executed only while we hold the lock.
 //! client.txn().when(lock.is_owner()).then(kvorum_client::Put::new("jobs/last", "now")).await?;
 //! lock.unlock().await?;
@@ -18,6 +18,7 @@ pub mod election;
 mod entry;
 mod keeper;
 pub mod listing;
+pub mod lock;
 pub mod mirror;
 pub mod mutex;
 pub mod queue;

@@ -1,12 +1,12 @@
 //! Leader election: one of the candidates leads until it resigns or its session is lost (Go's `concurrency.Election`,
-//! with the same keys).
+//! whose candidates can take part).
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
 //! use kvorum_client::recipes::{election::Election, session::Session};
 //!
 //! let session = Session::new(&client, 10).await?;
-//! let election = Election::new(&client, "elections/scheduler");
+//! let election = Election::exclusive(&client, "elections/scheduler");
 //! let leadership = election.campaign(&session, "10.0.0.1:80").await?;
 //! assert_eq!(election.leader().await?.unwrap().value, "10.0.0.1:80");
 //! leadership.resign().await?;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::entry::Entry;
-use super::keeper::{Ending, Request};
+use super::keeper::Request;
 use super::session::{Session, SessionRef};
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -37,13 +37,23 @@ pub use observation::{Leaders, Observation};
 pub struct Election {
     client: Client,
     prefix: String,
+    /// Whether the campaigns of one session are one candidate.
+    is_shared: bool,
 }
 
 impl Election {
-    /// An election whose keys begin with `name` and a slash.
+    /// An election whose keys begin with `name` and a slash. Each campaign is a candidate of its own, so there is at most
+    /// one [`Leadership`] at a time, also among tasks that share a session.
+    #[must_use]
+    pub fn exclusive(client: &Client, name: &str) -> Self {
+        Self { is_shared: false, ..Self::new(client, name) }
+    }
+
+    /// The same election, but as in Go, a session is one candidate: if it leads, a second campaign with it succeeds at
+    /// once, and either [`Leadership`] resigns. New code should use [`Self::exclusive`].
     #[must_use]
     pub fn new(client: &Client, name: &str) -> Self {
-        Self { client: client.clone(), prefix: format!("{name}/") }
+        Self { client: client.clone(), prefix: format!("{name}/"), is_shared: true }
     }
 
     /// Runs for leadership and waits until elected, without a time limit. `value` is published as the leader's value.
@@ -66,7 +76,8 @@ impl Election {
 
     async fn run<'a>(&self, session: SessionRef<'a>, value: Bytes) -> Result<Leadership<'a>> {
         let prefix = &self.prefix;
-        let request = Request { prefix: prefix.clone(), is_shared: true, value: value.clone(), rivals: prefix.clone() };
+        let request =
+            Request { prefix: prefix.clone(), is_shared: self.is_shared, value: value.clone(), rivals: prefix.clone() };
         let mut leadership = Leadership { entry: Entry::join(session, &self.client, request).await? };
         if leadership.entry.created.existing.as_ref().is_some_and(|existing| existing.value != value) {
             leadership.proclaim(value).await?;
@@ -97,7 +108,7 @@ impl Election {
     /// use kvorum_client::recipes::{election::Election, session::Session};
     ///
     /// let session = Session::new(&client, 10).await?;
-    /// let election = Election::new(&client, "elections/scheduler");
+    /// let election = Election::exclusive(&client, "elections/scheduler");
     /// let mut leaders = election.leaders();
     /// assert!(leaders.next().await?.is_none());
     /// let leadership = election.campaign(&session, "10.0.0.1:80").await?;
@@ -156,13 +167,13 @@ impl Leadership<'_> {
     /// Resigns and waits for the answer.
     ///
     /// # Errors
-    /// The errors of a deletion, which is then retried in the background; the leadership ends with the session at the latest.
+    /// The errors of a deletion, which is then retried in the background; the leadership ends with the lease at the latest.
     pub async fn resign(self) -> Result<()> {
         self.entry.leave().await
     }
 
-    /// Keeps the leadership until the session ends, without this guard.
-    pub fn detach(mut self) {
-        self.entry.claim.ending = Ending::Detach(self.revision());
+    /// Keeps the leadership without this guard, until the session's lease ends or [the key](Self::key) is deleted.
+    pub fn detach(self) {
+        self.entry.detach();
     }
 }

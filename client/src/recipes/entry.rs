@@ -39,6 +39,11 @@ impl<'a> Entry<'a> {
         self.claim.end().await
     }
 
+    /// Leaves the key in the store, until its lease ends or somebody deletes it.
+    pub fn detach(self) {
+        self.session.keepers().detach(self.claim, self.created.revision);
+    }
+
     /// Waits until all older keys with this prefix are gone (`concurrency/key.go`), and takes the turn.
     pub async fn wait_for_turn(&mut self, rivals: &str) -> Result<()> {
         let older = Get::new(rivals).last_by(SortBy::CreateRevision).max_create_revision(self.created.revision - 1);

@@ -3,6 +3,7 @@
 //! call never removes the key of the next.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -33,11 +34,23 @@ const CALLS_PER_REQUEST: u32 = 3;
 /// The keepers of one session.
 pub struct Keepers {
     lease: LeaseId,
-    /// Distinguishes the keys of this session from all others, even from those of another session with its lease.
-    number: u64,
+    lease_owner: LeaseOwner,
+    /// The last part of a key that all calls of the session share.
+    shared_name: String,
+    /// Begins the last part of a key that belongs to one call. No other session has it, even with the same lease.
+    number: AtomicU64,
     senders: Arc<Senders>,
     life: Life,
     keys: OwnKeys,
+}
+
+/// Who revokes a session's lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseOwner {
+    /// The end of the session deletes whatever keys are left.
+    Session,
+    /// The lease outlives the session, so the keepers must finish their deletions after it.
+    Caller,
 }
 
 /// The queues of the keepers, by key including its namespace. Each claim sends two commands, which bounds a queue.
@@ -47,7 +60,7 @@ type Senders = Mutex<HashMap<Bytes, mpsc::UnboundedSender<Command>>>;
 pub struct Request {
     /// The beginning of the key.
     pub prefix: String,
-    /// Whether all calls of the session use one key, named after its lease. Otherwise each call has its own.
+    /// Whether all calls of the session use one key. Otherwise each call has its own.
     pub is_shared: bool,
     pub value: Bytes,
     /// The prefix of the keys that go first if they are older.
@@ -92,8 +105,22 @@ enum Command {
 }
 
 impl Keepers {
-    pub fn new(lease: LeaseId, life: Life, keys: OwnKeys) -> Self {
-        Self { lease, number: backoff::random(), senders: Arc::default(), life, keys }
+    pub fn new(lease: LeaseId, lease_owner: LeaseOwner, life: Life, keys: OwnKeys) -> Self {
+        let number = backoff::random();
+        let shared_name = match lease_owner {
+            // As in Go, so that a program that restarts with this lease finds its key.
+            LeaseOwner::Session => lease.to_string(),
+            // An earlier session on this lease may still be deleting its key, which must not be this session's.
+            LeaseOwner::Caller => format!("{number:020}"),
+        };
+        Self { lease, lease_owner, shared_name, number: number.into(), senders: Arc::default(), life, keys }
+    }
+
+    /// Ends a claim, and leaves its key in the store. `revision` is that of the key's creation.
+    pub fn detach(&self, mut claim: Claim, revision: i64) {
+        // A later call that got the same name would take the detached key for its own.
+        self.number.fetch_add(1, Ordering::Relaxed);
+        claim.ending = Ending::Detach(revision);
     }
 
     /// Creates a key with the session's lease, or finds the one that the session already has.
@@ -112,9 +139,9 @@ impl Keepers {
         let mut slot = 0;
         let (key, full_key) = loop {
             let key = if is_shared {
-                format!("{prefix}{}", self.lease)
+                format!("{prefix}{}", self.shared_name)
             } else {
-                format!("{prefix}{:020}{slot}", self.number)
+                format!("{prefix}{:020}{slot}", self.number.load(Ordering::Relaxed))
             };
             let full_key = client.kv().entered_key(key.as_bytes());
             if is_shared || senders.get(&full_key).is_none_or(|sender| sender.strong_count() == 1) {
@@ -130,7 +157,9 @@ impl Keepers {
                 client: client.clone(),
                 key: key.clone(),
                 full_key,
+                is_shared,
                 lease: self.lease,
+                lease_owner: self.lease_owner,
                 life: self.life.clone(),
                 keys: self.keys.clone(),
                 commands,
@@ -182,7 +211,9 @@ struct Keeper {
     key: String,
     /// With its namespace.
     full_key: Bytes,
+    is_shared: bool,
     lease: LeaseId,
+    lease_owner: LeaseOwner,
     life: Life,
     keys: OwnKeys,
     commands: mpsc::UnboundedReceiver<Command>,
@@ -220,13 +251,24 @@ impl Keeper {
                 biased;
                 command = self.commands.recv() => match command {
                     Some(command) => self.handle(command).await,
-                    None => return,
+                    None => return self.delete_strays_after_session().await,
                 },
                 stray = stray => match stray {
                     Some(revision) => self.delete(revision, None).await,
                     None => self.in_doubt_until = None,
                 },
             }
+        }
+    }
+
+    /// A creation that got no answer may still succeed after the session, if the lease lives on.
+    async fn delete_strays_after_session(&mut self) {
+        while self.lease_owner == LeaseOwner::Caller
+            && self.revision.is_none()
+            && let Some(deadline) = self.in_doubt_until
+            && let Some(revision) = find_stray(&self.client, &self.key, deadline).await
+        {
+            self.delete(revision, None).await;
         }
     }
 
@@ -248,6 +290,10 @@ impl Keeper {
                 self.claims -= 1;
                 if let Ending::Detach(revision) = ending {
                     self.detached = self.detached.max(Some(revision));
+                    // No later call uses this name, so the keeper may end, unless it would take the key for a stray.
+                    if !self.is_shared && self.in_doubt_until.is_none() {
+                        self.revision = None;
+                    }
                 }
                 let abandoned = self.revision.filter(|_| self.claims == 0 && self.revision != self.detached);
                 // An abandoned key is never older than a released one, which is gone if they differ.
@@ -281,7 +327,7 @@ impl Keeper {
     }
 
     /// Deletes the key if it was created at `revision`, so that a late request does no harm. Reports the first attempt,
-    /// and retries as long as the session exists.
+    /// and retries until the end of the session would delete the key anyway.
     async fn delete(&mut self, revision: i64, mut reply: Option<oneshot::Sender<Result<()>>>) {
         let mut backoff = self.client.connection().backoff();
         let txn = Txn::new().when(Compare::create_revision(&self.key).equals(revision)).then(Delete::new(&self.key));
@@ -290,10 +336,11 @@ impl Keeper {
             if let Some(reply) = reply.take() {
                 drop(reply.send(outcome.clone()));
             }
+            let is_revoked = self.lease_owner == LeaseOwner::Session && self.commands.is_closed();
             match outcome {
                 Ok(()) => break self.keys.record_release(&self.full_key, revision),
-                Err(error) if self.commands.is_closed() || !may_pass(&error) => {
-                    tracing::debug!(%error, "cannot delete the key of a lock or election; it is deleted when its session ends");
+                Err(error) if is_revoked || !may_pass(&error) => {
+                    tracing::debug!(%error, "cannot delete the key of a lock or election; it is deleted when its lease ends");
                     self.in_doubt_until = None;
                     break;
                 }

@@ -1,20 +1,16 @@
-//! A distributed lock, held by a session (Go's `concurrency.Mutex`, with the same keys). Waiting clients get the lock
-//! in order of arrival.
-//!
-//! The lock is advisory: a holder that was paused for longer than its session lasts may believe that it still holds the
-//! lock. If only the holder may write something, write it in a transaction with the condition [`MutexGuard::is_owner`].
-//! Pass [`MutexGuard::revision`] to other systems as a fencing token, and stop working when [`MutexGuard::lost`] completes.
+//! A distributed lock that a session holds as a whole (Go's `concurrency.Mutex`, with the same keys). It does not exclude
+//! tasks that share the session, so new code should use [`super::lock`], which also explains how to use a lock safely.
+//! The guard of all locks is here.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-//! use kvorum_client::Put;
 //! use kvorum_client::recipes::{mutex::Mutex, session::Session};
 //!
 //! let session = Session::new(&client, 10).await?;
-//! let lock = Mutex::new(&session, "locks/report").lock().await?;
-//! let outcome = client.txn().when(lock.is_owner()).then(Put::new("report", "done")).await?;
-//! assert!(outcome.succeeded, "the lock was lost");
-//! lock.unlock().await?;
+//! let mutex = Mutex::new(&session, "locks/report");
+//! let (first, second) = (mutex.lock().await?, mutex.lock().await?);
+//! assert_eq!(first.key(), second.key());
+//! second.unlock().await?;
 //! # Ok(()) }
 //! ```
 
@@ -32,7 +28,7 @@ use crate::response::ResponseHeader;
 
 /// A lock, identified by its name. A session has only one place in the queue: locking a second time with the same
 /// session succeeds at once, and either guard unlocks. To exclude tasks that share a session, use
-/// [`super::rwlock::RwLock::write`].
+/// [`super::lock::Lock`].
 ///
 /// As in Go, the lock `jobs` also waits for `jobs/nightly`, whose keys have its prefix: do not nest names.
 #[derive(Clone, Debug)]
@@ -66,7 +62,7 @@ impl<'a> Mutex<'a> {
     }
 
     /// Waits for the lock without a time limit. An error or dropping the future leaves the queue: a background task
-    /// deletes the key, also if its creation got no answer, and retries as long as the session exists. If a member
+    /// deletes the key, also if its creation got no answer, and retries as long as that can help. If a member
     /// fails, the request is repeated at another, for up to three times the timeout of a call.
     ///
     /// # Errors
@@ -81,12 +77,7 @@ impl<'a> Mutex<'a> {
     /// # Errors
     /// The errors of a transaction.
     pub async fn try_lock(&self) -> Result<Option<MutexGuard<'a>>> {
-        let mut entry = Entry::join(self.session.clone(), self.session.client(), self.request()).await?;
-        if !entry.created.is_first {
-            return entry.leave().await.map(|()| None);
-        }
-        entry.take_turn();
-        Ok(Some(MutexGuard { entry }))
+        MutexGuard::try_acquire(self.session.clone(), self.request()).await
     }
 
     fn request(&self) -> Request {
@@ -94,7 +85,7 @@ impl<'a> Mutex<'a> {
     }
 }
 
-/// A held [`Mutex`] or [`super::rwlock::RwLock`]. Dropping this unlocks it in the background.
+/// A held [`super::lock::Lock`], [`Mutex`] or [`super::rwlock::RwLock`]. Dropping this unlocks it in the background.
 #[derive(Debug)]
 #[must_use = "a lock is released when its guard is dropped"]
 pub struct MutexGuard<'a> {
@@ -107,6 +98,15 @@ impl<'a> MutexGuard<'a> {
         let mut entry = Entry::join(session.clone(), session.client(), request).await?;
         entry.wait_for_turn(&rivals).await?;
         Ok(Self { entry })
+    }
+
+    pub(super) async fn try_acquire(session: SessionRef<'a>, request: Request) -> Result<Option<Self>> {
+        let mut entry = Entry::join(session.clone(), session.client(), request).await?;
+        if !entry.created.is_first {
+            return entry.leave().await.map(|()| None);
+        }
+        entry.take_turn();
+        Ok(Some(Self { entry }))
     }
 
     /// The holder's key in the store.
@@ -145,9 +145,14 @@ impl<'a> MutexGuard<'a> {
     /// Unlocks and waits for the answer.
     ///
     /// # Errors
-    /// The errors of a deletion, which is then retried in the background; the lock is released when the session ends,
+    /// The errors of a deletion, which is then retried in the background; the lock is released when the lease ends,
     /// at the latest.
     pub async fn unlock(self) -> Result<()> {
         self.entry.leave().await
+    }
+
+    /// Keeps the lock without this guard, until the session's lease ends or [the key](Self::key) is deleted.
+    pub fn detach(self) {
+        self.entry.detach();
     }
 }

@@ -2,7 +2,7 @@
 //! `NAME/read/NUMBER` and `NAME/write/NUMBER`). Calls are served in order of arrival, so readers do not starve a writer.
 //!
 //! Each call has its own key, so tasks may share a session. For the same reason the lock is not reentrant: a holder that
-//! locks again can wait for itself. It is advisory, like the [`super::mutex`], and has the same guard.
+//! locks again can wait for itself. It is advisory, like [`super::lock`], and has the same guard.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {

@@ -17,7 +17,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::keeper::Keepers;
+use super::keeper::{Keepers, LeaseOwner};
 use crate::client::Client;
 use crate::debug::debug_fields;
 use crate::error::Result;
@@ -27,12 +27,13 @@ use crate::response::LeaseId;
 /// The default time of a session's lease in Go's `concurrency`, in seconds.
 pub const DEFAULT_TTL_SECONDS: i64 = 60;
 
-/// A lease that is kept alive and revoked when the session is closed or dropped.
+/// A lease that is kept alive, and revoked when the session is closed or dropped, unless it is [the caller's](Self::on_lease).
 #[must_use = "a session ends when it is dropped"]
 pub struct Session {
     client: Client,
     guard: LeaseGuard,
     keepers: Keepers,
+    lease_owner: LeaseOwner,
 }
 
 debug_fields!(Session: guard);
@@ -61,23 +62,54 @@ impl Session {
     /// # Errors
     /// The errors of granting a lease.
     pub async fn new(client: &Client, ttl_seconds: i64) -> Result<Self> {
-        Self::start(client, client.lease().hold(ttl_seconds)).await
+        Self::start(client, client.lease().hold(ttl_seconds), LeaseOwner::Session).await
     }
 
     /// Takes over an existing lease, for example from [`Self::orphan`] before a restart (Go's `WithLease`). Like any
     /// session, it revokes the lease when closed or dropped. Locking or campaigning finds the place that the lease has
-    /// in a mutex or election; its keys in read-write locks and double barriers stay until the lease ends.
+    /// in a [`Mutex`](super::mutex::Mutex) or [`Election::new`](super::election::Election::new). Its keys in other recipes
+    /// stay until the lease ends, and this session waits for them too.
     ///
     /// # Errors
     /// [`crate::EtcdError::LeaseNotFound`] if the lease has ended, and the errors common to all calls.
     pub async fn from_lease(client: &Client, lease: impl Into<LeaseId>) -> Result<Self> {
-        Self::start(client, client.lease().hold_existing(lease)).await
+        Self::start(client, client.lease().hold_existing(lease), LeaseOwner::Session).await
     }
 
-    async fn start(client: &Client, hold: Hold) -> Result<Self> {
-        let guard = hold.revoke_on_drop().await?;
-        let keepers = Keepers::new(guard.id(), guard.life().clone(), guard.keys().clone());
-        Ok(Self { client: client.clone(), guard, keepers })
+    /// Starts a session on a lease that the caller owns. The session renews the lease while it exists, and never revokes
+    /// it. Any number of sessions may use one lease, and their locks and elections exclude each other.
+    ///
+    /// A lock or leadership ends with its guard. To keep it after the guard and the session, detach it:
+    ///
+    /// ```no_run
+    /// # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use kvorum_client::recipes::{lock::Lock, session::Session};
+    ///
+    /// let lease = client.lease().grant(60).await?.id;
+    /// let session = Session::on_lease(&client, lease).await?;
+    /// let guard = Lock::new(&session, "locks/report").lock().await?;
+    /// let key = guard.key().to_owned();
+    /// guard.detach();
+    /// drop(session);
+    ///
+    /// // The lock is held until the lease ends, or its key is deleted.
+    /// assert_eq!(client.delete(key).await?.deleted, 1);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`crate::EtcdError::LeaseNotFound`] if the lease has ended, and the errors common to all calls.
+    pub async fn on_lease(client: &Client, lease: impl Into<LeaseId>) -> Result<Self> {
+        Self::start(client, client.lease().hold_existing(lease), LeaseOwner::Caller).await
+    }
+
+    async fn start(client: &Client, hold: Hold, lease_owner: LeaseOwner) -> Result<Self> {
+        let guard = match lease_owner {
+            LeaseOwner::Session => hold.revoke_on_drop().await?,
+            LeaseOwner::Caller => hold.await?,
+        };
+        let keepers = Keepers::new(guard.id(), lease_owner, guard.life().clone(), guard.keys().clone());
+        Ok(Self { client: client.clone(), guard, keepers, lease_owner })
     }
 
     pub(super) fn keepers(&self) -> &Keepers {
@@ -94,7 +126,7 @@ impl Session {
         &self.client
     }
 
-    /// The lease. Keys attached to it are deleted when the session ends.
+    /// The lease. Keys attached to it are deleted when it ends.
     #[must_use]
     pub fn lease(&self) -> LeaseId {
         self.guard.id()
@@ -111,12 +143,15 @@ impl Session {
         self.guard.is_lost()
     }
 
-    /// Ends the session and waits for the answer.
+    /// Ends the session, revokes its lease unless that is [the caller's](Self::on_lease), and waits for the answer.
     ///
     /// # Errors
     /// The errors of revoking a lease; the session has ended in any case.
     pub async fn close(self) -> Result<()> {
-        self.guard.revoke().await
+        match self.lease_owner {
+            LeaseOwner::Session => self.guard.revoke().await,
+            LeaseOwner::Caller => Ok(()),
+        }
     }
 
     /// Stops keeping the lease alive without revoking it (Go's `Orphan`), and returns its id.

@@ -1,6 +1,7 @@
 //! Sessions, locks, elections, transactional memory, mirrors.
 
 mod barriers;
+mod exclusion;
 mod go;
 mod kills;
 mod locks;

@@ -4,6 +4,7 @@ use std::pin::pin;
 
 use kvorum_client::recipes::barrier::DoubleBarrier;
 use kvorum_client::recipes::election::Election;
+use kvorum_client::recipes::lock::Lock;
 use kvorum_client::recipes::mutex::Mutex;
 use kvorum_client::recipes::rwlock::RwLock;
 use kvorum_client::recipes::session::Session;
@@ -29,6 +30,7 @@ tests_on!(crate::world::CURRENT_SERVERS =>
 
 #[derive(Clone, Copy, Debug)]
 pub enum Recipe {
+    Lock,
     Mutex,
     Read,
     Write,
@@ -36,12 +38,14 @@ pub enum Recipe {
     DoubleBarrier,
 }
 
-pub const RECIPES: [Recipe; 5] = [Recipe::Mutex, Recipe::Read, Recipe::Write, Recipe::Election, Recipe::DoubleBarrier];
+pub const RECIPES: [Recipe; 6] =
+    [Recipe::Lock, Recipe::Mutex, Recipe::Read, Recipe::Write, Recipe::Election, Recipe::DoubleBarrier];
 
 impl Recipe {
     /// Acquires and releases. A key `NAME/write/0` blocks all but the barrier.
     pub async fn pass(self, session: &Session, name: &str) -> Result<()> {
         match self {
+            Self::Lock => Lock::new(session, name).lock().await?.unlock().await,
             Self::Mutex => Mutex::new(session, name).lock().await?.unlock().await,
             Self::Read => RwLock::new(session, name).read().await?.unlock().await,
             Self::Write => RwLock::new(session, name).write().await?.unlock().await,
