@@ -24,15 +24,15 @@ const JITTER: f64 = 0.1;
 pub struct WatchedMembers(Mutex<BTreeMap<Arc<str>, Member>>);
 
 struct Member {
-    /// The header with the highest revision that the member has sent on a watch stream.
+    /// The header with the highest revision that the member has sent, on a watch stream or for a probe.
     header: ResponseHeader,
     key: Bytes,
     probe_at: Instant,
     streams: Vec<Weak<OnStall>>,
 }
 
-/// Tells the task of a stream that its member has stalled.
-pub type OnStall = dyn Fn() + Send + Sync;
+/// Tells the task of a stream that its member has stalled, and gives it the header with the member's last known revision.
+pub type OnStall = dyn Fn(ResponseHeader) + Send + Sync;
 
 /// What a probe needs to know about a member.
 pub struct Target {
@@ -67,7 +67,7 @@ impl WatchedMembers {
         member.streams.push(Arc::downgrade(on_stall));
     }
 
-    /// Records the header of an answer on a watch stream. A new revision makes the next probe unnecessary.
+    /// Records the header of an answer from a member. A new revision makes the next probe unnecessary.
     pub fn record_header(&self, endpoint: &str, header: ResponseHeader) {
         if let Some(member) = self.0.lock().get_mut(endpoint)
             && header.revision > member.header.revision
@@ -103,8 +103,9 @@ impl WatchedMembers {
         if members.get(&target.endpoint).is_none_or(|member| member.probe_at != target.probe_at) {
             return false;
         }
-        let streams = members.remove(&target.endpoint).into_iter().flat_map(|member| member.streams);
-        streams.filter_map(|stream| stream.upgrade()).for_each(|on_stall| on_stall());
+        if let Some(member) = members.remove(&target.endpoint) {
+            member.streams.iter().filter_map(Weak::upgrade).for_each(|on_stall| on_stall(member.header));
+        }
         true
     }
 }

@@ -32,6 +32,9 @@ pub struct Channel {
     pub endpoint: Option<Arc<str>>,
     pub probing: Option<Probing>,
     pub health: Health,
+    /// A revision that the member had applied seconds before it counted as stalled; 0 if unknown. It stands in for the answer
+    /// to the last progress request, which etcd omits while any watch of the stream is not synced.
+    pub member_revision: i64,
 }
 
 /// What is known about the member of a stream.
@@ -100,15 +103,14 @@ impl Channel {
     pub fn pass_on_progress(&self, served: &Served, entry: &mut Entry) {
         if self.progress.is_ordered() {
             entry.next_revision = entry.next_revision.max(served.reported_revision.max(served.final_revision) + 1);
-            return;
-        }
-        if served.reported_revision >= entry.next_revision {
+        } else if served.reported_revision >= entry.next_revision {
             // The consumer knows of progress through this revision, so it may have compacted there.
             entry.request.start_revision = entry.next_revision;
         }
+
         // A watch that reads history needs the member's disk, so it may lack events however long the stream was silent.
-        if served.is_synced && self.health == Health::Stalled {
-            entry.idle_through_revision = served.final_revision;
+        if served.is_synced && !served.is_pausing() && self.health == Health::Stalled {
+            entry.idle_through_revision = served.final_revision.max(self.member_revision);
         }
     }
 

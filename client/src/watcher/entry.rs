@@ -19,8 +19,8 @@ pub struct Entry {
     pub created: Option<oneshot::Sender<Result<ResponseHeader, WatchError>>>,
     /// The first revision not yet delivered to the consumer; 0 until the server has reported its current revision.
     pub next_revision: i64,
-    /// A stalled member had no events for the watch up to this revision. Older etcd's word is no proof, so the watch skips
-    /// these revisions only if they are compacted.
+    /// A stalled member had no events for the watch up to this revision. Only the silence of its stream shows that, so the watch
+    /// skips these revisions only if they are compacted.
     pub idle_through_revision: i64,
     /// The events of an answer that has not arrived completely.
     pub fragments: Vec<Event>,

@@ -41,6 +41,8 @@ pub struct Probing {
     endpoint: Arc<str>,
     /// The highest revision on this stream. Answers without a higher one take no lock.
     revision: i64,
+    /// The header that confirmed the stream's first watch.
+    first_header: ResponseHeader,
     _on_stall: Arc<OnStall>,
 }
 
@@ -55,7 +57,12 @@ impl Probing {
     ) -> Self {
         let monitor = shared_monitor(connection);
         monitor.members.add_stream(&endpoint, &readable(key), header, &on_stall);
-        Self { monitor, endpoint, revision: header.revision, _on_stall: on_stall }
+        Self { monitor, endpoint, revision: header.revision, first_header: header, _on_stall: on_stall }
+    }
+
+    /// Whether a header comes from the stream's member. Behind a proxy, one endpoint stands for several members.
+    pub fn is_from_member(&self, header: ResponseHeader) -> bool {
+        self.first_header.cluster_id != 0 && self.first_header.member_id == header.member_id
     }
 
     pub fn record_header(&mut self, header: ResponseHeader) {
@@ -104,13 +111,19 @@ async fn keep_probing(connection: Connection, members: Arc<WatchedMembers>) {
                 let pause = (PROBE_INTERVAL * check.probes).saturating_sub(began.elapsed());
                 members.postpone(&target.endpoint, pause.max(PROBE_INTERVAL));
             }
+            Verdict::Applies(header) => {
+                members.record_header(&target.endpoint, header);
+                members.postpone(&target.endpoint, PROBE_INTERVAL);
+            }
             Verdict::Refused => members.postpone(&target.endpoint, PAUSE_AFTER_REFUSAL),
         }
     }
 }
 
 enum Verdict {
-    /// The member applies entries, or no other is known to do better.
+    /// The member has answered the first probe, with this header.
+    Applies(ResponseHeader),
+    /// No other member is known to do better.
     Stay,
     Stalled,
     Refused,
@@ -119,6 +132,7 @@ enum Verdict {
 /// The outcome of one probe.
 enum Outcome {
     Answered {
+        header: ResponseHeader,
         took: Duration,
     },
     Missed,
@@ -146,7 +160,8 @@ impl Check<'_> {
 
         match self.probe(own, PROBE_TIMEOUT).await {
             Outcome::Missed => {}
-            Outcome::Answered { .. } | Outcome::Failed => return Verdict::Stay,
+            Outcome::Answered { header, .. } => return Verdict::Applies(header),
+            Outcome::Failed => return Verdict::Stay,
             Outcome::Refused => return Verdict::Refused,
         }
         let Some(other_took) = self.first_answer(&others).await else { return Verdict::Stay };
@@ -167,7 +182,7 @@ impl Check<'_> {
                 self.connection.budget().draw(Priority::Normal).await;
             }
             match self.probe(endpoint, PROBE_TIMEOUT).await {
-                Outcome::Answered { took } => return Some(took),
+                Outcome::Answered { took, .. } => return Some(took),
                 outcome => was_missed = matches!(outcome, Outcome::Missed),
             }
         }
@@ -186,7 +201,7 @@ impl Check<'_> {
 
         let outcome = match answer.map(RangeResponse::decode) {
             Ok(Ok(response)) if [0, response.header().cluster_id].contains(&self.target.cluster_id) => {
-                Outcome::Answered { took: began.elapsed().min(timeout) }
+                Outcome::Answered { header: response.header(), took: began.elapsed().min(timeout) }
             }
             Ok(_) => Outcome::Failed,
             Err(error) if error.is_overload() => Outcome::Missed,

@@ -45,8 +45,8 @@ pub enum Command {
     /// The consumer of a parked watch has read everything.
     Resume(u64),
     Progress,
-    /// The member of this stream applies nothing, and another one does.
-    Leave(StreamId),
+    /// The member of this stream applies nothing, and another one does. The header has the member's last known revision.
+    Leave(StreamId, ResponseHeader),
 }
 
 /// A number for a watch, unique within this process; the protocol's ids are valid only for one stream.
@@ -130,10 +130,13 @@ impl Owner for Task {
                 }
             }
             Command::Progress => self.channels.values_mut().for_each(Channel::request_progress),
-            Command::Leave(stream) => {
+            Command::Leave(stream, header) => {
                 // The answer lets idle watches resume from the member's revision. Their own may be long compacted.
                 if let Some(channel) = self.channels.get_mut(&stream) {
                     channel.request_progress();
+                    if channel.probing.as_ref().is_some_and(|probing| probing.is_from_member(header)) {
+                        channel.member_revision = header.revision;
+                    }
                     channel.health = Health::Leaving { until: Instant::now() + LEAVING_TIME };
                 }
             }

@@ -46,6 +46,21 @@ fn an_idle_watch_leaves_in_time_although_its_start_is_compacted() {
     });
 }
 
+/// etcd ignores a progress request while any watch of the stream catches up, or starts at a revision that the member lacks.
+#[test]
+fn an_idle_watch_outlasts_a_compaction_at_a_member_that_reports_no_progress() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        cluster.state().is_etcd_proxy = true;
+        let mut watch = cluster.client().watch("a").await.unwrap();
+        cluster.compact();
+        sleep(6 * SECOND).await;
+        stall_watched_member(&cluster).await;
+
+        timeout(DOCUMENTED_TIME, assert_delivers(&cluster, &mut watch, "a")).await.unwrap();
+    });
+}
+
 #[test]
 fn a_watch_ends_if_what_its_member_lacks_is_compacted() {
     for_each_seed(async || {

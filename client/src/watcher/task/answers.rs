@@ -44,7 +44,11 @@ impl Task {
         channel.served.insert(message.watch_id, Served::new(&creation, header.revision));
         if let Some(endpoint) = channel.endpoint.take() {
             let commands = self.commands.clone();
-            let leave = move || drop(commands.upgrade().map(|commands| commands.send(Command::Leave(origin.stream))));
+            let leave = move |header| {
+                if let Some(commands) = commands.upgrade() {
+                    drop(commands.send(Command::Leave(origin.stream, header)));
+                }
+            };
             channel.probing = Some(Probing::start(connection, endpoint, &entry.request.key, header, Arc::new(leave)));
         }
         self.waiting.remove(&number);

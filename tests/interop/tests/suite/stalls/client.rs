@@ -24,10 +24,12 @@ async fn a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(etcd: Result<Pat
     let guard = Mutex::new(&session, "held").lock().await.expect("the lock is free");
     let awaited = Mutex::new(&session, "awaited");
     let mut waits = std::pin::pin!(async { tokio::join!(awaited.lock(), guard.lost()) });
-    let watchers = || http::metric(&urls[FOLLOWER], "etcd_debugging_mvcc_watcher_total");
+    let metric = |name| http::metric(&urls[FOLLOWER], &format!("etcd_debugging_mvcc_{name}_total"));
+    // A watch that still reads history when the disk stalls keeps etcd from reporting progress.
+    let are_watches_synced = || metric("watcher") == Some(4.0) && metric("slow_watcher") == Some(0.0);
     tokio::select! {
         _ = &mut waits => panic!("nothing has happened to the locks"),
-        () = eventually(|| watchers() == Some(4.0)) => {}
+        () = eventually(are_watches_synced) => {}
     }
     client.connection().set_endpoints(urls.clone()).expect("valid endpoints");
 
