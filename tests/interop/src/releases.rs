@@ -6,6 +6,7 @@
 
 pub mod check;
 mod contents;
+pub mod overload;
 mod programs;
 mod store;
 

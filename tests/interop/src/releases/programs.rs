@@ -52,7 +52,8 @@ impl Release {
         Programs::in_folder(&built)
     }
 
-    fn build(&self, work: &Path) -> Result<(), String> {
+    /// Writes the sources of this release into a folder, with the current time.
+    pub(super) fn unpack(&self, folder: &Path) -> Result<(), String> {
         let commit = &self.commit;
         let mut git = Command::new(tools::program("git")?);
         let sources = git.current_dir(tools::workspace_root()).args(["archive", commit]).output().expect("git runs");
@@ -63,7 +64,15 @@ impl Release {
                 reason.trim()
             ));
         }
-        tar::Archive::new(&sources.stdout[..]).unpack(work).expect("the target folder is writable");
+
+        let mut archive = tar::Archive::new(&sources.stdout[..]);
+        archive.set_preserve_mtime(false);
+        archive.unpack(folder).expect("the target folder is writable");
+        Ok(())
+    }
+
+    fn build(&self, work: &Path) -> Result<(), String> {
+        self.unpack(work)?;
         copy_libraries(&tools::target_folder().join(PROFILE.1), &work.join("target").join(PROFILE.1))
             .expect("the target folder is writable");
         add_features_package(work).expect("the target folder is writable");
@@ -71,7 +80,7 @@ impl Release {
         build.current_dir(work).args(["build", "--workspace", "--example=features", "--profile", PROFILE.0]);
         build.args(PROGRAMS.map(|program| format!("--bin={program}")));
         build.env("CARGO_TARGET_DIR", work.join("target")).env("CARGO_BUILD_BUILD_DIR", work.join("target"));
-        build.env("CARGO_INCREMENTAL", "0").env("KVORUM_GIT_SHA", commit);
+        build.env("CARGO_INCREMENTAL", "0").env("KVORUM_GIT_SHA", &self.commit);
         tools::run(&mut build).expect("a release must build");
         Ok(())
     }

@@ -30,6 +30,7 @@ mod networks;
 mod settings;
 
 // Real clients.
+mod client_overload;
 mod console;
 mod etcdctl;
 mod kvorumctl;
