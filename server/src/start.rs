@@ -223,7 +223,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         last,
         folder_lock: opened.lock,
     })?;
-    running.start_history(opened.history)?;
+    running.start_history(opened.history.clone())?;
     running.start_compactions(config)?;
     running.start_archive()?;
     let open = running.start_workers(&workers, worker_count(config), reception.close())?;
@@ -234,6 +234,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         attributes: attributes(core.config.member_id, config, &urls.clients),
         initial_ticks: (config.cluster.initial_election_tick_advance, config.election_ticks()),
         misplaced_data: MisplacedDataCheck::new(&core, &bridge, opened.inquiry, is_first_run),
+        first_history: (is_alone && is_first_run).then_some(opened.history),
         bridge,
     };
     // A member that is alone serves at once, others when the cluster has a leader.

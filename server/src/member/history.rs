@@ -1,5 +1,5 @@
-//! Keeps what consensus knows about the member's history in its file, on a thread that nothing waits for but a stop and
-//! the installation of a database.
+//! Keeps what consensus knows about the member's history in its file, on a thread that nothing waits for but a stop,
+//! the installation of a database, and a lone member's first start.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};

@@ -13,6 +13,7 @@ use kvorum_store::{Downgrade, Member, Version};
 use crate::member::core::Core;
 use crate::member::corruption::{Checks, CoreView};
 use crate::member::diagnostics;
+use crate::member::history::HistoryKeeper;
 use crate::member::misplaced_data::MisplacedDataCheck;
 use crate::member::peer_bridge::PeerBridge;
 use crate::member::quota_recovery;
@@ -37,6 +38,9 @@ pub struct Housekeeping {
     pub initial_ticks: (bool, u64),
     pub bridge: Arc<PeerBridge>,
     pub misplaced_data: MisplacedDataCheck,
+    /// Set in a lone member's first run. It stores the record of its first election before it serves, so that it
+    /// knows after a crash that it has founded this cluster.
+    pub first_history: Option<HistoryKeeper>,
 }
 
 impl Housekeeping {
@@ -60,6 +64,9 @@ impl Housekeeping {
         let publish = async {
             if let Some(serve) = serve {
                 self.publish().await;
+                if let Some(history) = &self.first_history {
+                    history.save_now(&self.core);
+                }
                 if self.misplaced_data.wait_until_expected_here().await {
                     serve();
                 }

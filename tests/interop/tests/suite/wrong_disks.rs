@@ -165,8 +165,7 @@ fn a_cluster_of_its_own_stops_beside_the_real_one_of_another_id_also_after_a_res
         lose_disk(first);
         form_cluster(&mut [first]);
         first.restart().expect("nothing shows that the cluster exists");
-        put(first, "only here").await;
-        first.stop();
+        first.kill();
 
         second.launch().expect("it starts");
         assert_ends_beside_its_cluster(first).await;
