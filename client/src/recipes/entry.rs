@@ -75,6 +75,7 @@ impl<'a> Entry<'a> {
     pub async fn wait(&self, change: impl Future<Output = Result<()>>, revision: i64) -> Result<()> {
         let either = async {
             tokio::select! {
+                biased;
                 changed = change => changed,
                 deleted = next_deletion(&self.client, self.claim.key.as_bytes(), revision) => deleted,
             }
