@@ -13,6 +13,7 @@ use kvorum_client::naming::{self, Endpoint, Registration};
 use kvorum_client::recipes::barrier::{Barrier, DoubleBarrier, Participant};
 use kvorum_client::recipes::election::{Election, Leadership};
 use kvorum_client::recipes::listing::list_then_watch;
+use kvorum_client::recipes::lock::Lock;
 use kvorum_client::recipes::mirror::Mirror;
 use kvorum_client::recipes::mutex::{Mutex, MutexGuard};
 use kvorum_client::recipes::queue::{PriorityQueue, Queue};
@@ -265,6 +266,7 @@ fn recipe_calls(client: &Client) -> Calls<'_> {
     calls![
         "session::new" => Session::new(client, 60),
         "session::from_lease" => Session::from_lease(client, 7),
+        "session::on_lease" => Session::on_lease(client, 7),
         "recovery::new" => RecoveringSession::new(client, 60),
         "barrier::hold" => async { Barrier::new(client, "barrier").hold().await },
         "barrier::release" => async { Barrier::new(client, "barrier").release().await },
@@ -296,6 +298,8 @@ fn session_calls<'a>(
 ) -> Calls<'a> {
     calls![
         "session::close" => other.close(),
+        "lock::lock" => async { Lock::new(session, "exclusive").lock().await },
+        "lock::try_lock" => async { Lock::new(session, "try exclusive").try_lock().await },
         "mutex::lock" => async { Mutex::new(session, "lock").lock().await },
         "mutex::try_lock" => async { Mutex::new(session, "try").try_lock().await },
         "rwlock::read" => async { RwLock::new(session, "shared").read().await },
