@@ -1,10 +1,16 @@
-//! Lease expiry. Only the leader's timers count. They are kept in memory, extended when a member becomes the leader,
-//! and saved from time to time as checkpoints. Nothing here reads a clock.
+//! Lease expiry: one in-memory timer for each lease. Only the leader's timers run. Nothing here reads a clock.
 //!
-//! The rules are those of etcd's lessor (server/lease/lessor.go). An expired lease is proposed for revocation, and
-//! again after [`REVOKE_RETRY`] if it still exists. A renewal of an expired lease waits for the
-//! revocation, so an acknowledged renewal always counts. A checkpoint is due one interval after a lease with more time
-//! than that left was granted or checkpointed, or its member became the leader.
+//! The basic rules are those of etcd's lessor (`server/lease/lessor.go`):
+//!
+//! - A new leader restarts every timer, with the lease's TTL or its last checkpoint, plus one election timeout.
+//! - An expired lease is proposed for revocation, and again after [`REVOKE_RETRY`] if it still exists.
+//! - A renewal of an expired lease waits for the revocation, so a renewal is never acknowledged and then ignored.
+//! - A *checkpoint* saves a lease's remaining time in the log. It is due one interval after the grant, the last
+//!   checkpoint or the election, if the lease had more than one interval left at that event.
+//!
+//! In addition, a lease gets *credit* for the time during which renewals were stalled at the leader, and expires at its
+//! deadline plus that credit. The module `leases` of `kvorum-replica` explains credit, and the other rules that move an
+//! expiry, with a timeline.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +29,8 @@ pub const REVOKE_RETRY: Duration = Duration::from_secs(3);
 /// Default time between checkpoints of one lease.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The expected rate of revocations. After an election, leases that would exceed three quarters of it expire later.
+/// The expected rate of revocations. After an election, expiries are delayed so that at most three quarters of this
+/// number fall into one second.
 pub const REVOKES_PER_SECOND: usize = 1_000;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -31,23 +38,26 @@ const SECOND: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 struct Timer {
     ttl_seconds: i64,
-    /// From the last checkpoint; 0 when there is none.
+    /// The remaining time that the last checkpoint saved; 0 if the lease has no checkpoint.
     remaining_ttl_seconds: i64,
-    /// `None` while this member is not the leader.
+    /// When the lease expires, not counting its credit. `None` while this member is not the leader.
     deadline: Option<MemberTime>,
-    /// The timers' waits when the deadline was set, and the credit that the lease brought from the previous leader.
+    /// The value of `Waits::total` when the deadline was set. Only later stalls give this lease credit.
     waited_before: Duration,
+    /// The credit that the lease had at the previous leader.
     inherited_credit: Duration,
-    /// When the lease is checked next; later than the deadline while it has credit, or a revocation is in flight.
+    /// When `take_expired` next checks the lease. Later than the deadline while the lease has credit, or while its
+    /// revocation is in flight.
     due: Option<MemberTime>,
     checkpoint_due: Option<MemberTime>,
     /// The last term in which this member, as the leader, granted or renewed the lease.
     renewed_in_term: Option<Term>,
-    /// Its revocation was proposed, or is next.
+    /// The lease has expired: its revocation was proposed, or will be at the next check.
     is_expired: bool,
 }
 
-/// How long renewals were held up in all. A lease gets the part since its last renewal as credit: it ends that much later.
+/// The total time during which renewals were stalled at this member. The stall time since a lease's last renewal is
+/// that lease's credit, up to `credit_max`: the lease expires that much later.
 #[derive(Clone, Copy, Debug, Default)]
 struct Waits {
     total: Duration,
@@ -59,6 +69,7 @@ impl Timer {
         (self.inherited_credit + (waits.total - self.waited_before)).min(waits.credit_max)
     }
 
+    /// When the lease expires: its deadline plus its credit. `None` while the timers are stopped.
     fn end(&self, waits: Waits) -> Option<MemberTime> {
         Some(self.deadline? + self.credit(waits))
     }
@@ -71,7 +82,7 @@ impl Timer {
     }
 }
 
-/// What a leader passes on to its successor. The lease ends `credit` after `at`.
+/// The deadline of one lease, as a leader passes it to its successor. The lease expires at `at` plus `credit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deadline {
     pub id: i64,
@@ -82,12 +93,13 @@ pub struct Deadline {
 /// The outcome of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
-    /// A checkpoint must be cleared through the log before the renewal also counts at the next leader.
+    /// The timer was restarted. If `has_checkpoint` is set, a log entry must clear the checkpoint first; otherwise the
+    /// next leader would restart the lease with the checkpoint's shorter time.
     Renewed {
         ttl_seconds: i64,
         has_checkpoint: bool,
     },
-    /// The lease has expired and will be revoked: retry once that is applied.
+    /// The lease has expired and will be revoked. The caller retries once the revocation is applied.
     Expired,
     NotFound,
 }
@@ -96,11 +108,11 @@ pub enum Renewal {
 #[derive(Debug, Default)]
 pub struct LeaseTimers {
     timers: BTreeMap<i64, Timer>,
-    /// (due, id) of leases with a deadline.
+    /// The running timers as (`Timer::due`, lease id), earliest first.
     expiries: BTreeSet<(MemberTime, i64)>,
-    /// (due, id) of leases to be checkpointed.
+    /// The scheduled checkpoints as (`Timer::checkpoint_due`, lease id), earliest first.
     checkpoints: BTreeSet<(MemberTime, i64)>,
-    /// The term for whose leader the timers run; `None` while they are stopped.
+    /// The term in which this member leads and the timers run; `None` while they are stopped.
     term: Option<Term>,
     /// `None` if checkpoints are off.
     checkpoint_interval: Option<Duration>,
@@ -111,12 +123,13 @@ pub struct LeaseTimers {
 }
 
 impl LeaseTimers {
-    /// `None` turns checkpoints off (feature gate LeaseCheckpoint).
+    /// Creates stopped timers. An interval of `None` turns checkpoints off (feature gate `LeaseCheckpoint`).
     pub fn new(checkpoint_interval: Option<Duration>) -> Self {
         Self { checkpoint_interval, ..Self::default() }
     }
 
-    /// A lease was granted, or read from the backend at start (`remaining_ttl_seconds` as stored).
+    /// Adds the timer of a lease that was granted, or read from the backend at startup. `remaining_ttl_seconds` is the
+    /// lease's stored checkpoint, or 0.
     pub fn insert(&mut self, now: MemberTime, id: i64, ttl_seconds: i64, remaining_ttl_seconds: i64) {
         self.remove(id);
         let timer = Timer {
@@ -131,6 +144,7 @@ impl LeaseTimers {
             is_expired: false,
         };
         self.timers.insert(id, timer);
+
         if self.term.is_some() {
             let left = if remaining_ttl_seconds > 0 { remaining_ttl_seconds } else { ttl_seconds };
             self.set_deadline(id, now + duration_of(left));
@@ -138,7 +152,7 @@ impl LeaseTimers {
         }
     }
 
-    /// A lease was revoked.
+    /// Removes the timer of a revoked lease.
     pub fn remove(&mut self, id: i64) {
         if let Some(timer) = self.timers.remove(&id) {
             self.expiries.remove_due(timer.due, id);
@@ -146,7 +160,8 @@ impl LeaseTimers {
         }
     }
 
-    /// A checkpoint was applied. It counts at the next election, not for a running timer.
+    /// Records an applied checkpoint. The checkpoint takes effect at the next election; a running timer keeps its
+    /// deadline.
     pub fn checkpoint(&mut self, now: MemberTime, id: i64, remaining_ttl_seconds: i64) {
         let Some(timer) = self.timers.get_mut(&id) else { return };
         timer.remaining_ttl_seconds = remaining_ttl_seconds;
@@ -155,17 +170,19 @@ impl LeaseTimers {
         }
     }
 
-    /// Whether the timers run for the leader of this term. Those of an earlier term lack renewals at other leaders.
+    /// Whether the timers run for `term`. Timers that still run for an earlier term must not be used: they miss the
+    /// renewals that other leaders have handled since.
     pub fn run_in(&self, term: Term) -> bool {
         self.term == Some(term)
     }
 
-    /// This member became the leader of `term`: every lease gets its remaining time again, plus an election timeout.
-    /// Further calls in the same term change nothing.
+    /// Starts the timers because this member became the leader of `term`. Every lease gets its TTL, or the time in its
+    /// checkpoint, plus an election timeout. Further calls in the same term change nothing.
     pub fn promote(&mut self, term: Term, now: MemberTime, election_timeout: Duration) {
         if self.term.replace(term) == Some(term) {
             return;
         }
+
         self.waits.credit_max = LEASE_CREDIT_ELECTION_TIMEOUTS_MAX * election_timeout;
         let interval = self.checkpoint_interval;
         for timer in self.timers.values_mut() {
@@ -177,18 +194,21 @@ impl LeaseTimers {
             timer.checkpoint_due = interval.filter(|interval| left > *interval).map(|interval| now + interval);
         }
         self.rebuild_due_sets();
+
         if self.timers.len() >= REVOKES_PER_SECOND {
             self.spread_out(now, election_timeout);
             self.rebuild_due_sets();
         }
     }
 
-    /// Renewals were held up for `time`, which counts against no lease, up to [`LEASE_CREDIT_ELECTION_TIMEOUTS_MAX`].
+    /// Records that renewals were stalled for `time`. Every lease gets that time as credit, up to
+    /// [`LEASE_CREDIT_ELECTION_TIMEOUTS_MAX`] election timeouts since its last renewal.
     pub fn add_wait(&mut self, time: Duration) {
         self.waits.total += time;
     }
 
-    /// Running timers take the deadlines that the previous leader had for them, unless they were restarted since.
+    /// Applies the previous leader's deadlines and credit to the running timers. A deadline only moves earlier. Leases
+    /// that have expired, or were granted or renewed in this term, are left alone.
     pub fn shorten(&mut self, deadlines: &[Deadline]) {
         for Deadline { id, at, credit } in deadlines {
             if let Some(timer) = self.timers.get_mut(id)
@@ -202,35 +222,40 @@ impl LeaseTimers {
         self.rebuild_due_sets();
     }
 
-    /// The deadlines at the end of `term`. `inherited` are those of the previous leader, if the timers do not have them yet.
+    /// The deadlines to pass to the successor when this member's `term` as the leader ends. `inherited` holds the
+    /// previous leader's deadlines if they were not applied to the timers yet.
     pub fn final_deadlines(&mut self, term: Term, mut inherited: Vec<Deadline>) -> Vec<Deadline> {
         if !self.run_in(term) {
             inherited
                 .retain(|lease| self.timers.get(&lease.id).is_none_or(|timer| timer.renewed_in_term != Some(term)));
             return inherited;
         }
+
         if !inherited.is_empty() {
             self.shorten(&inherited);
         }
+
         let deadline = |(id, timer): (&i64, &Timer)| {
             Some(Deadline { id: *id, at: timer.deadline?, credit: timer.credit(self.waits) })
         };
         self.timers.iter().filter_map(deadline).collect()
     }
 
-    /// Rebuilds both sets of due times from all timers. In bulk, because the new leader's first heartbeats wait for it.
+    /// Rebuilds `expiries` and `checkpoints` from all timers. Building in bulk is faster than single updates, and a new
+    /// leader's first heartbeats wait for this work.
     fn rebuild_due_sets(&mut self) {
         self.expiries = due_times(&self.timers, |timer| timer.due);
         self.checkpoints = due_times(&self.timers, |timer| timer.checkpoint_due);
     }
 
-    /// This member is not the leader, so its timers stop. Followers call this in every turn: repeated calls cost
-    /// nothing.
+    /// Stops the timers because this member is not the leader. A call on stopped timers returns at once, so a follower
+    /// may repeat it freely.
     pub fn demote(&mut self) {
         // Timers run only from a promotion to the next demotion.
         if self.term.take().is_none() {
             return;
         }
+
         self.expiries.clear();
         self.checkpoints.clear();
         for timer in self.timers.values_mut() {
@@ -244,18 +269,22 @@ impl LeaseTimers {
         }
     }
 
-    /// Renews a lease as the leader of `term`: its full TTL starts again, unless its deadline is `expired_until` or earlier.
-    /// If the timers do not run in that term yet, it starts when they do.
+    /// Renews a lease as the leader of `term`, which restarts its full TTL.
+    ///
+    /// A lease whose deadline plus credit is at or before `expired_until` has expired and is not renewed. If the timers
+    /// do not run in `term` yet, the full TTL starts when they do.
     pub fn renew(&mut self, term: Term, now: MemberTime, expired_until: MemberTime, id: i64) -> Renewal {
         let Some(timer) = self.timers.get_mut(&id) else { return Renewal::NotFound };
         let ttl_seconds = timer.ttl_seconds;
         let renewed = Renewal::Renewed { ttl_seconds, has_checkpoint: timer.remaining_ttl_seconds > 0 };
+
         if self.term != Some(term) {
             timer.renewed_in_term = Some(term);
             return renewed;
         }
+
         if !timer.is_expired && timer.end(self.waits).is_some_and(|end| end <= expired_until) {
-            // It is revoked first, because its holder waits for the answer.
+            // Move the lease to the front of the expiry queue, because its holder waits for the revocation.
             timer.is_expired = true;
             self.expiries.remove_due(timer.due.replace(MemberTime::START), id);
             self.expiries.insert((MemberTime::START, id));
@@ -263,27 +292,33 @@ impl LeaseTimers {
         if timer.is_expired {
             return Renewal::Expired;
         }
+
         timer.renewed_in_term = Some(term);
         self.set_deadline(id, now + duration_of(ttl_seconds));
         renewed
     }
 
-    /// The granted TTL and the seconds left, rounded down. Clients take less than 0 for a lease that is gone, but one that has
-    /// expired here is that only once its revocation is committed.
+    /// The granted TTL and the seconds left, rounded down; `None` if the lease has no timer.
+    ///
+    /// The seconds left are never negative. Clients read a negative value as "the lease is gone", but an expired lease
+    /// is gone only once its revocation is committed.
     pub fn time_to_live(&self, now: MemberTime, id: i64) -> Option<(i64, i64)> {
         let timer = self.timers.get(&id)?;
         Some((timer.ttl_seconds, timer.end(self.waits).map_or(timer.ttl_seconds, |end| whole_seconds(end - now))))
     }
 
-    /// Expired leases to propose for revocation now: a bounded number, the longest overdue first.
+    /// Takes the expired leases whose revocation must be proposed, the longest overdue first and at most
+    /// `LEASE_EXPIRIES_PER_CHECK_MAX` of them.
     pub fn take_expired(&mut self, now: MemberTime) -> Vec<i64> {
         let mut expired = Vec::new();
         while let Some(&(due, id)) = self.expiries.first() {
             if due > now || expired.len() == LEASE_EXPIRIES_PER_CHECK_MAX {
                 break;
             }
+
             self.expiries.pop_first();
             let timer = self.timers.get_mut(&id).expect("an expiry belongs to a timer");
+            // A lease with credit left is checked again when the credit ends, an expired lease after `REVOKE_RETRY`.
             let later_end = timer.end(self.waits).filter(|end| *end > now && !timer.is_expired);
             let again = later_end.unwrap_or(now + REVOKE_RETRY);
             self.expiries.insert((again, id));
@@ -296,13 +331,14 @@ impl LeaseTimers {
         expired
     }
 
-    /// Checkpoints to propose now: a bounded number.
+    /// Takes the checkpoints that are due, at most `LEASE_CHECKPOINTS_PER_PROPOSAL_MAX` of them.
     pub fn take_checkpoints(&mut self, now: MemberTime) -> Vec<LeaseCheckpoint> {
         let mut checkpoints = Vec::new();
         while let Some(&(due, id)) = self.checkpoints.first() {
             if due > now || checkpoints.len() == LEASE_CHECKPOINTS_PER_PROPOSAL_MAX {
                 break;
             }
+
             self.checkpoints.pop_first();
             let timer = self.timers.get_mut(&id).expect("a checkpoint belongs to a timer");
             timer.checkpoint_due = None;
@@ -315,7 +351,7 @@ impl LeaseTimers {
         checkpoints
     }
 
-    /// When `take_expired` or `take_checkpoints` may next have something.
+    /// The earliest time at which `take_expired` or `take_checkpoints` may return something.
     pub fn next_due(&self) -> Option<MemberTime> {
         let expiry = self.expiries.first().map(|&(due, _)| due);
         let checkpoint = self.checkpoints.first().map(|&(due, _)| due);
@@ -343,14 +379,16 @@ impl LeaseTimers {
         }
     }
 
-    /// Spreads out expiries after an election, when many leases may expire in the same second. Leases beyond three
-    /// quarters of [`REVOKES_PER_SECOND`] expire later, once there is room; none expires earlier than before. The
-    /// caller must rebuild the sets of due times afterwards.
+    /// Spreads out expiries after an election, when many leases would expire in the same second.
+    ///
+    /// At most three quarters of [`REVOKES_PER_SECOND`] stay in each second. The other leases move to a later second
+    /// with room, plus `extension`. No deadline moves earlier. The caller must call `rebuild_due_sets` afterwards.
     fn spread_out(&mut self, now: MemberTime, extension: Duration) {
         let per_second = REVOKES_PER_SECOND * 3 / 4;
         let due: Vec<(MemberTime, i64)> = self.expiries.iter().copied().collect();
         let mut window_start = due.first().map_or(now, |&(deadline, _)| deadline);
         let mut window_count = 0;
+
         for (deadline, id) in due {
             let slot = window_start.max(deadline);
             if slot >= window_start + SECOND {
@@ -361,6 +399,7 @@ impl LeaseTimers {
                 window_start += SECOND;
                 window_count = 0;
             }
+
             window_count += 1;
             let target = window_start.max(deadline);
             if target > deadline {

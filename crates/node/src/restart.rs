@@ -1,6 +1,16 @@
-//! Recovery: combines a member's log and backend into the state that raft starts from. The server, its check,
-//! the simulator and the tools all decide here which entries count.
-//! If log and backend do not belong together, that is an error, never a guess.
+//! Recovery at startup: combines a member's write-ahead log and its backend into the state that raft starts from.
+//!
+//! The server, `kvorum --check`, the simulator and the tools all decide here which log entries are valid. If log and
+//! backend do not belong together, recovery fails instead of guessing.
+//!
+//! The steps, in order:
+//!
+//! 1. `RecoveredLog::reset_to_backend`, only if the backend was received from the leader.
+//! 2. `RecoveredLog::continue_backend` checks that the log belongs to the backend, and covers its applied index.
+//! 3. `restart` decides between a bootstrap and a normal restart.
+//!
+//! The *bootstrap* is the first entries of a new or restored cluster: one entry of term 1 for each initial member. A
+//! `Restored` value describes any opened backend (applied position and members), not only the result of a restore.
 
 use std::sync::Arc;
 
@@ -51,18 +61,20 @@ pub enum RecoveryError {
 #[derive(Clone, Default)]
 pub struct RecoveredLog {
     pub hard_state: HardState,
-    /// The snapshot that the log was opened at; the default without one.
+    /// The position of the snapshot after which the log was read; index and term are 0 if there is no snapshot.
     pub snapshot: Position,
-    /// The configuration at that snapshot; after [`Self::match_backend`], the one in the backend.
+    /// The voters and learners at `snapshot`. [`Self::match_backend`] replaces them by those in the backend.
     pub conf_state: raftpb::ConfState,
     /// The entries after the snapshot.
     pub entries: Vec<raftpb::Entry>,
 }
 
 impl RecoveredLog {
-    /// To be called if the backend was received from the leader. If the log does not know of that yet, this resets the
-    /// log to begin right after the backend's last entry. Returns the position and hard state that must then be written
-    /// to the log before anything else.
+    /// Resets the log to begin right after the backend's last entry, if the backend was received from the leader and
+    /// the log has not recorded that yet. Call this only for a received backend.
+    ///
+    /// Returns the snapshot position and hard state that the caller must write to the log before anything else, or
+    /// `None` if the log needs no reset.
     pub fn reset_to_backend(
         &mut self,
         restored: &Restored,
@@ -72,8 +84,10 @@ impl RecoveredLog {
         if self.term_at(index) == Some(term) || index < self.snapshot.index {
             return Ok(None);
         }
+
         let json = restored.conf_state.as_deref().ok_or(RecoveryError::NoMembers)?;
         let conf_state = conf_state::of_database(json, &restored.membership).map_err(RecoveryError::Members)?;
+
         self.snapshot = Position { index, term };
         self.conf_state = conf_state.clone();
         self.entries.clear();
@@ -82,10 +96,12 @@ impl RecoveredLog {
         Ok(Some((SnapshotPosition { index, term, conf_state }, self.hard_state)))
     }
 
-    /// Checks that the log of the member `owner` belongs to the backend, and makes it continue there.
+    /// Checks that the log of the member `owner` belongs to the backend, and makes the log continue from the backend's
+    /// applied index.
     ///
-    /// A backend is older than the log's snapshot if its disk lost synced writes, or if a copy was put back. Only then
-    /// `read_since` is called, for all snapshots and the entries from the backend's position on.
+    /// A backend is older than the log's snapshot if its disk lost synced writes, or if an old copy was put back. Only
+    /// then is `read_since` called. It must return all snapshots in the log, and the entries from the backend's
+    /// position on.
     pub fn continue_backend<E: std::error::Error + Send + Sync + 'static>(
         &mut self,
         owner: MemberId,
@@ -94,6 +110,7 @@ impl RecoveredLog {
     ) -> Result<(), RecoveryError> {
         let in_snapshot = self.conf_state.voters.iter().chain(&self.conf_state.learners);
         let mut logged: Vec<MemberId> = in_snapshot.copied().map(MemberId).chain([owner]).collect();
+
         let applied = restored.consistent_index;
         let mut is_recorded = applied == self.snapshot.index;
         if applied < self.snapshot.index {
@@ -101,17 +118,22 @@ impl RecoveredLog {
             is_recorded = snapshots.iter().any(|at| at.index == applied);
             self.rewind(applied, &snapshots, entries);
         }
-        // The owner alone proves nothing: a member that joins applies the entries before its own addition.
+
+        // Log and backend must have a member in common. Looking for the owner alone is not enough: a joining member
+        // applies earlier entries before the entry that adds it.
         logged.extend(self.changes_after(LogIndex(0)).map(|change| change.id()));
         let stored = &restored.membership;
         let is_stored = |id| stored.members.contains_key(id) || stored.removed.contains(id);
         if !stored.members.is_empty() && !logged.iter().any(is_stored) {
             return Err(RecoveryError::OtherCluster);
         }
-        // No entry of the bootstrap gives a backend such data. A restore does, and records a snapshot in the log that it makes.
+
+        // A backend with client data at a bootstrap position was restored. A restore also records a snapshot at that
+        // position in its new log, so a log without that snapshot is from before the restore.
         if restored.has_client_data && self.ends_in_bootstrap(restored) && !is_recorded {
             return Err(RecoveryError::BeforeRestore);
         }
+
         self.match_backend(restored)
     }
 
@@ -127,58 +149,68 @@ impl RecoveredLog {
         self.hard_state.term > BOOTSTRAP_TERM
     }
 
-    /// Whether the backend has only what a bootstrap or a restore gave it. Its position then fits the log of any such beginning.
+    /// Whether the backend's last applied entry is a bootstrap entry, as in a cluster that was just founded or
+    /// restored. Such a position matches the log of any new cluster, so it does not prove that this log belongs to the
+    /// backend.
     pub fn ends_in_bootstrap(&self, restored: &Restored) -> bool {
         self.term_at(restored.consistent_index) == Some(BOOTSTRAP_TERM)
     }
 
-    /// Lets the log begin after `applied`, if the entries lead from there to its snapshot.
+    /// Moves the log's beginning back to `applied`, so that an outdated backend can catch up by replaying `entries`.
+    /// Changes nothing if the entries do not lead from `applied` to the log's snapshot.
     fn rewind(&mut self, applied: LogIndex, snapshots: &[Position], mut entries: Vec<raftpb::Entry>) {
         let term_of = |index: LogIndex| entries.iter().find(|entry| entry.index() == index.0).map(|at| Term(at.term()));
-        // What a restore or a leader has put into a database is in no entry. A restore records its snapshot in the term
-        // of the bootstrap; a leader sends one only if the log lacks its last entry.
+
+        // No entry can replay the data that came with a restore or with a database from the leader, so the log cannot
+        // be rewound past their snapshots. A restore's snapshot has the bootstrap term. A leader's snapshot has no
+        // matching entry in this log.
         let is_reached = |at: &Position| at.term > BOOTSTRAP_TERM && term_of(at.index) == Some(at.term);
         let is_complete = snapshots.iter().chain([&self.snapshot]).filter(|at| at.index > applied).all(is_reached);
         let recorded = snapshots.iter().rfind(|at| at.index == applied).map(|at| at.term);
         let Some(term) = recorded.or_else(|| term_of(applied)).filter(|_| is_complete) else { return };
+
         entries.retain(|entry| (applied.0 + 1..=self.snapshot.index.0).contains(&entry.index()));
         self.drop_replaced_entries();
         entries.append(&mut self.entries);
-        // The members are those of the backend; an empty one gets them from the entries.
+        // `match_backend` takes the members from the backend. An empty backend gets them by replaying the entries.
         let conf_state = raftpb::ConfState::default();
         *self = Self { hard_state: self.hard_state, snapshot: Position { index: applied, term }, conf_state, entries };
     }
 
-    /// Entries with an older term than the snapshot were in the log before the snapshot replaced it.
+    /// Drops the leftovers of a log that a snapshot has replaced: everything from the first entry whose term is older
+    /// than the snapshot's.
     fn drop_replaced_entries(&mut self) {
         if let Some(stale) = self.entries.iter().position(|entry| Term(entry.term()) < self.snapshot.term) {
             self.entries.truncate(stale);
         }
     }
 
-    /// Makes the log continue the backend: drops entries that a snapshot replaced, and takes the configuration from the
-    /// backend. Idempotent.
+    /// Makes the log continue from the backend: drops the entries that a snapshot replaced, and takes the voters and
+    /// learners from the backend. Fails if the log lacks the backend's position. Idempotent.
     pub fn match_backend(&mut self, restored: &Restored) -> Result<(), RecoveryError> {
         self.drop_replaced_entries();
+
         let first = self.snapshot.index;
         let last = self.last_index();
         let applied = restored.consistent_index;
         if applied > last || applied < first {
             return Err(RecoveryError::Mismatch { applied, first, last });
         }
-        // etcd before 3.5 stored no term.
+
+        // A term of 0 in the database matches any log, because etcd before 3.5 stored no term.
         let in_database = restored.consistent_term;
         if let Some(in_log) = self.term_at(applied).filter(|term| ![*term, Term(0)].contains(&in_database)) {
             return Err(RecoveryError::OtherTerm { index: applied, in_database, in_log });
         }
+
         if let Some(json) = &restored.conf_state {
             self.conf_state = conf_state::of_database(json, &restored.membership).map_err(RecoveryError::Members)?;
         }
         Ok(())
     }
 
-    /// The entries after `applied` that are committed, or that the member `owner` will commit at its next start. The log
-    /// must continue the backend.
+    /// The entries after `applied` that are committed, or that the member `owner` will commit at its next start. The
+    /// log must have been matched with the backend first.
     pub fn into_committed(self, owner: MemberId, applied: LogIndex) -> Vec<raftpb::Entry> {
         let mut members = self.conf_state;
         let is_committed = |entry: &raftpb::Entry| {
@@ -192,7 +224,7 @@ impl RecoveredLog {
         self.entries.into_iter().skip_while(|entry| entry.index() <= applied.0).take_while(is_committed).collect()
     }
 
-    /// The readable changes of the membership in the entries after `index`.
+    /// The membership changes in the entries after `index`. Changes that cannot be decoded are skipped.
     pub fn changes_after(&self, index: LogIndex) -> impl Iterator<Item = MemberChange> {
         let entries = self.entries.iter().filter(move |entry| entry.index() > index.0);
         entries.filter_map(|entry| MemberChange::from_conf_change(&conf_change(entry)?).ok())
@@ -215,7 +247,8 @@ fn conf_change(entry: &raftpb::Entry) -> Option<ConfChange> {
     (entry.r#type() == EntryType::EntryConfChange).then(|| ConfChange::decode(entry.data()).ok())?
 }
 
-/// What this module needs to know of a backend, for callers that do not open the store, which reads all keys.
+/// Reads what recovery needs from a backend: its applied position, its members, and whether it has client data. For
+/// callers that avoid opening the store, which would read all keys.
 pub fn read_position(backend: &dyn Backend) -> Result<Restored, OpenError> {
     let mut restored = Restored::default();
     let mut membership = Ok(Default::default());
@@ -231,15 +264,18 @@ pub fn read_position(backend: &dyn Backend) -> Result<Restored, OpenError> {
         membership = membership_of(transaction);
         Ok(())
     })?;
+
     Ok(Restored { membership: Arc::new(membership?), has_client_data: has_client_data(backend)?, ..restored })
 }
 
-/// Decides how a member with this log and backend starts.
+/// Decides whether a member with this log and backend bootstraps a new cluster or restarts.
 ///
-/// `founders` returns the members of the new cluster that this one is configured to found, or none if it joins. It is
-/// asked only if the log holds no more than a part of the bootstrap. That is written as one batch before anything else, so
-/// nothing was acknowledged, and the part is overwritten. Every other start keeps the term and the vote, also that of a
-/// member that has joined and has no entry yet.
+/// `founders` returns the initial members of the cluster that this member is configured to found, or an empty list if
+/// the member joins. It is called only if the log is empty or holds an incomplete bootstrap. An incomplete bootstrap is
+/// safe to overwrite: the bootstrap is written as one batch before anything else, so nothing was acknowledged.
+///
+/// Every start other than a bootstrap keeps the term and the vote, even in a member that has joined and has no entry
+/// yet.
 pub fn restart<E: From<RecoveryError>>(
     mut log: RecoveredLog,
     restored: &Restored,
@@ -248,6 +284,7 @@ pub fn restart<E: From<RecoveryError>>(
     log.match_backend(restored)?;
     let RecoveredLog { hard_state, snapshot, conf_state, mut entries } = log;
     let applied = restored.consistent_index;
+
     if applied == LogIndex(0)
         && snapshot.index == LogIndex(0)
         && hard_state.commit == LogIndex(0)
@@ -259,6 +296,7 @@ pub fn restart<E: From<RecoveryError>>(
         }
         entries.clear();
     }
+
     let entries =
         entries.into_iter().map(LogEntry::from_message).collect::<Result<_, _>>().map_err(RecoveryError::Entry)?;
     Ok(Start::Restart { hard_state, conf_state, snapshot, entries, applied })

@@ -1,14 +1,16 @@
-//! What a member makes durable, and in which order. Each step is a value that returns the next one, so no step can be
-//! skipped, repeated or taken too early. The server takes the steps on its threads; the simulator takes the same ones
-//! as events, with delays and crashes in between.
+//! What a member makes durable, and in which order.
 //!
-//! - Raft's writes, [`Write`]: a database from the leader goes through [`Install`], [`SaveFile`] and [`Record`];
-//!   entries and hard state go through [`Append`], [`Appended`] and [`Synced`], which is passed to
-//!   [`Raft::handle_synced`].
-//! - Applied entries, [`Commit`]: this becomes [`Committed`]. From time to time [`SaveFile`], [`Record`] and [`Purge`]
-//!   follow, which shorten the log.
-//! - When writes pause: [`record_applied`].
-//! - At startup, before raft: [`record_received`].
+//! Each step is a value whose method performs the step and returns the next one, so no step can be skipped, repeated or
+//! taken too early. The server runs the steps on its threads. The simulator runs the same steps as events, with delays
+//! and crashes in between.
+//!
+//! - Raft's output is a [`Write`]. Entries and hard state go through [`Append`], [`Appended`] and [`Synced`], which is
+//!   passed to [`Raft::handle_synced`]. A database from the leader first goes through [`Install`], [`SaveFile`] and
+//!   [`Record`].
+//! - Applied entries reach the backend through [`Commit`] and [`Committed`]. From time to time [`SaveFile`], [`Record`]
+//!   and [`Purge`] follow, which take a snapshot and shorten the log.
+//! - When writes pause, [`record_applied`] updates the commit index in the log.
+//! - At startup, before raft runs, [`record_received`] completes an installation that a crash interrupted.
 //!
 //! [`Raft::handle_synced`]: crate::Raft::handle_synced
 
@@ -30,7 +32,7 @@ use crate::limits::LAGGING_LOG_BYTES_MIN;
 #[derive(Debug)]
 #[must_use = "raft waits until it is durable"]
 pub enum Write {
-    /// First, a database from the leader must replace the store and the log.
+    /// A database from the leader must replace the store and the log before any entries are appended.
     Install(Install),
     Append(Append),
 }
@@ -40,7 +42,8 @@ impl Write {
         if persist.snapshot.is_some() { Self::Install(Install(persist)) } else { Self::Append(Append(persist)) }
     }
 
-    /// Takes over the following write if it continues this one, so that one system call serves both. Otherwise returns it.
+    /// Merges `next` into this write if its entries directly follow in the same term, so that one system call writes
+    /// both. Returns `next` if it cannot be merged.
     pub(crate) fn absorb(&mut self, mut next: Persist) -> Option<Persist> {
         let Self::Append(Append(own)) = self else { return Some(next) };
         let ends = own.entries.last().zip(next.entries.first());
@@ -48,6 +51,7 @@ impl Write {
         if !continues || next.snapshot.is_some() {
             return Some(next);
         }
+
         own.number = next.number;
         own.entries.append(&mut next.entries);
         own.hard_state = next.hard_state.or(own.hard_state);
@@ -62,8 +66,10 @@ impl Write {
     }
 }
 
-/// Raft accepted a received database. It must be installed in the store, with a mark that the log does not know of it
-/// yet. Then [`Machine::note_installed`](crate::Machine::note_installed) returns the next step.
+/// The step that installs a database which raft has accepted from the leader.
+///
+/// The host replaces the store, and marks the database as received but not yet recorded in the log. Then
+/// [`Machine::note_installed`](crate::Machine::note_installed) returns the next step.
 #[derive(Debug)]
 #[must_use = "raft waits until it is durable"]
 pub struct Install(Persist);
@@ -84,23 +90,26 @@ impl Install {
 pub struct Append(Persist);
 
 impl Append {
-    /// The last hard state, at a clean shutdown. Raft does not wait for it.
+    /// The write of the final hard state at a clean shutdown. Raft does not wait for this write.
     pub(crate) fn last(hard_state: HardState) -> Self {
         Self(Persist { number: 0, snapshot: None, entries: Vec::new(), hard_state: Some(hard_state) })
     }
 
     pub fn append(self, log: &mut Wal) -> Result<Appended, DiskError> {
         let Self(Persist { number, snapshot, entries, hard_state }) = self;
-        // While this write waited, the log may have recorded a snapshot, which counts only if the commit index covers it.
+        // While this write was queued, the log may have recorded a snapshot. A snapshot is valid only if the commit
+        // index covers it, so the commit index in the log must not go back.
         let recorded = log.hard_state().commit.min(log.last_index());
         let hard_state = hard_state.map(|state| HardState { commit: state.commit.max(recorded), ..state });
-        // The log would not sync for a commit index alone, but raft writes one only if it must be durable.
+
+        // The log does not ask for a sync if only the commit index changes. But raft writes a commit index without
+        // entries only if it must be durable.
         let must_sync = log.append(&entries, hard_state.as_ref())?.must_sync || entries.is_empty();
         Ok(Appended { number, must_sync, has_installed: snapshot.is_some() })
     }
 }
 
-/// Appended to the log, but a crash may still lose it.
+/// A write that is appended to the log but not synced, so a crash may still lose it.
 #[derive(Debug)]
 #[must_use = "raft waits until it is durable"]
 pub struct Appended {
@@ -110,7 +119,7 @@ pub struct Appended {
 }
 
 impl Appended {
-    /// Merges this with earlier appends, so that a single sync serves all.
+    /// Merges this append with the earlier unsynced appends in `before`, so that a single sync covers all of them.
     pub fn after(self, before: Option<Self>) -> Self {
         let Some(before) = before else { return self };
         Self {
@@ -126,7 +135,7 @@ impl Appended {
     }
 }
 
-/// Appended and synced: no crash can lose it.
+/// A write that is appended to the log and synced, so no crash can lose it.
 #[derive(Debug)]
 #[must_use = "raft waits for it"]
 pub struct Synced {
@@ -141,13 +150,15 @@ impl Synced {
         self.took
     }
 
-    /// Whether the log now knows of an installed database, so that its mark can be removed.
+    /// Whether this write recorded a database from the leader in the log. If so, the host can remove the database's
+    /// mark as received.
     pub fn has_installed(&self) -> bool {
         self.has_installed
     }
 }
 
-/// What was applied since the last commit, and the store's position after it.
+/// The step that commits to the backend what was applied since the last commit. It also holds the store's position
+/// after these changes.
 #[derive(Debug)]
 #[must_use = "the backend lacks it"]
 pub struct Commit {
@@ -165,7 +176,7 @@ impl Commit {
         self.batch.is_none()
     }
 
-    /// Makes it durable. From then on readers find it in the backend.
+    /// Commits the changes to the backend durably, and tells `reader` that it can find them there.
     pub fn commit(self, backend: &dyn Backend, reader: &Reader) -> Result<Committed, BackendError> {
         if let Some(batch) = &self.batch {
             backend.commit(batch)?;
@@ -175,7 +186,8 @@ impl Commit {
     }
 }
 
-/// The backend holds everything up to a position. Once a snapshot records this, earlier log entries are not needed.
+/// Proof that the backend durably holds all entries up to a position. Once a snapshot records that position, a restart
+/// does not need the earlier log entries.
 #[derive(Debug)]
 pub struct Committed {
     position: SnapshotPosition,
@@ -191,7 +203,8 @@ impl Committed {
     }
 }
 
-/// The store holds everything up to a position. A snapshot file must record this before the log does.
+/// The step that writes a snapshot file for the position up to which the store is durable. The file must exist before
+/// the log records the snapshot.
 #[derive(Debug)]
 #[must_use = "the log does not know of the store's position"]
 pub struct SaveFile<Next> {
@@ -200,7 +213,7 @@ pub struct SaveFile<Next> {
 }
 
 impl<Next> SaveFile<Next> {
-    /// `members` is the member list that older versions of etcd read from the file.
+    /// Writes the snapshot file. `members` is the member list that older versions of etcd read from the file.
     pub fn save(self, directory: &SnapDirectory, members: Bytes) -> Result<Record<Next>, SnapError> {
         let SnapshotPosition { index, term, conf_state } = self.position.clone();
         directory.save(&SnapshotFile { index, term, conf_state, data: members })?;
@@ -208,7 +221,7 @@ impl<Next> SaveFile<Next> {
     }
 }
 
-/// The snapshot file is durable. Now the log must record the snapshot.
+/// The step that records a snapshot in the log, after the snapshot file has become durable.
 #[derive(Debug)]
 #[must_use = "the log does not know of the store's position"]
 pub struct Record<Next> {
@@ -226,7 +239,8 @@ impl<Next> Record<Next> {
     }
 }
 
-/// Files that no start needs can be removed. Skipping this step only costs disk space.
+/// The step that removes the log segments and snapshot files that no restart needs. Skipping this step only costs disk
+/// space.
 #[derive(Debug)]
 pub struct Purge {
     index: LogIndex,
@@ -239,17 +253,19 @@ pub struct FileRetention {
     pub snapshots: usize,
 }
 
-/// What decides how much of the log is kept for members that catch up.
+/// The figures that decide how much of the log a purge keeps for followers that are catching up.
 #[derive(Clone, Copy, Debug)]
 pub struct Lagging {
-    /// From [`Consensus::first_entry_needed`](kvorum_node::Consensus::first_entry_needed).
+    /// The first entry that a lagging follower needs, from
+    /// [`Consensus::first_entry_needed`](kvorum_node::Consensus::first_entry_needed).
     pub first_entry: LogIndex,
     pub database_bytes: u64,
-    /// On the log's disk.
+    /// The free space on the disk that holds the log.
     pub free_bytes: u64,
 }
 
 impl Lagging {
+    /// Whether `log_bytes` of log may be kept for lagging followers. `LAGGING_LOG_BYTES_MIN` states the rule.
     fn allows(self, log_bytes: u64) -> bool {
         log_bytes <= self.database_bytes.saturating_mul(2).max(LAGGING_LOG_BYTES_MIN)
             && log_bytes <= self.free_bytes.saturating_add(log_bytes) / 4
@@ -260,9 +276,9 @@ impl Lagging {
 #[derive(Debug)]
 pub struct Purged {
     pub removed: Vec<PathBuf>,
-    /// Errors. The purge after the next snapshot tries again.
+    /// The errors of this purge. The purge after the next snapshot tries again.
     pub failures: Vec<DiskError>,
-    /// The first entry that the log holds. Raft can forget earlier ones.
+    /// The first entry that the log still holds, so raft can forget earlier entries. `None` if it could not be read.
     pub first_index: Option<LogIndex>,
 }
 
@@ -272,6 +288,8 @@ impl Purge {
         self.index
     }
 
+    /// Removes old log segments and snapshot files beyond the numbers in `kept`. The segments that lagging followers
+    /// need stay, unless they take too much space.
     pub fn purge(
         self,
         file_system: &dyn FileSystem,
@@ -285,6 +303,7 @@ impl Purge {
             let bytes = wal::bytes_from(file_system, log_directory, lagging.first_entry)?;
             Ok(if lagging.allows(bytes) { lagging.first_entry } else { LogIndex::MAX })
         });
+
         let segments =
             first_needed.and_then(|first| wal::purge_before(file_system, log_directory, kept.segments, first));
         for result in [segments, snapshots.purge(kept.snapshots)] {
@@ -293,13 +312,16 @@ impl Purge {
                 Err(error) => purged.failures.push(error),
             }
         }
+
         purged.first_index = wal::first_index(file_system, log_directory).ok();
         purged
     }
 }
 
-/// Raises the log's commit index to the last applied entry, for tools that read the log of a member that was killed.
-/// Raft writes the index only with further entries. This is not synced: the member itself does not need it.
+/// Raises the commit index in the log to the last applied entry, for tools that read the log of a killed member.
+///
+/// Raft normally writes the commit index only together with new entries, so the stored value lags behind. This write is
+/// not synced, because the member itself does not need it.
 pub fn record_applied(log: &mut Wal, applied_index: LogIndex) -> Result<(), DiskError> {
     let state = log.hard_state();
     if state.term > Term::default() && (state.commit + 1..=log.last_index()).contains(&applied_index) {
@@ -316,9 +338,10 @@ pub enum RecordReceivedError {
     Log(DiskError),
 }
 
-/// Recovery of a store that has the mark of [`Install`]: the last process may have stopped before its log knew of the
-/// database. If so, this makes the log begin after the store's position, and returns that position. The mark can be
-/// removed in either case.
+/// Completes an interrupted [`Install`] at startup. Called if the database is still marked as received.
+///
+/// The previous process may have stopped before its log recorded the database. If so, this makes the log begin after
+/// the database's position, and returns that position. In either case, the caller can then remove the mark.
 pub fn record_received(
     wal: &mut Wal,
     log: &mut RecoveredLog,

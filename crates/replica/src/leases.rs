@@ -1,9 +1,46 @@
-//! What the leader of one term does for leases: it answers renewals, and proposes revocations and checkpoints.
+//! The leader's side of leases: it answers renewals, and proposes revocations and checkpoints.
 //!
-//! It decides on its timers together with the [`unapplied`] end of its log, so on everything that any client can know, and never
-//! waits for its own disk. A renewal restarts its timer as soon as it arrives, which is harmless even on a deposed leader. Only
-//! the answer waits, until a quorum has confirmed the leader. If the fate of a lease is open, the answer says so.
-//! No proposal from here is ever forwarded: another leader may know of later renewals.
+//! # How a renewal works
+//!
+//! 1. A client sends a keep-alive to any member. That member's `Renewer` batches the lease id with others and sends the
+//!    batch to the leader, which may be the same member. The leader's `LeaseKeeper` takes the batch.
+//! 2. The leader restarts the lease's in-memory timer at once. This is harmless even if the leader has been deposed.
+//! 3. The leader decides the answer from its timers and from the [`unapplied`] entries of its log, which together cover
+//!    everything that a client can know. So the decision never waits for the leader's own disk. The answer is the TTL,
+//!    "not found", or *undecided*: the result depends on an entry that is not committed or applied yet.
+//! 4. The leader holds the answer back until a quorum has answered a round of heartbeats that began after the renewal
+//!    arrived. That round proves that no newer leader can have revoked the lease before the renewal.
+//! 5. The `Renewer` answers the client. For an undecided lease, it asks the leader again after 50 ms.
+//!
+//! A renewal writes nothing to the log, unless the lease has a checkpoint that must be cleared. Revocations and
+//! checkpoints are never forwarded to another leader, because that leader may know of later renewals.
+//!
+//! # Three rules that extend a deadline
+//!
+//! A lease should not expire because the cluster kept its holder from renewing it. Below, E is the election timeout.
+//!
+//! - **Postponement** (`LeaseKeeper::expired_until`). Renewals may not reach a leader that has heard from no quorum for
+//!   a tick plus E/2, that was paused for as long, or that has just inherited deadlines. During that time and for E
+//!   afterwards, a lease expires only if it is overdue by 3 E. The stored deadlines do not change.
+//! - **Credit** (`hold`). A renewal that waits for a log entry may block other renewals behind it. The duration of such
+//!   a stall is added to every lease, up to 10 E since the lease's last renewal. A renewal resets the credit.
+//! - **Inheritance** (`remaining_times`). A new leader restarts every timer with the TTL plus E, as in etcd. After a
+//!   leadership transfer, however, the old leader sends its deadlines and credit, and the new leader takes those. They
+//!   grow only by the message's transit time, and by any time beyond E/2 until the new leader's first commit.
+//!
+//! Under one leader, a lease therefore outlives its deadline by at most 13 E before the leader treats it as expired.
+//!
+//! An example with E = 1 s and a TTL of 10 s:
+//!
+//! | time | event | the lease expires at |
+//! |---|---|---|
+//! | 0 s | Leader A receives the last renewal. | 10 s |
+//! | 2 s to 4 s | A renewal of another lease is stalled at A. | 12 s: deadline 10 s, credit 2 s |
+//! | 6 s | A transfers leadership to B, which restarts the timer. | 17 s: 6 s + TTL + E |
+//! | just after 6 s | B inherits A's deadline and credit. | 12 s |
+//! | 11 s | B stops hearing from its followers, and notices at 11.6 s. | postponed, at most to 15 s |
+//! | 11.8 s | B hears from a quorum again. | postponed to 12.8 s |
+//! | 12.8 s | No renewal has arrived, so B proposes the revocation. | expired |
 
 mod hold;
 mod remaining_times;
@@ -27,60 +64,72 @@ use self::unapplied::{Change, Unapplied};
 use crate::shared::SharedReplica;
 use crate::{Renewed, ReplicaConfig, WhileUndecided, requests};
 
-/// The longest time by which a leader postpones an expiry, in election timeouts.
+/// The longest time by which a leader postpones an expiry while renewals may not reach it, in election timeouts.
 const POSTPONEMENT_MAX: u32 = 3;
 
-/// The longest time without a leader that counts against leases in a transfer, in election timeouts. Renewals that have
-/// waited for the successor get the rest of [`POSTPONEMENT_MAX`] to reach it.
+/// How long a leadership transfer may take, in election timeouts, if the successor is to inherit the lease deadlines.
+///
+/// The time without a leader counts against inherited deadlines. This limit leaves one election timeout of
+/// [`POSTPONEMENT_MAX`], in which the renewals that waited for the successor can reach it.
 const TRANSFER_MAX: u32 = POSTPONEMENT_MAX - 1;
 
 const LEADER_HAS_ITS_LOG: &str = "a leader has its unapplied entries in memory";
 
+/// The leader's lease state for one term. `W` is the caller's handle for a request, which is returned with the answer.
 pub(crate) struct LeaseKeeper<W> {
     config: ReplicaConfig,
     term: Term,
-    /// The term of the entry before this leader's first. No leader in between has committed, and hence renewed, anything.
+    /// The term of the entry before this leader's first entry. Deadlines are inherited only from that term: no leader
+    /// in between has committed an entry, so none has acknowledged a renewal.
     previous_term: Option<Term>,
     unapplied: Unapplied,
-    /// The calls of this step.
+    /// The renewal requests that arrived in this step of raft and are not decided yet.
     arrived: Vec<(W, Vec<i64>, WhileUndecided)>,
-    /// In order of arrival.
+    /// The decided renewal requests whose answers are held back, in order of arrival.
     unconfirmed: VecDeque<Unconfirmed<W>>,
-    /// The last round that renewals have requested.
+    /// The last round of heartbeats that was requested for renewals. At most one requested round is in flight.
     requested_round: u64,
-    /// The confirmed round, and the time of the tick that saw it first.
+    /// The last contact with a quorum: the latest confirmed round of heartbeats, and the time of the first tick that
+    /// saw it confirmed.
     contact: (u64, MemberTime),
-    /// Renewals may not have reached this member for a while. They get until this time to arrive.
+    /// Expiries are postponed until this time, so that renewals which could not reach this leader have time to arrive.
     postponed_until: MemberTime,
     hold: Hold,
-    /// From the previous leader, in this step.
+    /// The previous leader's message with its lease deadlines, until `advance` decodes it.
     received: Option<raftpb::Message>,
-    /// From the previous leader, until the timers run.
+    /// The previous leader's lease deadlines, kept until this leader's timers run.
     inherited: Option<Inherited>,
-    /// A leader that follows by this time counts as the result of a transfer.
+    /// Set during a leadership transfer. A change of leader before this time counts as the result of that transfer, so
+    /// the successor inherits the deadlines.
     handing_over_until: MemberTime,
 }
 
-/// The answer to one call, which may not be given yet.
+/// The answer to one renewal request, held back until a quorum has confirmed the leader.
 struct Unconfirmed<W> {
     waiter: W,
     caller: WhileUndecided,
+    /// For each lease of the request: its TTL in seconds, 0 if it does not exist, or `None` if it is undecided.
     ttls: Vec<Option<i64>>,
+    /// When the request fails with a timeout.
     deadline: MemberTime,
-    /// The first round after its arrival. An earlier one would not rule out that a later leader has revoked a lease.
+    /// The round of heartbeats that must be confirmed: the first that begins after the request arrived. An earlier
+    /// round would not rule out that a newer leader has revoked one of the leases.
     round: u64,
-    /// The index that must be applied first.
+    /// The log index that must be applied before the answer is sent. It is 0 with the feature gate
+    /// `FastLeaseKeepAlive`, and otherwise the commit index at the request's arrival.
     index: LogIndex,
-    /// The ids of the call, if it waits for that.
+    /// The request's lease ids, whose timers restart again after the wait for `index`. Empty with the feature gate
+    /// `FastLeaseKeepAlive`.
     renewed_again: Vec<i64>,
 }
 
 impl<W> Unconfirmed<W> {
-    /// If it waits for an entry, how long that holds up no other renewal for a time that matters.
+    /// How long this request may wait for a log entry before the wait counts as a stall, which puts the leases of the
+    /// renewals queued behind it at risk. `None` if the request waits for no entry.
     fn harmless_wait(&self, consensus: &Consensus, election_timeout: Duration) -> Option<Duration> {
         let is_undecided = self.ttls.contains(&None);
         if is_undecided && self.caller == WhileUndecided::Blocks {
-            // However soon the entry is applied, the caller pauses before it asks again.
+            // The caller blocks its later renewals, and pauses before it retries, however soon the entry is applied.
             Some(Duration::ZERO)
         } else if self.index > consensus.applied_index() {
             Some(election_timeout / 10)
@@ -111,11 +160,13 @@ impl<W> LeaseKeeper<W> {
         }
     }
 
+    /// Queues a request to renew the leases `ids`. The next call of `advance` decides it.
     pub(crate) fn renew(&mut self, ids: &[i64], caller: WhileUndecided, waiter: W) {
         self.arrived.push((waiter, ids.to_vec(), caller));
     }
 
-    /// Takes renewals as far as they can get. Returns whether raft has got something to do.
+    /// Decides new renewal requests, and moves those that a quorum has confirmed to `answers`. Returns whether raft may
+    /// have new work: a proposal or a round of heartbeats.
     pub(crate) fn advance(
         &mut self,
         now: MemberTime,
@@ -127,6 +178,8 @@ impl<W> LeaseKeeper<W> {
         if consensus.transferee().is_some() {
             self.handing_over_until = now + TRANSFER_MAX * self.config.election_timeout;
         }
+
+        // Inherit the previous leader's deadlines. They are kept aside, and up to date, until the timers run.
         if let Some(message) = self.received.take() {
             self.inherited = Inherited::from_message(now, &message);
         }
@@ -141,29 +194,38 @@ impl<W> LeaseKeeper<W> {
             shared.leases().shorten(&inherited.into_deadlines());
             self.postponed_until = now + self.config.election_timeout;
         }
+
+        // Decide the new requests.
         let arrivals = self.arrived.len();
         if arrivals > 0 {
             self.decide_arrived(now, consensus, ids, shared);
         }
+
+        // Measure stalls: a request that waits for a log entry may block other renewals.
         let confirmed = consensus.confirmed_round();
         let newest = self.unconfirmed.iter().rev().take(arrivals.max(1));
         let election_timeout = self.config.election_timeout;
         if let Some(harmless) = newest.filter_map(|call| call.harmless_wait(consensus, election_timeout)).min() {
             self.hold.note_waiting(now, harmless, consensus, election_timeout);
         }
+
+        // Answer the requests that are confirmed.
         let is_due = |call: &Unconfirmed<W>| {
             call.round <= confirmed && call.index <= consensus.applied_index() && consensus.has_committed_in_term()
         };
         let due = self.unconfirmed.iter().take_while(|call| is_due(call)).count();
         let expired_until = self.expired_until(now, consensus);
         for mut call in self.unconfirmed.drain(..due) {
-            // The wait for the store may have outlasted a lease.
+            // A lease may have expired while the request waited for the store, so renew it again. If that fails, the
+            // lease is undecided.
             for (id, ttl) in call.renewed_again.iter().zip(&mut call.ttls).filter(|(_, ttl)| **ttl > Some(0)) {
                 let renewal = shared.leases().renew(self.term, now, expired_until, *id);
                 *ttl = ttl.filter(|_| matches!(renewal, Renewal::Renewed { .. }));
             }
             answers.push((call.waiter, Ok(call.ttls)));
         }
+
+        // Request a round of heartbeats for the requests that no round covers yet.
         let is_uncovered = self.unconfirmed.back().is_some_and(|call| call.round > consensus.current_round());
         let needs_round = is_uncovered && self.requested_round <= confirmed;
         if needs_round {
@@ -172,6 +234,7 @@ impl<W> LeaseKeeper<W> {
         arrivals > 0 || needs_round
     }
 
+    /// Restarts the timers for the newly arrived requests, computes their answers, and queues them in `unconfirmed`.
     fn decide_arrived(
         &mut self,
         now: MemberTime,
@@ -185,9 +248,13 @@ impl<W> LeaseKeeper<W> {
         let lease_rules = *shared.lease_rules();
         let unapplied = self.unapplied.update(consensus).expect(LEADER_HAS_ITS_LOG);
         let mut timers = shared.leases();
-        // Without running timers, the grant of an earlier term could get its remaining time instead of the renewal's.
+
+        // Unapplied grants and revocations are predicted only while the timers run. Before that, a lease that was
+        // granted in an earlier term could start with its checkpointed time instead of the TTL that the renewal
+        // promises.
         let lease_rules = lease_rules.filter(|_| timers.run_in(self.term) && !unapplied.changes_rules());
         let mut log = LogEnd { unapplied, commit_index, known_until, lease_rules, to_clear: BTreeSet::new() };
+
         for (waiter, leases, caller) in self.arrived.drain(..) {
             let renew = |id| log.ttl_seconds(id, timers.renew(self.term, now, expired_until, id));
             self.unconfirmed.push_back(Unconfirmed {
@@ -200,18 +267,21 @@ impl<W> LeaseKeeper<W> {
                 renewed_again: if self.config.fast_lease_keep_alive { Vec::new() } else { leases },
             });
         }
-        // The log of a leader that leaves one voter behind must not grow, or it could not vote for that one.
+
+        // A leader that is being removed from a cluster of two voters must not append entries. With a longer log, it
+        // could not vote for the remaining voter.
         if !log.to_clear.is_empty() && !consensus.is_leaving_one_voter() {
             propose(consensus, ids, requests::clear_checkpoints(log.to_clear));
         }
     }
 
-    /// The lowest index that renewals wait for.
+    /// The lowest log index that a renewal waits to see applied, if any renewal waits for the store.
     pub(crate) fn awaited_index(&self, consensus: &Consensus) -> Option<LogIndex> {
         self.unconfirmed.front().map(|call| call.index).filter(|index| *index > consensus.applied_index())
     }
 
-    /// Raft has just begun the round of a tick.
+    /// Called at each tick, after raft has begun the tick's round of heartbeats. Tracks the contact with a quorum, and
+    /// fails the requests that have timed out.
     pub(crate) fn handle_tick(&mut self, now: MemberTime, consensus: &Consensus, answers: &mut Vec<(W, Renewed)>) {
         if self.has_lost_contact(now, consensus) {
             self.postponed_until = now + self.config.election_timeout;
@@ -219,6 +289,7 @@ impl<W> LeaseKeeper<W> {
         if consensus.confirmed_round() > self.contact.0 {
             self.contact = (consensus.confirmed_round(), now);
         }
+
         let expired = self.unconfirmed.partition_point(|call| call.deadline <= now);
         answers.extend(self.unconfirmed.drain(..expired).map(|call| (call.waiter, Err(EtcdError::Timeout))));
     }
@@ -236,12 +307,16 @@ impl<W> LeaseKeeper<W> {
         if !timers.run_in(self.term) || timers.next_due().is_none_or(|due| due > now) {
             return 0;
         }
+
         let mut expired = timers.take_expired(self.expired_until(now, consensus));
         let mut checkpoints = timers.take_checkpoints(now);
-        // Behind a revocation, they could hit the next lease with that id.
+
+        // Skip leases with a revocation in the log. An entry appended after that revocation could hit a new lease with
+        // the same id.
         let unapplied = self.unapplied.update(consensus).expect(LEADER_HAS_ITS_LOG);
         expired.retain(|id| !unapplied.revokes(*id));
         checkpoints.retain(|checkpoint| !unapplied.revokes(checkpoint.id));
+
         if !checkpoints.is_empty() {
             propose(consensus, ids, requests::checkpoint(checkpoints));
         }
@@ -257,7 +332,8 @@ impl<W> LeaseKeeper<W> {
         expired.len()
     }
 
-    /// Locks the timers only if renewals were held up.
+    /// Credits all leases with the time for which renewals were stalled since the last call. `timers` takes a lock, so
+    /// it is called only if there was a stall.
     fn credit_waits<T: DerefMut<Target = LeaseTimers>>(&mut self, now: MemberTime, timers: impl FnOnce() -> T) {
         let waited = self.hold.take_waited(now);
         if !waited.is_zero() {
@@ -266,29 +342,34 @@ impl<W> LeaseKeeper<W> {
         }
     }
 
-    /// The time up to which deadlines count as passed.
+    /// The cutoff for expiry: a lease has expired if its deadline plus credit is at or before the returned time. The
+    /// cutoff is `now`, or `POSTPONEMENT_MAX` election timeouts earlier while expiries are postponed.
     fn expired_until(&self, now: MemberTime, consensus: &Consensus) -> MemberTime {
         let is_postponed = now < self.postponed_until || self.has_lost_contact(now, consensus);
         let postponement = if is_postponed { POSTPONEMENT_MAX * self.config.election_timeout } else { Duration::ZERO };
         now - postponement
     }
 
-    /// Whether the next confirmation is half an election timeout overdue.
+    /// Whether no quorum has confirmed this leader for one tick plus half an election timeout.
     fn has_lost_contact(&self, now: MemberTime, consensus: &Consensus) -> bool {
         let timeout = self.config.election_timeout;
         let tick = timeout / u32::try_from(consensus.election_ticks()).unwrap_or(u32::MAX);
         now > self.contact.1 + tick + timeout / 2
     }
 
-    /// Takes a message of an earlier term, which may have the remaining times of the previous leader.
+    /// Takes a `MsgTimeoutNow` of an earlier term. The message is kept if it carries the previous leader's lease
+    /// deadlines.
     pub(crate) fn inherit(&mut self, message: raftpb::Message) {
         if Some(Term(message.term())) == self.previous_term && message.context.is_some() {
             self.received = Some(message);
         }
     }
 
-    /// The term has ended. After a transfer, returns what the successor should get, and until when. After an election it gets
-    /// nothing: holders may have had no leader for long.
+    /// Ends this member's term as the leader, and fails all waiting renewals with "no leader".
+    ///
+    /// After a leadership transfer, returns the lease deadlines for the successor and the time until which they may be
+    /// sent. After an election, returns `None`, so the successor restarts all timers: lease holders may have been
+    /// without a leader for a long time.
     pub(crate) fn end(
         mut self,
         now: MemberTime,
@@ -297,11 +378,14 @@ impl<W> LeaseKeeper<W> {
         answers: &mut Vec<(W, Renewed)>,
     ) -> Option<(RemainingTimes, MemberTime)> {
         self.fail(EtcdError::NoLeader, answers);
-        // Since its last contact with a quorum, this member has acknowledged no renewal.
+
+        // Holders could not renew since this member's last contact with a quorum. If that is too long ago, the
+        // successor must restart the timers.
         let until = self.handing_over_until.min(self.contact.1 + TRANSFER_MAX * self.config.election_timeout);
         if now >= until {
             return None;
         }
+
         self.credit_waits(now, || shared.leases());
         let unapplied = self.unapplied.update(consensus)?;
         let inherited = self.inherited.map(Inherited::into_deadlines).unwrap_or_default();
@@ -317,22 +401,26 @@ impl<W> LeaseKeeper<W> {
     }
 }
 
-/// Corrects what the timers say by the entries that they do not know yet.
+/// The unapplied end of the leader's log. The timers reflect only applied entries, so this corrects their answers.
 struct LogEnd<'a> {
     unapplied: &'a Unapplied,
     commit_index: LogIndex,
-    /// No client can know of a later entry. A new leader does not know yet what its predecessors have committed.
+    /// The last entry that a client can know of: the commit index. `LogIndex::MAX` until this leader has committed an
+    /// entry, because it does not know yet what its predecessors have committed.
     known_until: LogIndex,
-    /// `None` if the outcome of a grant or revocation cannot be foreseen.
+    /// The store's rules for accepting grants and revocations. `None` if the result of an unapplied grant or revocation
+    /// cannot be predicted.
     lease_rules: Option<LeaseRules>,
     /// Renewed leases whose checkpoints must be cleared.
     to_clear: BTreeSet<i64>,
 }
 
 impl LogEnd<'_> {
-    /// The answer to a renewal, as in [`Renewed`].
+    /// Turns the timer's result into the answer for lease `id`, as in [`Renewed`]: the TTL in seconds, 0 if the lease
+    /// does not exist, or `None` if it is undecided.
     fn ttl_seconds(&mut self, id: i64, renewal: Renewal) -> Option<i64> {
-        // A later revocation comes after this renewal, unless it is an expiry: then the timer says so.
+        // A revocation that no client can know of yet is ordered after this renewal, and ignored here. If an expiry
+        // caused that revocation, the timer reports `Expired` below.
         if self.unapplied.first_revocation(id).is_some_and(|index| index <= self.known_until) {
             return self.is_revoked(id).then_some(0);
         }
@@ -345,7 +433,7 @@ impl LogEnd<'_> {
         }
     }
 
-    /// Whether a committed revocation ends the lease for certain, and no grant follows it.
+    /// Whether a committed revocation is certain to end the lease, and no grant of the same id follows in the log.
     fn is_revoked(&self, id: i64) -> bool {
         let Some(rules) = self.lease_rules else { return false };
         let mut after_last_grant =
@@ -356,7 +444,10 @@ impl LogEnd<'_> {
         })
     }
 
-    /// A committed grant needs no renewal: its timer starts later, when it is applied.
+    /// The answer for a lease without a timer: the TTL if the log has a committed grant, `None` if the grant is
+    /// uncommitted or its result unpredictable, and 0 if there is no valid grant.
+    ///
+    /// A committed grant needs no renewal, because its timer starts later, when the grant is applied.
     fn granted_ttl_seconds(&self, id: i64) -> Option<i64> {
         for (index, change) in self.unapplied.changes(id) {
             if let Change::Grant(grant) = change
@@ -368,7 +459,8 @@ impl LogEnd<'_> {
         Some(0)
     }
 
-    /// Returns true once no later leader can start the lease with less than its TTL.
+    /// Whether the renewal may be acknowledged: no checkpoint can make a later leader restart the lease with less than
+    /// its TTL. If a checkpoint still needs an entry that clears it, adds the lease to `to_clear`.
     fn clear_checkpoint(&mut self, id: i64, has_checkpoint: bool) -> bool {
         match self
             .unapplied

@@ -1,5 +1,21 @@
-//! Turns a saved database into the data of a member of a new cluster, as `etcdutl snapshot restore` does. `kvorumutl` and
-//! the simulator both restore here. The caller copies the database first, and makes the directory visible afterwards.
+//! Turns a saved database into the data of one member of a new cluster, as `etcdutl snapshot restore` does. `kvorumutl`
+//! and the simulator both use this code.
+//!
+//! # How a restore works
+//!
+//! Each *founder*, an initial member of the new cluster, is restored separately from the same saved database:
+//!
+//! 1. The caller copies the saved database into a temporary directory.
+//! 2. `NewCluster::rewrite_database` replaces the old members by the founders, and resets the applied position to the
+//!    end of the new log. Keys, leases and users stay as they are.
+//! 3. `NewCluster::write_log` creates that log: one committed entry of term 1 for each founder, and a snapshot at the
+//!    last of these entries. The restored keys are in no entry, so a member that joins later gets the database.
+//! 4. The caller renames the directory into place. A member therefore never starts on an incomplete restore.
+//! 5. At its first start, the member checks that log and database belong together (`restart` in `kvorum-node`), and
+//!    computes the name of its history from the data (`consensus/history.rs` there). The founders then elect a leader.
+//!
+//! The history name exposes a founder that was restored from a different database, or that still runs on its old data.
+//! A founder that starts on an empty disk instead receives the leader's database.
 
 use std::sync::Arc;
 
@@ -27,12 +43,13 @@ pub enum WriteLogError {
 
 /// The cluster that a restore founds.
 pub struct NewCluster<'a> {
-    /// At least one, sorted by id.
+    /// The initial members of the new cluster: at least one, sorted by id.
     pub founders: &'a [Member],
 }
 
 impl NewCluster<'_> {
-    /// Gives the database this cluster's members, and the position at which [`Self::write_log`] ends the log.
+    /// Replaces the members in the saved database by the founders, and sets its applied index and term to the position
+    /// at which [`Self::write_log`] ends the log.
     pub fn rewrite_database(&self, database: &dyn Backend) -> Result<(), BackendError> {
         let mut operations = kvorum_disk::restore::database_changes(database, self.founders, self.position())?;
         let value = conf_state::to_json(&self.conf_state()).into();
@@ -40,7 +57,8 @@ impl NewCluster<'_> {
         database.commit(&CommitBatch { sequence: 1, operations })
     }
 
-    /// Writes the log of one founder: the committed entries that add all founders, and a snapshot after them.
+    /// Writes the log of the founder `owner`: one committed entry for each founder, and a snapshot at the last of these
+    /// entries.
     pub fn write_log(
         &self,
         file_system: Arc<dyn FileSystem>,
@@ -52,6 +70,7 @@ impl NewCluster<'_> {
             .map(|Member { id, name, peer_urls, .. }| BootstrapMember { id, name, peer_urls })
             .collect();
         let hard_state = HardState { term, vote: Some(founders[0].id), commit: index };
+
         let mut log = Wal::create(Arc::clone(&file_system), &paths.wal, owner, WalOptions::default())?;
         log.append(&bootstrap_entries(&founders), Some(&hard_state))?;
         log.sync()?;
@@ -64,6 +83,7 @@ impl NewCluster<'_> {
         Ok(())
     }
 
+    /// The position of the last bootstrap entry. The bootstrap has one entry for each founder.
     fn position(&self) -> Position {
         Position { index: LogIndex(self.founders.len() as u64), term: BOOTSTRAP_TERM }
     }

@@ -1,18 +1,33 @@
-//! Raft takes two logs for the same up to an entry whose index and term agree. After a restore, or a disk that was rolled back,
-//! they need not be. So members tell each other three things, and keep them in a file:
+//! Detects members whose data have diverged although raft considers their logs equal.
 //!
-//! | what | reveals |
+//! Raft assumes that two logs are identical up to any entry whose index and term match. A restore, or a disk that is
+//! rolled back to an older copy, breaks this assumption. For example, A and B are restored from Monday's snapshot and C
+//! from Tuesday's. All three logs hold the same bootstrap entries, so raft would replicate new writes onto different
+//! stores.
+//!
+//! A *history* is the sequence of changes that a cluster has committed since it was founded or restored. Members attach
+//! three facts about their history to raft messages, and keep these facts in the file `member/history`:
+//!
+//! | fact | what it reveals |
 //! |---|---|
-//! | the name of their history | a member that was restored, or was not, or from another point |
-//! | how far each member has stored the committed log | a member whose disk was rolled back, to whoever leads or asks for its vote |
-//! | where each term began, with a number that its leader drew | a majority that was rolled back, and went on from there |
+//! | the *name* of the history, a 64-bit id | a member that missed a restore, or was restored alone or from another point |
+//! | *confirmations*: how far each member has stored the committed log | a member whose disk was rolled back |
+//! | *term starts*: each term's first index and a random nonce | a majority that was rolled back and then kept writing |
 //!
-//! All of it stays true, so late and repeated messages do no harm. etcd sends none of it; [`fences`](super::fences) is what
-//! remains. The transport marks such messages as `not_kept`. A message that merely lacks the history says nothing about its sender.
+//! These facts stay true, so late and repeated messages do no harm. etcd sends none of them, and the transport marks
+//! its messages as `not_kept`; only the checks in [`fences`](super::fences) apply to those messages. A message that has
+//! neither the facts nor this mark says nothing about its sender.
 //!
-//! A *blank* member has founded a cluster on an empty disk, and has no other entries than those of the bootstrap. If the other
-//! founders were restored, their logs begin with the same entries, so raft would append to its empty store. It joins their history
-//! instead, and refuses entries until it has their database.
+//! # After a restore
+//!
+//! A *founder* is one of the initial members of a new or restored cluster. At its first start, each restored founder
+//! computes the history's name from its data, so founders that were restored from the same point agree without talking
+//! to each other. A member that then hears a leader with another name reports data loss.
+//!
+//! A *blank* member is a founder that started on an empty disk and has only the bootstrap entries. If the other
+//! founders were restored, their logs begin with the same entries, so raft would apply new entries to the blank
+//! member's empty store. Instead, the blank member adopts the leader's history name, and rejects entries until it has
+//! received the leader's database.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,38 +42,48 @@ use super::{Consensus, Role};
 use crate::bootstrap::BOOTSTRAP_TERM;
 use crate::limits::TERM_STARTS_MAX;
 
-/// What a founder of a restored cluster has confirmed before it takes part. Such a member has the name from its own restore. If it
-/// has entries and no name, it was not restored with the others.
+/// The confirmed index that marks a founder of a restored cluster which has stored none of that cluster's entries yet.
 ///
-/// This is known only until a program that keeps no history takes part, which would not tell whom it gave entries. A member learns
-/// it only together with the name, so that no late message brings it back.
+/// Every restored member computes a history name at startup. So if a marked member has entries but no name, it still
+/// runs on data from before the restore.
+///
+/// The marks are dropped once a program that keeps no history, such as etcd, takes part: that program does not report
+/// to whom it has replicated entries. A member learns marks only together with the name, so a late message cannot bring
+/// them back.
 const NOTHING: LogIndex = LogIndex(0);
 
+/// What this member knows about the history of its data: the name, the confirmations and the term starts.
 pub(super) struct History {
-    /// `None` in a new member, and in data of etcd or an earlier release, until a leader names it.
+    /// The id of the history. `None` in a member that joins, and in data of etcd or an earlier release, until a leader
+    /// provides the name.
     name: Option<HistoryName>,
-    /// [`NOTHING`] for a founder of a restored cluster that is known to have stored no entry of it.
+    /// For each member, the highest committed index that it is known to have stored. [`NOTHING`] marks a founder of a
+    /// restored cluster that has stored no entry of that cluster.
     confirmed: BTreeMap<MemberId, LogIndex>,
+    /// Where each of the most recent terms with a committed entry began.
     terms: BTreeMap<Term, TermStart>,
-    /// Differs from start to start.
+    /// The source of nonces and of the name of a forced new cluster. It differs at every start of the process.
     seed: u64,
-    /// The last term whose start this member has noted as its leader.
+    /// The last term that this member has led. Ensures that the start of each own term is computed only once.
     led: Term,
-    /// That start, until it is committed.
+    /// The start of the term that this member leads, until the term's first entry is committed.
     uncommitted: Option<TermStart>,
-    /// The members that have told this leader that they know of no other history than the original one.
+    /// The members whose heartbeat responses to this leader carried no history name, or the name `ORIGINAL`.
     original: BTreeSet<MemberId>,
-    /// The next heartbeats are those of a tick.
+    /// Set at each tick: the next heartbeats carry the confirmations and the latest term start, not just the name.
     is_due: bool,
-    /// The member was blank at its start.
+    /// Whether this member started with an empty store and only the bootstrap entries. Cleared once it has more
+    /// entries.
     began_blank: bool,
 }
 
+/// Identifies the first entry of a term. Two leaders that used the same term number get different values.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct TermStart {
     index: LogIndex,
+    /// A random number that the term's leader drew.
     nonce: u64,
-    /// The term of the entry before. The log has no entry of a term in between.
+    /// The term of the entry before `index`. The log has no entry of any term between `previous` and this term.
     previous: Term,
 }
 
@@ -93,6 +118,7 @@ impl History {
         }
     }
 
+    /// Forgets which members have reported the original history. Called when this member's term or role changes.
     pub(super) fn forget_answers(&mut self) {
         self.original.clear();
     }
@@ -114,7 +140,7 @@ impl History {
         raftpb::History { name: self.name.map(|name| name.0), ..raftpb::History::default() }
     }
 
-    /// With the starts of the last `terms` terms.
+    /// Encodes the name, all confirmations, and the starts of the last `terms` terms.
     fn to_message(&self, terms: usize) -> raftpb::History {
         let confirmations = self
             .confirmed
@@ -126,15 +152,17 @@ impl History {
 }
 
 impl Consensus {
-    /// At a start, before any message. `stored` is the last result of [`Self::history`] that the disk has for this log.
+    /// Loads or computes the history at startup, before any message is handled. `stored` is the last result of
+    /// [`Self::history`] that was saved for this log.
     ///
-    /// A log that has seen no election is that of a new cluster, whichever tool made it. Its name follows from its data, so
-    /// all members that were restored from one point get the same.
+    /// A log that has seen no election belongs to a new or restored cluster, whichever tool wrote it. The history's
+    /// name is then computed from the store, so all members that were restored from the same point get the same name.
     pub fn resume_history(&mut self, stored: &raftpb::History, store: &Reader) -> Result<(), ReadError> {
         let ends_in_bootstrap = self.last_index() > LogIndex(0) && !self.has_entries();
-        // A blank member may have stored the name of a database that it has not received.
+        // A blank member may have saved the name of a restored history, and stopped before it received the database.
         self.history.began_blank = ends_in_bootstrap && is_empty(store);
         let is_name_premature = self.history.began_blank && stored.name != Some(HistoryName::ORIGINAL.0);
+
         if ends_in_bootstrap && (self.term() <= BOOTSTRAP_TERM || is_name_premature) {
             let name = name_of_data(store)?;
             self.history.name = Some(name);
@@ -142,6 +170,7 @@ impl Consensus {
             self.history.confirmed = founders.map(|founder| (founder, NOTHING)).collect();
             return Ok(());
         }
+
         self.history.name = stored.name.map(HistoryName);
         self.history.confirmed = confirmations_in(stored).collect();
         self.history.add_terms(terms_in(stored));
@@ -149,7 +178,7 @@ impl Consensus {
         Ok(())
     }
 
-    /// In place of [`Self::resume_history`], for a forced new cluster.
+    /// Starts a history with a new random name. Called instead of [`Self::resume_history`] for `--force-new-cluster`.
     pub fn begin_history(&mut self) {
         self.history.name = Some(HistoryName(mix(self.history.seed)));
     }
@@ -158,28 +187,35 @@ impl Consensus {
         self.history.name
     }
 
-    /// The number that the leader of the first term after the bootstrap drew, while this member has the record of that term.
+    /// The nonce of the first term after the bootstrap, which identifies the cluster's first election. `None` if this
+    /// member has no record of that term, or has dropped the record.
     pub fn first_election(&self) -> Option<u64> {
         let oldest = self.history.terms.values().next()?;
         (oldest.previous == BOOTSTRAP_TERM).then_some(oldest.nonce)
     }
 
-    /// What the next start should know. It may be stored late, or lost.
+    /// The history to save for [`Self::resume_history`] at the next start. Saving it late, or losing it, is safe.
     pub fn history(&self) -> raftpb::History {
         let mut history = self.history.to_message(TERM_STARTS_MAX);
-        // Another program may force a new cluster on this log, and write other entries after its end.
+        // Save only the term starts that are committed here: another program may force a new cluster on this log, and
+        // write different entries after the commit index.
         history.terms.retain(|start| LogIndex(start.index()) <= self.commit_index());
         history
     }
 
+    /// Called at each tick. Forgets the confirmations of removed members and, on the leader, records how far each
+    /// member has stored the committed log.
     pub(super) fn tick_history(&mut self) {
         self.history.is_due = true;
         self.history.began_blank = self.is_blank();
+
         let members = self.raw.raft.prs();
-        // A member that joins learns the members only after the name.
+        // A joining member learns the history before the member list, so it keeps all confirmations until it is in that
+        // list.
         if members.get(self.raw.raft.id).is_some() {
             self.history.confirmed.retain(|member_id, _| members.get(member_id.0).is_some());
         }
+
         if self.role() == Role::Leader {
             let committed = self.commit_index();
             for (id, progress) in members.iter() {
@@ -189,7 +225,8 @@ impl Consensus {
         }
     }
 
-    /// Needs the word of all members: the only one that knows of a restore may be down.
+    /// Gives an unnamed history the name `ORIGINAL` once every member has reported that it knows of no restore. A
+    /// quorum is not enough, because the only member that knows of a restore may be down.
     fn name_original_history(&mut self) {
         let members = self.raw.raft.prs();
         let agrees = |id: MemberId| id == self.id() || self.history.original.contains(&id);
@@ -201,7 +238,8 @@ impl Consensus {
         }
     }
 
-    /// Before its first entry is committed, a term may still be replaced by entries of an earlier one.
+    /// Records the start of the term that this member leads, once the term's first entry is committed. Until then,
+    /// entries of an earlier term may still overwrite that entry.
     fn note_own_term(&mut self) {
         let term = self.term();
         if self.role() != Role::Leader {
@@ -210,6 +248,7 @@ impl Consensus {
             self.history.led = term;
             self.history.uncommitted = self.start_of_own_term();
         }
+
         if self.has_committed_in_term()
             && let Some(start) = self.history.uncommitted.take()
         {
@@ -226,10 +265,15 @@ impl Consensus {
         Some(TermStart { index: before + 1, nonce: mix(self.history.seed ^ mix(term.0)), previous })
     }
 
-    /// A member that keeps up gets the news once in a tick. Before that, and in elections, each message says everything.
+    /// Attaches the history to outgoing messages.
+    ///
+    /// A follower that keeps up gets the confirmations and the latest term start once per tick, and otherwise only the
+    /// name. Responses to appends and heartbeats also carry only the name. Votes, and messages to a follower that is
+    /// being probed or needs a snapshot, carry the whole history.
     pub(super) fn add_history(&mut self, messages: &mut [raftpb::Message]) {
         self.note_own_term();
         let is_due = std::mem::take(&mut self.history.is_due);
+
         for message in messages {
             let progress = self.raw.raft.prs().get(message.recipient().0);
             let keeps_up = progress.is_some_and(|progress| progress.state == ProgressState::Replicate);
@@ -246,23 +290,30 @@ impl Consensus {
         }
     }
 
-    /// A member that has another leader than the sender is part of a majority, and only ignores the sender. The only voter is
-    /// not: if a member that it takes for a learner leads, its disk is a copy from before that member's promotion.
+    /// Refuses a message whose history conflicts with this member's.
+    ///
+    /// The refusal is `DataLoss` if the message proves the conflict and this member follows no other leader. A member
+    /// that follows another leader is part of a majority, so it only drops the message. The exception is the only
+    /// voter: if a member that it knows as a learner leads, the voter's disk is a copy from before that learner's
+    /// promotion.
     pub(super) fn check_history(&self, message: &raftpb::Message) -> Result<(), Refusal> {
         let Some(told) = message.history.as_ref().filter(|told| !told.not_kept()) else { return Ok(()) };
         let Some(loss) = self.other_name(message, told).or_else(|| self.contradiction(told)) else { return Ok(()) };
-        // A sender without a name may be of the history before a restore.
+
+        // A sender without a name may belong to the history before a restore, so its confirmations prove nothing to a
+        // restored member.
         let shares_history = told.name.is_some() || self.history.name.is_none_or(|name| name == HistoryName::ORIGINAL);
         let is_proof = is_from_leader(message.r#type()) || (shares_history && matches!(loss, DataLoss::Here { .. }));
         let is_outgrown = is_from_leader(message.r#type()) && self.is_single_voter();
+
         if is_proof && (is_outgrown || self.leader().is_none_or(|leader| leader == message.sender())) {
             return Err(Refusal::DataLoss(loss));
         }
         Err(InvalidMessage::OtherHistory.into())
     }
 
-    /// Reports missing entries as the result of a restore, not as data loss, if this member has committed nothing since it
-    /// was restored.
+    /// Reports missing entries as the result of a restore, not as data loss, if this member has committed nothing since
+    /// it was restored.
     pub(super) fn blame_restore(&self, refusal: Refusal) -> Refusal {
         let is_as_restored = !self.is_blank()
             && self.history.name.is_some_and(|name| name != HistoryName::ORIGINAL)
@@ -275,6 +326,8 @@ impl Consensus {
         }
     }
 
+    /// Returns the conflict if the sender's history has a different name than this member's. A side without a name
+    /// counts as `ORIGINAL` if it has entries although the restored cluster never gave it any.
     fn other_name(&self, message: &raftpb::Message, told: &raftpb::History) -> Option<DataLoss> {
         let kind = message.r#type();
         let sender_has_entries = is_from_leader(kind) || matches!(kind, MessageType::MsgPreVote | MessageType::MsgVote);
@@ -290,15 +343,18 @@ impl Consensus {
         (own != other).then_some(DataLoss::OtherHistory { own, other })
     }
 
-    /// Whether this restored cluster is known to have given the member no entry. While a founder is missing, its machine may
-    /// also return with an id that only the old cluster knew.
+    /// Whether this restored cluster is known to have replicated no entry to `member_id`.
+    ///
+    /// An unknown id counts too while any founder has not taken part: that founder's machine may come back on its old
+    /// data, with an id that only the old cluster knew.
     fn has_never_taken_part(&self, member_id: MemberId) -> bool {
         let confirmed = &self.history.confirmed;
         let is_unknown = self.raw.raft.prs().get(member_id.0).is_none();
         confirmed.get(&member_id) == Some(&NOTHING) || (is_unknown && confirmed.values().any(|index| *index == NOTHING))
     }
 
-    /// Whether the sender knows this member as a founder of a restored cluster that has not taken part.
+    /// Whether the sender's history, `told`, marks this member as a founder of a restored cluster that has stored none
+    /// of that cluster's entries.
     fn is_missed_in(&self, told: &raftpb::History) -> bool {
         confirmations_in(told).any(|row| row == (self.id(), NOTHING))
     }
@@ -308,31 +364,37 @@ impl Consensus {
         self.is_blank() && is_from_leader(message.r#type()) && self.is_missed_in(told)
     }
 
-    /// Whether the log reaches beyond the bootstrap.
+    /// Whether the log has an entry beyond the bootstrap entries.
     fn has_entries(&self) -> bool {
         self.term_of_entry(self.last_index()) > Some(BOOTSTRAP_TERM)
     }
 
+    /// Whether this member founded its cluster with an empty store and still has only the bootstrap entries.
     fn is_blank(&self) -> bool {
         self.history.began_blank && !self.has_entries()
     }
 
-    /// Whether this member has joined a restored history while it was blank, and waits for the database. It must not lead.
+    /// Whether this member started empty, has adopted the name of a restored history, and still waits for the leader's
+    /// database. Such a member must not become the leader.
     pub(super) fn lacks_restored_data(&self) -> bool {
         self.is_blank() && self.history.name != Some(HistoryName::ORIGINAL)
     }
 
-    /// Keeps raft from confirming the bootstrap entries of a member that [lacks the restored data](Self::lacks_restored_data).
-    /// It rejects every append, so the leader goes back to the beginning of its log, and then sends its database.
+    /// Makes the leader send its database if this member [lacks the restored data](Self::lacks_restored_data). Returns
+    /// the message that raft should handle, or `None` to drop it.
+    ///
+    /// Raft would acknowledge the bootstrap entries, which match the leader's. So each append is altered to make raft
+    /// reject it. The leader then backs up to the beginning of its log, and sends a snapshot.
     pub(super) fn insist_on_database(&self, mut message: raftpb::Message) -> Option<raftpb::Message> {
         if !self.lacks_restored_data() {
             return Some(message);
         }
+
         match message.r#type() {
-            // Raft answers an append before its commit index with a confirmation.
+            // Raft would acknowledge an append that begins before its commit index, without comparing terms.
             MessageType::MsgApp if LogIndex(message.index()) < self.commit_index() => None,
             MessageType::MsgApp => {
-                // No entry of this log has the leader's term.
+                // No entry of this log has the leader's term, so raft rejects the append.
                 message.log_term = message.term;
                 Some(message)
             }
@@ -341,6 +403,8 @@ impl Consensus {
         }
     }
 
+    /// Returns the data loss that the sender's term starts or confirmations reveal: a term start conflicts with what is
+    /// committed here, or this member once confirmed entries that its log lacks.
     fn contradiction(&self, told: &raftpb::History) -> Option<DataLoss> {
         let committed = self.commit_index();
         let committed_term = self.term_of_entry(committed).unwrap_or_default();
@@ -351,21 +415,26 @@ impl Consensus {
                 || (start.previous < committed_term && committed_term < term)
                 || overlapping.is_some_and(|own| own != (&term, &start))
         };
-        // Only the latest leader is sure to have all that is committed.
+
+        // An uncommitted term start counts only if no later term is known: only the latest leader is sure to have all
+        // committed entries.
         let latest = self.history.terms.keys().next_back().map_or(self.term(), |term| self.term().max(*term));
         let uncommitted = told.uncommitted_term.iter().map(TermStart::from_row).filter(|(term, _)| *term >= latest);
         if terms_in(told).chain(uncommitted).any(differs) {
             return Some(DataLoss::AtTheLeader { index: committed });
         }
+
         let last = self.last_index();
         let own = confirmations_in(told).find(|(member_id, index)| *member_id == self.id() && *index > last);
         own.map(|(_, confirmed)| DataLoss::Here { confirmed, last })
     }
 
-    /// For a message that has passed all checks.
+    /// Adopts the name, confirmations and term starts from a message that has passed all checks.
     pub(super) fn learn_history(&mut self, message: &raftpb::Message) {
         let Some(told) = &message.history else { return };
-        // Whoever can post data that this member takes can also say whose they are.
+
+        // An `unverified` message was posted to the peer port, so anybody could have sent it. If it carries entries or
+        // a database, it is believed about their history: a sender that can supply the data can also name them.
         let carries_data = matches!(message.r#type(), MessageType::MsgApp | MessageType::MsgSnap);
         let is_believed = !told.unverified() || carries_data;
         if told.not_kept() {
@@ -383,12 +452,14 @@ impl Consensus {
         }
 
         let name = told.name.map(HistoryName);
-        // A sender without this member's name may be of another history.
+        // A sender without this member's history name may belong to another history, so its confirmations count only if
+        // it leads.
         if self.history.name.is_none() || self.history.name == name || is_from_leader(message.r#type()) {
             for (member_id, index) in confirmations_in(told).filter(|(id, _)| self.raw.raft.prs().get(id.0).is_some()) {
                 self.history.confirm(member_id, index);
             }
         }
+
         if Term(message.term()) < self.term() {
             return;
         }
@@ -403,7 +474,8 @@ impl Consensus {
         }
     }
 
-    /// A member without a name, or a blank one, takes that of its leader.
+    /// Adopts the leader's history name, if this member has no name yet or is a blank founder of the leader's restored
+    /// cluster.
     fn take_name(&mut self, message: &raftpb::Message, told: &raftpb::History) {
         let name = told.name.map(HistoryName);
         let is_open = self.history.name.is_none() || self.is_invited(message, told);
@@ -411,7 +483,8 @@ impl Consensus {
         if name.is_none() || name == self.history.name || !is_open || !is_from_own_leader {
             return;
         }
-        // A post names only the data that it brings, not those that the member has already.
+
+        // An unverified message may name only the data that it brings, not data that this member already has.
         if told.unverified() && self.has_entries() && !self.needs_database(message) {
             return;
         }
@@ -423,7 +496,8 @@ impl Consensus {
     }
 }
 
-/// Another member may pass these on, in the name of the first.
+/// Whether a member may forward a message of this type with the original sender's id. Such a message carries no
+/// history, which would be attributed to the wrong member.
 fn is_passed_on(kind: MessageType) -> bool {
     matches!(kind, MessageType::MsgProp | MessageType::MsgReadIndex)
 }
@@ -446,11 +520,15 @@ fn is_empty(store: &Reader) -> bool {
     store.revision() == 1 && store.lease_ids().is_empty() && store.auth().revision() <= 1 && store.alarms().is_empty()
 }
 
-/// Depends only on what clients can see, so neither on the member that saved the data nor on how far it had compacted them.
+/// Computes the history name of a new or restored cluster from its store.
+///
+/// The name depends only on what clients can see. It does not depend on which member saved the snapshot, nor on how far
+/// that member had carried out a compaction.
 fn name_of_data(store: &Reader) -> Result<HistoryName, ReadError> {
     if is_empty(store) {
         return Ok(HistoryName::ORIGINAL);
     }
+
     let leases = store.lease_ids();
     let auth_revision = store.auth().revision().max(1);
     let mut alarms: Vec<_> =
@@ -458,6 +536,7 @@ fn name_of_data(store: &Reader) -> Result<HistoryName, ReadError> {
     alarms.sort_unstable();
     let keys = store.hash_kv(0)?;
     let hash = if keys.is_comparable { keys.hash } else { 0 };
+
     let revisions = [keys.revision, keys.compact_revision.max(0)];
     let numbers = revisions.into_iter().chain(leases).map(i64::cast_unsigned);
     let has_authentication = store.auth_generation() != 0;

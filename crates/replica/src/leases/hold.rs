@@ -1,5 +1,9 @@
-//! A renewal that waits for an entry of the leader's log may hold up others: members of etcd and of release 49e52aa5 read no further
-//! renewal of its stream meanwhile, and a client may await each answer. So the time of that wait does not count against leases.
+//! Measures how long renewals are stalled at the leader, so that this time does not count against leases.
+//!
+//! For example, a client renews leases X and Y on one stream. X has expired, so its renewal waits until the revocation
+//! is committed, which takes seconds on slow disks. Members of etcd and of release 49e52aa5 read no further renewal
+//! from the stream meanwhile, and a client may also await each answer. So Y's renewal never reaches the leader, and Y
+//! would expire although its holder is alive. To prevent that, every lease gets the duration of the stall as credit.
 
 use std::time::Duration;
 
@@ -7,19 +11,22 @@ use kvorum_api::LogIndex;
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Consensus;
 
-/// Measures the time in which renewals are held up. Each wait is for the entries that were in the log when it began.
+/// Measures renewal stalls: periods in which a renewal waits for a log entry and may block other renewals.
 #[derive(Default)]
 pub(super) struct Hold {
-    /// The last wait.
+    /// When the latest wait for log entries began.
     began: MemberTime,
+    /// The last index of the log at `began`. The wait lasts until this entry is applied.
     index: LogIndex,
-    /// Renewals are held up until then, and the time before `counted` was taken.
+    /// The time until which renewals count as stalled. Each report of a renewal that still waits extends it.
     until: MemberTime,
+    /// The stall time before this moment has been returned by `take_waited`, or does not count.
     counted: MemberTime,
 }
 
 impl Hold {
-    /// A renewal cannot be answered yet. Its wait counts, from the beginning, once it has lasted for `harmless`.
+    /// Records that a renewal waits for a log entry. Once the wait has lasted for `harmless`, it counts as a stall,
+    /// including that first part.
     pub(super) fn note_waiting(
         &mut self,
         now: MemberTime,
@@ -31,17 +38,19 @@ impl Hold {
             self.began = now;
             self.index = consensus.last_index();
         }
+
         if now >= self.began + harmless {
             if now > self.until {
-                // An entry may stay unapplied while no renewal waits for it.
+                // A new stall reaches back by at most `harmless`: the entry may have been unapplied for longer, while
+                // no renewal waited for it.
                 self.counted = self.counted.max(now - harmless);
             }
-            // By then a caller that still waits has asked again.
+            // A caller that still waits retries within this time, and so extends the stall.
             self.until = now + election_timeout / 5;
         }
     }
 
-    /// The time in which renewals were held up since the last call.
+    /// Returns how long renewals were stalled since the previous call.
     pub(super) fn take_waited(&mut self, now: MemberTime) -> Duration {
         let end = now.min(self.until).max(self.counted);
         end - std::mem::replace(&mut self.counted, end)

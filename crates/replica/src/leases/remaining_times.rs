@@ -1,7 +1,9 @@
-//! A leader that has handed over tells its successor how much time each lease has left, so that handovers restart no timer.
+//! Passes lease deadlines to the successor after a leadership transfer. Otherwise each transfer would restart all
+//! timers, and frequent transfers would keep abandoned leases alive.
 //!
-//! It does so only after its term has ended, when it can acknowledge no more renewals. The message is a `MsgTimeoutNow` of
-//! that term, which raft ignores as outdated. So members of etcd ignore it too, and restart their timers.
+//! The old leader sends the deadlines only after its term has ended, when it can acknowledge no more renewals. They
+//! travel in a `MsgTimeoutNow` of that ended term, which raft ignores as outdated. So a successor that runs etcd
+//! ignores the message, and restarts its timers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,18 +15,18 @@ use kvorum_node::Consensus;
 use kvorum_node::lease_timers::Deadline;
 use prost::Message as _;
 
-/// The deadlines of leases at the end of a term, by this member's clock.
+/// The lease deadlines at the end of this member's term as the leader, on this member's clock.
 pub(crate) struct RemainingTimes {
     pub(super) term: Term,
     pub(super) deadlines: Vec<Deadline>,
 }
 
-/// The context of the message.
+/// The lease deadlines as encoded in the `context` field of the message. The three lists have one element per lease.
 #[derive(prost::Message)]
 struct Context {
     #[prost(sfixed64, repeated, tag = "1")]
     ids: Vec<i64>,
-    /// Negative after the deadline.
+    /// The time until each deadline; negative if the deadline has passed.
     #[prost(sint64, repeated, tag = "2")]
     remaining_milliseconds: Vec<i64>,
     #[prost(uint32, repeated, tag = "3")]
@@ -32,9 +34,10 @@ struct Context {
 }
 
 impl RemainingTimes {
-    /// The message to the present leader.
+    /// Builds the message that carries the deadlines to the current leader. It holds remaining times, because members
+    /// do not share a clock.
     pub(crate) fn to_message(&self, now: MemberTime, consensus: &Consensus) -> Message {
-        // One more, because both clocks round down.
+        // Add a millisecond, because the clocks of sender and receiver both round down.
         let remaining = |lease: &Deadline| (lease.at.as_millis() + 1).wrapping_sub(now.as_millis()).cast_signed();
         let credit = |lease: &Deadline| u32::try_from(lease.credit.as_millis()).unwrap_or(u32::MAX);
         let context = Context {
@@ -42,6 +45,7 @@ impl RemainingTimes {
             remaining_milliseconds: self.deadlines.iter().map(remaining).collect(),
             credit_milliseconds: self.deadlines.iter().map(credit).collect(),
         };
+
         Message {
             r#type: Some(MessageType::MsgTimeoutNow.into()),
             from: Some(consensus.id().0),
@@ -53,37 +57,40 @@ impl RemainingTimes {
     }
 }
 
-/// The deadlines of the previous leader, until the timers of this one run.
+/// The lease deadlines received from the previous leader, kept until this leader's timers run.
 pub(super) struct Inherited {
     deadlines: BTreeMap<i64, Deadline>,
     arrived: MemberTime,
-    /// Time that does not count against the leases.
+    /// Added to every deadline: the time beyond half an election timeout that this leader needed for its first commit.
     delay: Duration,
-    /// How long renewals were held up since.
+    /// Added to every lease's credit: how long renewals were stalled since the deadlines arrived.
     pub(super) waited: Duration,
 }
 
 impl Inherited {
-    /// The time that the message took is added to every lease.
+    /// Decodes the previous leader's deadlines; `None` if the message has none. The remaining times count from `now`,
+    /// so every lease gains the message's transit time.
     pub(super) fn from_message(now: MemberTime, message: &Message) -> Option<Self> {
         let context = Context::decode(message.context.clone()?).ok()?;
         let times = context.remaining_milliseconds.into_iter().zip(context.credit_milliseconds);
         let deadlines = context.ids.into_iter().zip(times).map(|(id, (left, credit))| {
             let after = |time: i64| MemberTime::from_millis(now.as_millis().saturating_add_signed(time));
-            // A deadline may precede the start of this member's clock. The credit until then is used up.
+            // A deadline before the start of this member's clock is raised to that start. The credit shrinks by the
+            // same amount, so that the lease gains no time.
             let at = after(left);
             (id, Deadline { id, at, credit: after(left.saturating_add(credit.into())) - at })
         });
         Some(Self { deadlines: deadlines.collect(), arrived: now, delay: Duration::ZERO, waited: Duration::ZERO })
     }
 
-    /// The leader has committed nothing yet, so it answers no renewal, and later ones may wait behind those. Only the first
-    /// half of an election timeout of that counts.
+    /// Records that this leader has committed no entry yet, so it answers no renewal, and later renewals may be blocked
+    /// behind the unanswered ones. Only the first half election timeout of this wait counts against the leases.
     pub(super) fn note_unanswered(&mut self, now: MemberTime, election_timeout: Duration) {
         self.delay = now - (self.arrived + election_timeout / 2);
     }
 
-    /// The lease may have no timer yet that could note it.
+    /// Drops the inherited deadline of a lease that is being renewed. The lease may have no timer yet that could record
+    /// the renewal.
     pub(super) fn note_renewal(&mut self, id: i64) {
         self.deadlines.remove(&id);
     }

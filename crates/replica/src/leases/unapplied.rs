@@ -1,5 +1,7 @@
-//! What the entries in a leader's log that it has not applied yet will do to leases. Other members may have applied them, and
-//! told their clients. The entries are read from memory, and only when a decision needs them.
+//! Tracks what the unapplied entries in the leader's log will do to leases.
+//!
+//! Other members may already have applied these entries and answered their clients, so renewals must take the entries
+//! into account. The entries are read from memory, and only when a decision needs them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,10 +16,11 @@ use kvorum_node::Consensus;
 use kvorum_store::auth::ROOT;
 use prost::Message;
 
+/// What one log entry does to one lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Grant(LeaseGrantRequest),
-    /// The store may still refuse it.
+    /// A revocation, which the store may still refuse when it applies the entry.
     Revoke {
         is_by_root: bool,
     },
@@ -25,16 +28,17 @@ pub(super) enum Change {
     ClearCheckpoint,
 }
 
+/// An index of the lease changes in the entries that the leader has not applied yet.
 #[derive(Default)]
 pub(super) struct Unapplied {
-    /// The last entry that was read.
+    /// The index of the last entry that `update` has read.
     read_index: LogIndex,
-    /// By lease and index.
+    /// The unapplied changes, keyed by lease id and log index.
     changes: BTreeMap<(i64, LogIndex), Change>,
     /// The keys of `changes`, in the order of the log.
     order: VecDeque<(i64, LogIndex)>,
-    /// The last entry that changes an alarm or switches authentication, while it is not applied. The store's rules may be
-    /// those before it or after it.
+    /// The index of the last unapplied entry that changes an alarm, or turns authentication on or off. Such an entry
+    /// changes which grants and revocations the store accepts.
     rules_index: Option<LogIndex>,
 }
 
@@ -58,7 +62,8 @@ struct LeaseFields {
 }
 
 impl Unapplied {
-    /// Follows the log. Returns `None` if a snapshot has replaced it, which happens to no leader.
+    /// Drops the changes that have been applied, and reads the new entries of the log. Returns `None` while a snapshot
+    /// replaces the log, which never happens on a leader.
     pub(super) fn update(&mut self, consensus: &Consensus) -> Option<&Self> {
         let applied = consensus.applied_index();
         while let Some(key) = self.order.front().filter(|(_, index)| *index <= applied) {
@@ -66,6 +71,7 @@ impl Unapplied {
             self.order.pop_front();
         }
         self.rules_index.take_if(|index| *index <= applied);
+
         let entries = consensus.unapplied_entries(self.read_index + 1)?;
         for entry in entries.into_iter().filter(|entry| entry.kind == EntryType::EntryNormal) {
             self.read(entry.index, LeaseFields::decode(entry.data).unwrap_or_default());
@@ -79,26 +85,29 @@ impl Unapplied {
         if switches_authentication || fields.alarm.is_some_and(|alarm| alarm.action() != AlarmAction::Get) {
             self.rules_index = Some(index);
         }
+
         let grant = fields.grant.map(|grant| (grant.id, Change::Grant(grant)));
         let is_by_root = fields.header.is_some_and(|header| header.username == ROOT);
         let revoke = fields.revoke.map(|revoke| (revoke.id, Change::Revoke { is_by_root }));
         let checkpoints = fields.checkpoint.into_iter().flat_map(|request| request.checkpoints).map(|checkpoint| {
             (checkpoint.id, if checkpoint.remaining_ttl > 0 { Change::SetCheckpoint } else { Change::ClearCheckpoint })
         });
+
         for (id, change) in grant.into_iter().chain(revoke).chain(checkpoints) {
             self.changes.insert((id, index), change);
             self.order.push_back((id, index));
         }
     }
 
-    /// The changes of a lease with their indexes, in order.
+    /// The unapplied changes of lease `id` with their log indexes, in log order.
     pub(super) fn changes(&self, id: i64) -> impl DoubleEndedIterator<Item = (LogIndex, Change)> {
         self.changes
             .range((id, LogIndex::default())..=(id, LogIndex::MAX))
             .map(|((_, index), change)| (*index, *change))
     }
 
-    /// If so, the timer of this id may be that of a lease which has ended.
+    /// Whether an unapplied entry revokes lease `id`. The timer with this id may then belong to a lease that has
+    /// already ended.
     pub(super) fn revokes(&self, id: i64) -> bool {
         self.first_revocation(id).is_some()
     }
@@ -107,6 +116,7 @@ impl Unapplied {
         self.changes(id).find(|(_, change)| matches!(change, Change::Revoke { .. })).map(|(index, _)| index)
     }
 
+    /// Whether an unapplied entry may change which grants and revocations the store accepts.
     pub(super) fn changes_rules(&self) -> bool {
         self.rules_index.is_some()
     }

@@ -1,21 +1,25 @@
-//! The order in which leases are asked for: streams take turns, so that a burst on one delays no other.
+//! A fair queue of leases to renew. Client streams are served round-robin, so a burst on one stream delays no other
+//! stream.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::StreamId;
 
+/// A round-robin queue of lease ids, with one FIFO queue for each client stream.
 #[derive(Default)]
 pub(super) struct Turns {
-    /// The streams that have leases, by the number of their turn.
+    /// The streams with queued leases, keyed by their turn. The lowest turn is served next.
     order: BTreeMap<u64, StreamId>,
     queues: BTreeMap<StreamId, Queue>,
 }
 
 #[derive(Default)]
 struct Queue {
+    /// This stream's key in `Turns::order`.
     turn: u64,
-    /// In order of arrival, each only once.
+    /// The stream's queued lease ids in order of arrival, without duplicates.
     leases: VecDeque<i64>,
+    /// The ids in `leases`, as a set for finding duplicates.
     queued: BTreeSet<i64>,
 }
 
@@ -47,7 +51,7 @@ impl Turns {
         Some(id)
     }
 
-    /// Returns the leases that the stream had.
+    /// Removes a stream, and returns the lease ids that it had queued.
     pub(super) fn remove(&mut self, stream: StreamId) -> VecDeque<i64> {
         let Some(queue) = self.queues.remove(&stream) else { return VecDeque::new() };
         self.order.remove(&queue.turn);
