@@ -19,7 +19,7 @@ pub struct BootstrapMember {
 /// The term of the bootstrap entries; the first election makes term 2.
 pub const BOOTSTRAP_TERM: Term = Term(1);
 
-/// The entries, in the order of member ids.
+/// The first log entries of a new cluster: one entry that adds each member, in the order of member ids.
 pub fn bootstrap_entries(members: &[BootstrapMember]) -> Vec<LogEntry> {
     let mut members: Vec<&BootstrapMember> = members.iter().collect();
     members.sort_by_key(|member| member.id);
@@ -44,7 +44,8 @@ pub fn bootstrap_entries(members: &[BootstrapMember]) -> Vec<LogEntry> {
 }
 
 fn context_json(member: &BootstrapMember) -> String {
-    // serde_json's map sorts keys; etcd's order is id, peerURLs, name. Readers accept both, but the bytes should match.
+    // Formatted by hand because `serde_json` sorts keys, while etcd's order is id, peerURLs, name. Readers accept both
+    // orders, but the bytes should match etcd's.
     format!("{{\"id\":{},\"peerURLs\":{},\"name\":{}}}", member.id.0, json!(member.peer_urls), json!(member.name))
 }
 

@@ -45,8 +45,8 @@ pub fn to_json(state: &ConfState) -> Vec<u8> {
     json.into_bytes()
 }
 
-/// The configuration of a database with this `meta/confState`. As in etcd, its members decide: `etcdutl snapshot restore`
-/// replaces them, but keeps the old cluster's key.
+/// The configuration of a database, from its `meta/confState` (`json`) and its stored members. As in etcd, the stored
+/// members take precedence: `etcdutl snapshot restore` replaces them, but keeps the old cluster's `confState`.
 pub fn of_database(json: &[u8], membership: &Membership) -> Result<ConfState, UnreadableConfState> {
     let stored = from_json(json)?;
     if membership.members.is_empty() {

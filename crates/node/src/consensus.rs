@@ -1,5 +1,6 @@
-//! Drives the `raft` crate and keeps its types and panics inside: entries and messages go in and out in etcd's form,
-//! messages that would make it panic are refused first, and election timeouts come from our seed.
+//! Wraps the `raft` crate, so that neither its types nor its panics reach other code. Entries and messages go in and
+//! out in etcd's form, messages that would make the crate panic are refused first, and election timeouts are drawn from
+//! this member's seed.
 
 mod binding;
 mod confirmation;
@@ -39,8 +40,8 @@ use crate::limits::{
 use crate::log_window::LogWindow;
 pub use kvorum_api::{HardState, LogEntry};
 
-/// A write that must be durable before its `number` is passed to [`Consensus::handle_persisted`]. Several may be in
-/// flight; they are written in order.
+/// A write that raft needs on disk. Once it is durable, its `number` is passed to [`Consensus::handle_persisted`].
+/// Several writes may be in flight; they must be written in order.
 #[derive(Debug)]
 pub struct Persist {
     pub number: u64,
@@ -64,19 +65,21 @@ pub struct PeerProgress {
     pub member_id: MemberId,
     /// The last entry that the member is known to have.
     pub matched: LogIndex,
-    /// The next entry to send to it.
+    /// The index of the next entry that the leader will send to the member.
     pub next: LogIndex,
-    /// The leader is searching for the last entry that both have.
+    /// The leader is probing for the last entry that it has in common with the member.
     pub is_probed: bool,
     pub is_learner: bool,
     pub is_recently_active: bool,
-    /// The last round of heartbeats that it has answered.
+    /// The last round of heartbeats that the member has answered.
     pub answered_round: u64,
-    /// The leader is sending it a snapshot.
+    /// The leader is sending the member a snapshot.
     pub in_snapshot: bool,
-    /// What it needs next is not in the leader's memory: older entries, or a snapshot.
+    /// The member's next entry is not in the leader's memory, so the member needs entries or a snapshot from the
+    /// leader's disk.
     pub needs_leaders_disk: bool,
-    /// Besides, it is not the member that the leader waits for.
+    /// Replication to the member is held up by the leader, not by the member: the member is to get a snapshot, or is
+    /// ready for entries that the leader must first read from disk.
     pub waits_for_leaders_disk: bool,
 }
 
@@ -120,38 +123,46 @@ pub struct ConsensusConfig {
 #[error("raft: {0}")]
 pub struct RaftError(Box<raft::Error>);
 
+/// One member's raft state machine. It does no I/O: the caller passes in messages and ticks, and takes out writes,
+/// messages and committed entries.
 pub struct Consensus {
     raw: RawNode<LogWindow>,
+    /// Committed entries that `next_committed` has not returned yet.
     committed: VecDeque<Entry>,
+    /// The last hard state that was handed out for writing. It may not be durable yet.
     written: HardState,
-    /// What is known to be on disk.
+    /// The last hard state that is known to be on disk.
     durable: HardState,
     /// Bootstrap entries that [`Self::poll_persist`] has not returned yet.
     bootstrap: Option<Persist>,
     /// Output of raft that is not yet confirmed as durable, in order.
     unpersisted: VecDeque<Unpersisted>,
-    /// Bytes of the entries in it.
+    /// The bytes of all entries in `unpersisted`.
     unpersisted_bytes: usize,
     pending_changes: PendingChanges,
     rounds: Rounds,
     history: History,
+    /// On the leader: the flow control of appends, by follower id.
     flows: BTreeMap<u64, Flow>,
+    /// The state of database transfers, by follower id.
     transfers: BTreeMap<u64, Transfers>,
-    /// The leader's order to take over, and for how many more ticks it holds.
+    /// A `MsgTimeoutNow` that told this member to take over leadership, and for how many more ticks it is retried.
     order: Option<(Message, usize)>,
     outbox: Vec<raftpb::Message>,
+    /// This member's messages that failed validation and were not sent: recipient and reason.
     withheld: Vec<(MemberId, InvalidMessage)>,
     read_states: Vec<ReadState>,
     election_timeout_ticks: usize,
+    /// The term and role for which the election timeout was last drawn.
     last_reset: (u64, StateRole),
     random: Random,
     election_ticks: usize,
     applied: LogIndex,
-    /// The highest commit index that this leader has sent in a separate message.
+    /// The highest commit index that this leader has broadcast in an append of its own, without new entries.
     sent_commit_index: u64,
     /// Term and index of this follower's last acknowledgement.
     acknowledged: (u64, u64),
-    /// The last term whose leader has said that it takes proposals that are bound to its term.
+    /// The last term whose leader has announced that it accepts proposals bound to its term; see `binding`.
     bindable_term: Option<Term>,
 }
 
@@ -164,12 +175,14 @@ impl Consensus {
             entries: parts.entries.clone(),
             hard_state: Some(parts.hard_state),
         });
+
         let window = LogWindow::new(
             to_raft_hard_state(parts.hard_state),
             to_raft_conf_state(&parts.conf_state),
             (parts.snapshot.index.0, parts.snapshot.term.0),
             parts.entries.iter().map(to_raft_entry).collect(),
         );
+
         let raft_config = raft::Config {
             id: config.member_id.0,
             election_tick: config.election_ticks,
@@ -177,15 +190,17 @@ impl Consensus {
             applied: parts.applied.0,
             max_size_per_msg: APPEND_MESSAGE_BYTES_MAX,
             max_inflight_msgs: APPEND_MESSAGES_INFLIGHT_MAX,
-            // No limit, but the crate counts these bytes only if there is one.
+            // Effectively no limit. The raft crate counts uncommitted bytes only if some limit is set.
             max_uncommitted_size: raft::NO_LIMIT / 2,
             check_quorum: true,
             pre_vote: config.pre_vote,
-            // Batching adds entries to any empty append queued for the same peer, whatever its position in the log.
+            // The crate's batching adds entries to any empty append that is queued for the same peer, even if that
+            // append is for a different position in the log.
             batch_append: false,
             max_committed_size_per_ready: APPLY_STEP_BYTES_MAX,
             ..raft::Config::default()
         };
+
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&raft_config, window, &logger).map_err(|error| RaftError(Box::new(error)))?;
         let last_reset = (raw.raft.term, raw.raft.state);
@@ -215,6 +230,7 @@ impl Consensus {
             acknowledged: (0, 0),
             bindable_term: None,
         };
+
         consensus.pending_changes.note_appended(&parts.entries);
         consensus.pending_changes.note_applied(parts.applied);
         consensus.raw.raft.skip_bcast_commit(true);
@@ -230,6 +246,7 @@ impl Consensus {
         if entries.is_empty() {
             return true;
         }
+
         let is_taken = self.propose_entries(entries);
         if is_taken {
             self.bind_last_proposal();
@@ -254,17 +271,23 @@ impl Consensus {
         self.step_proposal(message)
     }
 
-    /// Steps a proposal without letting the raft crate see configuration changes. On a leader, the crate parses them
-    /// and refuses types that its own enum lacks, but does not use the result. So it gets empty data to parse, and
-    /// etcd's bytes are put back into the log and the messages afterwards.
+    /// Passes a proposal to raft, hiding the contents of configuration changes from the raft crate. Returns whether
+    /// raft accepted the proposal.
+    ///
+    /// On a leader, the crate parses each change and refuses the types that its own enum lacks, but does not use the
+    /// result. So the crate gets empty data to parse, and etcd's bytes are put back into the log and the messages
+    /// afterwards.
     fn step_proposal(&mut self, mut message: Message) -> bool {
         if self.role() != Role::Leader || !message.entries.iter().any(is_change) {
             return self.raw.step(message).is_ok();
         }
-        // Raft drops a change while an earlier one may be pending, which a new leader assumes of all unapplied entries.
+
+        // Raft drops a change while an earlier change may be pending, and a new leader assumes that any unapplied entry
+        // may be one. `pending_changes` knows exactly, so lift that block.
         if !self.has_pending_change() && self.has_committed_in_term() {
             self.raw.raft.pending_conf_index = 0;
         }
+
         let first = self.raw.raft.raft_log.last_index() + 1;
         let mut changes = BTreeMap::new();
         for (entry, index) in message.mut_entries().iter_mut().zip(first..) {
@@ -275,6 +298,7 @@ impl Consensus {
         if self.raw.step(message).is_err() {
             return false;
         }
+
         let restore = |entry: &mut Entry| {
             if is_change(entry)
                 && let Some(data) = changes.get(&entry.index)
@@ -291,8 +315,12 @@ impl Consensus {
         true
     }
 
-    /// The only voter has added every member itself, so an unknown sender with a later term was removed, or is of another history.
-    /// The two logs may then have different entries with the same index and term, and members of etcd send nothing that shows it.
+    /// Whether this member leads as the only voter, and the message has a later term and an unknown sender. Such a
+    /// message is ignored.
+    ///
+    /// The only voter has added every member itself, so the sender was removed or belongs to another history. The two
+    /// logs may then have different entries with the same index and term, and a member of etcd sends nothing that would
+    /// reveal this.
     fn is_from_beyond_own_cluster(&self, message: &raftpb::Message) -> bool {
         let leads_alone = self.role() == Role::Leader && self.is_single_voter() && self.pending_changes.is_empty();
         leads_alone && Term(message.term()) > self.term() && self.raw.raft.prs().get(message.from()).is_none()
@@ -308,19 +336,23 @@ impl Consensus {
         if self.is_from_beyond_own_cluster(&message) {
             return Ok(());
         }
+
         self.learn_history(&message);
         let Some(message) = self.insist_on_database(message) else { return Ok(()) };
         let message = to_raft_message(message, kind);
+
         if kind == MessageType::MsgTimeoutNow && message.term == self.raw.raft.term {
             self.order = Some((message.clone(), self.election_ticks));
         }
-        // From a correct peer these are only outdated, and raft tolerates lost messages.
+        // Dropping these messages is safe: raft tolerates message loss, and from a correct peer they are merely
+        // outdated.
         if self.must_ignore_now(kind)
             || self.unpersisted.len() > UNPERSISTED_BATCHES_MAX
             || self.takes_back_confirmed(&message)
         {
             return Ok(());
         }
+
         let answers_this_leader = self.role() == Role::Leader && message.term == self.raw.raft.term;
         // Raft's own refusals (a stale term, an unknown peer) are normal and not reported.
         match kind {
@@ -341,12 +373,15 @@ impl Consensus {
             }
             _ => drop(self.raw.step(message)),
         }
+
         self.follow_term_and_role();
         Ok(())
     }
 
-    /// Whether a follower rejects an append for lack of entries that it has confirmed. The message is outdated, or the follower
-    /// has lost data. The raft crate would send those entries again, and hide the loss that the next heartbeat reveals.
+    /// Whether a follower rejects an append because it lacks entries that it has already acknowledged.
+    ///
+    /// Either the message is outdated, or the follower has lost data. The message must be dropped: the raft crate would
+    /// send the entries again, and so hide a loss that the next heartbeat would reveal.
     fn takes_back_confirmed(&self, message: &Message) -> bool {
         let raft = &self.raw.raft;
         let is_rejection = message.msg_type == MessageType::MsgAppendResponse && message.reject;
@@ -356,13 +391,17 @@ impl Consensus {
             && raft.prs().get(message.from).is_some_and(|peer| message.reject_hint < peer.matched)
     }
 
-    /// An append that only raises the commit index is not answered if the answer would repeat the last one. If that one
-    /// was lost, the leader sends the append again after a heartbeat; it then raises nothing, and is answered.
+    /// Passes an append to raft, and suppresses the response if the append only raised the commit index and the
+    /// response would repeat the previous one.
+    ///
+    /// If the previous response was lost, the leader repeats the append after a heartbeat. The repeated append raises
+    /// nothing, so it is answered.
     fn step_append(&mut self, message: Message) {
         let committed = self.commit_index();
         let queued = self.raw.raft.msgs.len();
         let is_empty = message.entries.is_empty();
         drop(self.raw.step(message));
+
         let [answer] = &self.raw.raft.msgs[queued..] else { return };
         if answer.reject || answer.msg_type != MessageType::MsgAppendResponse {
             return;
@@ -373,15 +412,17 @@ impl Consensus {
         }
     }
 
-    /// A message to the peer could not be sent.
+    /// Reports that a message to the peer `member_id` could not be sent.
     pub fn report_unreachable(&mut self, member_id: MemberId) {
         self.raw.report_unreachable(member_id.0);
     }
 
-    /// The peer's process is known to have stopped: nothing listens on its port. If it was the leader, this member acts
-    /// as if it had heard no heartbeat for an election timeout: it has no [live leader](Self::has_live_leader), votes for
-    /// other candidates, and campaigns itself after the random part of its own timeout. Raft is safe with any timing, so
-    /// a false report costs no more than a wait for the next heartbeat, and an election that the other members refuse.
+    /// Reports that a peer's process has stopped: nothing listens on its port. This speeds up a failover.
+    ///
+    /// If the peer was the leader, this member acts as if it had heard no heartbeat for an election timeout: it has no
+    /// [live leader](Self::has_live_leader), votes for other candidates, and campaigns after the random part of its own
+    /// timeout. Raft is safe with any timing, so a false report costs at most a wait for the next heartbeat, and an
+    /// election that the other members refuse.
     pub fn report_gone(&mut self, member_id: MemberId) {
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Follower && MemberId::from_wire(raft.leader_id) == Some(member_id) {
@@ -395,14 +436,16 @@ impl Consensus {
         self.raw.transfer_leader(member_id.0);
     }
 
-    /// One heartbeat interval has passed.
+    /// Advances raft's clock by one tick, which is one heartbeat interval.
     pub fn tick(&mut self) {
         let peers = self.raw.raft.prs().iter().filter(|_| self.role() == Role::Leader);
         let replicated = peers.map(|(_, progress)| progress.matched).min().unwrap_or(u64::MAX);
         self.raw.mut_store().age(LOG_WINDOW_ELECTION_TIMEOUTS * self.election_ticks, replicated);
+
         self.tick_replication();
         self.tick_history();
         self.repeat_order();
+
         if self.must_not_campaign_yet() {
             return;
         }
@@ -413,8 +456,11 @@ impl Consensus {
         self.follow_term_and_role();
     }
 
-    /// A member ignores the order to take over until it has applied all committed changes of the membership, such as its
-    /// own promotion. So the leader repeats the order, and the member does: the other may be etcd, which does neither.
+    /// Retries the `MsgTimeoutNow` of a leadership transfer at each tick: the leader sends it again, and the transferee
+    /// processes its copy again.
+    ///
+    /// A transferee ignores the message until it has applied all committed membership changes, such as its own
+    /// promotion. Both sides retry because the other side may be etcd, which does not.
     fn repeat_order(&mut self) {
         let raft = &mut self.raw.raft;
         if let Some(transferee) = raft.lead_transferee
@@ -422,6 +468,7 @@ impl Consensus {
         {
             raft.send_timeout_now(transferee);
         }
+
         let Some((order, ticks)) = self.order.take() else { return };
         if !self.must_ignore_now(order.msg_type) {
             drop(self.raw.step(order.clone()));
@@ -439,9 +486,11 @@ impl Consensus {
         self.follow_term_and_role();
     }
 
-    /// Whether the raft crate would panic on a message of this type in its current state. A new leader's log must be on
-    /// disk. A candidate asks for votes only after that, but the only voter needs no votes and wins at once. A follower
-    /// would forward a request to transfer leadership together with its term, which panics too.
+    /// Whether a message of this type must be dropped because the raft crate would panic on it in its current state.
+    ///
+    /// The crate panics if a member becomes the leader before its log is on disk. A candidate normally asks for votes
+    /// only after its log is written, but the only voter needs no votes and wins at once. The crate also panics if a
+    /// follower forwards a request to transfer leadership, because that message carries a term.
     fn must_ignore_now(&self, kind: MessageType) -> bool {
         match kind {
             MessageType::MsgTimeoutNow | MessageType::MsgRequestPreVoteResponse => {
@@ -455,9 +504,12 @@ impl Consensus {
         }
     }
 
-    /// Whether this member must not start an election: it would win before its log is on disk, or a snapshot is being
-    /// written. In the latter case raft would look for unapplied entries that the snapshot has replaced.
-    /// A candidate's time runs only once its term is durable: before that it has asked for no vote.
+    /// Whether this member must not start an election yet. The reasons are:
+    ///
+    /// - It is a candidate whose term is not durable. It has asked for no vote yet, so its timeout must not run.
+    /// - It would win before its log is on disk.
+    /// - A snapshot is being written. Raft would look for unapplied entries that the snapshot has replaced.
+    /// - It still lacks the database of the restored cluster that it has joined.
     fn must_not_campaign_yet(&self) -> bool {
         match self.raw.raft.state {
             StateRole::Leader => false,
@@ -480,13 +532,14 @@ impl Consensus {
         self.raw.raft.prs().is_singleton() && self.raw.raft.promotable()
     }
 
-    /// The recipient and the fault of each message that was withheld. Empty unless this member has a bug.
+    /// Takes the recipient and the defect of each outgoing message that failed validation. Empty unless this member has
+    /// a bug.
     pub fn take_withheld(&mut self) -> Vec<(MemberId, InvalidMessage)> {
         std::mem::take(&mut self.withheld)
     }
 
-    /// Entries up to `index` are applied. Ignored while a snapshot replaces the log: raft then takes the applied index
-    /// from the snapshot, once that is durable.
+    /// Reports that the entries up to `index` are applied. Ignored while a snapshot replaces the log: raft then takes
+    /// the applied index from the snapshot, once the snapshot is durable.
     pub fn handle_applied(&mut self, index: LogIndex) {
         if index > self.applied && !self.is_restoring() {
             self.applied = index;
@@ -496,7 +549,7 @@ impl Consensus {
         }
     }
 
-    /// The write-ahead log no longer holds entries before `first`.
+    /// Reports that the write-ahead log does not hold the entries before `first` any more.
     pub fn release_log_before(&mut self, first: LogIndex) {
         self.raw.mut_store().release_before(first.0);
     }
@@ -512,20 +565,23 @@ impl Consensus {
         self.raw.mut_store().set_entries_max(entries_max);
     }
 
-    /// Applies a configuration change to raft and returns the resulting configuration. `None`, for a change that the
-    /// membership refused, changes nothing; nor does UpdateNode, which raft does not know.
+    /// Applies a configuration change to raft and returns the resulting configuration. The caller passes `None` for a
+    /// change that the store refused. Neither `None` nor `UpdateNode`, which raft does not know, changes anything.
     pub fn apply_conf_change(&mut self, change: Option<&raftpb::ConfChange>) -> Result<raftpb::ConfState, RaftError> {
         let translated = change.and_then(translate_conf_change).unwrap_or_default();
         if translated.node_id == 0 {
             return Ok(self.conf_state());
         }
+
         let state = self.raw.apply_conf_change(&translated).map_err(|error| RaftError(Box::new(error)))?;
         self.step_down_if_removed();
         if translated.node_id == self.raw.raft.leader_id && self.raw.raft.prs().get(translated.node_id).is_none() {
-            // Proposals must wait for the successor of a removed leader, who need not wait for an election timeout.
+            // The leader was removed. Forget it, so that proposals wait for its successor, and so that the election
+            // need not wait for a full timeout.
             self.report_gone(MemberId(translated.node_id));
             self.raw.raft.leader_id = raft::INVALID_ID;
         }
+
         self.follow_term_and_role();
         let state = from_raft_conf_state(&state);
         self.raw.mut_store().set_conf_state(to_raft_conf_state(&state));
@@ -545,7 +601,7 @@ impl Consensus {
         from_raft_conf_state(&self.raw.raft.prs().conf().to_conf_state())
     }
 
-    /// Sorted by id.
+    /// The ids of the voters, sorted.
     pub fn voters(&self) -> Vec<MemberId> {
         self.conf_state().voters.into_iter().map(MemberId).collect()
     }
@@ -555,6 +611,7 @@ impl Consensus {
         if self.role() != Role::Leader {
             return Vec::new();
         }
+
         let own = self.raw.raft.id;
         let learners = self.raw.raft.prs().conf().learners();
         let first_in_memory = self.raw.store().first_in_memory();
@@ -603,8 +660,8 @@ impl Consensus {
         MemberId::from_wire(self.raw.raft.leader_id)
     }
 
-    /// Whether this member leads, or has heard from its leader within an election timeout and since that leader was last
-    /// [reported gone](Self::report_gone).
+    /// Whether this member leads, or has heard from its leader within an election timeout and since that leader was
+    /// last [reported gone](Self::report_gone).
     pub fn has_live_leader(&self) -> bool {
         let is_heard = self.leader().is_some() && self.raw.raft.election_elapsed < self.election_ticks;
         self.role() == Role::Leader || is_heard
@@ -624,7 +681,8 @@ impl Consensus {
         Term(self.raw.raft.term)
     }
 
-    /// Whether an entry of the current term is committed. Only then does a leader know all earlier commits.
+    /// Whether an entry of the current term is committed. Only then does a leader know everything that earlier leaders
+    /// have committed.
     pub fn has_committed_in_term(&self) -> bool {
         self.raw.raft.commit_to_current_term()
     }
@@ -644,8 +702,8 @@ impl Consensus {
         self.pending_changes.removal_of(self.id()).is_some()
     }
 
-    /// Whether this member is one of two voters and about to be removed. Until the other has stored that the removal is
-    /// committed, it may need this member's vote.
+    /// Whether this member is one of two voters, and its removal is in the log but not applied. Until the other voter
+    /// has stored that the removal is committed, that voter may need this member's vote.
     pub fn is_leaving_one_voter(&self) -> bool {
         self.is_removal_pending() && self.raw.raft.promotable() && self.conf_state().voters.len() == 2
     }
@@ -654,7 +712,7 @@ impl Consensus {
         LogIndex(self.raw.raft.raft_log.committed)
     }
 
-    /// The last entry that is on this member's disk.
+    /// The index of the last entry that is on this member's disk.
     pub fn persisted_index(&self) -> LogIndex {
         LogIndex(self.raw.raft.raft_log.persisted)
     }
@@ -668,8 +726,8 @@ impl Consensus {
         fences::LogView::term(&self.raw, index.0).map(Term)
     }
 
-    /// The entries from `first` on that are not applied, also those that are not on disk. `None` while a snapshot replaces
-    /// them.
+    /// The unapplied entries from `first` on, including entries that are not on disk yet. `None` while a snapshot
+    /// replaces the log.
     pub fn unapplied_entries(&self, first: LogIndex) -> Option<Vec<LogEntry>> {
         let log = &self.raw.raft.raft_log;
         let entries = log.entries(first.max(self.applied + 1).0, None, raft::GetEntriesContext::empty(false));
@@ -685,14 +743,19 @@ impl Consensus {
         HardState { term: Term(state.term), vote: MemberId::from_wire(state.vote), commit: LogIndex(state.commit) }
     }
 
-    /// Raft picks a random election timeout whenever its term or role changes. This replaces it with one from our seed.
-    /// Rounds of heartbeats, appends and orders count only for the term in which they were sent.
+    /// Resets the state that is valid for only one term and role, if either has changed: heartbeat rounds, flow
+    /// control, and a pending `MsgTimeoutNow`.
+    ///
+    /// Raft also picks a random election timeout at each such change. This replaces that timeout by one drawn from the
+    /// member's seed.
     fn follow_term_and_role(&mut self) {
         let reset = (self.raw.raft.term, self.raw.raft.state);
         if reset.0 != self.last_reset.0 {
-            // Such a request tells its leader that the sender has not voted in a later term.
+            // A `MsgReadIndex` tells its leader that the sender has not voted in a later term, so the queued ones must
+            // not be sent after a change of term.
             self.raw.raft.msgs.retain(|message| message.msg_type != MessageType::MsgReadIndex);
         }
+
         if reset != self.last_reset {
             self.last_reset = reset;
             self.rounds = Rounds::default();
@@ -733,7 +796,7 @@ impl fences::LogView for RawNode<LogWindow> {
         self.raft.state == StateRole::Leader
     }
 
-    /// Raft returns 0 for an entry that its log no longer holds.
+    /// The raft crate reports term 0 for an entry that its log does not hold; this returns `None` instead.
     fn term(&self, index: u64) -> Option<u64> {
         self.raft.raft_log.term(index).ok().filter(|term| *term != 0)
     }

@@ -1,5 +1,6 @@
-//! Raft's view of the log. The newest entries are in memory, bounded in number, bytes and age. When a slow peer needs older
-//! ones, the caller reads them from the write-ahead log and supplies them with [`LogWindow::provide`].
+//! Raft's view of the log. The *window* of newest entries is in memory, limited in number, bytes and age. When a slow
+//! peer needs older entries, the caller reads them from the write-ahead log and supplies them with
+//! [`LogWindow::provide`].
 
 use std::collections::VecDeque;
 
@@ -17,17 +18,21 @@ pub(crate) struct LogWindow {
     entries_max: usize,
     /// The first entry that the write-ahead log still holds.
     first_available: u64,
-    /// The first index of each term, from the entry before `first_available` on: (index, term), ascending.
+    /// The first index of each term as (index, term), ascending. The list starts with the entry before
+    /// `first_available`.
     terms: Vec<(u64, u64)>,
     /// The applied index, at which a snapshot for a peer would be taken now.
     applied: u64,
-    /// The applied index `ticks` ago.
+    /// The applied index at the start of the current period of `age`.
     applied_earlier: u64,
+    /// The ticks since the start of the current period of `age`.
     ticks: usize,
     conf_state: ConfState,
-    /// Runs of consecutive entries that were read from the write-ahead log, about one for each member that lags.
+    /// Entries older than the window that were read from the write-ahead log: about one run of consecutive entries for
+    /// each lagging follower.
     older: Vec<Vec<Entry>>,
-    /// A member is catching up, and must be able to reach the window.
+    /// A follower is catching up. The limit on the number of entries is then suspended, so that the follower can reach
+    /// the window.
     has_lagging: bool,
 }
 
@@ -58,6 +63,7 @@ impl LogWindow {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.before.0, "an applied entry is never replaced");
         assert!(first.index <= self.last() + 1, "the log has no gap");
+
         while self.last() >= first.index {
             let dropped = self.entries.pop_back().expect("last() counted it");
             self.bytes -= entry_bytes(&dropped);
@@ -65,6 +71,7 @@ impl LogWindow {
         while self.terms.len() > 1 && self.terms.last().is_some_and(|(index, _)| *index >= first.index) {
             self.terms.pop();
         }
+
         for entry in entries {
             self.bytes += entry_bytes(entry);
             if self.terms.last().is_none_or(|(_, term)| *term != entry.term) {
@@ -74,7 +81,8 @@ impl LogWindow {
         }
     }
 
-    /// Entries up to `applied` are applied; drops them from memory while the window is over its bounds.
+    /// Records that the entries up to `applied` are applied, and drops the oldest of them from memory while the window
+    /// exceeds its limits.
     pub(crate) fn trim(&mut self, applied: u64) {
         self.applied = self.applied.max(applied);
         self.drop_while(applied, |window| {
@@ -82,7 +90,8 @@ impl LogWindow {
         });
     }
 
-    /// Counts a tick. Once in `period`, drops the entries that were applied a period ago, as far as `replicated`.
+    /// Counts a tick. Once every `period` ticks, drops the entries that were already applied one period ago, but none
+    /// after the index `replicated`.
     pub(crate) fn age(&mut self, period: usize, replicated: u64) {
         self.ticks += 1;
         if self.ticks >= period {
@@ -108,12 +117,14 @@ impl LogWindow {
         self.release_before(self.before.0 + 1);
     }
 
-    /// The write-ahead log no longer holds entries before `first`.
+    /// Records that the write-ahead log does not hold the entries before `first` any more. Entries in memory stay
+    /// available.
     pub(crate) fn release_before(&mut self, first: u64) {
         let first = first.min(self.before.0 + 1);
         if first <= self.first_available {
             return;
         }
+
         let term = self.term_of(first - 1).expect("inside the known terms");
         let later = self.terms.partition_point(|(index, _)| *index < first);
         self.terms.drain(..later);
@@ -130,7 +141,8 @@ impl LogWindow {
         self.conf_state = conf_state;
     }
 
-    /// Replaces the log by a snapshot from a peer; it continues after that.
+    /// Discards all entries, and lets the log continue after a snapshot from the leader. `snapshot` is its (index,
+    /// term).
     pub(crate) fn restore(&mut self, snapshot: (u64, u64), conf_state: ConfState) {
         self.before = snapshot;
         self.entries.clear();
@@ -154,21 +166,23 @@ impl LogWindow {
         &self.terms
     }
 
-    /// Whether the entry is only in the write-ahead log.
+    /// Whether the entry at `index` is not in memory but can be read from the write-ahead log.
     pub(crate) fn must_read(&self, index: u64) -> bool {
         (self.first_available..self.first_in_memory()).contains(&index) && self.older_from(index).is_none()
     }
 
-    /// Supplies entries that were read from `low` on; none if the write-ahead log no longer holds them.
+    /// Supplies entries that were read from the write-ahead log, from `low` on. `entries` is empty if the log does not
+    /// hold them any more.
     pub(crate) fn provide(&mut self, low: u64, entries: Vec<Entry>) {
         let known: Vec<Entry> =
             entries.into_iter().take_while(|entry| self.term_of(entry.index) == Some(entry.term)).collect();
-        // Its reader has come to the end of the run before.
+        // Drop the run that ends just before `low`: its follower has been sent all of that run.
         self.older.retain(|run| run.last().is_some_and(|last| last.index + 1 != low));
         if known.is_empty() { self.release_before(low + 1) } else { self.older.push(known) }
     }
 
-    /// `next` has the next entry of each member that is catching up. Drops the older entries that none of them is at.
+    /// Drops the runs of older entries that no lagging follower needs next. `next` has the next index of each follower
+    /// that is catching up.
     pub(crate) fn keep_for_lagging(&mut self, next: &[u64]) {
         self.has_lagging = !next.is_empty();
         self.older.retain(|run| next.iter().any(|index| run_from(run, *index).is_some()));

@@ -1,6 +1,6 @@
 //! Request ids in etcd's layout: two bytes of member id, five bytes of milliseconds, and a one-byte counter that
-//! carries into the milliseconds. Go members match waiters and read contexts by these ids, so they must not repeat
-//! after a restart.
+//! carries into the milliseconds. Members of etcd match waiting requests and read contexts by these ids, so an id must
+//! not repeat after a restart.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,6 +1,6 @@
-//! Decides when to compact history automatically, by the rules of etcd's compactors
-//! (server/etcdserver/api/v3compactor). The caller passes times, counted from the member's start; this module reads no
-//! clock and compacts nothing itself.
+//! Decides when to compact old revisions automatically, by the rules of etcd's compactors
+//! (`server/etcdserver/api/v3compactor`). The caller passes times, counted from the member's start; this module reads
+//! no clock and compacts nothing itself.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -30,7 +30,7 @@ const SAMPLES_PER_INTERVAL: u32 = 10;
 #[derive(Debug)]
 pub struct AutoCompactor {
     policy: Policy,
-    /// The revision of the last compaction; the same one is not compacted again.
+    /// The revision of the last compaction, which is not compacted a second time.
     last: i64,
 }
 
@@ -41,8 +41,8 @@ enum Policy {
     },
     Periodic {
         period: Duration,
-        /// Revisions at previous checks, oldest first. They cover one period, so in the long run the first was sampled
-        /// one period and one interval ago.
+        /// The store's revisions at previous checks, oldest first. The samples cover one period, so in a steady state
+        /// the first sample is one period and one check interval old.
         samples: VecDeque<i64>,
         last_success: Duration,
         compacted_before: bool,
@@ -93,8 +93,8 @@ impl AutoCompactor {
         }
     }
 
-    /// Replaces [`Self::due`] on a member that is not the leader: compacts nothing, but samples the revision in case it
-    /// becomes the leader.
+    /// Called instead of [`Self::due`] on a member that is not the leader. Only samples the revision, in case the
+    /// member becomes the leader.
     pub fn sample(&mut self, revision: i64) {
         if let Policy::Periodic { period, samples, .. } = &mut self.policy {
             push_sample(samples, *period, revision);

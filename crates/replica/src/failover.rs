@@ -1,8 +1,10 @@
-//! Tells a change of the leader, which clients should not notice, from the lack of one, which must send them elsewhere.
+//! Distinguishes a failover, which clients should not notice, from a lasting lack of a leader, which must send clients
+//! to another member.
 //!
-//! A member that stops hearing its leader expects a successor: an election begins within one election timeout, and gets
-//! another one to succeed. Until then, calls that require a leader are not refused. etcd's Go client takes that refusal as
-//! final for a watch, and the watches of a killed leader arrive at its followers just while they elect the next one.
+//! A member that stops hearing its leader expects a successor: it allows one election timeout for an election to begin,
+//! and a second for the election to succeed. During that time, calls that require a leader are not refused. This
+//! matters because the watches of a killed leader reconnect to its followers during the election, and etcd's Go client
+//! ends a watch for good on such a refusal.
 
 use std::time::Duration;
 
@@ -18,6 +20,7 @@ pub enum LeaderContact {
     Awaited { until: MemberTime },
 }
 
+/// The state at startup. A member that has not had a leader yet has no reason to expect one soon.
 impl LeaderContact {
     /// A member that has had no leader since its start has no reason to expect one.
     pub const AT_START: Self = Self::Awaited { until: MemberTime::START };
@@ -30,7 +33,7 @@ impl LeaderContact {
         }
     }
 
-    /// The contact after a step of raft.
+    /// Computes the state after a step of raft. The deadline for a new leader only moves earlier until there is one.
     pub(crate) fn next(self, now: MemberTime, consensus: &Consensus, election_timeout: Duration) -> Self {
         if consensus.has_live_leader() {
             return Self::Present;

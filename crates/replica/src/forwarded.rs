@@ -1,5 +1,5 @@
-//! Requests that other members forwarded while this one cannot propose them, because leadership is changing. They are
-//! kept until the caller can propose them; etcd drops them, and their clients wait in vain.
+//! A queue for the proposals that other members forward while this member cannot propose them, for example while
+//! leadership changes. etcd drops such proposals, and their clients wait until they time out.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use kvorum_base::clock::MemberTime;
 
 use crate::limits::{FORWARDED_BYTES_MAX, FORWARDED_MESSAGES_MAX};
 
-/// Messages in order of arrival. When a limit is reached, new ones are dropped.
+/// Forwarded proposals in order of arrival. When a limit is reached, new messages are dropped.
 #[derive(Default)]
 pub struct ForwardedMessages {
-    /// Each with its deadline, once a tick has set it.
+    /// Each message with its deadline, which is `None` until the next tick sets it.
     messages: VecDeque<(Option<MemberTime>, raftpb::Message)>,
     bytes: usize,
 }
@@ -34,7 +34,7 @@ impl ForwardedMessages {
         std::mem::take(self).messages.into_iter().map(|(_, message)| message)
     }
 
-    /// Drops the messages of a member.
+    /// Drops the messages that `member_id` has forwarded.
     pub fn drop_from(&mut self, member_id: MemberId) {
         self.messages.retain(|(_, message)| message.sender() != member_id);
         self.bytes = self.messages.iter().map(|(_, message)| entry_bytes(message)).sum();

@@ -1,9 +1,11 @@
-//! When a leader resigns. Heartbeats never wait for the disk or the store, so raft itself would keep a leader that can use
-//! neither. The one rule: a leader that is stuck resigns in favour of a member that can be elected and will do better,
-//! and not again soon after.
+//! Decides when a stalled leader resigns, which is called a *handover*.
 //!
-//! A *trial* shows both. The leader appends an empty entry, and a majority must store it quickly while the leader is
-//! still stuck. An election needs the same: a sync at a majority, within an election timeout.
+//! Heartbeats never wait for the disk or the store, so raft alone would keep a leader whose disk hangs, and all writes
+//! would hang with it. Therefore a stalled leader transfers leadership, but only to a member that can be elected and
+//! will do better. After a handover, the next one needs a longer stall.
+//!
+//! A *trial* tests both conditions. The leader appends an empty entry, and a majority must store that entry quickly
+//! while the leader is still stalled. An election needs the same: a sync on a majority within an election timeout.
 
 use std::time::Duration;
 
@@ -20,19 +22,22 @@ use crate::stalls::{Stalls, Stuck};
 #[derive(Default)]
 pub(crate) struct Handover {
     trial: Option<Trial>,
-    /// When this member last resigned, or was chosen by a leader that did.
+    /// When this member last resigned because of a stall, or was chosen as the successor of a stalled leader.
     last: Option<MemberTime>,
-    /// The trial that made this leader begin its current transfer.
+    /// The successful trial that started this leader's current transfer.
     passed: Option<Trial>,
 }
 
+/// A test whether the other members could elect a working leader: a majority must store an empty entry within three
+/// quarters of an election timeout.
 #[derive(Clone, Copy)]
 struct Trial {
     began: MemberTime,
     proof: Proof,
 }
 
-/// What a successor must have done: stored the entry, and answered the round of heartbeats.
+/// What a member must have done to qualify as the successor: stored the entry `index`, and answered the round of
+/// heartbeats `round`.
 #[derive(Clone, Copy)]
 pub(crate) struct Proof {
     pub index: LogIndex,
@@ -51,10 +56,13 @@ impl Handover {
         let timeout = config.election_timeout;
         self.passed = self.passed.filter(|_| consensus.transferee().is_some());
         let trial = self.trial.take().filter(|trial| now <= trial.began + timeout * 3 / 4);
+
         let since_last = self.last.map_or(Duration::MAX, |last| now - last);
         let is_cautious = since_last < HANDOVER_CAUTION_ELECTION_TIMEOUTS * timeout;
         let patience = if is_cautious { config.request_timeout } else { timeout };
         let reason = stalls.of_leader(patience, config).filter(|_| since_last >= patience)?;
+
+        // The leader is stalled. Start a trial, unless one is running.
         let Some(trial) = trial else {
             if !consensus.is_single_voter() && consensus.propose(std::iter::once(Bytes::new())) {
                 let proof = Proof { index: consensus.last_index(), round: consensus.current_round() };
@@ -62,24 +70,28 @@ impl Handover {
             }
             return None;
         };
+
         let Some(successor) = successor(consensus, None, trial.proof).filter(|_| has_majority(consensus, trial.proof))
         else {
             self.trial = Some(trial);
             return None;
         };
+
         consensus.transfer_leader(successor);
         self.last = Some(now);
         self.passed = Some(trial);
         Some((successor, reason))
     }
 
-    /// The order of a leader that resigns names the entry of its trial. etcd ignores that field.
+    /// Marks the `MsgTimeoutNow` of a handover by setting its `index` to the trial's entry, so that the successor can
+    /// tell a handover from a requested transfer. etcd ignores that field.
     pub(crate) fn mark_order(&self, message: &mut Message) {
         if let Some(trial) = self.passed.filter(|_| message.r#type() == MessageType::MsgTimeoutNow) {
             message.index = Some(trial.proof.index.0);
         }
     }
 
+    /// Records the time of a handover to this member, if `mark_order` has marked the received `MsgTimeoutNow`.
     pub(crate) fn note_order(&mut self, now: MemberTime, order: &Message) {
         if order.index() != 0 {
             self.last = Some(now);
@@ -87,8 +99,10 @@ impl Handover {
     }
 }
 
-/// Whether a majority has passed the trial. A voter that waits for old entries or a database from this leader's disk
-/// cannot store the entry, and another leader could serve it. It counts if it answers.
+/// Whether a majority of the voters has passed the trial.
+///
+/// A voter that waits for old entries or a database from this leader's disk cannot store the trial's entry, although
+/// another leader could serve it. Such a voter passes if it answers the heartbeats.
 fn has_majority(consensus: &Consensus, proof: Proof) -> bool {
     let mut voters = consensus.progress();
     voters.retain(|peer| !peer.is_learner);
@@ -98,7 +112,8 @@ fn has_majority(consensus: &Consensus, proof: Proof) -> bool {
     voters.iter().filter(has_passed).count() > voters.len() / 2
 }
 
-/// The other voter that can take over: `wanted`, or else the one with the longest log.
+/// Chooses the voter that takes over, among the other voters that meet `proof`: `wanted` if one is named, and otherwise
+/// the voter with the longest log.
 pub(crate) fn successor(consensus: &Consensus, wanted: Option<MemberId>, proof: Proof) -> Option<MemberId> {
     let mut able = consensus.progress();
     able.retain(|peer| !peer.is_learner && peer.member_id != consensus.id());

@@ -1,5 +1,6 @@
-//! A question that only the leader can answer, such as the remaining time of a lease: whom a member asks, for how long, and when again. The
-//! question may arrive several times, so a repetition must be harmless.
+//! The retry policy for a request that only the leader can answer, such as a lease's remaining time: which member to
+//! ask, with what timeout, and when to retry. The leader may receive the request several times, so it must be
+//! idempotent.
 
 use std::time::Duration;
 
@@ -11,11 +12,13 @@ use crate::ReplicaConfig;
 /// Pause before the same leader is asked again, as in etcd.
 pub const PAUSE: Duration = Duration::from_millis(50);
 
-/// What the host does next. Unless that brings the answer, it calls [`LeaderCall::next`] again: at `until`, after a
-/// failure, or as soon as another member is known to lead.
+/// What the host must do next for a request to the leader.
+///
+/// Unless the attempt brings the answer, the host calls [`LeaderCall::next`] again: at `until`, after a failure, or as
+/// soon as another member is known to lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Attempt {
-    /// The leader may be this member.
+    /// Send the request to `leader`, which may be this member, and wait for the response until `until`.
     Ask {
         leader: MemberId,
         until: MemberTime,
@@ -26,13 +29,14 @@ pub enum Attempt {
     GiveUp(EtcdError),
 }
 
+/// The retry state of one request to the leader.
 #[derive(Debug)]
 pub struct LeaderCall {
     deadline: MemberTime,
-    /// How long the next attempt may take: not long at first, since its connection may have stalled, and longer each time,
-    /// since the network may be slow.
+    /// The timeout of the next attempt. It starts short, since the connection may have stalled, and doubles with each
+    /// attempt, since the network may be slow.
     patience: Duration,
-    /// The member that was asked in vain just now.
+    /// The leader that the previous attempt went to. A pause precedes the next attempt at the same leader.
     asked: Option<MemberId>,
 }
 
@@ -46,11 +50,13 @@ impl LeaderCall {
         if now >= self.deadline {
             return Attempt::GiveUp(if leader.is_none() { EtcdError::NoLeader } else { EtcdError::Timeout });
         }
+
         let asked = self.asked.take();
         let Some(leader) = leader else { return Attempt::Wait { until: self.deadline } };
         if asked == Some(leader) {
             return Attempt::Wait { until: self.deadline.min(now + PAUSE) };
         }
+
         let until = self.deadline.min(now + self.patience);
         self.patience = 2 * (until - now);
         self.asked = Some(leader);

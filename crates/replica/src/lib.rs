@@ -1,18 +1,28 @@
-//! One member of a cluster, in two halves: [`Raft`] decides what is in the log, [`Machine`] applies it to the store.
-//! Each may have its own lock and thread, and raft never waits for the store: however long an entry takes to apply,
-//! heartbeats, votes and appends continue.
+//! One member of a cluster, in two halves: [`Raft`] decides what is in the log, and [`Machine`] applies the log to the
+//! store.
 //!
-//! The halves communicate only through [`SharedReplica`]: committed entries go one way, decisions made by applying them go the
-//! other. The server, with threads, and the simulator, with events, drive them through the same calls. There is no
-//! thread, clock or socket in here. The locks in [`SharedReplica`] are held briefly and taken after those of the halves. No
-//! caller may hold raft's lock while it waits for the machine's.
+//! Each half may have its own lock and thread, and raft never waits for the store: however long an entry takes to
+//! apply, heartbeats, votes and appends continue. The halves communicate only through [`SharedReplica`]: committed
+//! entries go to the machine, and the results that raft must follow come back. The locks in [`SharedReplica`] are held
+//! briefly, and are taken after the locks of the halves. No caller may hold raft's lock while it waits for the
+//! machine's.
 //!
-//! In reading order: [`raft`], [`machine`], [`shared`] between them; [`durable`], the order in which log, store and snapshot
-//! files are written; [`requests`] encodes what goes into the log, and [`proposals`] owns it until it is answered; `reads`
-//! and `leases` wait for a confirmed leader, whom other members reach by a [`leader_call`] or their [`renewer`];
-//! [`failover`] says how long a member that has lost its leader expects the next one; [`stalls`] notices what makes no
-//! progress, and `handover` decides when a leader resigns for it; [`auto_compaction`] decides when history is compacted;
-//! [`restore`] makes the files of a member from a saved database.
+//! This crate has no clock or socket, and no thread that outlives a call. The *host* provides those: the server with
+//! threads, or the simulator with events, both through the same calls. A *waiter* (the type parameter `W`) is the
+//! host's handle for a pending request, and is returned with the request's answer.
+//!
+//! In reading order:
+//!
+//! - [`raft`] and [`machine`] are the halves, and [`shared`] lies between them.
+//! - [`durable`] defines the order in which log, store and snapshot files are written.
+//! - [`requests`] encodes what goes into the log, and [`proposals`] tracks each proposal until it is answered.
+//! - `reads` and `leases` hold reads and lease renewals until a quorum has confirmed the leader.
+//! - [`renewer`] sends renewals to the leader, and [`leader_call`] times other requests that only the leader can
+//!   answer.
+//! - [`failover`] says how long a member that has lost its leader expects the next one.
+//! - [`stalls`] detects stages of a write that make no progress, and `handover` decides when a stalled leader resigns.
+//! - [`auto_compaction`] decides when old revisions are compacted.
+//! - [`restore`] makes the files of a member from a saved database.
 
 #![deny(clippy::disallowed_methods)]
 
@@ -47,19 +57,23 @@ pub use shared::SharedReplica;
 /// The result of an applied request.
 pub type Outcome = Result<Applied, ApplyError>;
 
-/// The answer to a linearizable read: it may be served now, or why it failed.
+/// The answer to a request for a linearizable read: `Ok` if the read may be served now.
 pub type Confirmed = Result<(), EtcdError>;
 
-/// The answer to renewals: the TTL of each lease in seconds, 0 if it does not exist, and `None` if that depends on an entry
-/// that is not committed or applied yet: ask again. "No leader" says that this member does not lead.
+/// The leader's answer to a renewal request, with one element for each lease.
+///
+/// An element is the lease's TTL in seconds, or 0 if the lease does not exist. `None` means *undecided*: the result
+/// depends on an entry that is not committed or applied yet, and the caller must ask again. The error "no leader" means
+/// that this member is not the leader.
 pub type Renewed = Result<Vec<Option<i64>>, EtcdError>;
 
-/// What the caller of a renewal does while one of its leases is undecided.
+/// What the sender of a renewal request does while the leader cannot decide one of its leases yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WhileUndecided {
-    /// It sends other renewals, and asks again.
+    /// The sender continues with other renewals, and asks again for the undecided lease.
     Continues,
-    /// It waits, as members of etcd and of release 49e52aa5 do, and so do the later renewals of its stream.
+    /// The sender waits for the decision, which blocks the later renewals of the same client stream. Members of etcd
+    /// and of release 49e52aa5 do this.
     Blocks,
 }
 
@@ -69,16 +83,19 @@ pub struct ReplicaConfig {
     pub election_timeout: Duration,
     /// How long a request may wait for a leader, or a read for its confirmation.
     pub request_timeout: Duration,
-    /// Accept clients' revocations of leases when other requests are already refused.
+    /// Whether clients' lease revocations are still accepted when a backlog of unapplied entries makes the member
+    /// refuse other requests.
     pub prioritizes_revocations: bool,
-    /// Whether a renewal need not wait until all committed entries are applied.
+    /// The feature gate `FastLeaseKeepAlive`: a renewal need not wait until all committed entries are applied.
     pub fast_lease_keep_alive: bool,
-    /// `--strict-reconfig-check`: the voters change only while a majority of the new ones answers.
+    /// `--strict-reconfig-check`: the set of voters changes only while a majority of the resulting voters responds.
     pub protects_quorum: bool,
-    /// Proposals are refused while more entries than this wait for the disk or for a majority, or more bytes.
+    /// Proposals are refused while more entries than this wait for the disk or for a majority.
     pub unsynced_entries_max: usize,
+    /// Proposals are refused while more bytes than this wait for the disk or for a majority.
     pub unsynced_bytes_max: usize,
-    /// See [`limits::DATABASE_BACKLOG_BYTES_MAX`].
+    /// Proposals wait while more bytes of applied changes than this wait for the next commit of the database. See
+    /// [`limits::DATABASE_BACKLOG_BYTES_MAX`].
     pub database_backlog_bytes_max: usize,
 }
 

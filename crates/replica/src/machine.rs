@@ -1,5 +1,6 @@
-//! The half that applies committed entries to the store and answers the requests that wait for them. It may take long
-//! and read the backend: the cluster stays together without it.
+//! The state machine: the half of a member that applies committed entries to the store and answers the requests that
+//! wait for them. Applying may take long and may read the backend, because heartbeats and elections do not depend on
+//! it.
 
 use std::collections::VecDeque;
 use std::marker::PhantomData;
@@ -52,7 +53,8 @@ pub struct MachineOutput<W> {
     pub snapshot_forced: bool,
     /// Users, roles or permissions changed: the permissions of open watches must be checked again.
     pub auth_changed: bool,
-    /// Tokens that are valid from now on, or no longer. To be recorded before any request is answered.
+    /// Auth tokens that became valid or invalid. The caller must record these changes before it sends any of the
+    /// replies.
     pub tokens: Vec<TokenChange>,
 }
 
@@ -86,13 +88,13 @@ pub enum ApplyBudget {
     Entries(usize),
 }
 
-/// How far applying got.
+/// The result of a call that applies entries: whether raft must run, and whether entries are left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use = "raft may wait, and work may be left"]
 pub struct Progress {
     /// Raft waits for a decision or for an applied index, so it must take a step now.
     pub raft_waits: bool,
-    /// Entries are left that exceed the requested budget.
+    /// Committed entries are left, because they exceeded the budget of this call.
     pub is_left: bool,
 }
 
@@ -110,7 +112,7 @@ pub enum MachineFailure {
 /// The content of an entry.
 #[derive(Clone, Copy)]
 enum Command {
-    /// The request is decoded in [`Machine::request`].
+    /// A request, which has been decoded into [`Machine::request`].
     Request,
     /// A request with transactions nested deeper than this member's clients may send.
     DeepRequest,
@@ -131,7 +133,8 @@ pub struct Machine<W> {
     request: Box<InternalRaftRequest>,
     /// The term in which this member is the leader.
     leading_term: Option<Term>,
-    /// The index of the last received database, which contains all entries up to it.
+    /// The index of the last database received from the leader. Queued entries up to this index are skipped, because
+    /// that database contains them.
     installed_index: LogIndex,
     /// The last applied request, and whether it succeeded.
     last_request: Option<(RequestKind, bool)>,
@@ -173,9 +176,10 @@ impl<W> Machine<W> {
         self.apply_each(|| now, shared, budget, output, |_, _, _| {})
     }
 
-    /// Like [`Self::apply`], but calls `applied` after every single entry, with the machine and the output so far. The
-    /// simulator uses it to compare members entry by entry. `clock` is read whenever lease timers start, since the entries
-    /// before may have taken long.
+    /// Like [`Self::apply`], but calls `applied` after every entry, with the machine and the output so far. The
+    /// simulator uses this to compare members entry by entry.
+    ///
+    /// `clock` is read each time lease timers start, because applying the preceding entries may have taken long.
     pub fn apply_each(
         &mut self,
         clock: impl Fn() -> MemberTime,
@@ -190,6 +194,7 @@ impl<W> Machine<W> {
             ApplyBudget::All => usize::MAX,
             ApplyBudget::Entries(entries) => entries,
         };
+
         let mut entries = 0;
         let mut is_left = false;
         while let Some((entry, command)) = self.next_entry(shared)? {
@@ -202,16 +207,18 @@ impl<W> Machine<W> {
             self.apply_entry(&clock, shared, &entry, command, output)?;
             applied(self, &entry, output);
         }
+
         shared.set_work_left(is_left);
         let raft_waits = shared.report(self.writer.applied().index, &mut self.decisions);
         Ok(Progress { raft_waits, is_left })
     }
 
-    /// Takes the next entry to apply, and does all work that is queued before it.
+    /// Takes and decodes the next entry to apply, after handling the changes of leadership that are queued before it.
     fn next_entry(&mut self, shared: &SharedReplica<W>) -> Result<Option<(LogEntry, Command)>, MachineFailure> {
         if let Some(left) = self.postponed.take() {
             return Ok(Some(left));
         }
+
         while let Some(work) = self.queue.pop_front() {
             match work {
                 Work::BecomeLeader { term } => self.leading_term = Some(term),
@@ -247,6 +254,7 @@ impl<W> Machine<W> {
         let position = entry.position();
         self.last_request = None;
         self.last_refusal = None;
+
         match (entry.kind, command) {
             (raftpb::EntryType::EntryNormal, Command::Request) => self.apply_request(clock, shared, position, output),
             (raftpb::EntryType::EntryNormal, Command::DeepRequest) => {
@@ -256,7 +264,8 @@ impl<W> Machine<W> {
             }
             (raftpb::EntryType::EntryNormal, Command::Other) => {
                 self.writer.apply_empty(position);
-                // The first entry of a term: its leader now knows of all leases that were granted before.
+                // A term begins with an empty entry. Once its leader has applied that entry, it knows all leases that
+                // were granted before, and can start their timers.
                 if self.leading_term == Some(entry.term) {
                     *shared.lease_rules() = Some(self.writer.lease_rules());
                     shared.leases().promote(entry.term, clock(), self.config.election_timeout);
@@ -284,6 +293,7 @@ impl<W> Machine<W> {
         let reply_to = if shared.waiters().contains(id) { ReplyTo::Requester } else { ReplyTo::Nobody };
         let outcome =
             self.writer.apply(position, request, reply_to, &mut self.effects).map_err(MachineFailure::Apply)?;
+
         // As in etcd's metrics, a repeated compaction is no failure.
         let has_succeeded = matches!(outcome, Ok(_) | Err(EtcdError::Compacted));
         self.last_request = RequestKind::of(request).map(|kind| (kind, has_succeeded));
@@ -313,9 +323,10 @@ impl<W> Machine<W> {
         output.membership_changed |= std::mem::take(&mut effects.membership_changed);
         output.auth_changed |= std::mem::take(&mut effects.auth_changed);
         output.tokens.append(&mut effects.tokens);
+
         if !effects.leases.is_empty() {
             let mut leases = shared.leases();
-            // Under the lock, so that a timer starts after every renewal that did not find it.
+            // Read the clock under the lock, so that a new timer starts later than any renewal that found no timer.
             let now = clock();
             for change in effects.leases.drain(..) {
                 match change {
@@ -326,6 +337,7 @@ impl<W> Machine<W> {
                 update_lease_timer(&mut leases, now, change);
             }
         }
+
         if std::mem::take(&mut effects.snapshot_forced) {
             output.snapshot_forced = true;
             self.decisions.push(Decision::LogReleased);
@@ -342,7 +354,8 @@ impl<W> Machine<W> {
     ) -> Result<(), MachineFailure> {
         let change = decode_conf_change(data).map_err(|error| failure(position, error))?;
         let described = MemberChange::from_conf_change(&change).map_err(|error| failure(position, error))?;
-        // A change that the membership refuses is a no-op for raft too, as in etcd.
+
+        // A change that the store refuses is a no-op for raft too, as in etcd.
         let accepted = self.writer.check_member_change(&described).is_ok();
         if accepted {
             self.conf_state = conf_state::after(&self.conf_state, &change);
@@ -350,6 +363,7 @@ impl<W> Machine<W> {
         let outcome = self.writer.apply_member_change(position, described, conf_state::to_json(&self.conf_state));
         assert_eq!(outcome.is_ok(), accepted, "the store and its check agree");
         output.membership_changed |= accepted;
+
         let id = change.id.unwrap_or(0);
         let change = accepted.then_some(change);
         let state = self.conf_state.clone();
@@ -366,7 +380,8 @@ impl<W> Machine<W> {
         }
     }
 
-    /// A received database has replaced the store, through [`Self::writer`]. `leases` are those in the database.
+    /// Reports that a database from the leader has replaced the store, through [`Self::writer`]. `leases` holds the
+    /// timers of that database's leases. Returns the next step of the installation.
     pub fn note_installed(
         &mut self,
         install: Install,
@@ -377,12 +392,12 @@ impl<W> Machine<W> {
         assert_eq!(self.installed_index, install.position().index, "the store holds the database that raft accepted");
         self.conf_state = install.position().conf_state.clone();
         self.postponed.take_if(|(entry, _)| entry.index <= self.installed_index);
-        // Only a follower receives a database, so its timers do not run.
+        // Only a follower receives a database, so no timers are running that this would reset.
         *shared.leases() = leases;
         install.installed()
     }
 
-    /// What was applied since the last commit.
+    /// Takes the changes applied since the last commit, as the step that commits them to the backend.
     pub fn take_commit(&mut self) -> Commit {
         let batch = self.writer.take_commit();
         Commit::new(batch, self.writer.applied(), self.conf_state.clone())
@@ -435,10 +450,10 @@ fn request_id(request: &InternalRaftRequest) -> u64 {
 }
 
 /// Applies a request with transactions nested deeper than this member's clients may send; an etcd member can be
-/// configured to accept more. Applying recurses into each level, so it runs on a thread with a stack for all levels
-/// that etcd accepts.
+/// configured to accept more.
 ///
-/// No request of this kind waits on this member, so no equally deep reply is built.
+/// Applying recurses into each level, so it runs on a thread whose stack fits all levels that etcd accepts. Such a
+/// request never comes from this member's own clients, so no reply is built.
 fn apply_deep_request(
     writer: &mut Writer,
     position: Position,
@@ -457,7 +472,8 @@ fn apply_deep_request(
     })
 }
 
-/// Whether the request may touch any number of keys: those of a range, or of a lease.
+/// Whether applying the request may take long, because it can touch any number of keys: those of a range, or of a
+/// lease.
 fn is_expensive(request: &InternalRaftRequest) -> bool {
     request.lease_revoke.is_some()
         || request.delete_range.as_ref().is_some_and(|delete| !delete.range_end.is_empty())

@@ -1,10 +1,11 @@
-//! The life of a proposal. It has one owner at a time, and only its owner answers it:
+//! The states of a proposal. A proposal has one owner at a time, and only that owner answers it:
 //!
-//! 1. Raft refuses it, or defers it while there is no leader. Its data are nowhere else, so an error is [`NotExecuted`].
-//! 2. It is appended or forwarded, once. Its waiter stays in `Waiters` until the entry is applied. An error is
-//!    [`InDoubt`].
-//! 3. If it was bound to a term, and this member has applied an entry of a later term first, it is lost: no log will ever
-//!    commit it. Then it is in the first state again.
+//! 1. Not yet proposed: raft's half refuses the proposal, or queues it while there is no leader. No other copy exists,
+//!    so an error in this state is [`NotExecuted`].
+//! 2. Proposed: it was appended or forwarded, once. Its waiter stays in `Waiters` until the entry is applied. An error
+//!    in this state is [`InDoubt`].
+//! 3. Lost: the proposal was bound to a term, and this member has applied an entry of a later term first. No log will
+//!    ever commit the proposal, so it returns to the first state.
 
 use bytes::Bytes;
 use kvorum_api::{EtcdError, Term};
@@ -13,20 +14,20 @@ use kvorum_base::clock::MemberTime;
 use crate::limits::PROPOSAL_COPIES_BYTES_MAX;
 use crate::requests::{Proposal, RequestMap};
 
-/// Why a proposal was discarded. It will never be applied, so its client may send it again.
+/// Why a proposal was discarded. The proposal will never be applied, so its client may send it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotExecuted {
     /// Too much waits for the disk, the store or a leader.
     Overloaded,
-    /// It cannot wait for a leader, because this member stops.
+    /// The proposal cannot wait for a leader, because this member is stopping.
     NoLeader,
-    /// It waited for a leader until its deadline, or until its client left.
+    /// The proposal waited for a leader until its deadline, or until its client left.
     Expired,
-    /// A change of the membership cannot be made.
+    /// A membership change was refused with this error before it was proposed.
     Refused(EtcdError),
 }
 
-/// Why a proposal that may still be applied gets no outcome.
+/// Why a proposal's waiter is answered without a result. The proposal may still be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InDoubt {
     TimedOut,
@@ -49,14 +50,17 @@ pub(crate) struct Proposed<W> {
     pub id: u64,
     pub deadline: MemberTime,
     pub waiter: W,
-    /// The only term in which it can be appended. `None` if this member cannot tell when it is lost.
+    /// The only term in which the request can be appended. `None` if any leader may append it, so that this member
+    /// cannot tell when it is lost.
     pub term: Option<Term>,
-    /// What to propose again if it is lost. `None` if there was no room for the copy, or if its client has left.
+    /// The encoded request, to propose again if it is lost. `None` if there was no room for the copy, or if the client
+    /// has left.
     pub copy: Option<Bytes>,
 }
 
 impl<W> Proposed<W> {
-    /// `term` is [`Consensus::proposal_term`](kvorum_node::Consensus::proposal_term) when consensus gets the request.
+    /// `term` is the value of [`Consensus::proposal_term`](kvorum_node::Consensus::proposal_term) at the moment when
+    /// the request is given to consensus.
     pub(crate) fn new(Proposal { id, data, deadline, waiter }: Proposal<W>, term: Option<Term>) -> Self {
         Self { id, deadline, waiter, term, copy: term.map(|_| data) }
     }
@@ -71,10 +75,10 @@ impl<W> Proposed<W> {
     }
 }
 
-/// Requests that wait for their entries.
+/// The proposed requests that wait for their entries to be applied.
 pub(crate) struct Waiters<W> {
     by_id: RequestMap<Proposed<W>>,
-    /// No deadline is earlier.
+    /// A lower bound on all deadlines, which spares `take_expired` a scan at most ticks.
     first_deadline: MemberTime,
     copies_bytes: usize,
 }
@@ -125,13 +129,13 @@ impl<W> Waiters<W> {
         self.take(|proposed| proposed.term.is_some_and(|term| term < applied_term))
     }
 
-    /// Makes sure that none of the present proposals is taken for lost.
+    /// Unbinds all pending proposals from their terms, so that none of them is ever considered lost and proposed again.
     pub(crate) fn forget_terms(&mut self) {
         self.by_id.values_mut().for_each(|proposed| proposed.term = None);
         self.drop_copies(|_| true);
     }
 
-    /// Makes sure that the proposals of some waiters are not repeated.
+    /// Drops the copies of the proposals whose waiters `is_meant` selects, so that these proposals are never retried.
     pub(crate) fn drop_copies(&mut self, mut is_meant: impl FnMut(&W) -> bool) {
         for proposed in self.by_id.values_mut().filter(|proposed| is_meant(&proposed.waiter)) {
             self.copies_bytes -= proposed.copy_bytes();

@@ -1,5 +1,5 @@
-//! The half that never waits for the store: it runs consensus, admits proposals, and confirms reads and renewals.
-//! Everything comes in through [`Raft::step`], everything leaves as values.
+//! The half of a member that never waits for the store: it runs consensus, admits proposals, and confirms reads and
+//! renewals. All input comes through [`Raft::step`], and all output leaves as values.
 
 mod changes;
 mod proposing;
@@ -29,9 +29,9 @@ use crate::{Confirmed, Renewed, ReplicaConfig, WhileUndecided};
 /// What the caller must do after a step.
 #[derive(Debug)]
 pub struct RaftOutput<W> {
-    /// Proposals that were discarded.
+    /// Proposals that were discarded and will never be applied.
     pub not_executed: Vec<(W, NotExecuted)>,
-    /// Proposals that get no outcome, but may be applied.
+    /// Proposals whose result is unknown: they may still be applied.
     pub in_doubt: Vec<(W, InDoubt)>,
     pub renewals: Vec<(W, Renewed)>,
     pub reads: Vec<(W, Confirmed)>,
@@ -40,19 +40,19 @@ pub struct RaftOutput<W> {
     pub messages: Vec<raftpb::Message>,
     /// Snapshots that peers need. The caller adds the contents and their position.
     pub snapshots: Vec<raftpb::Message>,
-    /// The machine was given work.
+    /// The step has queued work for the machine, such as committed entries.
     pub machine_has_work: bool,
     /// The leader changed or was lost.
     pub leader_changed: bool,
-    /// This leader began to hand over: its successor, and the reason.
+    /// Set if this leader has begun to resign because of a stall: its successor, and the stalled stage.
     pub handed_over: Option<(MemberId, Stuck)>,
-    /// Expired leases whose revocation was proposed.
+    /// The number of expired leases whose revocation was proposed.
     pub expired_leases: usize,
     /// Messages from peers that were refused: sender and reason.
     pub refused_messages: Vec<(MemberId, InvalidMessage)>,
-    /// Data loss on this member or its leader, proven by a message that was refused, and the message's sender.
+    /// Set if a refused message proved data loss on this member or its leader: the message's sender, and the loss.
     pub data_loss: Option<(MemberId, DataLoss)>,
-    /// Messages of this member that were withheld: recipient and reason.
+    /// This member's messages that failed validation and were not sent: recipient and reason.
     pub withheld_messages: Vec<(MemberId, InvalidMessage)>,
 }
 
@@ -83,9 +83,10 @@ pub struct Raft<W> {
     admission: Admission<W>,
     changes: Vec<Change<W>>,
     transfers: Vec<Transfer<W>>,
-    /// `None` unless this member leads.
+    /// The leader's lease state; `None` unless this member leads.
     leases: Option<LeaseKeeper<W>>,
-    /// After a transfer of leadership: what the successor gets, if it is known by this time.
+    /// After this member has transferred leadership: the lease deadlines for the successor, which are sent only if a
+    /// new leader is known before the given time.
     remaining_times: Option<(RemainingTimes, MemberTime)>,
     stalls: Stalls,
     handover: Handover,
@@ -100,9 +101,10 @@ pub struct Raft<W> {
     /// The term in which this member is the leader.
     leading_term: Option<Term>,
     ticks_as_leader: u64,
-    /// The index of the last snapshot that replaced the log. Decisions up to it are obsolete.
+    /// The index of the last snapshot that replaced the log. Configuration changes that the machine reports up to this
+    /// index are obsolete.
     restored_index: LogIndex,
-    /// The machine's backlog is full.
+    /// The machine has more than `UNAPPLIED_BYTES_MAX` of committed entries to apply.
     is_machine_full: bool,
     is_stopped: bool,
     config: ReplicaConfig,
@@ -110,7 +112,8 @@ pub struct Raft<W> {
 
 impl<W> Raft<W> {
     pub fn new(consensus: Consensus, ids: Arc<RequestIds>, config: ReplicaConfig) -> Self {
-        // Request ids follow the clock, which may step back. Scattered like this, contexts of two runs do not meet.
+        // Request ids are based on the clock, which may step back. The multiplication scatters them, so that the read
+        // contexts of two runs do not overlap.
         let reads = Reads::new(ids.next_id().wrapping_mul(0x9e37_79b9_7f4a_7c15));
         Self {
             consensus,
@@ -137,8 +140,8 @@ impl<W> Raft<W> {
         }
     }
 
-    /// Runs `act` on this half, and then everything that follows from it. Afterwards [`Self::take_writes`] returns what
-    /// must be made durable, and the machine has what was committed.
+    /// Runs `act`, and then all work that follows from it. Afterwards [`Self::take_writes`] returns what must be made
+    /// durable, and the newly committed entries are queued for the machine.
     pub fn step(
         &mut self,
         now: MemberTime,
@@ -149,6 +152,8 @@ impl<W> Raft<W> {
         self.now = now;
         self.handle_apply_feedback(shared, output)?;
         act(self, output);
+
+        // Run until nothing is left to do. Repeat if the machine has meanwhile applied an index that raft waits for.
         loop {
             while self.run_round(now, shared, output) {}
             let awaited = [
@@ -162,17 +167,19 @@ impl<W> Raft<W> {
             let applied = self.consensus.applied_index();
             self.handle_apply_feedback(shared, output)?;
             if self.consensus.applied_index() == applied {
-                // A received database has replaced the store, but the log does not know of it yet. Raft learns the
-                // applied index once that is durable.
+                // A received database has replaced the store, but the log has not recorded that yet. Raft learns the
+                // applied index once that record is durable.
                 break;
             }
         }
+
         for mut message in self.consensus.take_messages() {
             self.handover.mark_order(&mut message);
             let is_snapshot = message.r#type() == raftpb::MessageType::MsgSnap;
             if is_snapshot { output.snapshots.push(message) } else { output.messages.push(message) }
         }
         output.withheld_messages.append(&mut self.consensus.take_withheld());
+
         if !self.admission.proposed.is_empty() {
             let mut waiters = shared.waiters();
             self.admission.proposed.drain(..).for_each(|proposed| waiters.insert(proposed));
@@ -185,7 +192,8 @@ impl<W> Raft<W> {
         Ok(())
     }
 
-    /// Runs one round. Returns false if nothing was left to do.
+    /// Makes one pass over proposals, writes, renewals, reads and committed entries. Returns false if nothing was left
+    /// to do.
     fn run_round(&mut self, now: MemberTime, shared: &SharedReplica<W>, output: &mut RaftOutput<W>) -> bool {
         self.track_leader(now, shared, output);
         self.take_back_lost(shared, output);
@@ -196,6 +204,7 @@ impl<W> Raft<W> {
             self.reads.begin();
             self.request_read_index();
         }
+
         let mut made_progress = false;
         while let Some(persist) = self.consensus.poll_persist() {
             self.queue_write(persist, shared);
@@ -204,6 +213,7 @@ impl<W> Raft<W> {
         if let Some(leases) = &mut self.leases {
             made_progress |= leases.advance(now, &mut self.consensus, &self.ids, shared, &mut output.renewals);
         }
+
         for state in self.consensus.take_read_states() {
             self.reads.confirm(state.context, state.index);
             made_progress = true;
@@ -219,7 +229,8 @@ impl<W> Raft<W> {
     fn queue_write(&mut self, persist: Persist, shared: &SharedReplica<W>) {
         if let Some(position) = &persist.snapshot {
             self.restored_index = position.index;
-            // The snapshot may contain proposals of this member, whose entries it will never see.
+            // The snapshot may contain this member's proposals, whose entries it will never apply. They must not be
+            // taken for lost and proposed again.
             shared.waiters().forget_terms();
         }
         let separate = match self.writes.last_mut() {
@@ -229,6 +240,7 @@ impl<W> Raft<W> {
         self.writes.extend(separate.map(Write::new));
     }
 
+    /// Takes the applied index and the decisions that the machine has reported, and passes them to consensus.
     fn handle_apply_feedback(
         &mut self,
         shared: &SharedReplica<W>,
@@ -237,7 +249,7 @@ impl<W> Raft<W> {
         let (applied, decisions) = shared.take_report();
         for decision in decisions {
             match decision {
-                // The snapshot's configuration is newer.
+                // A snapshot has replaced the log, and has a newer configuration than this entry.
                 Decision::Reconfigured { index, .. } if index <= self.restored_index => {}
                 Decision::Reconfigured { index, change, state } => {
                     let removal = change
@@ -255,6 +267,7 @@ impl<W> Raft<W> {
                 }
             }
         }
+
         self.consensus.handle_applied(applied);
         self.is_machine_full = shared.is_full();
         Ok(())
@@ -267,7 +280,7 @@ impl<W> Raft<W> {
         }
 
         let is_log_full = self.consensus.unpersisted_bytes() > UNSYNCED_BYTES_MAX;
-        // To a full follower, entries are as good as lost. It does not say so either, or they would be sent again.
+        // A follower without room drops appends silently. A rejection would make the leader send the entries again.
         let needs_room = || !message.entries.is_empty() || LogIndex(message.index()) > self.consensus.last_index();
         match message.r#type() {
             raftpb::MessageType::MsgProp if is_log_full => {}
@@ -286,8 +299,9 @@ impl<W> Raft<W> {
         }
     }
 
-    /// Handles the message of a received database, unless the member needs that database. Then the message is returned,
-    /// for [`Self::handle_message`] once the database is ready to be installed.
+    /// Checks whether this member needs the database that a `MsgSnap` announces. If not, handles the message at once.
+    /// If so, returns the message, which the caller passes to [`Self::handle_message`] once the database is ready to be
+    /// installed.
     pub fn offer_database(&mut self, message: raftpb::Message, output: &mut RaftOutput<W>) -> Option<raftpb::Message> {
         if self.consensus.needs_database(&message) {
             return Some(message);
@@ -309,7 +323,8 @@ impl<W> Raft<W> {
         }
     }
 
-    /// Whether a linearizable read may be served right now: only by a single voter that has applied all it committed.
+    /// Whether a linearizable read may be served without asking raft. That holds only for a single voter that has
+    /// applied everything it has committed.
     pub fn is_linearized(&self, applied: LogIndex) -> bool {
         self.consensus.read_index_alone().is_some_and(|index| applied >= index)
     }
@@ -319,7 +334,7 @@ impl<W> Raft<W> {
         self.reads.push(now + self.config.request_timeout, waiter);
     }
 
-    /// Sends a request for the round of reads in flight, if there is one.
+    /// Requests a read index for the batch of reads in flight, if there is one. Also used to retry that request.
     fn request_read_index(&mut self) {
         if let Some(context) = self.reads.take_context()
             && let ReadIndex::At(index) = self.consensus.read_index(context)
@@ -328,7 +343,8 @@ impl<W> Raft<W> {
         }
     }
 
-    /// Renews leases, if this member leads; `waiter` is returned in [`RaftOutput::renewals`]. See
+    /// Renews the leases `ids`, or fails with "no leader" if this member does not lead. `waiter` is returned in
+    /// [`RaftOutput::renewals`]. The caller limits `ids` to
     /// [`RENEWALS_PER_STEP_MAX`](crate::limits::RENEWALS_PER_STEP_MAX).
     pub fn renew(&mut self, ids: &[i64], caller: WhileUndecided, waiter: W, output: &mut RaftOutput<W>) {
         match &mut self.leases {
@@ -337,6 +353,7 @@ impl<W> Raft<W> {
         }
     }
 
+    /// Reacts to a change of the leader, or of this member's own leadership.
     fn track_leader(&mut self, now: MemberTime, shared: &SharedReplica<W>, output: &mut RaftOutput<W>) {
         let leading_term = (self.consensus.role() == Role::Leader).then(|| self.consensus.term());
         if self.leading_term != leading_term {
@@ -348,12 +365,15 @@ impl<W> Raft<W> {
             self.leases = leading_term.map(|_| LeaseKeeper::new(now, &self.consensus, self.config));
             self.work.push(leading_term.map_or(Work::StepDown, |term| Work::BecomeLeader { term }));
         }
+
         self.leader_contact = self.leader_contact.next(now, &self.consensus, self.config.election_timeout);
         if self.leader != self.consensus.leader() {
             self.leader = self.consensus.leader();
             output.leader_changed = true;
             self.request_read_index();
         }
+
+        // After a transfer, pass the lease deadlines to the new leader, which may be this member again.
         if let Some((times, until)) = self.remaining_times.take_if(|_| self.leader.is_some())
             && now < until
         {
@@ -365,7 +385,7 @@ impl<W> Raft<W> {
         }
     }
 
-    /// Writes that must be made durable, in this order.
+    /// Takes the writes that must be made durable, in order.
     #[must_use = "raft waits for them"]
     pub fn take_writes(&mut self) -> Vec<Write> {
         std::mem::take(&mut self.writes)
@@ -375,14 +395,16 @@ impl<W> Raft<W> {
         !self.writes.is_empty()
     }
 
-    /// This write and all earlier ones are durable.
+    /// Reports that this write and all earlier writes are durable.
     pub fn handle_synced(&mut self, synced: &Synced) {
         self.consensus.handle_persisted(synced.number);
     }
 
-    /// One heartbeat interval has passed: advances raft's clock, times out reads and requests, and proposes revocations
-    /// and checkpoints of leases if this member is the leader. `root` is the auth revision while authentication is on:
-    /// expired leases are revoked as root, because they delete all their keys, whatever the permissions.
+    /// Called once per heartbeat interval. Advances raft's clock, times out reads and requests, and on the leader
+    /// proposes revocations and checkpoints of leases.
+    ///
+    /// `root` is the auth revision while authentication is on. Expired leases are revoked as the user root, because an
+    /// expiry must delete all of a lease's keys regardless of permissions.
     pub fn handle_tick(
         &mut self,
         now: MemberTime,
@@ -391,17 +413,20 @@ impl<W> Raft<W> {
         output: &mut RaftOutput<W>,
     ) {
         let led = self.consensus.role() == Role::Leader;
-        // First, so that the heartbeats of this tick serve it.
+        // Retry the read index request before the tick, so that this tick's heartbeats confirm it.
         self.request_read_index();
         self.consensus.tick();
         self.track_leader(now, shared, output);
+
         self.reads.take_expired(now, |waiter| output.reads.push((waiter, Err(EtcdError::Timeout))));
         self.discard_expired(now, output);
         output.in_doubt.extend(shared.waiters().take_expired(now).map(|waiter| (waiter, InDoubt::TimedOut)));
+
         let can_propose = self.can_propose();
         self.ticks_as_leader += 1;
         self.stalls.observe(now, &self.consensus, can_propose, &self.config);
         output.handed_over = self.handover.handle_tick(now, &self.stalls, &mut self.consensus, &self.config);
+
         let Some(leases) = self.leases.as_mut().filter(|_| led) else { return };
         leases.handle_tick(now, &self.consensus, &mut output.renewals);
         if can_propose && output.handed_over.is_none() {
@@ -411,12 +436,13 @@ impl<W> Raft<W> {
         }
     }
 
-    /// Before a tick: the number of the database's commit that is running, if one is.
+    /// Reports the number of the database commit that is running, or `None`. Call this before each tick, so that a
+    /// stalled commit is detected.
     pub fn note_database_commit(&mut self, number: Option<u64>) {
         self.stalls.database_commit = number;
     }
 
-    /// Before a step: the bytes of applied changes that wait for the next commit of the database.
+    /// Reports the bytes of applied changes that wait for the next commit of the database. Call this before a step.
     pub fn note_database_backlog(&mut self, bytes: usize) {
         self.stalls.is_database_full = bytes > self.config.database_backlog_bytes_max;
     }
@@ -426,13 +452,13 @@ impl<W> Raft<W> {
         self.stalls.stuck(&self.config)
     }
 
-    /// Whether the cluster goes on without this member because its disk is stuck, as of the last tick. Its watches get no
-    /// events then, and other members would serve them better.
+    /// Whether this member's disk is stuck while the cluster commits without it, as of the last tick. The member's
+    /// watches then get no events, and other members would serve them better.
     pub fn is_left_behind(&self) -> bool {
         self.stalls.is_left_behind(&self.config)
     }
 
-    /// As of the last step.
+    /// Whether this member is in contact with a leader, as of the last step.
     pub fn leader_contact(&self) -> LeaderContact {
         self.leader_contact
     }
@@ -459,17 +485,18 @@ impl<W> Raft<W> {
         &self.consensus
     }
 
-    /// For calls that go straight to raft: transport reports, entries read from the log.
+    /// Direct access to consensus, for transport reports and for entries that were read from the log.
     pub fn consensus_mut(&mut self) -> &mut Consensus {
         &mut self.consensus
     }
 
-    /// The last hard state, if it is not in the log yet; written at a clean shutdown.
+    /// The write of the final hard state at a clean shutdown; `None` if the log already has that state.
     pub fn take_last_write(&mut self) -> Option<Append> {
         self.consensus.take_unwritten_hard_state().map(Append::last)
     }
 
-    /// Answers every waiter, at shutdown, and all later ones at once. Needs no step, so it also works after a failure.
+    /// Fails every pending request at shutdown, and makes later requests fail at once. This needs no step, so it also
+    /// works after a step has failed.
     pub fn stop(&mut self, shared: &SharedReplica<W>, output: &mut RaftOutput<W>) {
         self.is_stopped = true;
         self.answer_all(shared, output);

@@ -1,7 +1,11 @@
-//! Linearizable reads that wait until a quorum confirms the leader. Reads that arrive during a round share the next
-//! one. The result of a round is an index; its reads are served once that index is applied. If the answer is lost, the
-//! request is repeated, also to a new leader, until the reads time out. Each request has a context of its own, and the
-//! answer to any request of a round confirms it: all were sent after its reads began.
+//! Linearizable reads that wait until a quorum confirms the leader.
+//!
+//! Reads are batched into *rounds*. One round is in flight at a time, and the reads that arrive meanwhile share the
+//! next round. A round asks for a read index, and its reads are served once that index is applied.
+//!
+//! If no answer comes, the request is repeated, also to a new leader, until the reads time out. Each request has a
+//! context of its own. The answer to any of a round's requests confirms the round, because all of them were sent after
+//! the round's reads arrived.
 
 use std::collections::VecDeque;
 
@@ -20,6 +24,7 @@ struct Round<W> {
 
 /// The reads of one member.
 pub(crate) struct Reads<W> {
+    /// The reads that wait for the next round.
     next: Vec<Waiting<W>>,
     round: Option<Round<W>>,
     /// Confirmed reads that wait for their index to be applied, by rising index.
@@ -47,7 +52,7 @@ impl<W> Reads<W> {
         self.round = Some(Round { first_context: self.next_context, reads: std::mem::take(&mut self.next) });
     }
 
-    /// The context for another request of the round in flight, if there is one.
+    /// Allocates the context for another request of the round in flight; `None` if no round is in flight.
     pub(crate) fn take_context(&mut self) -> Option<u64> {
         self.round.as_ref()?;
         let context = self.next_context;
@@ -55,14 +60,15 @@ impl<W> Reads<W> {
         Some(context)
     }
 
-    /// A quorum confirmed the leader. Answers to requests of other rounds are ignored.
+    /// Handles the read index for the request `context`, which confirms the round in flight. An answer to a request of
+    /// another round is ignored.
     pub(crate) fn confirm(&mut self, context: u64, index: LogIndex) {
         let is_answered = |round: &mut Round<W>| {
             context.wrapping_sub(round.first_context) < self.next_context.wrapping_sub(round.first_context)
         };
         let Some(round) = self.round.take_if(is_answered) else { return };
         match self.confirmed.back_mut() {
-            // A later answer never has a lower index than an earlier one.
+            // Keep `confirmed` sorted: if the last group waits for at least this index, join that group.
             Some((last, reads)) if *last >= index => reads.extend(round.reads),
             _ => self.confirmed.push_back((index, round.reads)),
         }

@@ -17,7 +17,7 @@ pub struct Proposal<W> {
     pub id: u64,
     /// An encoded `InternalRaftRequest`.
     pub data: Bytes,
-    /// The waiter is answered by the first tick from this time on, at the latest.
+    /// When the request times out. The waiter is answered at the latest by the first tick at or after this time.
     pub deadline: MemberTime,
     pub waiter: W,
 }
@@ -47,10 +47,11 @@ pub(crate) fn is_revocation(data: &Bytes) -> bool {
     InternalRaftRequest::decode(data.clone()).is_ok_and(|request| request.lease_revoke.is_some())
 }
 
-/// A map by the ids of this member's requests, which no client can choose.
+/// A map keyed by the ids of this member's requests. It needs no collision-resistant hash, because no client can choose
+/// these ids.
 pub type RequestMap<T> = HashMap<u64, T, BuildHasherDefault<IdHasher>>;
 
-/// Request ids are distinct by construction, so their low bits spread well without hashing.
+/// A cheap hasher for request ids. The ids are distinct by construction, so one multiplication spreads them well.
 #[derive(Default)]
 pub struct IdHasher(u64);
 

@@ -1,5 +1,5 @@
-//! What passes between the two halves, in order, and the waiters and lease timers that both use. Each part has its own
-//! lock, which is held briefly; no other lock is taken meanwhile.
+//! The state that raft's half and the machine share: the queues between them, the waiters, and the lease timers. Each
+//! part has its own lock, which is held briefly; no other lock is taken meanwhile.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -18,7 +18,8 @@ use crate::proposals::Waiters;
 pub(crate) enum Work {
     /// A committed entry.
     Apply(LogEntry),
-    /// This member became the leader of `term`. It takes effect with the term's first entry.
+    /// This member became the leader of `term`. The machine starts the lease timers when it applies the term's first
+    /// entry.
     BecomeLeader { term: Term },
     /// This member is no longer the leader.
     StepDown,
@@ -29,7 +30,8 @@ pub(crate) enum Work {
 pub(crate) enum Decision {
     /// A configuration change was applied. `change` is `None` if the membership refused it; raft then ignores it.
     Reconfigured { index: LogIndex, change: Option<ConfChange>, state: ConfState },
-    /// The cluster was downgraded to a version that cannot apply the log's existing entries: no peer may get them.
+    /// The cluster was downgraded to a version that cannot apply the log's existing entries, so these entries must not
+    /// be sent to any peer.
     LogReleased,
 }
 
@@ -45,14 +47,15 @@ struct Feedback {
 pub struct SharedReplica<W> {
     work: Mutex<VecDeque<Work>>,
     feedback: Mutex<Feedback>,
-    /// The machine has taken work that it has not done.
+    /// The machine has taken work from `work` that it has not finished.
     has_work_left: AtomicBool,
-    /// The machine answers them, or raft at their deadline: whichever removes them.
+    /// The requests that wait for their entries. Whichever half removes a request answers it: the machine when it
+    /// applies the entry, or raft at the deadline.
     waiters: Mutex<Waiters<W>>,
     /// Bytes of committed entries that are not applied.
     unapplied_bytes: AtomicUsize,
     leases: Mutex<LeaseTimers>,
-    /// Those of the store; known once the timers run.
+    /// The store's rules for accepting lease grants and revocations. Set at the latest when the lease timers start.
     lease_rules: Mutex<Option<LeaseRules>>,
 }
 
@@ -84,12 +87,13 @@ impl<W> SharedReplica<W> {
         self.has_work_left.load(Ordering::Acquire) || !self.work.lock().is_empty()
     }
 
-    /// The number of requests that wait for their entries.
+    /// The number of proposed requests that wait for their entries to be applied.
     pub fn expected(&self) -> usize {
         self.waiters().len()
     }
 
-    /// Makes sure that requests whose clients have left are not proposed again if they are lost with a leader.
+    /// Prevents retries of the requests whose clients have left: if a change of leader loses such a request, it is not
+    /// proposed again.
     pub fn abandon(&self, has_left: impl FnMut(&W) -> bool) {
         self.waiters().drop_copies(has_left);
     }
@@ -125,7 +129,8 @@ impl<W> SharedReplica<W> {
         self.waiters.lock()
     }
 
-    /// The machine has applied entries up to `applied`. Returns true if raft is waiting and must take a step now.
+    /// Reports that the machine has applied the entries up to `applied`, and hands over its decisions. Returns true if
+    /// raft waits for this report and must take a step now.
     pub(crate) fn report(&self, applied: LogIndex, decisions: &mut Vec<Decision>) -> bool {
         let mut feedback = self.feedback.lock();
         feedback.applied = applied;
@@ -139,7 +144,8 @@ impl<W> SharedReplica<W> {
         (feedback.applied, std::mem::take(&mut feedback.decisions))
     }
 
-    /// Raft waits until `index` is applied. Returns false if it is already.
+    /// Registers the index that raft waits to see applied, so that `report` returns true when it is. Returns false if
+    /// the index is already applied.
     pub(crate) fn report_when_applied(&self, index: Option<LogIndex>) -> bool {
         let mut feedback = self.feedback.lock();
         feedback.awaited_index = index;

@@ -1,5 +1,5 @@
-//! Notices stages of a write that make no progress, for health checks, for `handover`, and to end the watches of a member
-//! that its cluster has left behind.
+//! Detects stages of the write path that make no progress. The results feed health checks, make a stalled leader resign
+//! (`handover`), and end the watches of a member that its cluster has left behind.
 
 use std::time::Duration;
 
@@ -39,7 +39,8 @@ struct Stall<Position> {
 }
 
 impl<Position: PartialEq> Stall<Position> {
-    /// `position` is `None` while there is no work.
+    /// Records the stage's position at a tick, `passed` after the previous tick. `position` is `None` while the stage
+    /// has no work.
     fn observe(&mut self, position: Option<Position>, passed: Duration) {
         let is_stalled = position.is_some() && position == self.position;
         *self = Self { position, lasted: if is_stalled { self.lasted + passed } else { Duration::ZERO } };
@@ -55,23 +56,26 @@ pub(crate) struct Stalls {
     commit: Stall<LogIndex>,
     apply: Stall<LogIndex>,
     proposals: Stall<MemberId>,
-    /// Like `apply`, while this member leads.
+    /// How long applying has been stalled while this member leads.
     leader_apply: Stall<LogIndex>,
-    /// The number of the database's commit that is running.
+    /// The number of the database commit that is running, if any.
     pub(crate) database_commit: Option<u64>,
-    /// Too much waits for the next commit, so writes wait.
+    /// Too many applied changes wait for the next database commit, so new writes are held back.
     pub(crate) is_database_full: bool,
+    /// How long writes have been held back by the same database commit.
     backlog: Stall<u64>,
-    /// This member leads, and a peer needs its database, which is exported only after the running commit.
+    /// How long a follower's snapshot has waited for the same database commit. The leader exports its database only
+    /// after the running commit.
     export: Stall<u64>,
-    /// The commit index in the leader's last append. A follower that has no room drops the append, so raft never sees it.
+    /// The commit index in the leader's last append. It is recorded here because a follower without room drops the
+    /// append before raft sees it.
     pub(crate) leader_commit: LogIndex,
-    /// The cluster has committed entries that are not on this member's disk. The position is the applied index.
+    /// How long this member has applied nothing while the cluster has committed entries that are not on its disk.
     lag: Stall<LogIndex>,
 }
 
 impl Stalls {
-    /// Called at every tick.
+    /// Updates the stall time of every stage. Called at every tick.
     pub(crate) fn observe(
         &mut self,
         now: MemberTime,
@@ -79,12 +83,15 @@ impl Stalls {
         can_propose: bool,
         config: &ReplicaConfig,
     ) {
-        // No heartbeat interval is longer. Time in which the whole process did not run says nothing about its disk.
+        // Cap the time at the longest possible heartbeat interval: a pause of the whole process says nothing about the
+        // disk.
         let passed = (now - self.last_tick).min(config.election_timeout / 5);
         self.last_tick = now;
+
         self.leads = consensus.role() == Role::Leader && can_propose;
         let commit = consensus.commit_index();
         let applying = Some(consensus.applied_index()).filter(|applied| *applied < commit);
+
         self.log.observe(consensus.oldest_unpersisted(), passed);
         self.commit.observe((commit < consensus.last_index()).then_some(commit), passed);
         self.apply.observe(applying, passed);
@@ -99,8 +106,9 @@ impl Stalls {
 
     /// Whether this member's disk is stuck, and it has applied nothing for a request timeout while the cluster went on.
     ///
-    /// A majority has stored every committed entry, so this never holds for a majority: not for a lone member, and not when
-    /// all disks stall. An entry that takes long to apply, or a database that takes long to arrive, is no stuck disk.
+    /// A majority has stored every committed entry, so this is never true for a majority: not for a lone member, and
+    /// not when all disks stall. An entry that takes long to apply, or a database that takes long to arrive, does not
+    /// count as a stuck disk.
     pub(crate) fn is_left_behind(&self, config: &ReplicaConfig) -> bool {
         self.lag.lasted >= config.request_timeout && matches!(self.stuck(config), Some(Stuck::Log | Stuck::Database))
     }
@@ -111,15 +119,15 @@ impl Stalls {
             (self.log.lasted, timeout / 2, Stuck::Log),
             (self.backlog.lasted, timeout / 2, Stuck::Database),
             (self.commit.lasted, timeout / 2, Stuck::Commit),
-            // A single large entry takes seconds.
+            // Applying gets more time, because a single large entry can take seconds.
             (self.apply.lasted, timeout, Stuck::Apply),
             (self.proposals.lasted, timeout / 2, Stuck::Proposals),
         ];
         first_stuck(&stages, Duration::ZERO)
     }
 
-    /// On a leader: the work of its own that has made no progress for `patience`, and for longer than it may take when
-    /// all is well.
+    /// The leader's own stage that has stalled long enough to justify resigning: for `patience`, and for longer than
+    /// that stage may normally take. `None` unless this member leads.
     pub(crate) fn of_leader(&self, patience: Duration, config: &ReplicaConfig) -> Option<Stuck> {
         let timeout = config.request_timeout;
         let stages = [

@@ -1,14 +1,15 @@
-//! Binds a proposal to a term, so that its proposer can tell when the proposal is lost.
+//! Binds a proposal to a term, so that its proposer can tell when the proposal is lost and may safely be retried.
 //!
-//! In etcd, a forwarded proposal has no term. It may wait in a network or at a former leader, and be appended by any later
-//! leader, so its proposer can only wait for it. A proposal that carries a term is appended by the leader of that term or
-//! not at all. Terms never fall in a log: a proposer that has applied an entry of a later term, but not its proposal, knows
-//! that the proposal will never be applied.
+//! In etcd, a forwarded proposal has no term. It may linger in the network or at a former leader, and any later leader
+//! may append it, so its proposer can only wait. A *bound* proposal carries a term, and is appended by the leader of
+//! that term or not at all. Terms never decrease along a log. So a proposer that has applied an entry of a later term,
+//! but not its proposal, knows that the proposal will never be applied.
 //!
-//! Earlier releases refuse a proposal with a term. So a leader says in its heartbeats that it takes them: it repeats its
-//! term in the field `logTerm`, which etcd neither sets nor reads there. If such a proposal reaches another program that
-//! has replaced the leader, it is dropped too: etcd's raft ignores messages of earlier terms, and a restarted leader knows
-//! no leader of its own term to whom it could forward.
+//! Earlier releases refuse a proposal with a term. So a leader announces in its heartbeats that it accepts bound
+//! proposals: it repeats its term in the field `logTerm`, which etcd neither sets nor reads in heartbeats.
+//!
+//! A bound proposal is also dropped if another program has replaced the leader's process meanwhile. etcd's raft ignores
+//! messages of earlier terms, and a restarted leader knows no leader of its own term to forward the proposal to.
 
 use kvorum_api::Term;
 use raft::eraftpb::{Message, MessageType};
@@ -16,16 +17,16 @@ use raft::eraftpb::{Message, MessageType};
 use super::{Consensus, Role};
 
 impl Consensus {
-    /// The only term in which requests that this member [proposes](Self::propose) now can be appended.
-    /// `None` if they can be appended in any.
+    /// The term to which a request is bound if this member [proposes](Self::propose) it now. `None` if the request
+    /// would be unbound, so that the leader of any term could append it.
     pub fn proposal_term(&self) -> Option<Term> {
-        // No message may tell a term that a crash could take back.
+        // A message must not reveal a term that is not durable, because a crash could undo that term.
         let may_send_term = self.bindable_term == Some(self.term()) && self.is_term_durable();
         (self.role() == Role::Leader || may_send_term).then(|| self.term())
     }
 
-    /// Binds the proposal that this member has just made, if it was forwarded. The raft crate would panic if the term were
-    /// set before.
+    /// Sets the term on the proposal that this follower has just queued for the leader. The term can be set only
+    /// afterwards, because the raft crate panics when it forwards a proposal that has a term.
     pub(super) fn bind_last_proposal(&mut self) {
         if let Some(Term(term)) = self.proposal_term().filter(|_| self.role() != Role::Leader) {
             let forwarded = self.raw.raft.msgs.last_mut().filter(|last| last.msg_type == MessageType::MsgPropose);
@@ -46,7 +47,7 @@ impl Consensus {
     }
 }
 
-/// Says in a heartbeat that this leader takes bound proposals.
+/// Marks a heartbeat to announce that this leader accepts proposals bound to its term.
 pub(super) fn offer(heartbeat: &mut Message) {
     heartbeat.log_term = heartbeat.term;
 }

@@ -1,8 +1,11 @@
-//! How a leader learns that it still leads, for linearizable reads and lease renewals.
+//! How a leader confirms that it still leads, before it serves linearizable reads or acknowledges lease renewals.
 //!
-//! The leader numbers its rounds of heartbeats, and followers return the number. A request waits for a round that began
-//! after it arrived, so no late or repeated message can confirm it. The raft crate's own read index is not used on a
-//! leader: it matches responses by the asker's context, which may arrive twice.
+//! The leader numbers its *rounds* of heartbeats, and followers echo the number. A round is *confirmed* once a quorum
+//! has answered it. A request waits for a round that began after the request arrived, so no late or repeated response
+//! can confirm the request.
+//!
+//! The leader does not use the raft crate's own read index. The crate matches responses by the requester's context, and
+//! the same context may arrive twice.
 
 use std::collections::BTreeMap;
 
@@ -17,22 +20,24 @@ use crate::limits::READ_REQUESTS_WAITING_MAX;
 /// The heartbeat rounds of one term. They are numbered from 1.
 #[derive(Default)]
 pub(super) struct Rounds {
-    /// The last round that began.
+    /// The number of the last round that has begun.
     current: u64,
     /// The last round that a quorum has answered.
     confirmed: u64,
-    /// The next round must not wait for a tick.
+    /// A request waits for the next round, so that round begins at once instead of at the next tick.
     is_wanted: bool,
     /// The last round that each member has answered.
     answered: BTreeMap<MemberId, u64>,
     requests: Vec<ReadRequest>,
 }
 
+/// A request for a read index that waits at the leader.
 struct ReadRequest {
     asker: MemberId,
     context: Bytes,
+    /// The round that must be confirmed before the request is answered; 0 if none is needed.
     round: u64,
-    /// The commit index at its arrival; `None` if the leader did not know it yet.
+    /// The commit index when the request arrived. `None` if the leader had not committed an entry of its term yet.
     index: Option<LogIndex>,
 }
 
@@ -41,7 +46,7 @@ impl Rounds {
         self.answered.get(&member_id).copied().unwrap_or(0)
     }
 
-    /// The context of heartbeats that are sent from now on.
+    /// The context for outgoing heartbeats: the number of the current round.
     pub(super) fn context(&self) -> Bytes {
         Bytes::copy_from_slice(&self.current.to_be_bytes())
     }
@@ -55,9 +60,11 @@ impl Consensus {
         is_known.then_some(self.commit_index())
     }
 
-    /// Requests the index at which linearizable reads may be served. A single voter gets it at once; otherwise it
-    /// arrives with `context` in a [`ReadState`]. No context may be used twice: some versions of etcd would confirm later
-    /// reads with the responses to its first use.
+    /// Requests the index at which linearizable reads may be served. A single voter gets the index at once; otherwise
+    /// the index arrives with `context` in a [`ReadState`].
+    ///
+    /// No context may be used twice: some versions of etcd would confirm the later reads with the responses to the
+    /// context's first use.
     pub fn read_index(&mut self, context: u64) -> ReadIndex {
         if self.leader().is_none() {
             return ReadIndex::Unavailable;
@@ -65,6 +72,7 @@ impl Consensus {
         if let Some(index) = self.read_index_alone() {
             return ReadIndex::At(index);
         }
+
         let context = Bytes::copy_from_slice(&context.to_be_bytes());
         if self.role() == Role::Leader {
             self.handle_read_request(self.id(), context);
@@ -84,7 +92,7 @@ impl Consensus {
         self.rounds.current
     }
 
-    /// The last round that a quorum has answered: no later leader existed when it began.
+    /// The last round of heartbeats that a quorum has answered. No newer leader existed when that round began.
     pub fn confirmed_round(&self) -> u64 {
         self.rounds.confirmed
     }
@@ -127,23 +135,27 @@ impl Consensus {
         }
     }
 
-    /// On the leader. Members of etcd repeat a request until it is answered; a repetition needs no round of its own.
+    /// Queues a request for a read index at the leader. A duplicate is dropped: members of etcd repeat a request until
+    /// it is answered, and the repetition needs no round of its own.
     pub(super) fn handle_read_request(&mut self, asker: MemberId, context: Bytes) {
         let waiting = &self.rounds.requests;
         let is_repeated = waiting.iter().any(|request| request.asker == asker && request.context == context);
         if is_repeated || waiting.len() >= READ_REQUESTS_WAITING_MAX {
             return;
         }
+
         let index = self.has_committed_in_term().then(|| self.commit_index());
         let round = if index.is_some() && self.is_confirmed_by_asking(asker) { 0 } else { self.request_round() };
         self.rounds.requests.push(ReadRequest { asker, context, round, index });
         self.answer_read_requests();
     }
 
-    /// Whether a request for a read index confirms this leader by itself, because the leader and the asker form a
-    /// quorum. When it asked, the asker followed a leader of this term or an earlier one, so neither of the two had voted
-    /// in a later term. Hence no later leader existed before the request, nor a write of such a leader that the reads
-    /// would have to see. A round of heartbeats would prove no more.
+    /// Whether a request for a read index confirms this leader without heartbeats, because the leader and the requester
+    /// form a quorum.
+    ///
+    /// When the requester sent the request, it followed a leader of this term or an earlier one, so neither of the two
+    /// members had voted in a later term. Hence no newer leader existed before the request, and no such leader can have
+    /// committed a write that the reads must see. A round of heartbeats would prove no more.
     fn is_confirmed_by_asking(&self, asker: MemberId) -> bool {
         asker != self.id() && self.raw.raft.prs().has_quorum(&[self.id().0, asker.0].into_iter().collect())
     }
@@ -152,11 +164,13 @@ impl Consensus {
         if self.rounds.requests.is_empty() || !self.has_committed_in_term() {
             return;
         }
+
         let commit = self.commit_index();
         let announced = self.announced_commit_index();
         let confirmed = self.rounds.confirmed;
         let is_due =
             |request: &mut ReadRequest| request.round <= confirmed && request.index.unwrap_or(commit) <= announced;
+
         let mut requests = std::mem::take(&mut self.rounds.requests);
         for ReadRequest { asker, context, index, .. } in requests.extract_if(.., is_due) {
             let index = index.unwrap_or(commit);

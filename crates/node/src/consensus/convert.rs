@@ -1,5 +1,5 @@
 //! Converts between etcd's messages and the raft crate's. The crate numbers the types of configuration changes
-//! differently, and its messages have fields that etcd does not know; neither leaves this file.
+//! differently, and its messages have fields that etcd does not know. This module hides both differences.
 
 use bytes::Bytes;
 use kvorum_api::{LogIndex, MemberId, Term, raftpb};
@@ -7,7 +7,7 @@ use raft::eraftpb::{self, ConfChangeType, Entry, EntryType, Message, MessageType
 
 use super::{HardState, LogEntry};
 
-/// Translates a configuration change for the raft crate; `None` for UpdateNode and unknown types.
+/// Translates a configuration change for the raft crate; `None` for `UpdateNode` and unknown types.
 pub(super) fn translate_conf_change(change: &raftpb::ConfChange) -> Option<eraftpb::ConfChange> {
     let kind = match raftpb::ConfChangeType::try_from(change.r#type.unwrap_or(0)).ok()? {
         raftpb::ConfChangeType::ConfChangeAddNode => ConfChangeType::AddNode,
@@ -95,7 +95,7 @@ pub(super) fn from_raft_conf_state(state: &eraftpb::ConfState) -> raftpb::ConfSt
     }
 }
 
-/// Converts a message from a peer that has been validated.
+/// Converts an already validated message from a peer for the raft crate.
 pub(super) fn to_raft_message(message: raftpb::Message, kind: MessageType) -> Message {
     let mut converted = Message {
         to: message.to.unwrap_or(0),
@@ -110,8 +110,10 @@ pub(super) fn to_raft_message(message: raftpb::Message, kind: MessageType) -> Me
         ..Message::default()
     };
     converted.set_msg_type(kind);
+
     let entries: Vec<Entry> = message.entries.into_iter().map(to_raft_entry_from_wire).collect();
     converted.set_entries(entries.into());
+
     if let Some(snapshot) = message.snapshot {
         let metadata = snapshot.metadata.unwrap_or_default();
         let mut to = Snapshot { data: snapshot.data.unwrap_or_default(), ..Snapshot::default() };
@@ -135,7 +137,7 @@ fn to_raft_entry_from_wire(entry: raftpb::Entry) -> Entry {
     converted
 }
 
-/// Converts a message to a peer. etcd up to 3.6 always writes numeric fields, even zeros; so do we.
+/// Converts an outgoing message to etcd's form. Numeric fields are always written, even zeros, as in etcd up to 3.6.
 pub(super) fn from_raft_message(mut message: Message) -> raftpb::Message {
     let kind = message.get_msg_type();
     let snapshot = (kind == MessageType::MsgSnapshot).then(|| {
@@ -149,7 +151,8 @@ pub(super) fn from_raft_message(mut message: Message) -> raftpb::Message {
             }),
         }
     });
-    // A vote's commit index is the crate's own extension; etcd leaves it zero.
+
+    // The commit index in a vote request is an extension of the raft crate; etcd leaves the field zero.
     let is_vote = matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
     raftpb::Message {
         r#type: Some(kind as i32),

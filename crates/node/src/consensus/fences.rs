@@ -1,14 +1,16 @@
-//! Validates messages between members, in both directions. The raft crate panics on malformed messages, which a damaged
-//! or foreign peer can send; here they are refused with a reason, and nothing else happens. Go's etcd trusts its peers,
-//! and an append with a gap corrupts its log permanently. So this member's own messages must pass the same checks.
+//! Validates raft messages between members, both incoming and outgoing.
+//!
+//! The raft crate panics on malformed messages, which a damaged or foreign peer can send. Here such a message is
+//! refused with a reason, and has no other effect. Outgoing messages must pass the same checks, because etcd trusts its
+//! peers: an append with a gap would corrupt an etcd member's log permanently.
 
 use kvorum_api::{HistoryName, LogIndex, raftpb};
 use raft::eraftpb::MessageType;
 
 use super::convert::{UnreadableChange, decode_conf_change, to_raft_message_type};
 
-/// The highest valid term or index. They grow one by one and never get there, but raft would add to larger ones without
-/// checking for overflow.
+/// The highest valid term or index. Real terms and indexes never get this high. The limit exists because raft adds to
+/// these numbers without checking for overflow.
 const POSITION_MAX: u64 = i64::MAX as u64;
 
 /// Why a message from a peer is refused.
@@ -16,7 +18,7 @@ const POSITION_MAX: u64 = i64::MAX as u64;
 pub enum Refusal {
     #[error(transparent)]
     Invalid(#[from] InvalidMessage),
-    /// A correct leader sends such a message if it or this member lost data.
+    /// The message is well formed, but proves that its sender or this member has lost data.
     #[error(transparent)]
     DataLoss(DataLoss),
 }
@@ -24,18 +26,22 @@ pub enum Refusal {
 /// Data loss that a message proves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DataLoss {
+    /// This member has lost entries that it had acknowledged.
     #[error("this member confirmed entries up to {confirmed}, but its log ends at {last}")]
     Here { confirmed: LogIndex, last: LogIndex },
-    /// As [`Self::Here`], in a member that is as a restore left it. It may start again once the others are restored too.
+    /// Like [`Self::Here`], but this member has committed nothing since it was restored. It can start again once the
+    /// other members are restored too.
     #[error("this member was restored again after it had confirmed entries up to {confirmed}")]
     RestoredAlone { confirmed: LogIndex },
+    /// The leader lacks an entry that is committed on this member.
     #[error("the leader has a different entry at index {index}, which is committed here")]
     AtTheLeader { index: LogIndex },
+    /// The data of this member and of the leader come from different restores, or only one of the two was restored.
     #[error("this member is of the history {own}, the leader of {other}")]
     OtherHistory { own: HistoryName, other: HistoryName },
 }
 
-/// No correct member sends such a message. The numbers are those of the wire.
+/// A defect that no message of a correct member has. Terms, indexes and types are given as they were on the wire.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidMessage {
     #[error(
@@ -96,17 +102,20 @@ pub(super) trait LogView {
 pub(super) fn check_incoming(message: &raftpb::Message, log: &impl LogView) -> Result<MessageType, Refusal> {
     let kind = check_header(message)?;
     let message_term = message.term.unwrap_or(0);
+
     match kind {
-        // From a former leader: raft replies with the newer term and looks at nothing else.
+        // A message from a former leader needs no further check: raft only replies with the newer term.
         MessageType::MsgAppend | MessageType::MsgHeartbeat if message_term < log.current_term() => return Ok(kind),
-        // Sent to this member as a leader, before it stepped down or lost the end of its log: raft ignores it.
+        // Raft ignores a response that was sent to this member before it stepped down. Its log may have become shorter
+        // since, so the response must not be checked against the log.
         MessageType::MsgAppendResponse if !log.is_leader() || message_term < log.current_term() => return Ok(kind),
         _ => check_body(message, kind)?,
     }
+
     match kind {
         MessageType::MsgAppend => check_committed_entries(message, log)?,
         MessageType::MsgAppendResponse => check_acknowledged(message, log)?,
-        // A heartbeat only names entries that this member has confirmed to the leader.
+        // The commit index in a heartbeat never exceeds what this member has acknowledged to the leader.
         MessageType::MsgHeartbeat if message.commit() > log.last_index() => {
             let loss = DataLoss::Here { confirmed: LogIndex(message.commit()), last: LogIndex(log.last_index()) };
             return Err(Refusal::DataLoss(loss));
@@ -121,10 +130,12 @@ pub(super) fn check_incoming(message: &raftpb::Message, log: &impl LogView) -> R
 pub(super) fn check_outgoing(message: &raftpb::Message, log: &impl LogView) -> Result<(), InvalidMessage> {
     let kind = check_header(message)?;
     check_body(message, kind)?;
+
     // A message from an earlier term is outdated, not wrong: the log may have changed since.
     if message.term.unwrap_or(0) != log.current_term() {
         return Ok(());
     }
+
     match kind {
         MessageType::MsgAppend if log.is_leader() => {
             let previous = (message.index.unwrap_or(0), message.log_term.unwrap_or(0));
@@ -165,15 +176,17 @@ fn check_header(message: &raftpb::Message) -> Result<MessageType, InvalidMessage
     if message.from.unwrap_or(0) == 0 {
         return Err(InvalidMessage::NoSender(message.r#type()));
     }
+
     let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
     let positions = [message.term, message.log_term, message.index, message.commit, message.reject_hint];
     let snapshot_positions = metadata.map_or([None; 2], |metadata| [metadata.index, metadata.term]);
     if positions.iter().chain(&snapshot_positions).flatten().any(|position| *position > POSITION_MAX) {
         return Err(InvalidMessage::TooLarge(message.r#type()));
     }
+
     let message_term = message.term.unwrap_or(0);
-    // Only requests that are forwarded to the leader carry no term. Raft would panic when it replies to any other
-    // message without one. A proposal has a term if it is bound to that term.
+    // Only requests that are forwarded to the leader may lack a term; raft would panic when replying to any other
+    // message without a term. A proposal has a term only if it is bound to that term (see `binding`).
     let is_term_valid = match kind {
         MessageType::MsgPropose => true,
         MessageType::MsgReadIndex => message_term == 0,
@@ -214,14 +227,17 @@ fn check_proposal(entries: &[raftpb::Entry]) -> Result<(), InvalidMessage> {
     Ok(())
 }
 
-/// Entries must be consecutive and continue from the position before them.
+/// Checks that the entries of an append have consecutive indexes and valid terms, starting from the position that the
+/// message names as their predecessor.
 fn check_append(message: &raftpb::Message) -> Result<(), InvalidMessage> {
     let mut term = message.log_term.unwrap_or(0);
     let mut index = message.index.unwrap_or(0);
-    // Raft treats an index beyond its log as one of term 0, and would append after the gap.
+    // Raft gives an index beyond its log the term 0. A predecessor with term 0 would therefore match, and raft would
+    // append after a gap.
     if (index == 0) != (term == 0) {
         return Err(InvalidMessage::AppendStart { index, term });
     }
+
     for entry in &message.entries {
         let entry_index = entry.index.unwrap_or(0);
         let entry_term = entry.term.unwrap_or(0);
@@ -240,13 +256,15 @@ fn check_append(message: &raftpb::Message) -> Result<(), InvalidMessage> {
     Ok(())
 }
 
-/// A leader has all committed entries. Of those that this log no longer holds, it is known that none has a later term than the last.
+/// Checks that an append does not contradict the entries that are committed here, because a correct leader has all of
+/// them. A committed entry that this log has dropped cannot have a later term than the last committed entry.
 fn check_committed_entries(message: &raftpb::Message, log: &impl LogView) -> Result<(), Refusal> {
     let committed = log.committed();
     let differs = |(index, term): &(u64, u64)| match log.term(*index) {
         Some(known) => known != *term,
         None => log.term(committed).is_some_and(|last| last < *term),
     };
+
     let entries = message.entries.iter().map(|entry| (entry.index(), entry.term()));
     let positions = std::iter::once((message.index(), message.log_term())).chain(entries);
     match positions.take_while(|(index, _)| *index <= committed).find(differs) {
@@ -261,10 +279,12 @@ fn check_snapshot(snapshot: Option<&raftpb::Snapshot>) -> Result<(), InvalidMess
     if metadata.index.unwrap_or(0) == 0 || metadata.term.unwrap_or(0) == 0 {
         return Err(InvalidMessage::SnapshotLacks("a position"));
     }
+
     let state = metadata.conf_state.as_ref().ok_or(InvalidMessage::SnapshotLacks("a configuration"))?;
     if !state.voters_outgoing.is_empty() || !state.learners_next.is_empty() || state.auto_leave() {
         return Err(InvalidMessage::JointConfiguration);
     }
+
     let mut ids: Vec<u64> = state.voters.iter().chain(&state.learners).copied().collect();
     ids.sort_unstable();
     let distinct = ids.windows(2).all(|pair| pair[0] != pair[1]);
@@ -274,7 +294,8 @@ fn check_snapshot(snapshot: Option<&raftpb::Snapshot>) -> Result<(), InvalidMess
     Ok(())
 }
 
-/// Raft accepts a snapshot at the last committed entry even if its term differs.
+/// Refuses a snapshot whose term contradicts a committed entry. Raft itself would accept such a snapshot at the commit
+/// index.
 fn check_committed_snapshot(message: &raftpb::Message, log: &impl LogView) -> Result<(), InvalidMessage> {
     let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
     let (index, term) = metadata.map_or((0, 0), |metadata| (metadata.index(), metadata.term()));

@@ -1,5 +1,7 @@
-//! The configuration changes that are in the log and not applied yet. They follow the log alone: a message that raft
-//! ignores adds none, and an entry that is overwritten takes its change with it.
+//! Tracks the configuration changes that are in the log but not applied yet.
+//!
+//! The list is derived from the log alone. A message that raft ignores adds no change, and overwriting an entry removes
+//! its change.
 
 use bytes::Bytes;
 use kvorum_api::{LogEntry, LogIndex, MemberId, raftpb};
@@ -15,7 +17,8 @@ struct PendingChange {
 }
 
 impl PendingChanges {
-    /// The entries replace the log from the first of them on.
+    /// Records the changes in newly appended entries. Changes at or after the first entry's index are dropped, because
+    /// those entries were overwritten.
     pub(super) fn note_appended(&mut self, entries: &[LogEntry]) {
         let Some(first) = entries.first() else { return };
         self.0.retain(|change| change.index < first.index);

@@ -12,9 +12,9 @@ use super::{Consensus, HardState, LogEntry, Persist, SnapshotPosition, binding, 
 pub(super) struct Unpersisted {
     number: u64,
     term: Term,
-    /// Nothing to write: the batch is complete as soon as all earlier ones are.
+    /// The batch has nothing to write, so it counts as durable as soon as all earlier batches are.
     is_empty: bool,
-    /// What becomes durable with this batch, if it has changed.
+    /// The hard state that becomes durable with this batch; `None` if it is unchanged.
     hard_state: Option<HardState>,
     entry_bytes: usize,
     snapshot: Option<LogIndex>,
@@ -31,10 +31,12 @@ impl Consensus {
         if let Some(persist) = self.bootstrap.take() {
             return Some(persist);
         }
+
         self.send_backlog();
         self.tell_commit();
         self.begin_requested_round();
         self.answer_read_requests();
+
         while self.raw.has_ready() {
             if let Some(persist) = self.next_ready() {
                 return Some(persist);
@@ -43,6 +45,8 @@ impl Consensus {
         None
     }
 
+    /// Takes one `Ready` from raft, and queues its messages until they may be sent. Returns the write, or `None` if the
+    /// `Ready` has nothing to write.
     fn next_ready(&mut self) -> Option<Persist> {
         let mut ready = self.raw.ready();
         let number = ready.number();
@@ -50,6 +54,7 @@ impl Consensus {
         for state in ready.take_read_states() {
             self.note_read_state(&state.request_ctx, LogIndex(state.index));
         }
+
         let entries: Vec<LogEntry> = ready.entries().iter().map(from_raft_entry).collect();
         let snapshot = (!ready.snapshot().is_empty()).then(|| {
             let metadata = ready.snapshot().get_metadata();
@@ -65,8 +70,10 @@ impl Consensus {
         });
         self.raw.mut_store().append(ready.entries());
         self.pending_changes.note_appended(&entries);
+
         let mut deferred = Vec::new();
-        // Only a leader has messages here.
+        // Raft returns only a leader's messages from `take_messages`; those of other roles are in
+        // `take_persisted_messages`.
         for mut message in ready.take_messages() {
             if !self.admit(&message) {
                 continue;
@@ -80,6 +87,7 @@ impl Consensus {
             if may_send { self.outbox.push(from_raft_message(message)) } else { deferred.push(message) }
         }
         self.raw.advance_append_async(ready);
+
         let is_empty = entries.is_empty() && snapshot.is_none() && !self.must_write_hard_state();
         let hard_state = if is_empty { None } else { self.take_unwritten_hard_state() };
         let entry_bytes = entries.iter().map(|entry| entry.data.len()).sum();
@@ -93,6 +101,7 @@ impl Consensus {
             snapshot: snapshot.as_ref().map(|position| position.index),
             messages: deferred,
         });
+
         if is_empty {
             self.release_persisted(None);
             return None;
@@ -100,11 +109,14 @@ impl Consensus {
         Some(Persist { number, snapshot, entries, hard_state })
     }
 
-    /// A leader's messages need not wait for its entries, but for its term: the only voter wins without a write, and could
-    /// otherwise lead the same term again after a crash.
+    /// Whether the leader may send this message before its own write is durable.
     ///
-    /// While the only voter changes the configuration, its entries wait too. After a crash, a second voter with a longer
-    /// log would refuse its vote, and would not campaign itself unless it knew that the change is committed.
+    /// A leader may send entries while it writes them, but its term must be durable. The only voter wins an election
+    /// without a write, and after a crash it could otherwise lead the same term again.
+    ///
+    /// While the only voter changes the configuration, its entries must be durable too. Otherwise, after a crash, a new
+    /// second voter could have the longer log and refuse its vote. That second voter would not campaign either, unless
+    /// it knew that the change is committed.
     fn may_lead_before_persisted(&self, message: &Message) -> bool {
         self.is_term_durable() && (!self.may_gain_voter() || message.entries.is_empty())
     }
@@ -121,23 +133,27 @@ impl Consensus {
         }
     }
 
-    /// A new commit index alone is not worth a write: a quorum can recover it. That does not hold for the commit of a
-    /// configuration change, after which the former quorum may never meet again.
+    /// Whether the hard state must be written even without entries: the term or vote has changed, or a configuration
+    /// change was committed.
+    ///
+    /// Any other commit index need not be durable, because a quorum can recover it. After a configuration change,
+    /// however, the former quorum may never meet again.
     fn must_write_hard_state(&self) -> bool {
         let HardState { term, vote, commit } = self.hard_state();
         let change = self.pending_changes.first_after(self.written.commit.max(self.durable.commit));
         (term, vote) != (self.written.term, self.written.vote) || change.is_some_and(|index| index <= commit)
     }
 
-    /// The commit index that the store and other members may know: it stays before a configuration change until this
-    /// member cannot forget that the change is committed.
+    /// The commit index that the store and other members may be told. It stays before a committed configuration change
+    /// until this member has durably stored that the change is committed.
     pub(super) fn announced_commit_index(&self) -> LogIndex {
         let change = self.pending_changes.first_after(self.durable.commit);
         change.map_or(LogIndex::MAX, |index| index - 1).min(self.commit_index())
     }
 
-    /// Whether a follower may send the message before its writes are durable, so that a slow disk does not delay it.
-    /// Most messages promise something that must be on disk. Some promise only the term, and a few nothing.
+    /// Whether a follower or candidate may send this message before its writes are durable, so that a slow disk does
+    /// not delay the message. Most messages promise something that must be on disk; some need only a durable term, and
+    /// pre-votes and proposals need nothing.
     fn may_send_before_persisted(&self, message: &Message) -> bool {
         match message.get_msg_type() {
             MessageType::MsgRequestPreVote | MessageType::MsgPropose => true,
@@ -153,7 +169,7 @@ impl Consensus {
         self.durable.term == self.term()
     }
 
-    /// The last term that no crash can take back.
+    /// The latest term that is on disk, so that no crash can undo it.
     pub fn durable_term(&self) -> Term {
         self.durable.term
     }
@@ -168,8 +184,8 @@ impl Consensus {
         self.unpersisted_bytes
     }
 
-    /// Sends the commit index to the followers once every entry is committed. Before that no separate message is
-    /// needed: the next append carries the index, and the commit of the entries in flight will cover it soon.
+    /// Broadcasts the commit index once every entry is committed. While entries are in flight, no extra message is
+    /// needed: the next append carries the commit index, or the commit of those entries triggers this broadcast.
     fn tell_commit(&mut self) {
         let raft = &mut self.raw.raft;
         let committed = raft.raft_log.committed;
@@ -182,8 +198,8 @@ impl Consensus {
         }
     }
 
-    /// Messages to peers that may be sent now. Invalid messages are withheld, as if they were lost in transit: Go
-    /// members would write their contents to their logs.
+    /// Takes the messages to peers that may be sent now. An invalid message is withheld, as if it were lost in transit,
+    /// because a member of etcd would write its contents to the log.
     pub fn take_messages(&mut self) -> Vec<raftpb::Message> {
         let mut messages = std::mem::take(&mut self.outbox);
         messages.retain(|message| match fences::check_outgoing(message, &self.raw) {
@@ -207,20 +223,25 @@ impl Consensus {
         Some(hard_state)
     }
 
-    /// The write with this number and all earlier ones are durable; so is the store, if a snapshot was to be installed.
+    /// Reports that the write `number` and all earlier writes are durable. If a write had a snapshot, the snapshot must
+    /// also be installed in the store.
     pub fn handle_persisted(&mut self, number: u64) {
         if number == BOOTSTRAP_NUMBER {
             return;
         }
+
         let is_change_withheld = self.announced_commit_index() < self.commit_index();
         self.release_persisted(Some(number));
-        // At once: a member that the change removes gets no message after it is applied.
+        // Announce the commit of the change at once: a member that the change removes gets no message after the change
+        // is applied.
         if is_change_withheld && self.raw.raft.state == StateRole::Leader {
             self.raw.raft.bcast_append();
         }
         self.follow_term_and_role();
     }
 
+    /// Releases the messages of the batches that are durable: those up to write `number`, and the empty batches that
+    /// follow them. With `None`, releases only the empty batches at the front.
     fn release_persisted(&mut self, number: Option<u64>) {
         let mut last = None;
         let mut snapshot_index = None;
@@ -228,9 +249,11 @@ impl Consensus {
             if !front.is_empty && number.is_none_or(|number| front.number > number) {
                 break;
             }
+
             let mut done = self.unpersisted.pop_front().expect("front() returned it");
             if done.term != self.term() {
-                // Such a request carries no term, but tells its leader that the sender has not voted in a later one.
+                // A `MsgReadIndex` carries no term, but tells its leader that the sender has not voted in a later term.
+                // After a change of term that may be false.
                 done.messages.retain(|message| message.msg_type != MessageType::MsgReadIndex);
             }
             self.outbox.extend(done.messages.into_iter().map(from_raft_message));
@@ -239,6 +262,7 @@ impl Consensus {
             snapshot_index = done.snapshot.or(snapshot_index);
             last = Some(done.number);
         }
+
         let Some(last) = last else { return };
         self.raw.on_persist_ready(last);
         if let Some(index) = snapshot_index {
@@ -247,7 +271,7 @@ impl Consensus {
         }
     }
 
-    /// The next committed entry to apply. Once it is applied, call [`Self::handle_applied`].
+    /// The next committed entry to apply. Once the entry is applied, call [`Self::handle_applied`].
     pub fn next_committed(&mut self) -> Option<LogEntry> {
         let index = LogIndex(self.committed.front()?.index);
         if index > self.announced_commit_index() || self.is_too_early_to_leave(index) {
@@ -256,8 +280,11 @@ impl Consensus {
         self.committed.pop_front().map(|entry| from_raft_entry(&entry))
     }
 
-    /// A member stops once it applies its removal. One of two voters does so only if the other, as the leader, has announced
-    /// the commit. Otherwise it stays until the other refuses it as removed.
+    /// Whether the entry at `index` removes this member and must not be applied yet, because applying it stops the
+    /// member.
+    ///
+    /// One of two voters applies its own removal only after the other voter, as the leader, has announced the commit.
+    /// Otherwise the member keeps running until the other voter rejects it as removed.
     fn is_too_early_to_leave(&self, index: LogIndex) -> bool {
         let is_announced_by_other =
             || self.leader().is_some_and(|leader| leader != self.id()) && self.has_committed_in_term();
@@ -266,7 +293,7 @@ impl Consensus {
             && !is_announced_by_other()
     }
 
-    /// Whether a snapshot is being written.
+    /// Whether a snapshot from the leader is being written and is not durable yet.
     pub(super) fn is_restoring(&self) -> bool {
         self.unpersisted.iter().any(|unpersisted| unpersisted.snapshot.is_some())
     }

@@ -1,12 +1,12 @@
-//! What a leader sends to each member, where the raft crate would send too much or too little.
+//! The leader's flow control for each follower, where the raft crate would send too much or too little.
 //!
-//! - The entries that a member has not confirmed are bounded in bytes.
-//! - Entries are sent again only once the member has answered that it lacks them. Heartbeats need no disk, so an answer
-//!   to one only leads to a question: an append without entries.
-//! - Entries that have left memory are read from the log, however long that takes. While a member catches up, the log
-//!   keeps what it needs.
-//! - A member gets a database only for entries that it lacks, and one at a time. However a transfer ends, the member is then
-//!   asked what it has.
+//! - The unacknowledged entries for a follower are limited in bytes.
+//! - Entries are sent again only after the follower has responded that it lacks them. A heartbeat response needs no
+//!   disk and may overtake an acknowledgement, so it triggers only a *query*: an append without entries.
+//! - Entries that have left memory are read from the write-ahead log, however long that takes. While a follower catches
+//!   up, the log keeps the entries that the follower needs.
+//! - A follower gets the database only if it needs entries that the log has dropped, and only one transfer runs at a
+//!   time. However a transfer ends, the leader then probes which entries the follower has.
 
 use std::collections::VecDeque;
 
@@ -21,64 +21,70 @@ use crate::limits::{
     TRANSFER_PAUSE_ELECTION_TIMEOUTS_MAX,
 };
 
-/// The raft crate allocates whenever its limit on messages changes, so that limit follows their number in steps.
+/// The step in which the raft crate's limit on messages in flight is adjusted. The crate allocates whenever the limit
+/// changes, so the limit does not follow every single message.
 const INFLIGHT_STEP_MESSAGES: usize = 16;
 
-/// Entries that a member needs and that are no longer in memory.
+/// A range of entries that a follower needs, and that must be read from the write-ahead log because they have left
+/// memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedEntries {
     pub low: LogIndex,
-    /// The first entry that is not wanted.
+    /// The end of the range, exclusive.
     pub high: LogIndex,
-    /// The first index of each term, and the term.
+    /// For each term of the log: the index of its first entry, and the term.
     terms: Vec<(u64, u64)>,
 }
 
 impl WantedEntries {
-    /// The log's files may also hold entries with this index that were overwritten.
+    /// The term that the entry at `index` must have. The log's files may also hold overwritten entries with the same
+    /// index and other terms.
     pub fn term_of(&self, index: LogIndex) -> Term {
         let later = self.terms.partition_point(|(first, _)| *first <= index.0);
         Term(later.checked_sub(1).map_or(0, |position| self.terms[position].1))
     }
 }
 
-/// The appends to one member in one term.
+/// The leader's record of the appends to one follower in one term.
 #[derive(Default)]
 pub(super) struct Flow {
-    /// Those that are not confirmed: the last entry of each, and its bytes.
+    /// The unacknowledged appends: the index of each append's last entry, and the append's bytes.
     inflight: VecDeque<(u64, usize)>,
     inflight_bytes: usize,
-    /// The last entry of the last append.
+    /// The index of the last entry in the latest append.
     sent_until: u64,
-    /// The highest entry that was sent since the member last rejected an append.
+    /// The highest index that was sent since the follower last rejected an append.
     may_have: u64,
-    /// Index and term of the entry that the member offered to continue from, when it last rejected an append.
+    /// The hint in the follower's last rejection: index and term of the entry from which it can continue.
     offered: (u64, u64),
-    /// Each happens at most once in a tick.
+    /// A heartbeat response has triggered an append in this tick. At most one does per tick.
     was_asked: bool,
+    /// A lost probe was sent again in this tick. At most one is per tick.
     was_repeated: bool,
-    /// For how many more ticks the member counts as catching up without a word from it.
+    /// For how many more ticks the follower counts as catching up if it stays silent.
     lagging_ticks: usize,
 }
 
-/// The transfers of the database to one member. Unlike a [`Flow`], they outlast a term.
+/// The state of the database transfers to one follower. Unlike a [`Flow`], this state outlasts a term.
 #[derive(Default)]
 pub(super) struct Transfers {
     is_running: bool,
-    /// The pause after the last failure, and the ticks until the member is asked what it has.
+    /// The backoff after the last failed transfer. It doubles with each failure.
     pause_ticks: usize,
+    /// The ticks until the leader probes the follower again after a transfer. No new transfer starts before then.
     pause_ticks_left: usize,
 }
 
 impl Flow {
-    /// Forgets the appends that are confirmed, or that raft will send again. Then limits raft to the messages that fit
-    /// even if each is full.
+    /// Forgets the appends that are acknowledged up to `confirmed`, or that raft will send again. Then caps raft's
+    /// messages in flight, so that they stay within the byte limit even if every further message is full.
     fn limit(&mut self, progress: &mut Progress, confirmed: u64) {
         while let Some((_, bytes)) = self.inflight.front().filter(|(last, _)| *last <= confirmed) {
             self.inflight_bytes -= bytes;
             self.inflight.pop_front();
         }
         self.forget_from(progress.next_idx);
+
         let room = APPEND_BYTES_INFLIGHT_MAX.saturating_sub(self.inflight_bytes);
         let counted = self.inflight.len() - self.inflight.len() % INFLIGHT_STEP_MESSAGES;
         let messages = counted + room.div_ceil(APPEND_MESSAGE_BYTES_MAX as usize);
@@ -92,7 +98,8 @@ impl Flow {
         }
     }
 
-    /// The entry that the member has if nothing was lost. Raft does not advance `next_idx` for a probe.
+    /// The index of the follower's last entry if no append was lost. While raft probes, it does not advance `next_idx`,
+    /// so `sent_until` is used too.
     fn expected(&self, progress: &Progress) -> u64 {
         let probed = if progress.state == ProgressState::Probe { self.sent_until } else { 0 };
         probed.max(progress.next_idx - 1)
@@ -100,8 +107,11 @@ impl Flow {
 }
 
 impl Consensus {
-    /// The entries to read from the write-ahead log for a member, if any. Of several members, the one that lacks least is
-    /// served first. The range reaches into memory, because that moves on while the disk is read.
+    /// The entries to read from the write-ahead log for a lagging follower, if any. Of several followers, the one that
+    /// lacks the fewest entries is served first.
+    ///
+    /// The range includes applied entries that are still in memory, because they may leave memory while the disk is
+    /// read.
     pub fn wanted_entries(&self) -> Option<WantedEntries> {
         let window = self.raw.store();
         let waiting = self.peers().filter(|(_, peer)| !peer.is_paused() && window.must_read(peer.next_idx));
@@ -109,8 +119,8 @@ impl Consensus {
         Some(WantedEntries { low: LogIndex(low), high: self.applied + 1, terms: window.terms().to_vec() })
     }
 
-    /// Supplies the entries that were read for [`Self::wanted_entries`], from `low` on. An empty slice says that the
-    /// write-ahead log no longer holds them.
+    /// Supplies the entries that were read for [`Self::wanted_entries`], from `low` on. An empty slice means that the
+    /// write-ahead log does not hold them any more.
     pub fn provide_entries(&mut self, LogIndex(low): LogIndex, entries: &[LogEntry]) {
         self.raw.mut_store().provide(low, entries.iter().map(to_raft_entry).collect());
         let served = low..=low + entries.len() as u64;
@@ -124,7 +134,7 @@ impl Consensus {
     pub fn first_entry_needed(&self) -> Option<LogIndex> {
         let first = self.raw.store().first_available();
         let needed = self.lagging_peers().map(|peer| match peer.state {
-            // What is in flight may be purged already.
+            // Entries in flight may already be purged from the log, so start at the first one that is still there.
             ProgressState::Replicate => first.clamp(peer.matched + 1, peer.next_idx.max(peer.matched + 1)),
             ProgressState::Probe => peer.next_idx,
             ProgressState::Snapshot => peer.pending_snapshot + 1,
@@ -132,20 +142,24 @@ impl Consensus {
         needed.filter(|index| *index >= first).min().map(LogIndex)
     }
 
-    /// A transfer of the database has ended. Each must be reported, once. One that failed may have arrived nevertheless.
+    /// Reports the end of a database transfer. The caller must report each transfer exactly once. A transfer that is
+    /// reported as failed may still have arrived.
     pub fn report_snapshot(&mut self, member_id: MemberId, arrived: bool) {
         let Some(transfers) = self.transfers.get_mut(&member_id.0).filter(|transfers| transfers.is_running) else {
             return;
         };
+
         let longest = TRANSFER_PAUSE_ELECTION_TIMEOUTS_MAX * self.election_ticks;
         let pause_ticks = if arrived { 0 } else { (2 * transfers.pause_ticks).clamp(1, longest) };
-        // A member that has the database says so by itself, after its answers to the appends from before. One of those would
-        // look like the answer to a question that is asked at once.
+        // After a successful transfer, wait before probing: the follower acknowledges the database by itself. Before
+        // that, it may still respond to older appends, and such a response would look like the response to an immediate
+        // probe.
         let pause_ticks_left = if arrived { self.election_ticks } else { pause_ticks };
         *transfers = Transfers { is_running: false, pause_ticks, pause_ticks_left };
     }
 
-    /// Whether this follower would replace its store by the database of a `MsgSnap`. It takes none of another history.
+    /// Whether this follower would replace its store by the database of this `MsgSnap`. A database of another history
+    /// is never needed.
     pub fn needs_database(&self, message: &kvorum_api::raftpb::Message) -> bool {
         let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         metadata.is_some_and(|metadata| {
@@ -156,7 +170,7 @@ impl Consensus {
         })
     }
 
-    /// Counts a message of this leader. Returns false if it must not be sent.
+    /// Records an outgoing message of this leader for flow control. Returns false if the message must not be sent.
     pub(super) fn admit(&mut self, message: &Message) -> bool {
         let first_available = self.raw.store().first_available();
         let Some(progress) = self.raw.raft.mut_prs().get_mut(message.to) else { return true };
@@ -174,21 +188,27 @@ impl Consensus {
             }
             (MessageType::MsgSnapshot, _) => {
                 flow.lagging_ticks = LAGGING_ELECTION_TIMEOUTS_MAX * self.election_ticks;
-                // After a broken link, raft goes back to the last confirmed entry, although later ones may have arrived.
+
+                // After a broken link, raft goes back to the last acknowledged entry, although later entries may have
+                // arrived. If the log can continue after those, probe there instead of sending the database.
                 let next = flow.may_have.max(progress.matched) + 1;
                 if next >= first_available {
                     progress.become_probe();
                     progress.next_idx = next;
                     return false;
                 }
-                // A member discards a database that ends with an entry of its log. A blank founder of a restored cluster would
-                // get such a one from a leader that has applied only the bootstrap. It is asked again instead.
+
+                // A follower discards a database whose last entry is already in its log. A blank founder of a restored
+                // cluster (see `history`) would get such a database from a leader that has applied only the bootstrap.
+                // Probe that follower again instead.
                 let position = message.get_snapshot().get_metadata();
                 if (position.index, position.term) == flow.offered {
                     progress.become_probe();
                     return false;
                 }
-                // If it is held back, raft waits for the end of the other transfer or of the pause instead.
+
+                // Hold the message back while another transfer or the backoff is running. Raft stays in its snapshot
+                // state until that has ended.
                 let transfers = self.transfers.entry(message.to).or_default();
                 transfers.pause_ticks_left == 0 && !std::mem::replace(&mut transfers.is_running, true)
             }
@@ -196,7 +216,8 @@ impl Consensus {
         }
     }
 
-    /// Sends what did not fit, or was not in memory, when raft last tried.
+    /// Sends the entries that raft could not send earlier, because flow control blocked them or they were not in
+    /// memory.
     pub(super) fn send_backlog(&mut self) {
         let last = self.raw.raft.raft_log.last_index();
         let is_due =
@@ -213,22 +234,25 @@ impl Consensus {
         }
     }
 
-    /// A member has answered an append of this leader.
+    /// Handles a follower's response to an append of this leader.
     pub(super) fn step_append_response(&mut self, response: Message) {
         let id = response.from;
         let Some(progress) = self.raw.raft.mut_prs().get_mut(id) else { return };
         let flow = self.flows.entry(id).or_default();
+
         if response.reject {
             flow.may_have = 0;
             flow.offered = (response.reject_hint, response.log_term);
         } else {
             flow.limit(progress, response.index);
-            // It has caught up, so earlier failures say nothing about the next transfer.
+            // The follower has caught up, so reset the backoff: earlier failures say nothing about the next transfer.
             if response.index >= self.applied.0 {
                 flow.lagging_ticks = 0;
                 self.transfers.retain(|member, transfers| *member != id || transfers.is_running);
             }
         }
+
+        // If the follower rejects a query for the last entry of a probe, the probe was lost and is sent again.
         let is_probe_lost = response.reject
             && progress.state == ProgressState::Probe
             && response.index >= progress.next_idx
@@ -241,18 +265,22 @@ impl Consensus {
         }
     }
 
-    /// A member has answered a heartbeat of this leader. If it lacks entries, it is asked whether they have arrived.
+    /// Handles a follower's response to a heartbeat of this leader. If the follower has not acknowledged all entries,
+    /// sends it an append that finds out whether they have arrived.
     pub(super) fn follow_heartbeat_response(&mut self, id: u64) {
         let last = self.raw.raft.raft_log.last_index();
         let first_in_memory = self.raw.store().first_in_memory();
-        // The question would overtake entries that wait for this leader's disk, and its answer would have them sent again.
+        // While entries wait for this leader's disk, a query would overtake them, and its rejection would cause them to
+        // be sent twice.
         let are_entries_held = self.may_gain_voter() && !self.is_log_persisted();
+
         let Some(progress) = self.raw.raft.mut_prs().get_mut(id) else { return };
         progress.recent_active = true;
         let flow = self.flows.entry(id).or_default();
         if flow.lagging_ticks > 0 || progress.next_idx < first_in_memory {
             flow.lagging_ticks = LAGGING_ELECTION_TIMEOUTS_MAX * self.election_ticks;
         }
+
         if progress.matched >= last
             || are_entries_held
             || progress.state == ProgressState::Snapshot
@@ -260,6 +288,8 @@ impl Consensus {
         {
             return;
         }
+
+        // If flow control has paused the follower, send a query: an append without entries.
         let index = flow.expected(progress);
         let is_paused = progress.is_paused();
         if let Some(log_term) = fences::LogView::term(&self.raw, index).filter(|_| is_paused) {
@@ -269,7 +299,8 @@ impl Consensus {
             raft.msgs.push(Message { msg_type: MessageType::MsgAppend, index, log_term, commit, ..header });
             return;
         }
-        // If it is paused, the log has been purged beyond what the member was sent.
+
+        // A follower that is paused here expects an entry that the log has purged, so raft must probe it again.
         if let Some(progress) = self.raw.raft.mut_prs().get_mut(id).filter(|_| is_paused) {
             progress.become_probe();
         }
@@ -289,17 +320,19 @@ impl Consensus {
             }
             true
         });
+
         for (id, transfers) in self.transfers.iter_mut().filter(|(_, transfers)| transfers.pause_ticks_left > 0) {
             transfers.pause_ticks_left -= 1;
             if transfers.pause_ticks_left == 0 {
                 self.raw.report_snapshot(*id, SnapshotStatus::Finish);
             }
         }
+
         let next: Vec<u64> = self.lagging_peers().map(|peer| peer.next_idx).collect();
         self.raw.mut_store().keep_for_lagging(&next);
     }
 
-    /// The other members, if this one leads.
+    /// The ids and progress of the other members. Empty unless this member leads.
     fn peers(&self) -> impl Iterator<Item = (u64, &Progress)> {
         let leads = self.role() == Role::Leader;
         let members = self.raw.raft.prs().iter().map(|(id, progress)| (*id, progress));

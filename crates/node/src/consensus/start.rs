@@ -8,11 +8,11 @@ use crate::bootstrap::{BOOTSTRAP_TERM, BootstrapMember, bootstrap_entries};
 pub enum Start {
     /// A new cluster: nothing is on disk yet.
     Bootstrap { members: Vec<BootstrapMember> },
-    /// What the write-ahead log and the backend hold.
+    /// A restart from what the write-ahead log and the backend hold.
     Restart {
         hard_state: HardState,
         conf_state: raftpb::ConfState,
-        /// The snapshot that the log was opened at.
+        /// The position of the snapshot that `entries` follow.
         snapshot: Position,
         entries: Vec<LogEntry>,
         /// The last index that the backend holds. Later entries are applied again.
@@ -49,7 +49,7 @@ impl Start {
             }
             Self::Restart { hard_state, conf_state, snapshot, entries, applied } => {
                 let last = entries.last().map_or(snapshot.index, |entry| entry.index);
-                // The commit index is written lazily; what the backend holds was committed.
+                // The stored commit index may lag behind, but every entry that the backend has applied was committed.
                 let commit = hard_state.commit.max(applied).min(last);
                 StartParts {
                     bootstrap: false,

@@ -1,5 +1,5 @@
-//! Changes of the membership. Raft takes one at a time and silently drops the others, so here each waits for its turn:
-//! for a leader, and on the leader until the change before it is applied.
+//! Queues membership changes. Raft accepts one change at a time and silently drops the others. So each change waits
+//! here until there is a leader, and on the leader until the previous change is applied.
 
 use bytes::Bytes;
 use kvorum_api::{EtcdError, LogIndex, MemberId, raftpb};
@@ -14,16 +14,17 @@ use crate::limits::CHANGES_WAITING_MAX;
 use crate::proposals::{NotExecuted, Proposed};
 
 pub(super) struct Change<W> {
-    /// The proposal, which raft gets unchanged.
+    /// The `MsgProp` with the change, which is passed to raft unchanged.
     message: raftpb::Message,
     change: raftpb::ConfChange,
     deadline: MemberTime,
-    /// The request's id and its waiter; `None` if another member forwarded it.
+    /// The request's id and its waiter; `None` if another member forwarded the change.
     caller: Option<(u64, W)>,
-    /// The round of heartbeats that a majority of its new voters must answer.
+    /// Set while the change waits for a majority of the resulting voters to answer this round of heartbeats.
     round: Option<u64>,
 }
 
+/// What to do with a queued change now.
 enum Turn {
     Wait,
     Propose,
@@ -31,9 +32,10 @@ enum Turn {
 }
 
 impl<W> Raft<W> {
-    /// Proposes a configuration change. Its `id` identifies the waiter. The outcome says whether the membership allowed
-    /// the change when it was applied. Only the leader knows whether a learner is ready, so other members refuse a
-    /// promotion with "not leader".
+    /// Proposes a membership change under the request id `id`. The waiter's outcome says whether the store accepted the
+    /// change when it was applied.
+    ///
+    /// Only the leader knows whether a learner is ready, so other members refuse a promotion with "not leader".
     pub fn propose_conf_change(
         &mut self,
         now: MemberTime,
@@ -45,6 +47,7 @@ impl<W> Raft<W> {
         if self.admission.is_closed {
             return output.not_executed.push((waiter, NotExecuted::NoLeader));
         }
+
         let change = raftpb::ConfChange { id: Some(id), ..change };
         let entry = raftpb::Entry {
             r#type: Some(raftpb::EntryType::EntryConfChange.into()),
@@ -75,7 +78,7 @@ impl<W> Raft<W> {
         self.changes.push(Change { message, change, deadline, caller, round: None });
     }
 
-    /// Gives consensus the changes whose turn has come, and discards those that are refused or too late.
+    /// Proposes the queued changes that may proceed, and discards those that are refused or have timed out.
     pub(super) fn propose_changes(&mut self, now: MemberTime, output: &mut RaftOutput<W>) {
         for mut change in std::mem::take(&mut self.changes) {
             let turn =
@@ -85,7 +88,8 @@ impl<W> Raft<W> {
                 Turn::Refuse(error) => change.discard(NotExecuted::Refused(error), output),
                 Turn::Propose => {
                     let deadline = change.deadline;
-                    // A change is never repeated: its caller checked it against the cluster as it was under that leader.
+                    // A change is never retried under a new leader, because its caller validated it against the cluster
+                    // as it was under this leader.
                     let proposed = change.caller.map(|(id, waiter)| Proposed::unbound(id, deadline, waiter));
                     self.admission.proposed.extend(proposed);
                     self.pass_to_consensus(change.message, output);
@@ -94,7 +98,7 @@ impl<W> Raft<W> {
         }
     }
 
-    /// Discards the changes of some of this member's callers.
+    /// Discards this member's own queued changes whose waiters `is_meant` selects.
     pub(super) fn discard_changes(
         &mut self,
         mut is_meant: impl FnMut(&W) -> bool,
@@ -117,13 +121,16 @@ impl<W> Raft<W> {
         }
     }
 
+    /// Decides whether a queued change is proposed now, keeps waiting, or is refused.
     fn turn(&mut self, now: MemberTime, change: &mut Change<W>) -> Turn {
         let subject = MemberId(change.change.node_id());
         let is_promotion = change.caller.is_some()
             && matches!(MemberChange::from_conf_change(&change.change), Ok(MemberChange::Promote { .. }));
         let leads = self.consensus.role() == Role::Leader;
-        // Answers from before another wait may be those of members that have died since.
+        // If the change waits for any other reason below, it needs a new round: the members that answered the old round
+        // may have died meanwhile.
         let earlier_round = change.round.take();
+
         if !self.can_propose() {
             return Turn::Wait;
         }
@@ -133,13 +140,16 @@ impl<W> Raft<W> {
         if self.consensus.has_pending_change() || !self.consensus.has_committed_in_term() {
             return Turn::Wait;
         }
+
         let before = self.consensus.conf_state();
         let voters = conf_state::after(&before, &change.change).voters;
         if is_promotion && let turn @ (Turn::Wait | Turn::Refuse(_)) = self.turn_of_promotion(subject) {
             return turn;
         }
-        // Its caller has checked this too, but another change may have come in between. The only voter may add a second
-        // one, and its own removal is refused when it is applied.
+
+        // Require a live majority of the resulting voters. The caller has checked this too, but another change may have
+        // come in between. The only voter is exempt: it may add a second voter, and its own removal is refused when it
+        // is applied.
         if self.config.protects_quorum && voters != before.voters && before.voters.len() > 1 {
             let round = earlier_round.unwrap_or_else(|| self.consensus.request_round());
             if !self.has_answers(&voters, round) {
@@ -147,14 +157,16 @@ impl<W> Raft<W> {
                 return Turn::Wait;
             }
         }
-        // If the leader of two voters committed its own removal and left before the other had stored that, the other
-        // would wait for its vote for ever. So the other takes over first.
+
+        // The leader of two voters transfers leadership before its own removal. If it committed the removal and left
+        // before the other voter had stored the commit, that voter would wait for its vote forever.
         if before.voters.len() == 2 && !voters.contains(&self.consensus.id().0) {
             if self.transfers.is_empty() {
                 self.begin_transfer(None, now + self.config.election_timeout, None);
             }
             return Turn::Wait;
         }
+
         Turn::Propose
     }
 
@@ -169,12 +181,12 @@ impl<W> Raft<W> {
         let progress = self.consensus.progress();
         let matched = |id| progress.iter().find(|peer| peer.member_id == id).map(|peer| peer.matched);
         let Some(stored) = matched(learner) else { return Turn::Refuse(EtcdError::MemberNotFound) };
-        // The voters may lack the entries that are not committed, too.
+        // Compare the learner with the committed entries only, because the voters may lack the uncommitted entries too.
         let expected = matched(self.consensus.id()).unwrap_or_default().min(self.consensus.commit_index());
         if is_ready(stored, expected) {
             Turn::Propose
         } else if stored == LogIndex::default() && self.ticks_as_leader < self.consensus.election_ticks() {
-            // A new leader does not know yet what the learner has.
+            // A new leader does not know yet how much of the log the learner has.
             Turn::Wait
         } else {
             Turn::Refuse(EtcdError::LearnerNotReady)
@@ -194,7 +206,7 @@ pub(super) fn change_in(proposal: &raftpb::Message) -> Option<raftpb::ConfChange
     decode_conf_change(entry.data.as_ref()?).ok()
 }
 
-/// As in etcd, a learner needs nine tenths of the leader's log.
+/// Whether a learner may be promoted. As in etcd, it needs nine tenths of the leader's log.
 fn is_ready(learner_index: LogIndex, leader_index: LogIndex) -> bool {
     u128::from(learner_index.0) * 10 >= u128::from(leader_index.0) * 9
 }

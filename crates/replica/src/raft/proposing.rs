@@ -1,5 +1,5 @@
-//! Admits proposals, keeps them while there is no live leader, and gives each to consensus once, or again if it is certainly
-//! lost. Only this module and `changes` answer [`NotExecuted`].
+//! Admits proposals, and queues them while there is no live leader. Each proposal goes to consensus once, and again
+//! only if it is certainly lost. Only this module and `changes` answer [`NotExecuted`].
 
 use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use kvorum_base::clock::MemberTime;
@@ -13,17 +13,18 @@ use crate::proposals::{NotExecuted, Proposed};
 use crate::requests::{self, Proposal};
 use crate::shared::SharedReplica;
 
-/// The proposals that raft's half owns.
+/// The proposals that have not been given to consensus yet, or were given to it in this step.
 pub(super) struct Admission<W> {
-    /// Requests that wait for a leader, or for the database.
+    /// Requests that wait for a leader, or for the database to commit its backlog.
     deferred: Vec<Proposal<W>>,
     /// Messages that other members forwarded while this member could not propose.
     forwarded: ForwardedMessages,
     /// Requests that were given to consensus in this step.
     pub(super) proposed: Vec<Proposed<W>>,
-    /// No proposal that waits for its entry is bound to an earlier term.
+    /// A lower bound on the terms to which pending proposals are bound. Applying an entry of a later term triggers the
+    /// search for lost proposals.
     oldest_term: Term,
-    /// This member stops, or was removed.
+    /// This member is stopping or was removed, so it refuses all proposals.
     pub(super) is_closed: bool,
 }
 
@@ -50,6 +51,7 @@ impl<W> Raft<W> {
             || self.admission.deferred.len() >= PROPOSALS_DEFERRED_MAX
             || self.is_log_behind(deferred_bytes);
         let takes_revocations = self.config.prioritizes_revocations && gap <= COMMIT_APPLY_GAP_PRIORITY_MAX;
+
         for proposal in proposals {
             let has_room =
                 gap <= COMMIT_APPLY_GAP_MAX || (takes_revocations && requests::is_revocation(&proposal.data));
@@ -63,7 +65,8 @@ impl<W> Raft<W> {
         }
     }
 
-    /// Whether too much waits for this member's disk or, on the leader, for a majority, counting `more_bytes`.
+    /// Whether too many entries or bytes wait for this member's disk or, on the leader, for a majority. `more_bytes` is
+    /// added to the waiting bytes.
     fn is_log_behind(&self, more_bytes: usize) -> bool {
         let consensus = &self.consensus;
         let committed = if consensus.role() == Role::Leader { consensus.commit_index() } else { LogIndex::MAX };
@@ -72,7 +75,7 @@ impl<W> Raft<W> {
         entries > self.config.unsynced_entries_max as u64 || bytes + more_bytes > self.config.unsynced_bytes_max
     }
 
-    /// Discards the requests that wait for a leader although their clients have left.
+    /// Discards the queued requests and membership changes whose clients have left.
     pub fn withdraw(&mut self, mut has_left: impl FnMut(&W) -> bool, output: &mut RaftOutput<W>) {
         self.discard(|proposal| has_left(&proposal.waiter), NotExecuted::Expired, output);
         self.discard_changes(has_left, NotExecuted::Expired, output);
@@ -88,29 +91,35 @@ impl<W> Raft<W> {
         self.admission.deferred.len()
     }
 
-    /// Whether requests wait for a leader, or may turn out to be lost with the last one. Then the host should report the
-    /// clients that have left, to [`Self::withdraw`] and [`SharedReplica::abandon`].
+    /// Whether this member may still propose a pending request later: requests are queued, or a change of leader may
+    /// have lost some. While this is true, the host should report the clients that have left to [`Self::withdraw`] and
+    /// [`SharedReplica::abandon`].
     pub fn may_propose_later(&self) -> bool {
         let is_changing_leader =
             !self.consensus.has_live_leader() || self.admission.oldest_term < self.consensus.term();
         is_changing_leader || self.held_requests() > 0
     }
 
-    /// A peer refused a message because its sender was removed from the cluster. Returns whether this member must stop:
-    /// it also passes on messages in the names of others.
+    /// Handles a peer's notice that `sender`, the sender of a message, was removed from the cluster. Returns whether
+    /// `sender` is this member, which must then stop. `sender` can be another member, because this member also forwards
+    /// the messages of others.
     pub fn handle_removal_notice(&mut self, sender: MemberId) -> bool {
         self.admission.forwarded.drop_from(sender);
         self.drop_changes_from(sender);
         let is_own = sender == self.consensus.id();
         if is_own {
-            // The members that a forced new cluster has left behind may be a majority, which must take no writes meanwhile.
+            // Refuse writes at once: the members that a forced new cluster has left behind may form a majority, and
+            // could commit writes until they stop.
             self.refuse_proposals();
         }
         is_own
     }
 
-    /// A follower with its own removal in its log would not learn the outcome of what it proposes. A leader that
-    /// leaves one voter behind must not get a longer log than that voter, or it could not vote for it.
+    /// Whether this member may give proposals to consensus now.
+    ///
+    /// A follower needs a live leader, and must not have its own removal in its log, or it would never learn the
+    /// outcome. A leader must not be transferring leadership. Nor may it be leaving a cluster of two voters: with a
+    /// longer log, it could not vote for the remaining voter.
     pub(super) fn can_propose(&self) -> bool {
         match self.consensus.role() {
             Role::Leader => self.consensus.transferee().is_none() && !self.consensus.is_leaving_one_voter(),
@@ -128,19 +137,22 @@ impl<W> Raft<W> {
         }
     }
 
-    /// Their clients cannot be told that this leader is overloaded, so forwarded requests wait meanwhile.
+    /// Whether forwarded proposals may go to consensus now. An overloaded leader queues them instead of refusing them,
+    /// because it has no way to send an error to their clients.
     fn takes_forwarded(&self) -> bool {
         let is_overloaded = || self.is_store_behind() || self.is_log_behind(0);
         self.can_propose() && !(self.consensus.role() == Role::Leader && is_overloaded())
     }
 
-    /// Gives consensus what was kept, if it takes proposals.
+    /// Gives the queued proposals to consensus if it can take them: first the forwarded messages, then this member's
+    /// own requests.
     pub(super) fn propose_kept(&mut self, now: MemberTime, output: &mut RaftOutput<W>) {
         if !self.admission.forwarded.is_empty() && self.takes_forwarded() {
             for message in self.admission.forwarded.take() {
                 self.pass_to_consensus(message, output);
             }
         }
+
         if !self.can_propose() || self.stalls.is_database_full {
             return;
         }
@@ -155,8 +167,10 @@ impl<W> Raft<W> {
         }
     }
 
-    /// Takes back the proposals that were lost with a leader, so that the next leader gets them. The machine removes a waiter
-    /// before it reports the entry as applied, so a proposal that still waits is not among the applied entries.
+    /// Queues the proposals that a change of leader has lost, so that the next leader gets them.
+    ///
+    /// A proposal is lost if it is still pending although an entry of a later term is applied. This is safe to conclude
+    /// because the machine removes a proposal's waiter before it reports the entry as applied.
     pub(super) fn take_back_lost(&mut self, shared: &SharedReplica<W>, output: &mut RaftOutput<W>) {
         let Some(applied_term) = self.newer_term_at(self.consensus.applied_index()) else { return };
         self.admission.oldest_term = applied_term;
@@ -170,17 +184,18 @@ impl<W> Raft<W> {
                 None => output.not_executed.push((waiter, NotExecuted::Overloaded)),
             }
         }
-        // They arrived before the requests that have waited for the new leader.
+        // Lost proposals go first, because they arrived before the requests that have waited for the new leader.
         self.admission.deferred.splice(..0, requests);
     }
 
-    /// A committed entry that shows which proposals are lost, once it is applied.
+    /// The commit index, if its entry has a later term than pending proposals may be bound to. Once that entry is
+    /// applied, `take_back_lost` can tell which proposals are lost.
     pub(super) fn index_that_reveals_losses(&self) -> Option<LogIndex> {
         let committed = self.consensus.commit_index();
         self.newer_term_at(committed).map(|_| committed)
     }
 
-    /// The term of an entry, if proposals that wait for their entries may be bound to an earlier one.
+    /// The term of the entry at `index`, if pending proposals may be bound to an earlier term.
     fn newer_term_at(&self, index: LogIndex) -> Option<Term> {
         let oldest_term = self.admission.oldest_term;
         if oldest_term == self.consensus.term() {
@@ -194,7 +209,7 @@ impl<W> Raft<W> {
         self.admission.forwarded.drop_expired(now, self.config.request_timeout);
     }
 
-    /// Refuses all further proposals of this member, and those that wait for a leader.
+    /// Refuses all further proposals of this member, and discards the queued ones.
     pub(super) fn close(&mut self, output: &mut RaftOutput<W>) {
         self.refuse_proposals();
         self.discard(|_| true, NotExecuted::NoLeader, output);

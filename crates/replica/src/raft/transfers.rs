@@ -1,5 +1,7 @@
-//! Transfers of leadership that somebody asks for: an operator, a stop, or the leader's own removal. Writes wait during an
-//! attempt, so one begins only when the successor answers and has caught up. Attempts are repeated until the deadline.
+//! Leadership transfers that are requested by an operator, by a shutdown, or by the leader's own removal.
+//!
+//! Writes are blocked during an attempt, so an attempt begins only when the successor responds and has caught up.
+//! Attempts are repeated until the request's deadline.
 
 use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::clock::MemberTime;
@@ -9,7 +11,7 @@ use super::{Raft, RaftOutput};
 use crate::handover::{Proof, successor};
 
 pub(super) struct Transfer<W> {
-    /// `None` if any voter will do.
+    /// The requested successor; `None` if any voter will do.
     target: Option<MemberId>,
     proof: Proof,
     deadline: MemberTime,
@@ -29,7 +31,7 @@ impl<W> Raft<W> {
 
     pub(super) fn begin_transfer(&mut self, target: Option<MemberId>, deadline: MemberTime, waiter: Option<W>) {
         let next_round = self.consensus.request_round();
-        // A member that was named need only have answered one of the last rounds.
+        // A requested successor only needs to have answered one of the last three rounds of heartbeats.
         let round = if target.is_some() { next_round.saturating_sub(3) } else { next_round };
         let proof = Proof { index: self.consensus.commit_index(), round };
         self.transfers.push(Transfer { target, proof, deadline, waiter });
@@ -42,8 +44,11 @@ impl<W> Raft<W> {
                 output.transfers.extend(transfer.waiter.map(|waiter| (waiter, result)));
                 continue;
             }
+
             let consensus = &mut self.consensus;
             if consensus.role() != Role::Leader || consensus.transferee().is_some() {
+                // An attempt is running, or this member does not lead. Before another attempt, the successor must
+                // qualify again.
                 transfer.proof = Proof { index: consensus.last_index(), round: consensus.current_round() + 1 };
             } else if let Some(successor) = successor(consensus, transfer.target, transfer.proof) {
                 consensus.transfer_leader(successor);
@@ -56,7 +61,8 @@ impl<W> Raft<W> {
         let consensus = &self.consensus;
         let leader = consensus.leader();
         let has_moved = leader.is_some_and(|leader| leader != consensus.id());
-        // Another member may have acknowledged a promotion that this one has not applied.
+        // While a change is pending, the target may be a voter already: another member may have acknowledged a
+        // promotion that this member has not applied.
         let is_no_voter = |id| !consensus.has_pending_change() && !consensus.voters().contains(&id);
         match transfer.target {
             Some(target) if is_no_voter(target) => Some(Err(EtcdError::BadLeaderTransferee)),
