@@ -74,11 +74,13 @@ pub fn same_endpoints(left: &[String], right: &[String], resolver: &impl Resolve
     if left.len() != right.len() {
         return Err(EndpointMismatch::Count(left.to_vec(), right.to_vec()));
     }
+
     let left = parsed(left)?;
     let right = parsed(right)?;
     if are_equal(&left, &right) {
         return Ok(());
     }
+
     let deadline = Instant::now() + RESOLVE_TIME_MAX;
     let left = resolved(left, resolver, deadline)?;
     let right = resolved(right, resolver, deadline)?;
@@ -126,7 +128,8 @@ fn endpoint(url: &Url) -> (Scheme, String, &str) {
     (url.scheme(), format!("{host}:{}", url.port_text()), path)
 }
 
-/// Replaces host names by their addresses and sorts again. `localhost` and sockets stay, as in etcd.
+/// Replaces host names by their addresses, and sorts the URLs again. As in etcd, `localhost` and Unix sockets are not
+/// resolved.
 fn resolved(urls: Vec<Url>, resolver: &impl Resolve, deadline: Instant) -> Result<Vec<Url>, EndpointMismatch> {
     let mut resolved = Vec::with_capacity(urls.len());
     for url in urls {
@@ -134,6 +137,7 @@ fn resolved(urls: Vec<Url>, resolver: &impl Resolve, deadline: Instant) -> Resul
             resolved.push(url);
             continue;
         }
+
         let failed = |error| EndpointMismatch::Unresolved { url: url.to_string(), error };
         let address = resolver.resolve(&url.host_port(), deadline).map_err(failed)?;
         let text = format!("{}://{address}", url.scheme().as_str());

@@ -1,8 +1,9 @@
-//! A member's first start: checks the flags with which it would bootstrap a new cluster or join an existing one, and
-//! derives its ids, with etcd's checks and error texts. Whether it may do so is decided in [`verdict`](crate::verdict).
-//! Later starts take all this from the log and ignore `--initial-*`.
+//! A member's first start: checks the flags with which the member would bootstrap a new cluster or join an existing
+//! one, and derives the member id and cluster id. The checks and error texts are etcd's.
 //!
-//! Nothing is written here, and other members are only queried through [`Peers`] and [`Resolve`].
+//! Whether the member may then start is decided in [`verdict`](crate::verdict). Later starts take the ids and members
+//! from the log, and ignore `--initial-*`. Nothing is written here, and the network is reached only through [`Peers`]
+//! and [`Resolve`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -27,7 +28,7 @@ pub struct InitialCluster {
     pub name: String,
     pub data_dir: PathBuf,
     pub state: ClusterState,
-    /// Pairs of name and peer URL, as `--initial-cluster` has them.
+    /// The value of `--initial-cluster`: `name=URL` pairs, separated by commas.
     pub members: String,
     pub token: String,
     pub advertised_peer_urls: Vec<Url>,
@@ -44,6 +45,7 @@ impl InitialCluster {
             let (name, url) = pair.split_once('=').unwrap_or((pair, ""));
             texts.entry(name).or_default().push(url);
         }
+
         let parsed = texts.into_iter().map(|(name, urls)| {
             let urls = urls.into_iter().map(Url::parse).collect::<Result<Vec<_>, _>>();
             let mut urls =
@@ -87,7 +89,8 @@ pub enum BootstrapPlan {
         member_id: MemberId,
         /// The members that the flags name, with their ids in the cluster; sorted by id.
         members: Vec<Member>,
-        /// The members as the cluster lists them, including this one: the peers to contact until the log has them.
+        /// The members as the cluster lists them, including this member. They are the peers to contact until the log
+        /// has delivered the membership. Empty if the member joins restored founders that have not served yet.
         remotes: Vec<Member>,
     },
 }
@@ -105,7 +108,7 @@ fn refuse<T>(reason: impl Into<String>) -> Result<T, BootstrapError> {
     Err(BootstrapError::Other(reason.into()))
 }
 
-/// How a member without a log would start. Only a joining member queries its peers.
+/// Plans the first start of a member that has no log. Only a joining member queries its peers.
 pub async fn plan(
     config: &InitialCluster,
     peers: &impl Peers,
@@ -117,7 +120,7 @@ pub async fn plan(
     }
 }
 
-/// A member does not start while its cluster has more learners than `--max-learners`.
+/// Refuses the start if the cluster has more learners than `--max-learners`.
 pub fn check_learners(learners: usize, max_learners: i64) -> Result<(), BootstrapError> {
     if i64::try_from(learners).unwrap_or(i64::MAX) > max_learners {
         return refuse("membership: too many learner members in cluster");
@@ -153,8 +156,8 @@ impl ConfiguredMembers {
     }
 }
 
-/// The members that the flags name, with ids derived from their URLs and the cluster token, after all checks that need
-/// no other member.
+/// The members that `--initial-cluster` names, with ids derived from their URLs and the cluster token. Also runs all
+/// checks that need no other member.
 pub fn configured_members(
     config: &InitialCluster,
     resolver: &impl Resolve,
@@ -182,6 +185,7 @@ fn assign_ids(config: &InitialCluster, members: &[(String, Vec<Url>)]) -> Result
         })
         .collect();
     configured.sort_by_key(|member| member.id);
+
     if let Some(pair) = configured.windows(2).find(|pair| pair[0].id == pair[1].id) {
         return refuse(format!("member exists with identical ID {:x}", pair[1].id));
     }
@@ -207,7 +211,8 @@ fn format_initial_cluster(members: &[(String, Vec<Url>)]) -> String {
     pairs.join(",")
 }
 
-/// Checks that a member advertises the URLs that the initial cluster gives it, as text or by their addresses.
+/// Checks that a member advertises the peer URLs that `--initial-cluster` gives it. The URLs match if their texts are
+/// equal, or if they resolve to the same addresses.
 fn check_advertised_urls(
     name: &str,
     advertised: &[Url],
@@ -218,6 +223,8 @@ fn check_advertised_urls(
     advertised.sort();
     let texts = |urls: &[Url]| urls.iter().map(Url::to_string).collect::<Vec<_>>();
     let Err(reason) = same_endpoints(&texts(&advertised), &texts(named), resolver) else { return Ok(()) };
+
+    // The URLs differ. The rest only chooses etcd's error text.
     let written = urls::join(&advertised);
     let missing: Vec<String> =
         named.iter().filter(|url| !advertised.contains(url)).map(|url| format!("{name}={url}")).collect();
@@ -225,6 +232,7 @@ fn check_advertised_urls(
         let missing = missing.join(",");
         return Err(BootstrapError::PeerUrlNotAdvertised { missing, advertised: written, reason: reason.to_string() });
     }
+
     let extra: Vec<Url> = advertised.iter().filter(|url| !named.contains(url)).cloned().collect();
     let cluster = format_initial_cluster(&[(name.to_owned(), advertised)]);
     if !extra.is_empty() {
@@ -263,6 +271,7 @@ async fn plan_join(
     }
     check_duplicates(&members)?;
     let mut local = assign_ids(config, &members)?;
+
     let urls = local.remote_urls(&config.name);
     let mut existing = fetch_members(&urls, JOIN_TIMEOUT, peers)
         .await
@@ -271,6 +280,7 @@ async fn plan_join(
     if let Err(reason) = adopt_cluster_ids(&mut local, &existing.members, resolver) {
         return refuse(format!("error validating peerURLs {existing}: {reason}"));
     }
+
     let member_id = local.own(&config.name)?.id;
     Ok(BootstrapPlan::Join {
         cluster_id: existing.cluster_id,
@@ -280,8 +290,11 @@ async fn plan_join(
     })
 }
 
-/// Checks that the version and the learners of a running cluster allow the plan to join it. This can take one request timeout
-/// for each member, if the cluster has no leader. A plan without `remotes` is a founder's, and founders compare nothing.
+/// Checks that the version and the number of learners of a running cluster allow this member to join. If the cluster
+/// has no leader, this can take one request timeout for each member.
+///
+/// Nothing is checked for a founding member. That includes a `Join` plan without `remotes`, with which an empty founder
+/// joins restored founders that have not served yet.
 pub async fn check_admission(
     plan: &BootstrapPlan,
     config: &InitialCluster,
@@ -291,6 +304,7 @@ pub async fn check_admission(
     if remotes.is_empty() {
         return Ok(());
     }
+
     if !is_compatible(members, *member_id, config.request_timeout, peers).await {
         return refuse("incompatible with current running cluster");
     }
@@ -310,8 +324,11 @@ enum MemberMismatch {
     Unmatched { id: MemberId, peer_urls: Vec<String>, last: Option<EndpointMismatch> },
 }
 
-/// Gives the configured members their ids in the cluster, matching them by their URLs. Both lists are sorted by id.
-/// Only names that differ between the lists are resolved: that of a member that is down may no longer exist.
+/// Gives the configured members the ids that they have in the cluster, matching them by their peer URLs. Both lists are
+/// sorted by id.
+///
+/// Host names are resolved only for URLs whose texts differ between the lists, because the name of a member that is
+/// down may not resolve.
 fn adopt_cluster_ids(
     local: &mut ConfiguredMembers,
     existing: &[Member],
@@ -320,6 +337,7 @@ fn adopt_cluster_ids(
     if local.members.len() != existing.len() {
         return Err(MemberMismatch::Count);
     }
+
     let mut unmatched: Vec<&mut Member> = local.members.iter_mut().collect();
     let mut written_differently = Vec::new();
     for known in existing {
@@ -328,6 +346,7 @@ fn adopt_cluster_ids(
             None => written_differently.push(known),
         }
     }
+
     for known in written_differently {
         let mut last = None;
         let found = unmatched.iter().position(|member| {
@@ -339,6 +358,7 @@ fn adopt_cluster_ids(
             None => return Err(MemberMismatch::Unmatched { id: known.id, peer_urls: known.peer_urls.clone(), last }),
         }
     }
+
     local.members.sort_by_key(|member| member.id);
     Ok(())
 }
@@ -351,6 +371,7 @@ async fn is_compatible(members: &[Member], own: MemberId, timeout: Duration, pee
         let versions = versions.inspect_err(|error| versions::warn_unanswered(member, error)).ok();
         answers.push(Answer { member_id: member.id, member: member.to_string(), versions });
     }
+
     let mut downgrading = false;
     for member in members.iter().filter(|member| member.id != own) {
         if let Some(enabled) = versions::ask_downgrade_enabled(member, timeout, peers).await {
@@ -358,12 +379,14 @@ async fn is_compatible(members: &[Member], own: MemberId, timeout: Duration, pee
             break;
         }
     }
+
     versions::is_compatible(&answers, &versions::allowed_range(downgrading))
 }
 
-/// The number of ticks that a starting member may skip, so that it need not wait a whole election timeout: all but one
-/// if it is alone; all but two once more than one other member is connected, if `--initial-election-tick-advance`
-/// allows it. etcd checks this every 50 ms, for up to 5 s.
+/// How many ticks a starting member may skip, so that it need not wait a whole election timeout; `None` if none yet.
+///
+/// A lone member skips all ticks but one. With `--initial-election-tick-advance` (`allowed`), a member skips all but
+/// two once more than one peer is connected. etcd checks this every 50 ms, for up to 5 s.
 pub fn ticks_to_skip(members: usize, active_peers: usize, election_ticks: u64, allowed: bool) -> Option<u64> {
     match members {
         1 => Some(election_ticks.saturating_sub(1)),

@@ -1,6 +1,8 @@
-//! Compares the cluster that a restarting member's flags describe with the one in its data. The data decide, so a difference
-//! is only a warning. Flags are written once, and members come, go and move afterwards: what such changes explain is no
-//! difference. Nor is another token, which a restore often has.
+//! Compares the cluster that a restarting member's flags describe with the cluster in its data. The data win, so a
+//! difference causes only a warning.
+//!
+//! Operators write the flags once, while members are added, removed and moved later. A difference that such changes
+//! explain is not reported. Neither is a different cluster token, which is common after a restore.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +24,7 @@ fn listed(members: &[Member]) -> String {
     pairs.collect::<Vec<_>>().join(",")
 }
 
-/// The membership after the changes in the log that `stored` lacks.
+/// The stored membership with `changes` applied: the changes in the log that the database does not have yet.
 pub fn after_changes(stored: &Membership, changes: impl Iterator<Item = MemberChange>) -> Membership {
     let mut membership = stored.clone();
     for change in changes {
@@ -34,11 +36,14 @@ pub fn after_changes(stored: &Membership, changes: impl Iterator<Item = MemberCh
     membership
 }
 
-/// `membership` is the result of [`after_changes`].
+/// Fails if `--initial-cluster` names members of which the data have no trace. `membership` is the result of
+/// [`after_changes`].
 pub fn compare(flags: &InitialCluster, own_id: MemberId, membership: &Membership) -> Result<(), FlagsDiffer> {
     let Membership { members, removed, .. } = membership;
-    // A member that joins has not reached its own addition yet. Later starts do not need a valid --initial-cluster.
+    // There is nothing to compare if a joining member has not applied its own addition yet, or if `--initial-cluster`
+    // is invalid, which is allowed after the first start.
     let Some((own, named)) = members.get(&own_id).zip(flags.named_members().ok()) else { return Ok(()) };
+
     let advertised: Vec<String> = flags.advertised_peer_urls.iter().map(ToString::to_string).collect();
     let is_at = |member: &Member, urls: &[String]| member.peer_urls.iter().any(|url| urls.contains(url));
     let configured = named.into_iter().map(|(name, urls)| {
@@ -46,21 +51,26 @@ pub fn compare(flags: &InitialCluster, own_id: MemberId, membership: &Membership
         Member { id: MemberId(ids::member_id(&peer_urls, &flags.token, None)), name, peer_urls, ..Member::default() }
     });
     let configured: Vec<Member> = configured.collect();
+
     let is_known = |one: &Member| {
         members.contains_key(&one.id)
             || removed.contains(&one.id)
             || members.values().any(|member| is_at(member, &one.peer_urls))
     };
     let mut unknown: Vec<Member> = configured.iter().filter(|one| !is_known(one)).cloned().collect();
-    // Different clusters often have the same names, so these count only if something else ties the flags to the data.
+
+    // Different clusters often use the same member names. So a matching name counts only if an id or a URL also ties
+    // the flags to the data.
     if unknown.len() < configured.len() || is_at(own, &advertised) {
         unknown.retain(|one| one.name != flags.name && members.values().all(|member| member.name != one.name));
-        // Of a member that joined and was removed, only an id remains that no flag has.
+        // A member that joined later and was removed leaves only an id, which cannot be derived from the flags. Each
+        // such id may explain one unknown member.
         let nameless = removed.iter().filter(|id| configured.iter().all(|one| one.id != **id));
         if unknown.len() <= nameless.count() {
             return Ok(());
         }
     }
+
     match unknown.is_empty() {
         true => Ok(()),
         false => Err(FlagsDiffer::UnknownMembers { stored: members.values().cloned().collect(), unknown }),

@@ -1,8 +1,9 @@
-//! `--force-new-cluster`: turns a member's log into that of a cluster with this member alone. Unsafe: data that only
-//! the other members had is lost, and they must never come back.
+//! `--force-new-cluster`: turns a member's log into the log of a cluster with this member alone. This is unsafe: data
+//! that only the other members had are lost, and those members must never come back.
 //!
-//! Every entry of the member's own log is kept and counts as committed. The commit index on disk is too low for that:
-//! it is written with the next entries, so the last write that was acknowledged to a client usually comes after it.
+//! Every entry of the member's own log is kept and counts as committed. The commit index on disk cannot be the limit,
+//! because it is written only with the next entries: the last write that was acknowledged to a client usually lies
+//! beyond it.
 //!
 //! Nothing is written here; the caller must write the new entries to the log before anything else.
 
@@ -16,7 +17,7 @@ use prost::Message;
 
 use super::reconfiguration::{add_change, promote_change, remove_change};
 
-/// The peer URL of a member that is not in its own cluster, as in etcd.
+/// The peer URL with which the member is added if its own log does not list it as a member, as in etcd.
 const PEER_URL: &str = "http://localhost:2380";
 
 /// A log that makes its member the only one of its cluster.
@@ -24,10 +25,11 @@ const PEER_URL: &str = "http://localhost:2380";
 pub struct Forced {
     /// The entries that are kept unchanged.
     pub kept: Vec<Entry>,
-    /// The entries to write after them: changes that remove all other members. If the log has a removal of this member,
-    /// they start at its index, and replace it and all later entries.
+    /// The entries to write after `kept`, ending with the changes that remove all other members. If the log has an
+    /// unapplied removal of this member, these entries start at that index: the removal becomes an empty entry, and the
+    /// later entries are written again in a new term.
     pub written: Vec<Entry>,
-    /// The hard state to write with them. It commits every entry.
+    /// The hard state to write together with `written`. It commits every entry.
     pub hard_state: HardState,
 }
 
@@ -44,6 +46,7 @@ pub fn force(log: RecoveredLog, applied: LogIndex, own_id: MemberId) -> Result<F
     let last_index = log.last_index();
     let last_term = log.entries.last().map_or(log.snapshot.term, |entry| Term(entry.term()));
     let mut kept = log.entries;
+
     let mut members = Members::new(&log.conf_state);
     let mut removal = None;
     for (position, entry) in kept.iter().enumerate().filter(|(_, entry)| entry.index() > applied.0) {
@@ -53,7 +56,8 @@ pub fn force(log: RecoveredLog, applied: LogIndex, own_id: MemberId) -> Result<F
             None => {}
         }
     }
-    // A new term, since another leader may have written other entries at these indexes.
+
+    // Write in a new term, because another leader may have written different entries at these indexes.
     let term = log.hard_state.term.max(last_term).next();
     let mut written = removal.map_or_else(Vec::new, |position| kept.split_off(position));
     for entry in &mut written {
@@ -62,12 +66,14 @@ pub fn force(log: RecoveredLog, applied: LogIndex, own_id: MemberId) -> Result<F
             *entry = Entry { r#type: Some(EntryType::EntryNormal as i32), data: None, ..entry.clone() };
         }
     }
+
     written.extend(members.changes_to(own_id).into_iter().zip(last_index.0 + 1..).map(|(change, index)| Entry {
         r#type: Some(EntryType::EntryConfChange as i32),
         term: Some(term.0),
         index: Some(index),
         data: Some(change.encode_to_vec().into()),
     }));
+
     let commit = written.last().map_or(last_index, |entry| LogIndex(entry.index()));
     let hard_state = match written.is_empty() {
         true => HardState { commit, ..log.hard_state },
@@ -85,8 +91,8 @@ fn read_change(entry: &Entry) -> Result<Option<MemberChange>, UnreadableEntry> {
     MemberChange::from_conf_change(&change).map(Some).map_err(|error| failed(&error))
 }
 
-/// The members as raft counts them. A change that the membership will refuse may add one too many; its removal will be
-/// refused as well.
+/// The voters and learners after the unapplied changes. If the store will refuse one of those additions, this has one
+/// member too many. That is harmless, because the store will also refuse that member's removal.
 struct Members {
     voters: Vec<MemberId>,
     learners: Vec<MemberId>,
@@ -118,7 +124,8 @@ impl Members {
         }
     }
 
-    /// The changes that make `own_id` the only member. It becomes a voter first: raft must always have one.
+    /// The changes that make `own_id` the only member. That member becomes a voter before the others are removed,
+    /// because raft must always have a voter.
     fn changes_to(&self, own_id: MemberId) -> Vec<ConfChange> {
         let own = if self.voters.contains(&own_id) {
             None
@@ -127,6 +134,7 @@ impl Members {
         } else {
             Some(add_change(&Member { id: own_id, peer_urls: vec![PEER_URL.to_owned()], ..Member::default() }))
         };
+
         let mut others: Vec<MemberId> = self.voters.iter().chain(&self.learners).copied().collect();
         others.retain(|id| *id != own_id);
         others.sort_unstable();

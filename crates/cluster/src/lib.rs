@@ -1,9 +1,9 @@
-//! etcd's rules for clusters of several members: how a member bootstraps or joins one ([`bootstrap`]), which cluster
-//! version the members agree on ([`versions`]), and when members may be changed ([`reconfiguration`]). [`verdict`] decides
-//! what a member does with the disk that it finds.
+//! etcd's rules for clusters of several members: how a member bootstraps or joins a cluster ([`bootstrap`]), which
+//! cluster version the members agree on ([`versions`]), and when members may be changed ([`reconfiguration`]).
+//! [`verdict`] decides whether a member may start on the data that it finds.
 //!
-//! Nothing here opens a connection: peers are queried through [`Peers`]. Times are arguments, except for the deadline
-//! of name lookups in [`addresses`].
+//! Nothing here opens a connection: peers are queried through [`Peers`]. Times are arguments, except for the deadlines
+//! of name lookups in [`addresses`] and `srv`.
 
 pub mod addresses;
 pub mod bootstrap;
@@ -38,18 +38,18 @@ pub const VERSION_PATH: &str = "/version";
 /// The path at which a peer says whether its cluster is being downgraded.
 pub const DOWNGRADE_ENABLED_PATH: &str = "/downgrade/enabled";
 
-/// Queries to other members. `url` is one of their peer URLs, without a path; redirects are not followed.
+/// HTTP queries to other members. `url` is a peer URL without a path; redirects are not followed.
 pub trait Peers {
-    /// Why there was no answer, for the log.
+    /// Why a query got no answer. The error is only logged.
     type Error: fmt::Display;
 
-    /// GET [`MEMBERS_PATH`], read with [`PeerMembers::read`].
+    /// Fetches the peer's member list from [`MEMBERS_PATH`], and parses it with [`PeerMembers::read`].
     fn members_of(&self, url: &str, timeout: Duration) -> impl Future<Output = Result<PeerMembers, Self::Error>>;
 
-    /// GET [`VERSION_PATH`], read with [`Versions::from_json`].
+    /// Fetches the peer's versions from [`VERSION_PATH`], and parses them with [`Versions::from_json`].
     fn versions_of(&self, url: &str, timeout: Duration) -> impl Future<Output = Result<Versions, Self::Error>>;
 
-    /// GET [`DOWNGRADE_ENABLED_PATH`], parsed as Go parses booleans.
+    /// Fetches [`DOWNGRADE_ENABLED_PATH`] from the peer, and parses the body as Go parses a boolean.
     fn downgrade_enabled_of(&self, url: &str, timeout: Duration) -> impl Future<Output = Result<bool, Self::Error>>;
 }
 
@@ -58,10 +58,11 @@ pub trait Peers {
 pub struct PeerMembers {
     pub cluster_id: u64,
     pub members: Vec<Member>,
-    /// The name of the peer's history. `None` if it has none yet, or runs a program that does not say it.
+    /// The id of the peer's history, which changes with a restore or a forced new cluster. `None` if the peer has no id
+    /// yet, or runs a program that does not report it.
     pub history: Option<HistoryName>,
-    /// The number that the first leader after the bootstrap or restore drew. `None` if that leader was no Kvorum, or its term
-    /// is too long ago.
+    /// A random number that the first leader after the bootstrap or restore drew. It tells apart two restores of the
+    /// same snapshot. `None` if that leader did not run Kvorum, or the peer has dropped the record of its term.
     pub first_election: Option<u64>,
 }
 
@@ -93,13 +94,13 @@ impl PeerMembers {
         self.history.is_some_and(|name| name != HistoryName::ORIGINAL)
     }
 
-    /// Whether the cluster has had a leader, so that it may hold data.
+    /// Whether any member has published its client URLs. The cluster has then had a leader, and may hold data.
     pub fn has_served(&self) -> bool {
         self.members.iter().any(Member::has_started)
     }
 }
 
-/// Shown as etcd shows its `RaftCluster` in errors.
+/// Formats the member list as etcd prints its `RaftCluster` in error messages.
 impl fmt::Display for PeerMembers {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let members: Vec<String> = self

@@ -1,7 +1,7 @@
 //! The leader's monitor of all members' versions: decides the cluster version, and ends a downgrade that is complete.
 //!
-//! It has no timer. The caller runs [`Monitor::update_cluster_version`] every [`CLUSTER_VERSION_INTERVAL`] and at the
-//! first commit of a term, and [`Monitor::finish_downgrade`] every `--downgrade-check-time`.
+//! The monitor has no timer. The caller runs [`Monitor::update_cluster_version`] every [`CLUSTER_VERSION_INTERVAL`] and
+//! at the first commit of a term, and [`Monitor::finish_downgrade`] every `--downgrade-check-time`.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -22,7 +22,7 @@ pub const CLUSTER_VERSION_INTERVAL: Duration = Duration::from_secs(4);
 
 /// The member that runs the monitor.
 pub trait Observer {
-    /// Why a proposal may not have been applied, for the log.
+    /// Why a proposal failed or timed out. The error is only logged.
     type Error: Display;
 
     fn member_id(&self) -> MemberId;
@@ -40,7 +40,7 @@ pub struct Monitor<O, P> {
     peers: P,
     /// How long one peer may take to answer.
     timeout: Duration,
-    /// Members that did not answer last time, which has been logged.
+    /// The members that did not answer the last query. A warning is logged only when a member enters this set.
     silent: Mutex<BTreeSet<MemberId>>,
 }
 
@@ -54,6 +54,7 @@ impl<O: Observer, P: Peers> Monitor<O, P> {
         if !self.observer.is_leader() {
             return;
         }
+
         let answers = self.query_versions().await;
         let before = self.observer.cluster_version();
         let lowest = versions::lowest_server_version(&answers);
@@ -65,6 +66,7 @@ impl<O: Observer, P: Peers> Monitor<O, P> {
                 return;
             }
         };
+
         let shown = version.major_minor_text();
         match &before {
             None => tracing::info!(cluster_version = %shown, "setting up initial cluster version using v3 API"),
@@ -72,6 +74,7 @@ impl<O: Observer, P: Peers> Monitor<O, P> {
                 tracing::info!(from = %before.major_minor_text(), to = %shown, "updating cluster version using v3 API");
             }
         }
+
         let set = ClusterVersionSetRequest { ver: version.to_string() };
         let request = InternalRaftRequest { cluster_version_set: Some(set), ..InternalRaftRequest::default() };
         match self.observer.propose(request).await {
@@ -80,11 +83,12 @@ impl<O: Observer, P: Peers> Monitor<O, P> {
         }
     }
 
-    /// Ends a downgrade once every member runs its target. Does nothing on a follower.
+    /// Ends a downgrade once every member runs the target version. Does nothing on a follower.
     pub async fn finish_downgrade(&self) {
         if !self.observer.is_leader() {
             return;
         }
+
         let downgrade = self.observer.downgrade();
         let Some(target) = downgrade.enabled.then(|| downgrade.target_version.parse::<Version>().ok()).flatten() else {
             return;
@@ -92,6 +96,7 @@ impl<O: Observer, P: Peers> Monitor<O, P> {
         if !versions::all_members_run(&target, &self.query_versions().await) {
             return;
         }
+
         tracing::info!(cluster_version = %target, "the cluster has been downgraded");
         if let Err(error) = self.observer.propose(end_downgrade()).await {
             tracing::warn!(error = %error, "failed to cancel downgrade");

@@ -1,7 +1,7 @@
-//! Membership changes: the checks before one is proposed, the proposals, and the protocol by which a member forwards a
-//! promotion to the leader. The checks when a change is applied are in `store`.
+//! Membership changes: the checks before a change is proposed, the proposals, and the protocol by which a member
+//! forwards a promotion to the leader. The checks that run when a change is applied are in `store`.
 //!
-//! Pure functions: the caller supplies times and the state of connections.
+//! All functions are pure: the caller supplies times and the state of connections.
 
 use kvorum_api::{EtcdError, MemberId, raftpb};
 use kvorum_store::{Member, Membership};
@@ -21,7 +21,8 @@ pub struct Connections<F> {
 }
 
 impl<F: Fn(MemberId) -> Option<u64>> Connections<F> {
-    /// The number of healthy voters: this member, and those that it has been connected to for long enough.
+    /// The number of healthy voters: this member, and the voters that it has been connected to for longer than
+    /// `HEALTHY_MILLISECONDS_MIN`.
     fn healthy_voters(&self, membership: &Membership) -> usize {
         let up = |id| (self.up_milliseconds)(id).is_some_and(|time| time > HEALTHY_MILLISECONDS_MIN);
         membership.voters().filter(|member| member.id == self.own_id || up(member.id)).count()
@@ -33,7 +34,7 @@ impl<F: Fn(MemberId) -> Option<u64>> Connections<F> {
     }
 }
 
-/// The quorum of so many voters.
+/// The size of a quorum in a cluster with this many voters.
 pub fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
@@ -50,7 +51,7 @@ pub fn check_add<F: Fn(MemberId) -> Option<u64>>(
     connections: &Connections<F>,
 ) -> Result<(), EtcdError> {
     let (started, voters) = started(membership.voters());
-    // The only member of a restored cluster may always add another.
+    // A single running voter may always add a second member, as when a restored cluster is grown again.
     let restoring = started == 1 && voters == 1;
     if !learner && !restoring && started < majority(voters + 1) {
         return Err(EtcdError::MemberNotEnoughStarted);
@@ -70,14 +71,17 @@ pub fn check_remove<F: Fn(MemberId) -> Option<u64>>(
     if membership.members.get(&id).is_some_and(|member| member.is_learner) {
         return Ok(());
     }
+
     let (started, left) = started(membership.voters().filter(|member| member.id != id));
     if started < majority(left) {
         return Err(EtcdError::MemberNotEnoughStarted);
     }
-    // A member that is down is not part of the active quorum.
+
+    // Removing a member that is down cannot cost the cluster its quorum.
     if id != connections.own_id && (connections.up_milliseconds)(id).is_none() {
         return Ok(());
     }
+
     let voters = membership.voters().count();
     // Without the removed member, the healthy voters must still be a majority of the rest.
     if connections.healthy_voters(membership) < 2 + voters.saturating_sub(1) / 2 {
@@ -107,8 +111,8 @@ pub fn new_member(peer_urls: &[String], learner: bool, unix_seconds: i64) -> Res
     Ok(Member { id: MemberId(id), peer_urls, is_learner: learner, ..Member::default() })
 }
 
-/// The configuration change that adds a member. The proposer sets its `id`, and that of the changes below, to the
-/// request's id.
+/// The configuration change that adds a member. As with all changes built here, the proposer sets the change's `id` to
+/// the request's id.
 pub fn add_change(member: &Member) -> raftpb::ConfChange {
     use raftpb::ConfChangeType::{ConfChangeAddLearnerNode, ConfChangeAddNode};
     let kind = if member.is_learner { ConfChangeAddLearnerNode } else { ConfChangeAddNode };
@@ -119,7 +123,8 @@ pub fn remove_change(id: MemberId) -> raftpb::ConfChange {
     change(raftpb::ConfChangeType::ConfChangeRemoveNode, id, None)
 }
 
-/// The configuration change that sets a member's peer URLs. etcd does not check the URLs, nor whether there are any.
+/// The configuration change that sets a member's peer URLs. As in etcd, the URLs are not validated, and the list may be
+/// empty.
 pub fn update_change(id: MemberId, peer_urls: &[String]) -> raftpb::ConfChange {
     let member = Member { id, peer_urls: peer_urls.to_vec(), ..Member::default() };
     change(raftpb::ConfChangeType::ConfChangeUpdateNode, id, Some(member.to_json()))
@@ -134,6 +139,7 @@ pub fn promote_change(id: MemberId) -> raftpb::ConfChange {
         #[serde(rename = "isPromote")]
         is_promote: bool,
     }
+
     let context = serde_json::to_vec(&Context { id, peer_urls: None, is_promote: true });
     let context = context.expect("plain fields always serialize");
     change(raftpb::ConfChangeType::ConfChangeAddNode, id, Some(context))
@@ -143,12 +149,13 @@ fn change(kind: raftpb::ConfChangeType, id: MemberId, context: Option<Vec<u8>>) 
     raftpb::ConfChange { id: None, r#type: Some(kind as i32), node_id: Some(id.0), context: context.map(Into::into) }
 }
 
-/// etcd's error texts towards other members; clients get those of [`EtcdError`].
+/// The error text that etcd sends to another member for an unknown member id. Clients get the text of [`EtcdError`]
+/// instead.
 const NOT_FOUND: &str = "membership: ID not found";
 const NOT_LEARNER: &str = "membership: can only promote a learner member";
 
-/// The leader's refusal of a forwarded promotion: status and body of the HTTP response. Success is 200 with the members
-/// as JSON and a newline.
+/// The HTTP status and body with which the leader refuses a forwarded promotion. A successful promotion is answered
+/// elsewhere, with status 200 and the members as JSON followed by a newline.
 pub fn promotion_refused_page(error: EtcdError) -> (u16, String) {
     match error {
         EtcdError::MemberNotFound => (404, format!("{NOT_FOUND}\n")),

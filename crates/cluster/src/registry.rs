@@ -1,8 +1,8 @@
-//! etcd's discovery service (v3): how the members of a new cluster find each other through another cluster. Its keys are
-//! those of etcd, so that members of both programs can register under one token.
+//! etcd's discovery service (v3): how the members of a new cluster find each other through another cluster. The keys
+//! are the same as etcd's, so that members of both programs can register under one token.
 //!
-//! Under `/_etcd/registry/TOKEN`, an operator puts the number of members at `_config/size`. Each member puts its name and
-//! peer URLs at `members/ID` and waits until there are enough. Nothing here sends a request.
+//! Under `/_etcd/registry/TOKEN`, an operator puts the number of members at `_config/size`. Each member puts its name
+//! and peer URLs at `members/ID`, and waits until enough members have registered. Nothing here sends a request.
 
 use kvorum_api::MemberId;
 use kvorum_base::ids::to_hex;
@@ -10,14 +10,14 @@ use kvorum_base::urls::Url;
 
 const PREFIX: &str = "/_etcd/registry";
 
-/// The largest cluster that a discovery service may ask for. With a larger size a member would wait forever, and keep in
-/// memory whatever registers.
+/// The largest cluster size that a discovery service may specify. Without a limit, a wrong size would make a member
+/// wait forever and keep every registration in memory.
 pub const SIZE_MAX: usize = 64;
 
-/// How many entries are read, including those that are ignored.
+/// The most registrations that a member reads from the discovery service, including those that it ignores.
 pub const ENTRIES_MAX: usize = 2 * SIZE_MAX;
 
-/// The longest entry of a member. Its name and URLs are far shorter.
+/// The size limit for one member's registration. A real name with its URLs is far shorter.
 pub const ENTRY_BYTES_MAX: usize = 16 * 1024;
 
 /// Why a member cannot join. `Display` is etcd's text.
@@ -33,7 +33,7 @@ pub enum RegistryError {
     Full,
 }
 
-/// The keys of one token.
+/// The keys in the discovery service that belong to one discovery token.
 #[derive(Clone, Debug)]
 pub struct Keys {
     pub size: String,
@@ -79,13 +79,13 @@ pub struct Registered(Vec<Entry>);
 #[derive(Clone, Debug)]
 struct Entry {
     key: String,
-    /// `name=url,...`
+    /// The member's `name=URL` pairs, separated by commas.
     member: String,
     create_revision: i64,
 }
 
 impl Registered {
-    /// Adds a member. The error says why its entry is ignored.
+    /// Adds a member's registration. An error gives the reason why the registration is ignored.
     pub fn add(&mut self, key: &str, member: &str, create_revision: i64) -> Result<(), &'static str> {
         if !member.contains('=') || member.len() > ENTRY_BYTES_MAX {
             return Err("invalid peer info returned from discovery service");
@@ -93,10 +93,12 @@ impl Registered {
         if self.0.iter().any(|entry| entry.key == key) {
             return Err("found duplicate peer from discovery service");
         }
-        // Entries arrive in order, except for those of the first answer.
+
+        // Keep the entries sorted by creation: watch events arrive in that order, but the entries of the first read do
+        // not.
         let place = self.0.partition_point(|entry| entry.create_revision <= create_revision);
         self.0.insert(place, Entry { key: key.to_owned(), member: member.to_owned(), create_revision });
-        // If more members register at the same time than the cluster has, the first ones win.
+        // If more members register than the cluster has room for, the first ones win.
         self.0.truncate(SIZE_MAX);
         Ok(())
     }
@@ -109,7 +111,8 @@ impl Registered {
         self.0.is_empty()
     }
 
-    /// Checks that the member with this key is one of the cluster, or that there is room for it.
+    /// Checks that the member with `own_key` is among the first `size` registrations, or that there is still room for
+    /// it.
     pub fn check_room(&self, size: usize, own_key: &str) -> Result<(), RegistryError> {
         let has_room = self.len() < size || self.0[..size].iter().any(|entry| entry.key == own_key);
         if has_room { Ok(()) } else { Err(RegistryError::Full) }

@@ -1,5 +1,5 @@
-//! The initial cluster from SRV records (`--discovery-srv`): which record is this member, and what the others are called.
-//! Another crate looks up the records.
+//! Builds the initial cluster from SRV records (`--discovery-srv`): decides which record is this member, and names the
+//! other members. Another crate looks up the records.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -20,8 +20,8 @@ pub enum NoMembers {
     Unresolved(ResolveError),
     #[error("bootstrap at {url} from DNS for {service} has scheme mismatch with expected peer {own}")]
     SchemeMismatch { url: String, service: String, own: String },
-    /// Some records were not tried. After the other errors, another service may be used; after this one, the member
-    /// must not start: it would bootstrap a cluster of part of the members.
+    /// Time ran out before all records were resolved. After any other error the caller may try another service, but
+    /// after this error the member must not start: it would bootstrap a cluster with only some of the members.
     #[error(
         "resolving the hosts in the SRV records of _{service} took longer than {time_max:?}, and {host} was not tried: \
          repair the name service, delete records of hosts that do not exist, or use --initial-cluster"
@@ -29,7 +29,7 @@ pub enum NoMembers {
     TooSlow { service: String, time_max: Duration, host: String },
 }
 
-/// This member's name, and its advertised peer URLs by their addresses.
+/// This member's name, and its advertised peer URLs keyed by their resolved addresses.
 pub struct OwnAddresses<'a> {
     name: &'a str,
     urls: HashMap<SocketAddr, &'a Url>,
@@ -37,16 +37,18 @@ pub struct OwnAddresses<'a> {
 }
 
 impl<'a> OwnAddresses<'a> {
-    /// Resolves the hosts of the advertised URLs. Sockets in the file system have none.
+    /// Resolves the hosts of the advertised URLs. Unix sockets without a host are skipped.
     pub fn resolve(name: &'a str, advertised: &'a [Url], resolver: &impl Resolve) -> Result<Self, ResolveError> {
         let with_host = advertised.iter().filter(|url| !url.host().is_empty());
         let urls = with_host.map(|url| Ok((resolver.resolve(&url.host_port(), Instant::now())?, url)));
         Ok(Self { name, urls: urls.collect::<Result<_, ResolveError>>()?, time_max: RESOLVE_TIME_MAX })
     }
 
-    /// The members of one service, given as host and port, in the form of `--initial-cluster`. The record with an address
-    /// of this member gets its name, all others are numbered. Records that cannot be used are skipped; if that leaves none,
-    /// the last reason is the error. `scheme` is that of the service.
+    /// Turns the SRV records of one service, each a host and a port, into `name=URL` pairs as in `--initial-cluster`.
+    /// `scheme` is the URL scheme of the service.
+    ///
+    /// The record that resolves to an address of this member gets this member's name; the other records are numbered.
+    /// Unusable records are skipped. If no record is left, the error is the reason for the last skip.
     pub fn members(
         &self,
         service: &str,
@@ -58,6 +60,7 @@ impl<'a> OwnAddresses<'a> {
         let mut unnamed = 0;
         let mut last = NoMembers::NoRecords;
         let began = Instant::now();
+
         for (host, port) in records {
             if began.elapsed() > self.time_max {
                 return Err(NoMembers::TooSlow {
@@ -66,6 +69,7 @@ impl<'a> OwnAddresses<'a> {
                     host: host.clone(),
                 });
             }
+
             let address = match resolver.resolve(&format!("{host}:{port}"), Instant::now()) {
                 Ok(address) => address,
                 Err(error) => {
@@ -73,8 +77,9 @@ impl<'a> OwnAddresses<'a> {
                     continue;
                 }
             };
+
             let own = self.urls.get(&address);
-            // A member without a name is numbered, too.
+            // If this member has no name, it gets a number like the others.
             let name = match own.filter(|_| !self.name.is_empty()) {
                 Some(_) => self.name.to_owned(),
                 None => {
@@ -82,6 +87,7 @@ impl<'a> OwnAddresses<'a> {
                     (unnamed - 1).to_string()
                 }
             };
+
             let url = format!("{}://{host}:{port}", scheme.as_str());
             match own.filter(|own| own.scheme() != scheme) {
                 Some(own) => {
@@ -90,6 +96,7 @@ impl<'a> OwnAddresses<'a> {
                 None => members.push(format!("{name}={url}")),
             }
         }
+
         if members.is_empty() { Err(last) } else { Ok(members) }
     }
 }

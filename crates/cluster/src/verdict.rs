@@ -1,12 +1,14 @@
-//! Decides what a member does with the disk that it finds. [`decide`] is a pure function from [`Evidence`] to a [`Verdict`].
-//! The server calls it before it changes a file, and again whenever it learns something new. `kvorum --check`,
-//! `kvorumctl member start` and the simulator call it too.
+//! Decides what a member does with the disk that it finds. [`decide`] is a pure function from [`Evidence`] to a
+//! [`Verdict`]. The server calls it before it changes a file, and again whenever it learns something new.
+//! `kvorum --check`, `kvorumctl member start` and the simulator call it too.
 //!
-//! An example shows the problem. kubeadm founds a cluster with one member, and adds two more. The flags of the first member
-//! keep saying "found a cluster of one". If it loses its disk, its files and flags look exactly like a first start. Only the
-//! other two members, who keep calling its peer port, and the archive can show that the cluster exists.
+//! An example shows the problem. kubeadm founds a cluster with one member, and adds two more. The flags of the first
+//! member keep saying "found a cluster of one". If it loses its disk, its files and flags look exactly like a first
+//! start. Only the archive and the other two members, which keep connecting to its peer port, can show that the cluster
+//! exists.
 //!
-//! Silence is never evidence: after a power failure, one member has to be the first to start.
+//! A *founder* is one of the initial members of a cluster. A *caller* is a member that connects to this member's peer
+//! port. Silence is never evidence: after a power failure, one member has to be the first to start.
 
 mod evidence;
 mod explanation;
@@ -25,22 +27,26 @@ pub use evidence::{
 };
 pub use explanation::REMOVED;
 
-/// Members call a peer that refuses their connections every 100 ms, so all have called after this time.
+/// How long a member listens for callers. Members retry a refused connection every 100 ms, so every member that expects
+/// a peer at this address has connected within this time.
 const CALLS_TIME: Duration = Duration::from_millis(200);
 
-/// The same if this machine or its address was gone: TCP repeats an unanswered attempt to connect after a second.
+/// How long a member listens for callers if its machine or address may have been unreachable. TCP repeats an unanswered
+/// connection attempt only after a second.
 const LATE_CALLS_TIME: Duration = Duration::from_millis(1200);
 
-/// What a member does. [`Verdict::explain`] words it for the operator.
+/// The decision whether a member serves, founds or joins a cluster, waits, or stops. [`Verdict::explain`] words it for
+/// the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The data are sound, and nobody contradicts them.
     Serve,
-    /// The disk is empty, and nothing shows an earlier cluster.
+    /// The disk is empty, and nothing shows an earlier cluster: the member founds a new cluster.
     Found,
     /// The disk is empty, and this cluster expects a new member with this id.
     Join { member_id: MemberId, cluster: PeerMembers },
-    /// The disk is empty, and the cluster has no member at these peer URLs. One must be added first.
+    /// The disk is empty, and the cluster has no member at these peer URLs. The member must be added to the cluster
+    /// first.
     Add,
     /// The evidence does not suffice. The member serves nothing, and asks again.
     Wait(Pending),
@@ -59,7 +65,8 @@ pub enum Pending {
     Founders(Vec<Member>),
     /// No member of the cluster answers.
     Cluster,
-    /// Another cluster answers at so many addresses that the rest is no majority, as during a restore in place.
+    /// Members of another cluster answer at so many of this cluster's addresses that the remaining voters are no
+    /// majority. This happens while members are restored in place, one by one.
     Majority,
 }
 
@@ -72,7 +79,7 @@ pub enum Loss {
     EndOfLog { witness: MemberId, confirmed: LogIndex, last: LogIndex },
 }
 
-/// Why a member stays out.
+/// Why a member must stop instead of serving.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Objection {
     /// The files cannot be used; the text is that of [`Disk::Unusable`].
@@ -81,7 +88,8 @@ pub enum Objection {
     Removed,
     /// The flags say `new`, but a running cluster has added this member and expects it to join.
     ExpectedToJoin { member: Member, cluster_id: u64 },
-    /// The flags say `new`, but a member of that very cluster calls, and the flags do not name it.
+    /// The flags say `new`, but a member that they do not name connects with the same cluster id, so the cluster
+    /// already exists.
     CalledByCluster(Caller),
     /// The flags say `new`, but the archive has data.
     Archive(Archived),
@@ -89,15 +97,18 @@ pub enum Objection {
     LateArchive(Archived),
     /// The member runs as a cluster of its own, but the cluster that answers at `url` has `member` at this address.
     FormerCluster { url: String, member: Member, cluster_id: u64 },
-    /// The member runs as a cluster of its own, but a member of that very cluster calls, which its data do not know.
+    /// The member runs as a cluster of its own, but a member that its data do not know connects with the same cluster
+    /// id.
     CalledByFormerCluster(Caller),
-    /// The flags are those of this member of the cluster, but the data are another's.
+    /// The flags describe the given member of the cluster, but the data directory belongs to a different member.
     DataOfOtherMember(Member),
-    /// etcd's data have this member at an address that does not lead here.
+    /// The data were written by etcd, and list this member at a peer URL that does not lead to this process.
     Unreachable,
-    /// This is the address of a member of the caller's cluster, and the data have this member elsewhere.
+    /// The caller's cluster expects one of its members at this address, while this member's data list it at another
+    /// address.
     AddressOfOtherCluster(Caller),
-    /// Another cluster answers at so many addresses that the rest is no majority.
+    /// Members of another cluster answer at so many of this cluster's addresses that the remaining voters are no
+    /// majority.
     NoMajority,
     /// The member was restored again from the same snapshot, and `witness` was not.
     RestoredAlone { witness: MemberId, confirmed: LogIndex },
@@ -108,8 +119,8 @@ pub enum Objection {
 }
 
 impl Verdict {
-    /// Whether a restart on the same disk could serve wrong data before the evidence arrives again. The member then leaves
-    /// a note that refuses later starts.
+    /// Whether the verdict must be saved, because a restart on the same disk could serve wrong data before the evidence
+    /// arrives again. The member then leaves a note on disk that makes later starts fail.
     pub fn must_outlast_restart(&self) -> bool {
         match self {
             Self::Replace(loss) => matches!(loss, Loss::EndOfLog { .. }),
@@ -134,7 +145,8 @@ pub fn decide(evidence: &Evidence) -> Verdict {
     }
 }
 
-/// `is_own` recognizes this member in a member list.
+/// The verdict for a member with an empty disk that is configured to join. `is_own` recognizes this member in a member
+/// list.
 fn before_joining(evidence: &Evidence, is_own: impl Fn(&Member) -> bool) -> Verdict {
     let entries = entries(evidence, |_, member| is_own(member));
     if let Some((cluster, member)) = entries.clone().find(|(_, member)| !has_run(evidence, member.id)) {
@@ -152,7 +164,8 @@ fn before_founding(evidence: &Evidence, founding: &Founding) -> Verdict {
         return verdict;
     }
 
-    // Empty founders could elect one of themselves, and shut out the restored data. A joining member cannot be elected.
+    // If the cluster was restored, join it instead of founding it. Empty founders could elect one of themselves and
+    // shut out the restored data, whereas a joining member cannot be elected.
     let is_restored_own = |cluster: &PeerMembers, member: &Member| {
         cluster.is_restored() && is_same_member(&evidence.flags, founding.ids(), cluster, member)
     };
@@ -160,7 +173,8 @@ fn before_founding(evidence: &Evidence, founding: &Founding) -> Verdict {
         return Verdict::Join { member_id: member.id, cluster: cluster.clone() };
     }
 
-    // Only a cluster that has run can have added a member to the founders.
+    // A caller with this cluster's id that is no founder was added later, which proves that the cluster has already
+    // run.
     let is_founder = |id| id == founding.member_id || founding.others.iter().any(|other| other.id == id);
     let mut strangers = evidence.peer_port.strangers.iter();
     if let Some(caller) =
@@ -178,7 +192,7 @@ fn before_founding(evidence: &Evidence, founding: &Founding) -> Verdict {
         return Verdict::StayOut(Objection::Archive(archived));
     }
 
-    // Members that the cluster has gained since its founding are not in the flags. They can only call.
+    // Members that were added after the founding are not in the flags, so only their connections can reveal them.
     if !has_listened(evidence, LATE_CALLS_TIME) {
         return Verdict::Wait(Pending::Callers);
     }
@@ -199,7 +213,7 @@ fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Ve
         return Some(if founding.waits_for_all && !awaited.is_empty() {
             Verdict::Wait(Pending::Founders(awaited))
         } else if (cluster.cluster_id, member.id) == founding.ids() {
-            // The other founders have begun without this one.
+            // The other founders have started the cluster without this member.
             Verdict::Found
         } else if founding.waits_for_all {
             Verdict::Join { member_id: member.id, cluster: cluster.clone() }
@@ -217,8 +231,8 @@ fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Ve
         .then_some(Verdict::Add)
 }
 
-/// The founders that have given no member list, if `member` could have run with them alone as a majority. The members that
-/// have answered would know nothing of that run.
+/// The founders that have not sent a member list, if they and `member` together are a majority; otherwise none. Such a
+/// majority could have run without the members that have answered knowing about it.
 fn missing_witnesses(evidence: &Evidence, founding: &Founding, cluster: &PeerMembers, member: &Member) -> Vec<Member> {
     let voters: Vec<&Member> = cluster.members.iter().filter(|member| !member.is_learner).collect();
     let is_missing = |other: &&Member| {
@@ -237,7 +251,7 @@ fn is_awaited(evidence: &Evidence, founding: &Founding, other: &Member) -> bool 
     let mut answers = other.peer_urls.iter().filter_map(|url| evidence.answers.get(url));
     let was_empty = |answer: &Answer| match answer {
         Answer::Empty => true,
-        // It has just founded this cluster, which has not served yet.
+        // The other founder has just founded this cluster, which has not served yet.
         Answer::Cluster(cluster) => cluster.cluster_id == founding.cluster_id && !cluster.members.is_empty(),
         Answer::Silent | Answer::Starting => false,
     };
@@ -246,13 +260,14 @@ fn is_awaited(evidence: &Evidence, founding: &Founding, other: &Member) -> bool 
 
 fn before_restart(evidence: &Evidence, data: &Data) -> Verdict {
     let flags = &evidence.flags;
-    // Ids are never reused. A removed member with data of Kvorum starts, and stops again as etcd does.
+    // A removal is final, because ids are never reused. With Kvorum's own data and no `--force-new-cluster`, a removed
+    // member starts and then stops again, as in etcd.
     if data.removed.contains(&data.member_id) && (flags.is_forced || data.needs_conversion) {
         return Verdict::StayOut(Objection::Removed);
     }
 
-    // The member whose data these are may be running. Its twin would make that member, or the others, stop.
-    // A member that was added has no name until its first start.
+    // Refuse the data of another member. That member may be running, and a second process with its id would make it, or
+    // the others, stop. A member that was added has no name until its first start.
     let is_configured =
         |member: &&Member| (member.name.is_empty() || member.name == flags.name) && flags.has_url_of(member);
     let is_misplaced = !flags.is_forced && data.own().is_some_and(|own| !flags.has_url_of(own));
@@ -260,7 +275,8 @@ fn before_restart(evidence: &Evidence, data: &Data) -> Verdict {
         return Verdict::StayOut(Objection::DataOfOtherMember(configured.clone()));
     }
 
-    // After a conversion, the operator could not simply start etcd again at the old addresses.
+    // Do not convert etcd's data unless the other members can reach this member. After a conversion, the operator could
+    // not simply start etcd again at the old addresses.
     let needs_others = !flags.is_forced && data.other_voters().next().is_some();
     if data.needs_conversion && needs_others && !is_at_own_address(evidence, data) {
         return match evidence.peer_port.listened >= LATE_CALLS_TIME {
@@ -302,20 +318,20 @@ fn while_running(evidence: &Evidence, data: &Data, running: &Running) -> Verdict
         return match evidence.peer_port.strangers.first() {
             _ if evidence.peer_port.listened < LATE_CALLS_TIME => Verdict::Wait(Pending::Callers),
             Some(caller) => Verdict::StayOut(Objection::AddressOfOtherCluster(caller.clone())),
-            // The member was moved, or its flags name no address. No other cluster claims this one.
+            // The member was moved, or its flags name no address. No other cluster expects a member here.
             None => Verdict::Serve,
         };
     }
 
-    // The only voter needs no election, so only callers can show that its disk is an old copy.
+    // The only voter elects itself without asking anybody, so only callers can reveal that its disk is an old copy.
     if data.is_only_voter() && !has_listened(evidence, CALLS_TIME) {
         return Verdict::Wait(Pending::Callers);
     }
     Verdict::Serve
 }
 
-/// Whether the member has listened long enough for a cluster that expects it here. `over_network` is the
-/// time for members on other machines.
+/// Whether the member has listened on its peer port long enough for any cluster that expects it here to connect.
+/// `over_network` is the time needed if other machines can reach the port.
 fn has_listened(evidence: &Evidence, over_network: Duration) -> bool {
     let needed = match evidence.flags.exposure {
         Exposure::Private => Duration::ZERO,
@@ -325,10 +341,11 @@ fn has_listened(evidence: &Evidence, over_network: Duration) -> bool {
     evidence.peer_port.listened >= needed
 }
 
-/// Finds a cluster that still counts on this member, which runs as a cluster of its own: it was founded again on an empty
-/// disk while the others were down, or runs on a copy from the time when it was alone.
+/// Finds a cluster that still counts on this member while the member runs as a cluster of its own. That happens if the
+/// member founded a cluster again on an empty disk while the others were down, or runs on a copy from the time when it
+/// was alone.
 ///
-/// A cluster of several voters is never stopped in this way. A single forgotten machine could otherwise end it.
+/// A cluster of several voters is never stopped in this way, because a single forgotten machine could then stop it.
 fn former_cluster(evidence: &Evidence, data: &Data, running: &Running) -> Option<Objection> {
     let flags = &evidence.flags;
     let own = data.own()?;
@@ -342,7 +359,8 @@ fn former_cluster(evidence: &Evidence, data: &Data, running: &Running) -> Option
         Some(Objection::FormerCluster { url: url.to_owned(), member: member.clone(), cluster_id: cluster.cluster_id })
     });
 
-    // A caller's member list is out of reach if it announces a wrong peer URL, as it may after a restart with fewer flags.
+    // An unknown caller also counts without its member list. That list cannot be fetched if the caller announces a
+    // wrong peer URL, as it may after a restart with fewer flags.
     listed.or_else(|| {
         let caller =
             evidence.unknown_members().next().filter(|_| running.is_original() && running.knows_all_members)?;
@@ -350,26 +368,30 @@ fn former_cluster(evidence: &Evidence, data: &Data, running: &Running) -> Option
     })
 }
 
-/// Whether `cluster` has gone on without the only voter's data. A restore or a forced new cluster leaves the former cluster
-/// on purpose, so only members that have joined since count then.
+/// Whether `cluster` has made progress that the data of this member, its own cluster's only voter, lack.
+///
+/// A restore or a forced new cluster leaves the former cluster on purpose. After one of these, only members that have
+/// joined the new history count.
 fn is_ahead(cluster: &PeerMembers, data: &Data, running: &Running) -> bool {
     if !cluster.has_served() {
         return false;
     }
     if cluster.cluster_id != data.cluster_id {
-        // Data that Kvorum has not begun may have been restored by etcd, which leaves no trace of that.
+        // The history is known to be original only if Kvorum began these data. A restore by etcd leaves no trace.
         return running.is_original() && (running.is_first_run || running.first_election.is_some());
     }
 
-    // Two restores of one snapshot give their histories the same name.
+    // Two restores of one snapshot have the same history name, so compare their first elections too.
     let is_other_restore =
         running.is_first_run || cluster.first_election.zip(running.first_election).is_some_and(|(its, own)| its != own);
     let is_same_history = running.is_original() || (cluster.history == running.history && !is_other_restore);
-    // The only voter has made every change of its cluster's membership itself.
+    // The only voter has committed every membership change itself, so a change that it does not know proves that its
+    // data are old.
     is_same_history && cluster.members.iter().any(|member| !data.knows(member))
 }
 
-/// Whether the cluster can still elect a leader, although another cluster answers at some of its addresses.
+/// The verdict while the member has no leader. It serves if its cluster can still elect one, counting the voters at
+/// whose addresses another cluster answers as lost.
 fn without_leader(data: &Data, running: &Running) -> Verdict {
     let voters = data.members.values().filter(|member| !member.is_learner).count();
     let taken = data.other_voters().filter(|voter| running.taken_addresses.contains_key(&voter.id)).count();
@@ -377,7 +399,8 @@ fn without_leader(data: &Data, running: &Running) -> Verdict {
         return Verdict::Serve;
     }
 
-    // While members are restored in place one by one, the first new ones and the last old ones see the same.
+    // While members are restored in place one by one, both the first restored members and the last old ones see such a
+    // minority. They wait instead of stopping.
     let is_new = data.own().is_none_or(|own| !own.has_started());
     if is_new || running.has_served {
         Verdict::Wait(Pending::Majority)
@@ -391,8 +414,11 @@ fn is_at_own_address(evidence: &Evidence, data: &Data) -> bool {
     evidence.peer_port.is_reached || data.own().is_none_or(|own| evidence.flags.has_url_of(own))
 }
 
-/// Whether an entry in a cluster's member list stands for the member with these ids of cluster and member. The ids alone do
-/// not tell: a replaced member has another id, and a restored cluster often has other ids than its flags give.
+/// Whether `member`, an entry in a cluster's member list, stands for this member, whose cluster id and member id are
+/// `ids`.
+///
+/// Comparing ids is not enough: a replaced member has a new id, and a restored cluster often has other ids than its
+/// flags give.
 fn is_same_member(flags: &Flags, ids: (u64, MemberId), cluster: &PeerMembers, member: &Member) -> bool {
     let (cluster_id, member_id) = ids;
     member.id == member_id

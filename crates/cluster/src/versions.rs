@@ -1,5 +1,5 @@
 //! Version rules, as pure functions over the members' answers: which versions may run in one cluster, and which cluster
-//! version it agrees on.
+//! version the members agree on.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Peers;
 
-/// The oldest cluster version that this release supports. A new cluster also starts with it while the version of some
-/// member is unknown.
+/// The oldest cluster version that this release supports. A new cluster also starts with this version while some
+/// member's version is unknown.
 pub const CLUSTER_VERSION_MIN: Version = Version::of(3, 0);
 
 /// The content of a member's `/version` page. The fields are in etcd's order.
@@ -21,10 +21,10 @@ pub const CLUSTER_VERSION_MIN: Version = Version::of(3, 0);
 pub struct Versions {
     #[serde(rename = "etcdserver")]
     pub server: String,
-    /// `not_decided` before the cluster has agreed on one.
+    /// The cluster version; `not_decided` until the cluster has agreed on one.
     #[serde(rename = "etcdcluster")]
     pub cluster: String,
-    /// Empty from members before 3.6.
+    /// The storage version; empty in the answers of etcd before 3.6.
     pub storage: String,
 }
 
@@ -43,11 +43,11 @@ impl Versions {
     }
 }
 
-/// A member's answer; `versions` is `None` if it did not answer.
+/// A member's answer to a query for its versions; `versions` is `None` if the member did not answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
     pub member_id: MemberId,
-    /// Name and URLs, for messages.
+    /// The member's name and URLs, for log messages.
     pub member: String,
     pub versions: Option<Versions>,
 }
@@ -61,7 +61,7 @@ pub enum NoVersions<E> {
     Unanswered(E),
 }
 
-/// Asks a member for its versions at one URL after the other. The error is that of the last one.
+/// Asks a member for its versions, trying its peer URLs in order. If none answers, the error is that of the last URL.
 pub async fn ask<P: Peers>(member: &Member, timeout: Duration, peers: &P) -> Result<Versions, NoVersions<P::Error>> {
     let mut last = NoVersions::NoUrl;
     for url in &member.peer_urls {
@@ -98,8 +98,8 @@ fn warn_unreachable(url: &str, path: &str, member: &Member, error: &str) {
     tracing::warn!(address = %address, remote_member_id = %id, member = %member, error, "failed to reach the peer URL");
 }
 
-/// The cluster versions that this release can join, as lowest and highest: normally from the oldest up to its own;
-/// during a downgrade only the next one above its own.
+/// The lowest and highest cluster version that this release can join. Normally that is from the oldest supported
+/// version up to its own. During a downgrade, it is only the minor version above its own.
 pub fn allowed_range(downgrade_enabled: bool) -> (Version, Version) {
     if downgrade_enabled {
         let above = Version::of(CLUSTER_VERSION_MAX.major, CLUSTER_VERSION_MAX.minor + 1);
@@ -108,7 +108,8 @@ pub fn allowed_range(downgrade_enabled: bool) -> (Version, Version) {
     (CLUSTER_VERSION_MIN, CLUSTER_VERSION_MAX)
 }
 
-/// Whether this release may join: other members reported a cluster version, at least one, and none is out of range.
+/// Whether this release may join a cluster: at least one other member has reported a cluster version, and no reported
+/// version is out of range.
 pub fn is_compatible(others: &[Answer], (lowest, highest): &(Version, Version)) -> bool {
     let mut any_reported = false;
     for Answer { member_id, member, versions } in others {
@@ -119,6 +120,7 @@ pub fn is_compatible(others: &[Answer], (lowest, highest): &(Version, Version)) 
                 "failed to parse cluster version of remote member");
             continue;
         };
+
         if cluster < *lowest {
             tracing::warn!(remote_member_id = %id, member, remote_member_cluster_version = %cluster,
                 minimum_cluster_version_supported = %lowest, "cluster version of remote member is not compatible; too low");
@@ -145,6 +147,7 @@ pub fn lowest_server_version(answers: &[Answer]) -> Option<Version> {
                 "failed to parse server version of remote member");
             return None;
         };
+
         if version > own {
             tracing::warn!(local_member_version = %own, remote_member_id = %format!("{member_id:x}"), member,
                 remote_member_version = %server, "leader found higher-versioned member");
@@ -161,7 +164,7 @@ pub fn lowest_server_version(answers: &[Answer]) -> Option<Version> {
 #[error("invalid downgrade target")]
 pub struct InvalidDowngradeTarget;
 
-/// The cluster version the leader should propose now, as `major.minor.0`; `None` to leave it as it is.
+/// The cluster version that the leader should propose now, as `major.minor.0`; `None` if the version stays as it is.
 pub fn decide(
     cluster: Option<&Version>,
     downgrade: &Downgrade,
@@ -172,6 +175,7 @@ pub fn decide(
         (Some(_), None) => return Ok(None),
         (Some(cluster), Some(lowest)) => (cluster, lowest),
     };
+
     if downgrade.enabled {
         let target: Version = downgrade.target_version.parse().map_err(|_| InvalidDowngradeTarget)?;
         if target == *cluster {
@@ -185,6 +189,7 @@ pub fn decide(
         }
         return Ok(Some(target.cluster()));
     }
+
     Ok((cluster < lowest && is_cluster_version_change(cluster, lowest)).then(|| lowest.cluster()))
 }
 
@@ -219,8 +224,11 @@ pub fn downgrade_target(text: &str) -> Result<Version, EtcdError> {
     parsed.map(|version| version.cluster()).map_err(|_| EtcdError::WrongDowngradeVersionFormat)
 }
 
-/// Checks whether a downgrade may begin. Call it after a linearizable read, so that both arguments are up to date. This
-/// is also the answer to `Downgrade(VALIDATE)`; its reply carries [`Version::major_minor_text`] of the cluster version.
+/// Checks whether a downgrade may begin. Call this after a linearizable read, so that `cluster` and `downgrade` are up
+/// to date.
+///
+/// This check also answers `Downgrade(VALIDATE)`, whose reply carries [`Version::major_minor_text`] of the cluster
+/// version.
 pub fn check_downgrade(cluster: Option<&Version>, downgrade: &Downgrade, target: &Version) -> Result<(), EtcdError> {
     let cluster = cluster.ok_or(EtcdError::ClusterVersionUnavailable)?;
     if !is_downgrade(cluster, target) {
@@ -232,8 +240,10 @@ pub fn check_downgrade(cluster: Option<&Version>, downgrade: &Downgrade, target:
     Ok(())
 }
 
-/// Checks whether there is a downgrade to cancel. Call it after a linearizable read. etcd logs this error, yet answers
-/// a `Downgrade(CANCEL)` request with success and the cluster version; so must the service.
+/// Checks whether there is a downgrade to cancel. Call this after a linearizable read.
+///
+/// etcd logs this error, yet answers the `Downgrade(CANCEL)` request with success and the cluster version. The caller
+/// must do the same.
 pub fn check_downgrade_cancel(downgrade: &Downgrade) -> Result<(), EtcdError> {
     if downgrade.enabled { Ok(()) } else { Err(EtcdError::NoInflightDowngrade) }
 }
@@ -247,7 +257,7 @@ pub fn check_downgrade_cancel(downgrade: &Downgrade) -> Result<(), EtcdError> {
 )]
 pub struct NewerCluster(Version);
 
-/// A member must not run in a cluster whose agreed version is newer than its own. Checked at a restart.
+/// Refuses a restart if the cluster's agreed version is newer than this release.
 pub fn check_cluster_version(cluster: Option<&Version>) -> Result<(), NewerCluster> {
     match cluster {
         Some(cluster) if *cluster > CLUSTER_VERSION_MAX => Err(NewerCluster(cluster.clone())),

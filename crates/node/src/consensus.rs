@@ -158,7 +158,7 @@ pub struct Consensus {
     random: Random,
     election_ticks: usize,
     applied: LogIndex,
-    /// The highest commit index that this leader has broadcast in an append of its own, without new entries.
+    /// The highest commit index that this leader has broadcast separately, instead of along with new entries.
     sent_commit_index: u64,
     /// Term and index of this follower's last acknowledgement.
     acknowledged: (u64, u64),

@@ -25,8 +25,9 @@
 //! - **Credit** (`hold`). A renewal that waits for a log entry may block other renewals behind it. The duration of such
 //!   a stall is added to every lease, up to 10 E since the lease's last renewal. A renewal resets the credit.
 //! - **Inheritance** (`remaining_times`). A new leader restarts every timer with the TTL plus E, as in etcd. After a
-//!   leadership transfer, however, the old leader sends its deadlines and credit, and the new leader takes those. They
-//!   grow only by the message's transit time, and by any time beyond E/2 until the new leader's first commit.
+//!   leadership transfer, however, the old leader sends its deadlines and credit, and the new leader shortens its
+//!   timers to them. Inherited deadlines grow only by the message's transit time, and by any time beyond E/2 until the
+//!   new leader's first commit.
 //!
 //! Under one leader, a lease therefore outlives its deadline by at most 13 E before the leader treats it as expired.
 //!

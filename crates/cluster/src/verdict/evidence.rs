@@ -1,5 +1,5 @@
-//! What is known about a member: its flags, its files, and what other members and the archive say. These are only facts;
-//! [`decide`](super::decide) draws the conclusions.
+//! What is known about a member: its flags, its files, and what other members and the archive say. These are only
+//! facts; [`decide`](super::decide) draws the conclusions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -31,7 +31,8 @@ impl Evidence {
         Self { flags, disk, answers: BTreeMap::new(), peer_port: PeerPort::default(), archived: None, running: None }
     }
 
-    /// Adds an answer. Silence does not take back a member list that the same URL gave before.
+    /// Records what answered at a peer URL. If the URL has given a member list before, a later `Silent` or `Starting`
+    /// does not replace that list.
     pub fn record(&mut self, url: String, answer: Answer) {
         let had_list = matches!(self.answers.get(&url), Some(Answer::Cluster(_)));
         if !had_list || matches!(answer, Answer::Empty | Answer::Cluster(_)) {
@@ -39,7 +40,8 @@ impl Evidence {
         }
     }
 
-    /// The peer URLs of the members whose member lists could change the verdict: unknown callers, and the only voter's learners.
+    /// The peer URLs of the members whose member lists could change the verdict: unknown members that have connected,
+    /// and the learners of a single-voter cluster.
     pub fn urls_to_ask(&self) -> impl Iterator<Item = &str> {
         let alone = match &self.disk {
             Disk::Data(data) if data.is_only_voter() && self.running.is_some() => Some(data),
@@ -55,7 +57,8 @@ impl Evidence {
         callers.chain(learners.flat_map(|learner| &learner.peer_urls).map(String::as_str))
     }
 
-    /// The callers that have the id of the only voter's cluster, but that its data know neither as members nor as removed.
+    /// If this member is the only voter: the callers with its cluster's id that its data list neither as members nor as
+    /// removed.
     pub fn unknown_members(&self) -> impl Iterator<Item = &Caller> {
         self.peer_port.strangers.iter().filter(|caller| {
             let Disk::Data(data) = &self.disk else { return false };
@@ -91,12 +94,12 @@ pub struct Flags {
     pub intent: Intent,
     /// `--force-new-cluster`.
     pub is_forced: bool,
-    /// `--abandon-timeline`: the archive's timelines up to this number do not keep a new cluster from starting.
+    /// `--abandon-timeline`: timelines in the archive up to this number do not prevent a new cluster from starting.
     pub abandoned_timeline: u32,
 }
 
 impl Flags {
-    /// Whether a member list has this member at one of the configured URLs.
+    /// Whether `member`, from a cluster's member list, has one of the peer URLs that these flags configure.
     pub(super) fn has_url_of(&self, member: &Member) -> bool {
         member.peer_urls.iter().any(|url| self.peer_urls.contains(url))
     }
@@ -145,14 +148,15 @@ impl Founding {
 #[derive(Clone, Debug)]
 pub enum Disk {
     Empty,
-    /// The files are damaged or do not belong together, or an earlier run has left a note. The text says what to do.
+    /// The files are damaged or do not belong together, or an earlier run has left a note that forbids a start. The
+    /// text tells the operator what to do.
     Unusable(String),
     /// There is a log, which was not read.
     Unread,
     Data(Data),
 }
 
-/// A sound log and database.
+/// The identity and membership read from an intact log and database.
 #[derive(Clone, Debug, Default)]
 pub struct Data {
     pub cluster_id: u64,
@@ -164,7 +168,7 @@ pub struct Data {
 }
 
 impl Data {
-    /// `None` in a joining member, until its log has reached its own addition.
+    /// This member's entry in the membership. `None` in a joining member until its log has reached its own addition.
     pub(super) fn own(&self) -> Option<&Member> {
         self.members.get(&self.member_id)
     }
@@ -177,7 +181,8 @@ impl Data {
         self.own().is_some_and(|own| !own.is_learner) && self.other_voters().next().is_none()
     }
 
-    /// Whether these data have the change of the membership that made `member` what it is.
+    /// Whether these data include the membership change that gave `member` its current role: its addition or its
+    /// promotion. Also true if the data have removed the member since.
     pub(super) fn knows(&self, member: &Member) -> bool {
         let own_entry = self.members.get(&member.id);
         self.removed.contains(&member.id) || own_entry.is_some_and(|entry| member.is_learner || !entry.is_learner)
@@ -198,24 +203,24 @@ pub enum Answer {
 /// Who has connected to this member's peer port.
 #[derive(Clone, Debug, Default)]
 pub struct PeerPort {
-    /// How long calls have been recorded.
+    /// For how long incoming connections have been recorded.
     pub listened: Duration,
-    /// A member with this cluster's id has called.
+    /// A member with this cluster's id has connected.
     pub is_reached: bool,
-    /// Callers that this member does not know, of any cluster.
+    /// The members, of any cluster, that have connected and that this member does not know.
     pub strangers: Vec<Caller>,
 }
 
-/// A member that expects one of its peers at this member's peer port.
+/// A member that has connected to this member's peer port, because it expects one of its peers there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     pub cluster_id: u64,
     pub member_id: MemberId,
-    /// The peer URLs that it announces, separated by commas; may be empty.
+    /// The peer URLs that the caller announces, separated by commas; may be empty.
     pub peer_urls: String,
 }
 
-/// The end of a timeline in the archive that holds keys.
+/// The number and last revision of a timeline in the backup archive that holds keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Archived {
     pub timeline: u32,
@@ -226,14 +231,15 @@ pub struct Archived {
 #[derive(Clone, Debug, Default)]
 pub struct Running {
     pub has_leader: bool,
-    /// It has served clients since it was started.
+    /// The member has served clients since it was started.
     pub has_served: bool,
     pub history: Option<HistoryName>,
     /// This is the first run on these data: the member has founded its cluster, or was just restored.
     pub is_first_run: bool,
     /// See [`PeerMembers::first_election`].
     pub first_election: Option<u64>,
-    /// The member has applied all that was committed when the callers called, so none of them was added just now.
+    /// The member has applied everything that was committed when the callers connected, so an unknown caller cannot be
+    /// a member that was added just now.
     pub knows_all_members: bool,
     /// The other members at whose addresses another cluster answers, with the id of that cluster.
     pub taken_addresses: BTreeMap<MemberId, u64>,

@@ -8,7 +8,7 @@ use kvorum_store::Member;
 use super::{Archived, Data, Disk, Evidence, Intent, Loss, Objection, Pending, Verdict};
 
 impl Verdict {
-    /// `evidence` is what the verdict was drawn from.
+    /// Explains the verdict to the operator. `evidence` is what the verdict was decided from.
     pub fn explain(&self, evidence: &Evidence) -> String {
         let no_data = Data::default();
         let data = if let Disk::Data(data) = &evidence.disk { data } else { &no_data };
@@ -32,7 +32,7 @@ impl Verdict {
 /// The member that a verdict is about.
 struct Subject<'a> {
     evidence: &'a Evidence,
-    /// Empty if the disk has no data.
+    /// The member's identity and membership; empty if its disk has no data.
     data: &'a Data,
     data_dir: String,
 }
@@ -189,7 +189,8 @@ impl Subject<'_> {
         }
     }
 
-    /// The two ways out for a member that ran as a cluster of its own. `id` is what its real cluster knows it by.
+    /// The operator's two options for a member that ran as a cluster of its own: rejoin its real cluster, or force a
+    /// new one. `id` is the member's id in the real cluster.
     fn rejoin_or_force(&self, id: MemberId) -> String {
         format!(
             "If {} was emptied or replaced by an old copy, move it away and keep it, because writes that clients sent here are \
