@@ -1,7 +1,7 @@
 //! The multi-version key space (MVCC): which key had which value at which revision.
 //!
-//! The index (key → revisions) is in memory. Current values are kept there too, as far as the memory budget allows; all
-//! others are read from the overlay of uncommitted changes or from the backend.
+//! The index (key → revisions) is in memory. It also holds current values, as far as the memory budget allows. All
+//! other values are read from the overlay of uncommitted changes, or from the backend.
 
 pub(crate) mod compaction;
 pub(crate) mod compare;

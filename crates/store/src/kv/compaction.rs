@@ -1,10 +1,15 @@
 //! Compaction: removes history in small steps, concurrently with everything else.
 //!
-//! It first hashes the stored revisions, because etcd answers `HashKV` at a compacted revision with that hash; a large
-//! store needs to do so only now and then ([`is_hash_due`]). Then it
-//! walks the changed parts of the index in key order and drops the revisions that become unreachable. Finally it removes their records from
-//! the backend in revision order: they are stored in that order, and removing them in key order would dirty a page for
-//! almost every record. A compaction that a restart interrupts starts over; removing a record twice does no harm.
+//! A compaction has three phases:
+//!
+//! 1. Hash the stored revisions, because etcd answers `HashKV` at a compact revision with that hash. A large store does
+//!    this only for some compactions ([`is_hash_due`]).
+//! 2. Wait for readers that have pinned an older revision. Then walk the changed parts of the index in key order, and
+//!    drop the revisions that have become unreachable.
+//! 3. Remove the dropped revisions from the backend, in revision order. The records are stored in that order, so
+//!    removing them in key order would dirty a page for almost every record.
+//!
+//! A compaction that a restart interrupts starts over; removing a record twice does no harm.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -30,7 +35,7 @@ pub(crate) struct Compactions {
     /// The backend's `scheduledCompactRev` and `finishedCompactRev`.
     scheduled: Option<i64>,
     pub(crate) finished: Option<i64>,
-    /// Incremented when a received state replaces this one; hash jobs from before are then ignored.
+    /// Incremented when a snapshot from another member replaces the state. Hash jobs of an earlier epoch are ignored.
     epoch: u64,
 }
 
@@ -42,14 +47,17 @@ struct Compaction {
     wait: Wait,
 }
 
+/// The phases of a compaction, in order: hash the stored revisions, drop unreachable revisions from the index, and
+/// remove the dropped revisions from the backend.
 enum Phase {
-    /// The job is `None` while another thread has it.
+    /// Hashing the stored revisions. `job` is `None` while the caller of `take_hash_job` runs it.
     Hash {
         job: Option<HashJob>,
     },
     Drop {
         next_key: Box<[u8]>,
-        /// The most that the index has had: those behind the search shrink with their deleted keys.
+        /// The highest number of chunks that the index has had in this phase, for the progress estimate. The current
+        /// number is misleading, because the compaction itself removes chunks.
         chunks: usize,
         dropped: Dropped,
         hash: Option<u32>,
@@ -60,30 +68,31 @@ enum Phase {
     },
 }
 
-/// What a step did, which tells how soon the next one should run.
+/// What one step of a compaction did. The caller uses this to decide how soon to run the next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompactionStep {
-    /// It read or dropped revisions, and left no work for the backend.
+    /// The step hashed revisions or dropped them from the index. It queued no work for the backend.
     Quick,
-    /// It left removals for the backend.
+    /// The step queued removals of records for the next backend commit.
     Removed,
-    /// It waits for readers that need revisions it would drop, or for its hash. See [`crate::Writer::note_wait`].
+    /// The compaction waits for readers that have pinned revisions it would drop, or for its hash job. Report the time
+    /// waited with [`crate::Writer::note_wait`].
     Blocked,
-    /// It stopped waiting for readers, which fail as compacted from now on.
+    /// The compaction has stopped waiting for readers. Their reads will fail as compacted.
     CutOff,
     /// No compaction is left.
     Finished,
 }
 
-/// The hash of a compaction, computed without holding the writer: entries applied in the meantime do not change what it
-/// reads.
+/// Computes the hash with which a compaction begins. The job needs no access to the writer, because entries that are
+/// applied meanwhile do not change the revisions that it reads.
 pub struct HashJob {
     shared: Arc<SharedStore>,
     epoch: u64,
     previous: i64,
     target: i64,
     next: Revision,
-    /// Records so far, and about how many there are.
+    /// The number of records hashed so far; `expected` is an estimate of the total.
     hashed: u64,
     expected: u64,
     hasher: Option<KeyHasher>,
@@ -98,12 +107,12 @@ impl HashJob {
         Self { shared: shared.clone(), epoch, previous, target, next, hashed: 0, expected, hasher: None, done: false }
     }
 
-    /// How many records it has hashed, and an estimate of how many there are.
+    /// The number of records hashed so far, and an estimate of the total.
     pub fn progress(&self) -> (u64, u64) {
         (self.hashed, self.expected)
     }
 
-    /// Hashes about `limit` revisions. True while more are left.
+    /// Hashes about `limit` revisions. Returns true if more are left.
     ///
     /// # Errors
     /// If the backend cannot be read: the member must stop.
@@ -129,11 +138,11 @@ impl HashJob {
     }
 }
 
-/// Revisions that left the index but are still stored, each with whether it is a tombstone. Takes less memory than they
-/// took in the index.
+/// The revisions that a compaction has dropped from the index, but not yet removed from the backend, each with whether
+/// it is a tombstone. They take less memory here than they did in the index.
 ///
-/// Each step adds a sorted run, and the runs are merged as revisions are taken, so that no step does more than its
-/// share.
+/// The revisions are found in key order and needed in revision order. One large sort would block the writer, so each
+/// step adds a sorted run, and `take` merges the runs one revision at a time.
 #[derive(Default)]
 struct Dropped {
     runs: BinaryHeap<Reverse<Run>>,
@@ -141,11 +150,12 @@ struct Dropped {
     taken: u64,
 }
 
-/// Ordered by its next revision; no two runs have the same.
+/// The sorted revisions that one compaction step has dropped. Runs are ordered by `next`, their lowest revision, which
+/// differs for any two runs.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Run {
     next: (Revision, bool),
-    /// In descending order.
+    /// The revisions after `next`, in descending order, so that `pop` yields the lowest.
     rest: Vec<(Revision, bool)>,
 }
 
@@ -189,11 +199,13 @@ impl Compactions {
         self.epoch
     }
 
-    /// `previous` is the compact revision before this one, and `keys` exist now.
+    /// Queues a compaction to revision `target`. `previous` is the compact revision before it, and `keys` is the
+    /// current number of keys.
     pub(crate) fn schedule(&mut self, target: i64, previous: i64, keys: u64, shared: &Arc<SharedStore>) {
         let phase = match self.scheduled == self.finished {
             true => Phase::Hash { job: Some(HashJob::new(shared, self.epoch, previous, target, keys)) },
-            // The hash would not cover all revisions since the last compaction, so etcd does not keep it.
+            // The previous compaction is unfinished. etcd keeps no hash in that case, because the hash would not cover
+            // all revisions since the last finished compaction.
             false => Phase::drop(None),
         };
         let is_hash_due = is_hash_due(previous, target, keys);
@@ -201,7 +213,8 @@ impl Compactions {
         self.scheduled = Some(target);
     }
 
-    /// Lets the next compaction begin without its hash, unless that is due or another thread has its job.
+    /// Lets the next compaction skip its hash phase, unless the hash is due (`is_hash_due`) or its job was already
+    /// taken.
     pub(crate) fn skip_hash_unless_due(&mut self) {
         if let Some(Compaction { is_hash_due: false, phase: phase @ Phase::Hash { job: Some(_) }, .. }) =
             self.queue.front_mut()
@@ -210,7 +223,8 @@ impl Compactions {
         }
     }
 
-    /// The work of the running compaction so far, and in all: each revision is first found, and then removed.
+    /// The work that the running compaction has done, and an estimate of the total. Each revision counts twice: when it
+    /// is dropped from the index, and when it is removed from the backend.
     pub(crate) fn progress(&self, shared: &SharedStore) -> (u64, u64) {
         let Some(Compaction { phase, .. }) = self.queue.front() else { return (0, 0) };
         match phase {
@@ -224,7 +238,7 @@ impl Compactions {
         }
     }
 
-    /// The hash job with which the next compaction starts. The steps of the compaction block until
+    /// Takes the hash job with which the next compaction starts. `step` then returns `Blocked` until
     /// [`Self::finish_hash`].
     pub(crate) fn take_hash_job(&mut self) -> Option<HashJob> {
         match &mut self.queue.front_mut()?.phase {
@@ -233,8 +247,8 @@ impl Compactions {
         }
     }
 
-    /// Takes back a job from [`Self::take_hash_job`], which must be complete. A job from before a received state is
-    /// ignored.
+    /// Takes back a completed job from [`Self::take_hash_job`]. Ignores the job if a snapshot has replaced the state
+    /// meanwhile.
     pub(crate) fn finish_hash(&mut self, job: &HashJob) {
         if job.epoch != self.epoch {
             return;
@@ -244,7 +258,8 @@ impl Compactions {
         compaction.phase = Phase::drop(Some(job.hash()));
     }
 
-    /// Counts the time for all queued compactions, so that their waits do not add up.
+    /// Adds `time` to the wait of every queued compaction, not only the first. Otherwise each of them would wait its
+    /// full timeout for the same stalled reader.
     pub(crate) fn note_wait(
         &mut self,
         time: Duration,
@@ -282,6 +297,9 @@ impl Compactions {
             }
             Phase::Drop { next_key, chunks, dropped, hash } => {
                 let mut index = shared.index.write();
+
+                // Before the first revision is dropped, wait for the readers that have pinned a revision below the
+                // target.
                 let purged = shared.purged_revision();
                 if purged < target {
                     let patience = shared.pins.lock().patience(purged..target);
@@ -293,12 +311,14 @@ impl Compactions {
                         return Ok((CutOff, None));
                     }
                 }
+
                 *chunks = index.chunks().max(*chunks);
                 let mut run = Vec::new();
                 let resume = index.compact(next_key, limit, target, &mut |stamp| {
                     run.push((stamp.revision, stamp.is_tombstone()));
                 });
                 drop(index);
+
                 dropped.add(run);
                 match resume {
                     Some(key) => *next_key = key,
@@ -316,6 +336,7 @@ impl Compactions {
                 if !dropped.is_empty() {
                     return Ok((Removed, None));
                 }
+
                 if let Some(hash) = *hash {
                     let compact_revision = compaction.previous;
                     shared.hashes.write().add(FinishedHash { revision: target, compact_revision, hash });
@@ -329,16 +350,19 @@ impl Compactions {
     }
 }
 
-/// A hash reads all keys, so a large store makes one for about as many revisions as it has keys: when a compaction passes a
-/// multiple of the next power of two. A store that gains keys faster than revisions makes one whenever its revision has doubled.
-/// All members choose the same compactions, and so can compare their hashes.
+/// Whether all members hash the compaction from `previous` to `target`, given the current number of keys.
+///
+/// A hash reads all keys, so a large store computes only about one per `keys` revisions: when the compaction crosses a
+/// multiple of `keys`, rounded up to a power of two. A store that has gained keys faster than revisions hashes whenever
+/// its revision has doubled. The rule depends only on replicated state, so the members can compare their hashes.
 fn is_hash_due(previous: i64, target: i64, keys: u64) -> bool {
     let length = keys.min(target.unsigned_abs() / 2 + 1).next_power_of_two();
     let period = |revision: i64| revision.max(0).unsigned_abs() / length;
     keys <= ALWAYS_HASHED_KEYS_MAX || period(previous) != period(target)
 }
 
-/// In a compaction, etcd's "keep" set also contains tombstones exactly at its revision.
+/// Creates the hasher for a compaction to `target`. Unlike for `HashKV`, etcd's set of kept revisions here also
+/// contains the tombstones exactly at `target`, which affects whether the set is empty.
 fn begin_hash(shared: &SharedStore, previous: i64, target: i64) -> KeyHasher {
     let kept = |entry: &super::index::KeyEntry| {
         entry.stamp_at(target).is_some_and(|stamp| !stamp.is_tombstone() || stamp.revision.main == target)

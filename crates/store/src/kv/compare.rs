@@ -1,5 +1,5 @@
-//! Evaluates the compares of transactions, both read-only ones and those that write: a bounded number of keys at a
-//! time, with no lock held in between.
+//! Evaluates the compares of transactions, both read-only and writing. A compare over a range of keys runs in bounded
+//! steps, with no lock held in between.
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::Compare;
@@ -12,7 +12,7 @@ use crate::keyspace::key_value::KeyValueParts;
 use crate::revision::Revision;
 use crate::shared::{SharedStore, missing};
 
-/// Bytes of values compared while the index lock is held once; exceeded by at most one value.
+/// How many bytes of values are compared before the index lock is released; exceeded by at most one value.
 const STEP_BYTES: usize = 64 * 1024;
 
 /// The progress of a compare.
@@ -25,10 +25,10 @@ pub(crate) enum Compared {
     NeedsBackend,
 }
 
-/// A compare in progress. It holds if it holds for every existing key of its interval.
+/// A compare that is being evaluated. A compare over a range holds if it holds for every existing key in the range.
 #[derive(Debug, Default)]
 pub(crate) struct CompareWalk {
-    /// `None` at the beginning.
+    /// The key at which the next step begins; `None` before the first step.
     next_key: Option<Vec<u8>>,
     any: bool,
     /// Number of keys visited so far.
@@ -48,6 +48,7 @@ impl CompareWalk {
         let mut any = self.any;
         let mut resume = None;
         let mut absent: Vec<Revision> = Vec::new();
+
         {
             let index = shared.index.read();
             let mut interval = Interval::new(&compare.key, &compare.range_end);
@@ -60,6 +61,7 @@ impl CompareWalk {
                     break;
                 }
                 seen += 1;
+
                 let Some(stamp) = entry.live_at(at) else { continue };
                 any = true;
                 let holds = match (by_value, entry.value_at(&stamp)) {
@@ -79,11 +81,15 @@ impl CompareWalk {
             }
             self.visited += seen;
         }
+
+        // Values that are not in the index are compared after the index lock is released, because that may read the
+        // backend.
         match holds_for_absent(shared, compare, &absent, use_backend)? {
             Some(true) => {}
             Some(false) => return Ok(Compared::Decided(false)),
             None => return Ok(Compared::NeedsBackend),
         }
+
         self.any = any;
         if resume.is_some() {
             self.next_key = resume;
@@ -93,7 +99,8 @@ impl CompareWalk {
     }
 }
 
-/// Compares values that the index does not hold. `None` if that needs the backend and `use_backend` is false.
+/// Whether the compare holds for the revisions in `absent`, whose values the index does not keep in memory. Returns
+/// `None` if a value must be read from the backend and `use_backend` is false.
 fn holds_for_absent(
     shared: &SharedStore,
     compare: &Compare,
@@ -111,6 +118,7 @@ fn holds_for_absent(
     if stored.is_empty() || !use_backend {
         return Ok(stored.is_empty().then_some(true));
     }
+
     let mut holds = true;
     shared.backend.read(&mut |transaction| {
         for revision in &stored {
@@ -127,12 +135,12 @@ fn holds_for_absent(
     Ok(Some(holds))
 }
 
-/// Whether the compare needs the stored value; for all others the index is enough.
+/// Whether the compare needs the stored `KeyValue`. For versions and revisions, the index is enough.
 fn compares_value(compare: &Compare) -> bool {
     compare.target == CompareTarget::Value as i32 || compare.target == CompareTarget::Lease as i32
 }
 
-/// A compare of version, create or mod revision. An unknown target compares equal, as in etcd.
+/// Evaluates a compare of version, create revision or mod revision. As in etcd, an unknown target compares equal.
 fn holds_for_stamp(compare: &Compare, stamp: &Stamp) -> bool {
     let parts = KeyValueParts {
         create_revision: stamp.create_revision,
@@ -147,7 +155,8 @@ fn holds_for_value(compare: &Compare, value: &[u8]) -> bool {
     holds(compare, &KeyValueParts::parse(value).unwrap_or_default())
 }
 
-/// A missing key has version, revisions and lease 0; its value equals nothing and is not unequal to anything either.
+/// Evaluates a compare for a key that does not exist. Its version, revisions and lease count as 0, and every compare of
+/// its value fails, even "not equal".
 fn holds_for_missing(compare: &Compare) -> bool {
     compare.target != CompareTarget::Value as i32 && holds(compare, &KeyValueParts::default())
 }
@@ -180,6 +189,7 @@ fn holds(compare: &Compare, kv: &KeyValueParts<'_>) -> bool {
         }),
         Err(_) => std::cmp::Ordering::Equal,
     };
+
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => order.is_eq(),
         Ok(CompareResult::NotEqual) => order.is_ne(),

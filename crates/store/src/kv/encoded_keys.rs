@@ -1,11 +1,11 @@
-//! The keys of a range reply in wire format, or only their total length.
+//! Collects the keys of a range reply in wire format, or only adds up their length.
 
 use crate::keyspace::key_value::{KeyValueParts, frame_len, put_frame, put_varint};
 
-/// Up to this size, the buffer of a reply grows in the usual way.
+/// Up to this size, the buffer of a reply grows by doubling, like any `Vec`.
 const SMALL_REPLY_BYTES: usize = 4 * 1024;
 
-/// Capacity that a larger reply gets at once.
+/// The capacity that the buffer jumps to when it grows beyond `SMALL_REPLY_BYTES`.
 const LARGE_REPLY_BYTES: usize = 64 * 1024;
 
 /// Maximum length of the tag and length before a value.
@@ -16,7 +16,8 @@ pub(super) struct EncodedKeys {
     field: u8,
     bytes: Vec<u8>,
     taken_bytes: usize,
-    /// The total length of the keys so far, once only that is needed.
+    /// The total length of the keys so far. `Some` after `switch_to_counting`, when keys are only measured and not
+    /// copied.
     counted_bytes: Option<usize>,
 }
 
@@ -47,8 +48,8 @@ impl EncodedKeys {
         parts.encode(&mut self.bytes);
     }
 
-    /// A reply that is larger than most will probably grow further. It gets space for a whole step at once, instead of
-    /// being copied into twice the space again and again.
+    /// Makes room for a value. A reply that has outgrown `SMALL_REPLY_BYTES` will probably grow further, so it gets
+    /// `LARGE_REPLY_BYTES` at once, instead of being reallocated and copied several times.
     #[inline]
     fn reserve(&mut self, value_bytes: usize) {
         let length = self.bytes.len();
@@ -76,7 +77,7 @@ impl EncodedKeys {
         std::mem::replace(&mut self.bytes, next)
     }
 
-    /// Discards encoded bytes that were not taken, and from here on copies nothing.
+    /// Discards the encoded bytes that were not taken. Keys that are added afterwards are only measured, not copied.
     pub(super) fn switch_to_counting(&mut self) {
         if self.counted_bytes.is_none() {
             self.taken_bytes += self.bytes.len();

@@ -1,24 +1,25 @@
-//! Lists keys as a tree, without visiting the content of folders.
+//! Lists keys like a directory: the keys and "folders" directly below a prefix. The keys inside a folder are skipped.
 
 use kvorum_api::ranges::prefix_end;
 
 use super::index::{Index, Interval};
 use super::range::STEP_KEYS;
 
-/// Entries of the index, of deleted keys too, that one call may visit while it holds the index.
+/// How many index entries, including those of deleted keys, one call may visit. The call holds the index lock
+/// throughout.
 const VISITS_MAX: usize = 10 * STEP_KEYS;
 
-/// Bytes of keys after which a call visits no further ones.
+/// One call stops once the keys that it has visited add up to this many bytes.
 const KEY_BYTES_MAX: usize = 256 * 1024;
 
-/// What to list.
+/// Selects the folder to list, and the page of its items.
 #[derive(Clone, Copy, Debug)]
 pub struct FolderQuery<'a> {
-    /// What all entries begin with.
+    /// The prefix of all listed keys and folders.
     pub prefix: &'a [u8],
-    /// Ends the name of a folder.
+    /// The bytes that end the name of a folder, such as `/`.
     pub separator: &'a [u8],
-    /// Entries before this key are left out.
+    /// The listing begins at this key. Pass `Folder::next` to get the next page.
     pub start: &'a [u8],
     pub limit: usize,
 }
@@ -34,7 +35,7 @@ pub struct Folder {
 #[derive(Debug, PartialEq, Eq)]
 pub enum FolderItem {
     Key(Vec<u8>),
-    /// What all its keys begin with.
+    /// A folder, given as the common prefix of its keys, including the final separator.
     Folder(Vec<u8>),
 }
 
@@ -44,7 +45,8 @@ pub(crate) fn list_folder(index: &Index, query: FolderQuery<'_>, revision: i64) 
     let mut from = query.start.max(query.prefix).to_vec();
     let mut visits = 0;
     let mut key_bytes = 0;
-    // Each round begins behind a folder.
+
+    // When a folder is found, the scan restarts behind the folder's last key, so that its content is never visited.
     loop {
         let mut skipped = None;
         for entry in index.range(&Interval::new(&from, &end)) {
@@ -53,6 +55,7 @@ pub(crate) fn list_folder(index: &Index, query: FolderQuery<'_>, revision: i64) 
                 found.next = Some(entry.key().to_vec());
                 return found;
             }
+
             visits += 1;
             key_bytes += entry.key().len();
             if entry.live_at(revision).is_none() {
@@ -68,6 +71,7 @@ pub(crate) fn list_folder(index: &Index, query: FolderQuery<'_>, revision: i64) 
                 }
             }
         }
+
         match skipped {
             Some(next) if next != [0] => from = next,
             _ => return found,
@@ -75,7 +79,7 @@ pub(crate) fn list_folder(index: &Index, query: FolderQuery<'_>, revision: i64) 
     }
 }
 
-/// The part of a key up to the first separator behind the prefix.
+/// The part of `key` up to and including the first separator after the prefix; `None` if there is no such separator.
 fn folder_of<'a>(key: &'a [u8], prefix_length: usize, separator: &[u8]) -> Option<&'a [u8]> {
     let position = key[prefix_length..].windows(separator.len()).position(|part| part == separator)?;
     Some(&key[..prefix_length + position + separator.len()])

@@ -27,13 +27,13 @@ pub struct HashKv {
     pub hash_revision: i64,
     /// The store's revision, for the header.
     pub revision: i64,
-    /// False if the hashes of two healthy members may differ: unless some key exists at the revision, etcd also hashes
-    /// what a compaction has not removed yet.
+    /// False if two healthy members may return different hashes. That happens if no key exists at the hashed revision:
+    /// etcd then also hashes compacted records that it has not removed yet.
     pub is_comparable: bool,
 }
 
-/// Hashes computed by compactions. `HashKV` at the revision of a compaction answers with its hash, which covers the
-/// data from before the removal.
+/// The hashes that the latest compactions have computed. `HashKV` at the revision of such a compaction returns the
+/// saved hash, which covers the data as it was before the compaction.
 #[derive(Debug, Default)]
 pub(crate) struct FinishedHashes {
     by_revision: Vec<FinishedHash>,
@@ -70,9 +70,9 @@ impl FinishedHashes {
 
 /// The running hash of the key bucket up to a revision.
 ///
-/// Of the revisions at or before the compact revision, only those that are current at `keep_at` count (etcd's "keep"
-/// set). If nothing is current there, etcd skips this rule and hashes whatever the compaction has left so far; here
-/// that is what it will leave in the end.
+/// A revision up to the compact revision is hashed only if it is its key's current put at `keep_at` (etcd's "keep"
+/// set). If that set is empty, etcd hashes all records that its compaction has not removed yet, which depends on
+/// timing. This hasher then hashes what the compaction leaves in the end.
 pub(crate) struct KeyHasher {
     crc: u32,
     compact_revision: i64,
@@ -80,15 +80,16 @@ pub(crate) struct KeyHasher {
 }
 
 impl KeyHasher {
-    /// `anything_kept`: whether etcd's "keep" set for `revision` is not empty.
+    /// Starts a hash up to `revision`. `anything_kept` says whether etcd's "keep" set at `revision` is non-empty.
     pub(crate) fn new(compact_revision: i64, revision: i64, anything_kept: bool) -> Self {
         let keep_at = if anything_kept { revision } else { compact_revision };
         Self { crc: crc32c::crc32c(Bucket::Key.name().as_bytes()), compact_revision, keep_at }
     }
 
     pub(crate) fn add(&mut self, shared: &SharedStore, revision: Revision, tombstone: bool, value: &[u8]) {
-        // A revision without content (see `restore_revision` in `open/revisions.rs`) has an empty key in etcd, and no compaction
-        // removes it. A record that the disk damaged belongs to no key; it is hashed, so that the damage is detected.
+        // Skip compacted revisions. Records without a readable key are always hashed: the empty record that
+        // `snapshot restore --bump-revision` writes, because etcd never compacts it, and a damaged record, so that the
+        // hash reveals the damage.
         if revision.main <= self.compact_revision
             && let Some(key) = checked_key_of(value)
         {
@@ -98,6 +99,7 @@ impl KeyHasher {
                 return;
             }
         }
+
         let key = revision.to_tombstone_key();
         let key = if tombstone { &key[..] } else { &key[..key.len() - 1] };
         self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, key), value);
@@ -150,6 +152,7 @@ pub(crate) fn hash_kv(
             is_comparable: true,
         });
     }
+
     let (pin, current, compact_revision) = {
         let _index = shared.index.read();
         let compact_revision = shared.compact_revision();
@@ -161,7 +164,8 @@ pub(crate) fn hash_kv(
     if revision > current {
         return Err(ReadError::FutureRevision);
     }
-    // In etcd a negative revision hashes nothing, since every revision is above it.
+
+    // As in etcd, 0 means the current revision, and a negative revision hashes no record.
     let upto = if revision == 0 { current } else { revision };
     let anything_kept = compact_revision > 0 && any_key(shared, |entry| entry.live_at(upto).is_some());
     let mut hasher = KeyHasher::new(compact_revision, upto, anything_kept);
@@ -175,6 +179,7 @@ pub(crate) fn hash_kv(
         pin.check()?;
         pin.note_progress();
     }
+
     Ok(HashKv {
         hash: hasher.hash(),
         compact_revision,
@@ -198,13 +203,15 @@ pub(crate) fn hash_all(shared: &Arc<SharedStore>, is_wanted: &dyn Fn() -> bool) 
     Ok(crc)
 }
 
-/// Hashes all revisions that no compaction has dropped, whether or not their removal is committed.
+/// Continues `crc` over all revisions that no compaction has dropped from the index. So the result does not depend on
+/// whether the removal of dropped revisions is committed yet.
 fn hash_key_bucket(shared: &Arc<SharedStore>, mut crc: u32, is_wanted: &dyn Fn() -> bool) -> Result<u32, ReadError> {
     let (pin, compact_revision, current) = {
         let _index = shared.index.read();
         let compact_revision = shared.compact_revision();
         (Pin::hold(shared, compact_revision), compact_revision, shared.revision())
     };
+
     let mut position = Some(Revision::default());
     while let Some(from) = position {
         check_wanted(is_wanted)?;
@@ -236,6 +243,7 @@ fn hash_small_bucket(shared: &SharedStore, bucket: Bucket, mut crc: u32) -> Resu
             ControlFlow::Continue(())
         })
     })?;
+
     let differs_between_members = |key: &[u8]| {
         bucket == Bucket::Meta && [meta::CONSISTENT_INDEX, meta::TERM, meta::STORAGE_VERSION].contains(&key)
     };

@@ -14,14 +14,14 @@ use crate::shared::{Pin, SharedStore};
 /// Records read in one backend transaction.
 const STEP_RECORDS: usize = 1000;
 
-/// A history ends with the revision that brings it to this size.
+/// One call of `history` returns no further revision once its events have reached this size.
 const HISTORY_BYTES_MAX: usize = 4 << 20;
 
 /// Past events: complete revisions in order.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     pub batches: Vec<EventBatch>,
-    /// The first revision not covered: current + 1 when caught up.
+    /// The first revision that `batches` does not cover; the current revision plus one if everything was read.
     pub next: i64,
 }
 
@@ -33,6 +33,7 @@ pub(crate) fn history(
 ) -> Result<History, HistoryError> {
     let current = shared.revision();
     check_not_compacted(shared, pin, from)?;
+
     let mut history = History { batches: Vec::new(), next: from.max(1) };
     let mut bytes = 0;
     let mut full = false;
@@ -40,15 +41,17 @@ pub(crate) fn history(
     while let Some(start) = position {
         position = visit_records(shared, start, current, STEP_RECORDS, &mut |revision, tombstone, stored| {
             if stored.bytes().is_empty() && !tombstone {
-                // A revision without content is no event; see `restore_revision` in `open.rs`.
+                // The empty record that `snapshot restore --bump-revision` writes is not an event.
                 return ControlFlow::Continue(());
             }
+
             let is_new_revision = history.batches.last().is_none_or(|batch| batch.revision != revision.main);
             if is_new_revision && (history.batches.len() >= limit_revisions || bytes >= HISTORY_BYTES_MAX) {
                 full = true;
                 history.next = revision.main;
                 return ControlFlow::Break(());
             }
+
             bytes += stored.bytes().len();
             let event = event(revision, tombstone, &stored);
             match history.batches.last_mut() {
@@ -61,8 +64,9 @@ pub(crate) fn history(
     if !full {
         history.next = current + 1;
     }
+
     find_previous(shared, &mut history);
-    // A compaction in the meantime may have removed revisions that belong in this history.
+    // Check again: a compaction that ran during the read may have removed some of the requested revisions.
     check_not_compacted(shared, pin, from)?;
     Ok(history)
 }
@@ -93,9 +97,9 @@ fn delete_event_kv(stored: &[u8], revision: Revision) -> KvBytes {
     Arc::from(out)
 }
 
-/// Looks up in the index what each event's key was at the revision before.
+/// Sets `previous` of each event to the revision that stores the key's preceding value, if the index has that revision.
 fn find_previous(shared: &SharedStore, history: &mut History) {
-    // One revision may have millions of events, and the writer waits for the lock.
+    // Release the index lock after each chunk: one revision may have millions of events, and the writer needs the lock.
     for events in history.batches.iter_mut().flat_map(|batch| batch.events.chunks_mut(STEP_KEYS)) {
         let index = shared.index.read();
         for event in events.iter_mut().filter(|event| !event.created) {

@@ -11,10 +11,10 @@ use super::key_table::{Counted, Entries, KeyTable, Verdict};
 use crate::keyspace::key_value::put_frame;
 use crate::revision::{KvBytes, Revision};
 
-/// Chunks and entries that a count reads while the index lock is held once.
+/// How many spans, chunks and index entries a count reads before it releases the index lock.
 const COUNT_STEP_EFFORT: usize = 1_000;
 
-/// The state of a key that a write replaced.
+/// The state of a key just before a put or deletion replaced it.
 pub(crate) struct Overwritten {
     pub(crate) stamp: Stamp,
     pub(crate) value: Option<KvBytes>,
@@ -25,22 +25,22 @@ pub(crate) struct Overwritten {
 #[derive(Default)]
 pub(crate) struct DeletedKeys {
     pub(crate) count: usize,
-    /// Their tombstones, one after another.
+    /// The encoded tombstones of the deleted keys, concatenated.
     pub(crate) records: Vec<u8>,
-    /// Where the last of them starts.
+    /// The offset of the last tombstone in `records`.
     pub(crate) last_record: usize,
-    /// The lease of each key, up to the last key that had one.
+    /// The lease of each deleted key, or 0, in key order. The list ends with the last key that had a lease.
     pub(crate) leases: Vec<i64>,
-    /// Keys that the same entry has put, with their leases. `leases` has 0 for them.
+    /// Deleted keys that the same log entry had put with a lease, each with that lease. `leases` has 0 for these keys.
     pub(crate) just_attached: Vec<(Box<[u8]>, i64)>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Index {
     keys: KeyTable,
-    /// Keys that exist, including the changes of the entry that is being applied.
+    /// The number of existing keys, including the changes of the log entry that is being applied.
     live_keys_so_far: u64,
-    /// Keys that exist at the last complete revision.
+    /// The number of existing keys at the last complete revision, which readers see.
     live_keys: u64,
     value_bytes: u64,
     value_bytes_max: u64,
@@ -55,7 +55,7 @@ impl Index {
         self.live_keys
     }
 
-    /// Marks the entry that was being applied as complete.
+    /// Publishes the number of keys once a log entry has made all its changes.
     pub(crate) fn complete(&mut self) {
         self.live_keys = self.live_keys_so_far;
     }
@@ -80,7 +80,7 @@ impl Index {
         }
     }
 
-    /// One step of counting the keys of an interval that existed just before a revision.
+    /// Runs one bounded step of counting the keys of `interval` that existed just before revision `before`.
     pub(crate) fn count(&self, interval: &Interval<'_>, before: Revision) -> Counted<'_> {
         match interval.end {
             IntervalEnd::Before(end) if end <= interval.from => Counted::default(),
@@ -88,18 +88,18 @@ impl Index {
         }
     }
 
-    /// A measure of the time that a walk through the index takes.
+    /// The number of chunks in the index, as a measure of how long a walk through all keys takes.
     pub(crate) fn chunks(&self) -> usize {
         self.keys.chunks()
     }
 
-    /// About how many of them come after `key`.
+    /// The approximate number of chunks that come after `key`.
     pub(crate) fn chunks_after(&self, key: &[u8]) -> usize {
         self.keys.chunks_after(key)
     }
 
-    /// Applies a put. `encode` receives the new create revision and version. Returns the encoded value and, if the key
-    /// existed, what it replaced.
+    /// Applies a put. `encode` builds the `KeyValue` from the key's new create revision and version. Returns that
+    /// `KeyValue` and, if the key existed, its previous state.
     pub(crate) fn put(
         &mut self,
         key: &[u8],
@@ -117,11 +117,13 @@ impl Index {
                 *live_keys_so_far += 1;
                 return (Some(entry), (value, None));
             };
+
             let previous = entry.latest();
             let existed = !previous.is_tombstone();
             let create_revision = if existed { previous.create_revision } else { revision.main };
             let stamp = Stamp { revision, create_revision, version: previous.version + 1 };
             let value = encode(&stamp);
+
             *value_bytes -= entry.value_bytes();
             let kept = keep_within_budget(value_bytes, *value_bytes_max, &value);
             let old_value = entry.push(stamp, kept);
@@ -130,13 +132,14 @@ impl Index {
             if !existed {
                 *live_keys_so_far += 1;
             }
+
             let overwritten = existed.then_some(Overwritten { stamp: previous, value: old_value, lease: old_lease });
             (None, (value, overwritten))
         })
     }
 
-    /// Deletes a key; `None` if it does not exist. `encode` creates the tombstone to store, which is returned with the
-    /// state it replaced.
+    /// Deletes a key, and returns the tombstone that `encode` creates with the key's previous state. Returns `None` if
+    /// the key does not exist.
     pub(crate) fn delete(
         &mut self,
         key: &[u8],
@@ -156,8 +159,11 @@ impl Index {
         })
     }
 
-    /// Visits the first `limit` keys of an interval and deletes them, with sub revisions that count up from `first`. If
-    /// `revoked` is not 0, deletes only the keys of that lease. Returns the key to continue with.
+    /// Runs one step of a bulk deletion: visits the first `limit` keys of `interval` and deletes them, with sub
+    /// revisions that count up from `first`.
+    ///
+    /// If `revoked` is not 0, only the keys of that lease are deleted. Returns the key to continue with, or `None` at
+    /// the end.
     pub(crate) fn delete_some(
         &mut self,
         interval: &Interval<'_>,
@@ -169,6 +175,7 @@ impl Index {
         deleted.count = 0;
         deleted.records.clear();
         deleted.leases.clear();
+
         self.keys.change_slices(interval.from, interval.end_bound(), |entries| {
             KeyEntry::prefetch(&entries[..limit.min(entries.len())]);
             for entry in entries {
@@ -176,16 +183,19 @@ impl Index {
                     return ControlFlow::Break(entry.key().into());
                 }
                 limit -= 1;
+
                 let lease = entry.lease();
                 if !entry.is_live() || (revoked != 0 && lease != revoked) {
                     continue;
                 }
+
                 if lease != revoked && entry.latest().revision.main == first.main {
                     deleted.just_attached.push((entry.key().into(), lease));
                 } else if lease != revoked {
                     deleted.leases.resize(deleted.count, 0);
                     deleted.leases.push(lease);
                 }
+
                 deleted.last_record = deleted.records.len();
                 put_frame(1, entry.key(), &mut deleted.records);
                 self.value_bytes -= entry.value_bytes();
@@ -197,7 +207,7 @@ impl Index {
         })
     }
 
-    /// Frees the values that [`Self::delete_some`] has left, from key `first` to key `last`.
+    /// Frees the values that [`Self::delete_some`] has left in memory, for the keys from `first` to `last` inclusive.
     pub(crate) fn free_deleted_values(&mut self, first: &[u8], last: &[u8]) {
         self.keys.change_slices::<()>(first, Bound::Included(last), |entries| {
             KeyEntry::prefetch(entries);
@@ -206,8 +216,9 @@ impl Index {
         });
     }
 
-    /// Compacts the index from key `from` on, processing about `limit` keys and dropped revisions; `on_dropped`
-    /// receives each of the latter. Returns the key to continue with.
+    /// Runs one step of compacting the index to revision `at`, starting at key `from`. The step ends after about
+    /// `limit` keys and dropped revisions; `on_dropped` receives each dropped revision. Returns the key to continue
+    /// with.
     pub(crate) fn compact(
         &mut self,
         from: &[u8],
@@ -232,20 +243,23 @@ impl Index {
         })
     }
 
-    /// Builds the index from revisions in any order, each given as the entry of a key that has no other. Fast if they fit the
-    /// processor's cache.
+    /// Builds an index from revisions in any order, each given as a `KeyEntry` with just that revision. Sorting is fast
+    /// if the revisions fit into the CPU cache.
     pub(crate) fn from_revisions(revisions: impl Iterator<Item = KeyEntry>, value_bytes_max: u64) -> Self {
         const PREFETCHED_ENTRIES: usize = 128;
         let mut entries: Vec<Option<KeyEntry>> = revisions.map(Some).collect();
         let keys: Vec<&[u8]> = entries.iter().flatten().map(KeyEntry::key).collect();
         let revision = |position: usize| entries[position].as_ref().map(|entry| entry.latest().revision);
         let order = key_order(keys.len(), |position| keys[position], revision);
+
         let revisions = order.chunks(PREFETCHED_ENTRIES).flat_map(|positions| {
             let take = |position: &usize| entries[*position].take().expect("each position occurs once");
             let next: Vec<KeyEntry> = positions.iter().map(take).collect();
             KeyEntry::prefetch(&next);
             next
         });
+
+        // Merge the revisions of each key, which are adjacent after sorting, into one index entry.
         let mut revisions = revisions.peekable();
         let mut index = Self::new(value_bytes_max);
         index.keys = KeyTable::from_sorted(std::iter::from_fn(|| {
@@ -261,7 +275,7 @@ impl Index {
         index
     }
 
-    /// Joins indexes of ascending ranges of keys.
+    /// Joins indexes that cover disjoint ranges of keys. `parts` must be in key order.
     pub(crate) fn join(parts: Vec<Self>, value_bytes_max: u64) -> Self {
         let live_keys = parts.iter().map(Self::live_keys).sum();
         let value_bytes = parts.iter().map(Self::value_bytes).sum();
@@ -274,7 +288,7 @@ impl Index {
     }
 }
 
-/// Returns the value to keep if the memory budget has room for it.
+/// Returns `value` and adds its size to `value_bytes`, if the memory budget for values has room for it.
 fn keep_within_budget(value_bytes: &mut u64, value_bytes_max: u64, value: &KvBytes) -> Option<KvBytes> {
     let total = *value_bytes + value.len() as u64;
     (total <= value_bytes_max).then(|| {
@@ -295,7 +309,7 @@ pub(crate) enum IntervalEnd<'a> {
     /// Only the key itself: `range_end` is absent.
     Single,
     Before(&'a [u8]),
-    /// `range_end` is one zero byte.
+    /// All keys from the start on: `range_end` is one zero byte.
     Open,
 }
 

@@ -1,11 +1,11 @@
 //! The index entry of one key: its revisions, and its current value if it fits the memory budget.
 //!
-//! The revisions are kept flat and in order, each with the data that cannot be derived from its neighbours after a
-//! compaction (create revision, version); version 0 marks a tombstone. etcd groups revisions into generations; the
-//! results are the same. Example: put at 2, put at 3, delete at 5, put at 7 is `2 v1, 3 v2, 5 v0, 7 v1`.
+//! The revisions form one ordered list. Each has its create revision and version, which cannot be derived from its
+//! neighbours after a compaction; version 0 marks a tombstone. For example, puts at 2 and 3, a deletion at 5 and a put
+//! at 7 give `2 v1, 3 v2, 5 v0, 7 v1`. etcd groups the revisions into generations instead, with the same results.
 //!
-//! There is one entry for each key of the store, so its size determines the memory cost of the index. The key is not
-//! stored next to the value: it is read from the encoded `KeyValue`.
+//! Every key of the store has a `KeyEntry`, so the size of that struct determines the memory cost of the index. If the
+//! value is in memory, the key is not stored separately, but read from the encoded `KeyValue`.
 
 mod content;
 
@@ -20,14 +20,14 @@ pub struct KeyRevision {
     pub revision: i64,
     /// 0 if the key was deleted.
     pub version: i64,
-    /// The last revision before the next change.
+    /// The last revision at which this state of the key was still current.
     pub last_revision: i64,
 }
 
 #[derive(Debug)]
 pub(crate) struct KeyEntry {
-    /// The key, and perhaps the value of the latest put. Also the sub revision, and the head of the key as chosen by the
-    /// table: a search mostly reads heads and not keys, which are elsewhere in memory.
+    /// The key, or the whole `KeyValue` of the latest put. Also holds the latest sub revision and the key's head
+    /// (`head_of`), which a search compares so that it need not follow the pointer to the key.
     content: Content,
     main: i64,
     create_revision: i64,
@@ -36,18 +36,19 @@ pub(crate) struct KeyEntry {
     cold: Option<Box<ColdFields>>,
 }
 
-// One more word would cost eight megabytes for a million keys.
+// Each further 8-byte field in `KeyEntry` would cost eight megabytes per million keys.
 const _: () = assert!(size_of::<KeyEntry>() <= 56);
 
 #[derive(Debug, Default)]
 struct ColdFields {
-    /// All revisions including the latest, if there are several.
+    /// All revisions of the key including the latest; empty if the key has only one revision.
     stamps: Stamps,
     lease: i64,
 }
 
 impl KeyEntry {
-    /// Creates the entry of a key at its first known revision. `value` is the encoded `KeyValue`, if that stays in memory.
+    /// Creates the entry of a key at its first known revision. `value` is the encoded `KeyValue`, or `None` if the
+    /// value is not kept in memory.
     ///
     /// # Panics
     /// If a single transaction made 2^32 changes.
@@ -63,7 +64,7 @@ impl KeyEntry {
         self.content.key()
     }
 
-    /// The result of [`head_of`] at the last [`Self::set_head`].
+    /// The bytes of the key that a search compares first, as [`head_of`] computed them at the last [`Self::set_head`].
     #[inline]
     pub(crate) fn head(&self) -> u32 {
         self.content.numbers().head()
@@ -74,8 +75,8 @@ impl KeyEntry {
         self.content.numbers_mut().set_head(head);
     }
 
-    /// The latest revision is a tombstone that is not in [`ColdFields::stamps`]. The fields `create_revision` and `version`
-    /// hold the put before it: see [`Self::delete_in_place`].
+    /// Whether [`Self::delete_in_place`] has deleted the key. The latest revision is then a tombstone that is not in
+    /// [`ColdFields::stamps`], and the fields `create_revision` and `version` hold the preceding put in packed form.
     #[inline]
     fn is_deleted_in_place(&self) -> bool {
         self.content.numbers().is_deleted_in_place()
@@ -106,7 +107,7 @@ impl KeyEntry {
         self.content.value().filter(|_| self.is_live())
     }
 
-    /// The value of the revision with this stamp, if that is the latest one and its value is in memory.
+    /// The encoded `KeyValue` at `stamp`, if that is the key's latest revision and the value is in memory.
     #[inline]
     pub(crate) fn value_at(&self, stamp: &Stamp) -> Option<&KvBytes> {
         self.value().filter(|_| stamp.revision.main == self.main && stamp.revision.sub == self.sub())
@@ -160,7 +161,7 @@ impl KeyEntry {
         self.older_before(revision)
     }
 
-    /// Like [`Self::stamp_before`], for a revision up to the latest.
+    /// Like [`Self::stamp_before`], but ignores the key's latest revision: `revision` must not be above it.
     fn older_before(&self, revision: Revision) -> Option<Stamp> {
         self.deleted_put().filter(|put| put.revision < revision).or_else(|| self.cold.as_ref()?.stamps.before(revision))
     }
@@ -177,9 +178,11 @@ impl KeyEntry {
         self.content.replace_value(value).filter(|_| was_live)
     }
 
-    /// Deletes a live key without allocating or freeing memory: its value stays until [`Self::free_deleted_value`], and
-    /// the put is packed into the two fields that a tombstone does not need. Only a put with a number of 2^32 or more
-    /// goes into the list of stamps.
+    /// Deletes an existing key without allocating or freeing memory, which keeps bulk deletions fast.
+    ///
+    /// The value stays in memory until [`Self::free_deleted_value`]. The stamp of the last put is packed into
+    /// `create_revision` and `version`, which a tombstone does not need. Only if one of its numbers does not fit into
+    /// 32 bits does the put go into the list of stamps, which allocates.
     #[inline]
     pub(crate) fn delete_in_place(&mut self, revision: Revision) {
         let pack = |high: i64, low: i64| {
@@ -193,12 +196,13 @@ impl KeyEntry {
             }
             None => self.push_stamp(Stamp::tombstone(revision)),
         }
+
         if let Some(cold) = &mut self.cold {
             cold.lease = 0;
         }
     }
 
-    /// The put that [`Self::delete_in_place`] has packed.
+    /// Unpacks the stamp of the last put, if [`Self::delete_in_place`] has deleted the key.
     fn deleted_put(&self) -> Option<Stamp> {
         let unpack = |packed: i64| (i64::from((packed >> 32) as u32), i64::from(packed as u32));
         self.is_deleted_in_place().then(|| {
@@ -209,7 +213,7 @@ impl KeyEntry {
         })
     }
 
-    /// Frees what [`Self::delete_in_place`] has left.
+    /// Frees the value that [`Self::delete_in_place`] has left in memory, unless the key was put again since.
     pub(crate) fn free_deleted_value(&mut self) {
         if !self.is_live() {
             self.content.replace_value(None);
@@ -217,15 +221,15 @@ impl KeyEntry {
         self.drop_empty_cold_fields();
     }
 
-    /// Reads a byte of each key and its lease. A loop that does only this lets the processor wait for all cache misses at
-    /// the same time.
+    /// Loads the keys and leases of `entries` into the CPU cache. In a loop that does nothing else the cache misses
+    /// overlap, instead of occurring one after another.
     #[inline]
     pub(crate) fn prefetch(entries: &[Self]) {
         let read = |entry: &Self| i64::from(entry.content.first_byte()) ^ entry.lease();
         std::hint::black_box(entries.iter().fold(0, |all, entry| all ^ read(entry)));
     }
 
-    /// Adds a later revision of the same key, given as an entry of its own.
+    /// Adds a later revision of the same key, given as a `KeyEntry` with just that revision.
     pub(crate) fn append(&mut self, mut next: Self) {
         self.push_stamp(next.latest());
         self.set_lease(next.lease());
@@ -233,15 +237,18 @@ impl KeyEntry {
         self.content = next.content;
     }
 
-    /// Drops the revisions that a compaction at `at` makes unreachable, oldest first and at most `limit`; `on_dropped`
-    /// receives each. Of the past only the put that was current at `at` remains, or a tombstone exactly at `at`, which
-    /// etcd keeps.
+    /// Drops up to `limit` of the revisions that a compaction at `at` makes unreachable, oldest first, and passes each
+    /// to `on_dropped`.
+    ///
+    /// Of the revisions up to `at`, only the put that was current at `at` remains. As in etcd, a tombstone exactly at
+    /// `at` remains too.
     pub(crate) fn compact(&mut self, at: i64, limit: usize, on_dropped: &mut dyn FnMut(&Stamp)) -> Compacted {
         let unreachable = |stamp: &Stamp| stamp.is_tombstone() && stamp.revision.main < at;
         let latest_is_past = self.main <= at;
         if latest_is_past {
             self.unpack_deleted_put();
         }
+
         let mut dropped = 0;
         let mut is_partial = false;
         if let Some(cold) = &mut self.cold {
@@ -262,6 +269,7 @@ impl KeyEntry {
                 self.drop_empty_cold_fields();
             }
         }
+
         let latest = self.latest();
         if is_partial {
             Compacted::Partial
@@ -273,7 +281,8 @@ impl KeyEntry {
         }
     }
 
-    /// A compaction below this revision drops nothing of the key.
+    /// The lowest revision at which a compaction may drop anything of this key; `i64::MAX` if the key has only a single
+    /// put.
     pub(crate) fn outdated_from(&self) -> i64 {
         let stamps = self.cold.iter().flat_map(|cold| cold.stamps.oldest_first());
         let change = stamps.enumerate().find(|(position, stamp)| *position > 0 || stamp.is_tombstone());
@@ -294,7 +303,7 @@ impl KeyEntry {
         self.set_latest(stamp);
     }
 
-    /// Moves the stamps of a key that was deleted in place into the list.
+    /// If the key was deleted in place, moves its packed put and its tombstone into the ordinary list of stamps.
     fn unpack_deleted_put(&mut self) {
         if let Some(put) = self.deleted_put() {
             let tombstone = self.latest();
@@ -321,7 +330,7 @@ impl KeyEntry {
 
 /// The result of compacting a key.
 pub(crate) enum Compacted {
-    /// Finished; this many revisions were dropped.
+    /// The key is fully compacted; the number says how many revisions were dropped.
     Complete(usize),
     /// More revisions are left to drop.
     Partial,

@@ -1,23 +1,28 @@
-//! Sorts the revisions of a database by key, for a start. Keys lie all over memory, so the sort compares numbers that are made
-//! of their next bytes, and reads a key again only while it ties with others.
+//! Sorts the revisions of a database by key when the index is built.
+//!
+//! Keys are scattered over memory, so comparing them directly causes many cache misses. The sort instead compares
+//! *pieces*: integers made of the next seven bytes of each key. A key is read again only if its piece ties with
+//! another.
 
-/// Bytes of a key in one number. The last byte of the number is the length of the rest, up to one more than this.
+/// How many bytes of a key fit into one piece (a `u64`). The last byte of the piece holds the remaining length of the
+/// key, capped at `PIECE_BYTES + 1`.
 const PIECE_BYTES: usize = 7;
 
-/// The positions `0..count`, sorted by their keys, and those of one key by their revisions.
+/// Returns the positions `0..count` sorted by key. Positions with the same key are sorted by revision.
 pub(crate) fn key_order<'a, R: Ord>(
     count: usize,
     key: impl Fn(usize) -> &'a [u8],
     revision: impl Fn(usize) -> R,
 ) -> Vec<usize> {
     let mut order: Vec<(u64, usize)> = (0..count).map(|position| (0, position)).collect();
-    // Each with a number of bytes in which its keys agree.
+    // The runs that are still to be sorted, each with the length of a prefix that all its keys share.
     let mut unsorted: Vec<(&mut [(u64, usize)], usize)> = vec![(&mut order, 0)];
     while let Some((ties, equal)) = unsorted.pop() {
         let equal = equal + common_length(ties.iter().map(|(_, position)| &key(*position)[equal..]));
         for (piece, position) in &mut *ties {
             *piece = piece_of(&key(*position)[equal..]);
         }
+
         ties.sort_unstable();
         for run in ties.chunk_by_mut(|one, other| one.0 == other.0).filter(|run| run.len() > 1) {
             if has_more(run[0].0) {

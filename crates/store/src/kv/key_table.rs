@@ -1,13 +1,14 @@
-//! The entries of all keys in key order, in dense chunks.
+//! The table behind the index: the entries of all keys in key order, stored in dense chunks.
 //!
-//! If keys arrive in ascending order, as they mostly do, a `BTreeMap` of entries keeps its nodes little more than half
-//! full; it also stores each key next to its entry. Here a `BTreeMap` holds chunks of up to [`CHUNK_KEYS`] entries,
-//! each under a lower bound for its keys; the first bound is the empty key. A full chunk that grows at its end is left
-//! full; one that grows in the middle is split.
+//! A plain `BTreeMap` of entries would waste memory. It stores each key next to its entry, and its nodes stay about
+//! half empty if keys arrive in ascending order, as they mostly do. Here a `BTreeMap` holds chunks of up to
+//! [`CHUNK_KEYS`] entries. The map key of a chunk is its *bound*, a lower bound for the chunk's keys; the first bound
+//! is the empty key. An insertion behind a full chunk starts a new chunk, and an insertion inside a full chunk splits
+//! it in half.
 //!
-//! Keys are stored inside their values, and values that are written often are not in the CPU cache. So each entry also
-//! holds a few bytes of its key, its head: those after the prefix that all keys of its chunk share. A search reads one
-//! key, and rarely more.
+//! A key is stored inside its encoded value, which is often not in the CPU cache. So each entry also holds the key's
+//! *head*: the first few bytes after the prefix that all keys of the chunk share. A search compares heads, and rarely
+//! reads more than one whole key.
 
 mod count;
 mod spans;
@@ -22,36 +23,40 @@ use self::spans::Spans;
 use super::key_entry::{KeyEntry, head_of};
 use super::key_order::common_length;
 
-/// Maximum number of entries in a chunk. More make insertions in the middle more expensive, fewer make more chunks.
+/// Maximum number of entries in a chunk. Larger chunks make insertions slower; smaller chunks make the map of chunks
+/// larger.
 const CHUNK_KEYS: usize = 64;
 
-/// A search reads the head of the last entry of each group, then those of one group. The loads of each round do not
-/// depend on each other, so the processor waits for memory twice, and not at each of the six steps of a binary search.
+/// A search within a chunk treats the entries as groups of this size.
+///
+/// The search first compares the last entry of each group, then the entries of one group. The loads within each round
+/// are independent, so the CPU waits for memory twice, instead of at each of the six steps of a binary search.
 const GROUP_KEYS: usize = 8;
 
 /// The capacity of a chunk grows by this many entries at a time, so that sparse chunks stay small.
 const CHUNK_GROWTH_KEYS: usize = 8;
 
-/// How many chunks without work one call of [`KeyTable::retain_from`] passes.
+/// How many chunks with nothing to compact one call of [`KeyTable::retain_from`] skips before it returns.
 const SKIPPED_CHUNKS_MAX: usize = 10_000;
 
 #[derive(Debug, Default)]
 struct Chunk {
-    /// Sorted by key. Each head starts after the shared prefix.
+    /// Sorted by key. The head of each entry holds the key bytes that follow the first `shared` bytes.
     entries: Vec<KeyEntry>,
-    /// Length of a prefix that all keys share; often, but not always, the longest one.
+    /// The length of a prefix that all keys of the chunk share; not always the longest such prefix.
     shared: usize,
     live: LiveKeys,
-    /// At most the lowest [`KeyEntry::outdated_from`].
+    /// A compaction below this revision drops nothing from the chunk, and skips it. At most the lowest
+    /// [`KeyEntry::outdated_from`] of the entries.
     outdated_from: i64,
 }
 
-/// Each under a lower bound for its keys.
+/// The chunks by their bound, which is a lower bound for the keys in the chunk.
 type Chunks = BTreeMap<Box<[u8]>, Chunk>;
 
 #[derive(Debug)]
 pub(crate) struct KeyTable {
-    /// Always contains the chunk with the empty bound. No other chunk may be empty.
+    /// Always contains a first chunk, whose bound is the empty key. Only that chunk may have no entries.
     chunks: Chunks,
     spans: Spans,
 }
@@ -83,6 +88,7 @@ impl KeyTable {
             let (_, chunk) = chunks.last_mut().expect("there is always a chunk");
             chunk.entries.push(entry);
         }
+
         let (_, chunk) = chunks.last_mut().expect("there is always a chunk");
         chunk.entries.shrink_to_fit();
         chunk.summarize();
@@ -90,7 +96,7 @@ impl KeyTable {
         Self { spans: Spans::of(&chunks), chunks }
     }
 
-    /// Joins tables of ranges of keys.
+    /// Joins tables that cover disjoint ranges of keys.
     ///
     /// # Panics
     /// If the ranges are not ascending.
@@ -100,6 +106,7 @@ impl KeyTable {
             tables.flat_map(|table| table.chunks.into_values()).filter_map(with_bound).collect();
         let is_below = |chunk: &Chunk, bound: &[u8]| chunk.entries.last().is_some_and(|last| last.key() < bound);
         assert!(chunks.is_sorted_by(|(_, chunk), (next, _)| is_below(chunk, next)), "keys must be ascending");
+
         let mut chunks = Chunks::from_iter(chunks);
         let first = chunks.pop_first().map(|(_, chunk)| chunk);
         chunks.insert(Box::default(), first.unwrap_or_default());
@@ -113,7 +120,8 @@ impl KeyTable {
         Some(&chunk.entries[position])
     }
 
-    /// Changes the entry of a key, or adds the entry that `change` creates if there is none. Takes a single search.
+    /// Calls `change` with the entry of `key`, or with `None` if the key has no entry. In the latter case, inserts the
+    /// entry that `change` returns, if any. Both cases take a single search.
     ///
     /// # Panics
     /// If the created entry has another key.
@@ -129,6 +137,7 @@ impl KeyTable {
                 let entry = &mut chunk.entries[position];
                 let was_live = entry.is_live();
                 let result = change(Some(entry)).1;
+
                 chunk.live.note(was_live, entry);
                 let main = entry.latest().revision.main;
                 chunk.outdated_from = chunk.outdated_from.min(main);
@@ -169,7 +178,9 @@ impl KeyTable {
         Entries { entries: entries.iter(), chunks, end }
     }
 
-    /// Like [`Self::range`], chunk by chunk, to delete keys at the newest revision, or to free their values. Returns what `change` ends with.
+    /// Calls `change` with the entries that [`Self::range`] would yield, one chunk at a time, until `change` breaks,
+    /// and returns the break value. `change` may only delete keys at the newest revision, or free the values of deleted
+    /// keys.
     pub(crate) fn change_slices<T>(
         &mut self,
         from: &[u8],
@@ -182,6 +193,7 @@ impl KeyTable {
             let begin = if **bound < *from { chunk.position_of(from) } else { 0 };
             let length = up_to(&chunk.entries[begin..], end).len();
             let flow = change(&mut chunk.entries[begin..begin + length]);
+
             let live = LiveKeys::of(&chunk.entries);
             if live.count != chunk.live.count {
                 self.spans.note(bound, live.changed, live.count.cast_signed() - chunk.live.count.cast_signed());
@@ -198,9 +210,11 @@ impl KeyTable {
         Entries { entries: entries.iter(), chunks: btree_map::Range::default(), end: Bound::Unbounded }
     }
 
-    /// Visits the entries from key `from` on and removes those that `visit` says to remove. Leaves out the chunks of
-    /// which a compaction at `at` drops nothing. Stops when `visit` returns `None`, or after many such chunks, and returns
-    /// the key to continue with.
+    /// Runs one step of a compaction to revision `at`: passes the entries from key `from` on to `visit`, and removes
+    /// those for which `visit` returns `Remove`.
+    ///
+    /// Chunks with nothing to compact are skipped. The step ends when `visit` returns `None`, or after
+    /// `SKIPPED_CHUNKS_MAX` skipped chunks. Returns the key to continue with, or `None` at the end of the table.
     pub(crate) fn retain_from(
         &mut self,
         from: &[u8],
@@ -210,6 +224,7 @@ impl KeyTable {
         let mut stopped = None;
         let mut sparse = Vec::new();
         let mut skipped = 0;
+
         let first: Box<[u8]> = self.bound_of(from).into();
         for (bound, chunk) in self.chunks.range_mut::<[u8], _>((Bound::Included(&*first), Bound::Unbounded)) {
             if skipped == SKIPPED_CHUNKS_MAX {
@@ -220,6 +235,7 @@ impl KeyTable {
                 skipped += 1;
                 continue;
             }
+
             let before = chunk.entries.len();
             chunk.entries.retain_mut(|entry| {
                 if stopped.is_some() || entry.key() < from {
@@ -233,6 +249,7 @@ impl KeyTable {
                     }
                 }
             });
+
             chunk.find_outdated();
             if chunk.entries.len() < before {
                 sparse.push(bound.clone());
@@ -241,6 +258,7 @@ impl KeyTable {
                 break;
             }
         }
+
         for bound in sparse {
             self.join_with_next(&bound);
         }
@@ -251,12 +269,13 @@ impl KeyTable {
         self.chunks.len()
     }
 
-    /// Without those in the span of `key`.
+    /// The approximate number of chunks after `key`: the chunks in the same span as `key` are not counted.
     pub(crate) fn chunks_after(&self, key: &[u8]) -> usize {
         self.spans.chunks_after(key)
     }
 
-    /// For changes that neither create nor delete a key.
+    /// Iterates over all entries. The caller must neither create nor delete a key, because the key counts are not
+    /// updated.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut KeyEntry> {
         self.chunks.values_mut().flat_map(|chunk| &mut chunk.entries)
     }
@@ -266,8 +285,8 @@ impl KeyTable {
         self.chunks.values().flat_map(|chunk| &chunk.entries)
     }
 
-    /// Frees unused capacity of a chunk that lost entries, and merges the next chunk into it if both together are at
-    /// most half full.
+    /// Frees the unused capacity of a chunk that has lost entries. Also merges the next chunk into it, if the two
+    /// together fill at most half a chunk.
     fn join_with_next(&mut self, bound: &[u8]) {
         let Some(Chunk { entries, .. }) = self.chunks.get(bound) else { return };
         let mut later = self.chunks.range::<[u8], _>((Bound::Excluded(bound), Bound::Unbounded));
@@ -280,6 +299,7 @@ impl KeyTable {
             chunk.summarize();
             self.spans.remove_chunk(&self.chunks, &next);
         }
+
         let chunk = self.chunks.get_mut(bound).expect("looked up above");
         chunk.entries.shrink_to_fit();
         if chunk.entries.is_empty() && !bound.is_empty() {
@@ -313,10 +333,12 @@ impl Chunk {
     fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let Self { entries, shared, .. } = self;
         let head = head_of(key, *shared);
-        // Correct only if the key has the shared prefix, which is checked below.
+
+        // Comparing heads is meaningful only if `key` has the chunk's shared prefix, which is checked below.
         let is_below = |entry: &&KeyEntry| entry.head() < head;
         let group = GROUP_KEYS * entries.iter().skip(GROUP_KEYS - 1).step_by(GROUP_KEYS).filter(is_below).count();
         let begin = group + entries[group..].iter().take(GROUP_KEYS - 1).filter(is_below).count();
+
         let same_head = entries[begin..].iter().take_while(|entry| entry.head() == head).count();
         let found = entries[begin..begin + same_head].binary_search_by(|entry| entry.key().cmp(key));
         match found {
@@ -342,12 +364,15 @@ impl Chunk {
             self.place(position, entry);
             return None;
         }
-        // When inserting at its end, leave a full chunk full: keys mostly arrive in ascending order.
+
+        // An insertion behind the last entry leaves the chunk full and starts a new one: keys mostly arrive in
+        // ascending order.
         let middle = if position == CHUNK_KEYS { CHUNK_KEYS } else { CHUNK_KEYS / 2 };
         let mut upper = Self { entries: self.entries.split_off(middle), ..Self::default() };
         let (half, position) = if position < middle { (&mut *self, position) } else { (&mut upper, position - middle) };
         half.entries.reserve_exact(CHUNK_GROWTH_KEYS);
         half.entries.insert(position, entry);
+
         upper.summarize();
         if middle < CHUNK_KEYS {
             self.entries.shrink_to(middle + CHUNK_GROWTH_KEYS);
@@ -368,7 +393,7 @@ impl Chunk {
         }
     }
 
-    /// Computes again all that is derived from the entries.
+    /// Recomputes everything that is derived from the entries: key count, `outdated_from`, shared prefix and heads.
     fn summarize(&mut self) {
         self.live = LiveKeys::of(&self.entries);
         self.find_outdated();

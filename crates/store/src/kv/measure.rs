@@ -1,6 +1,7 @@
-//! Computes the length of a range reply before it is encoded. The index has the lengths of values in memory, so no
-//! value is read. The length precedes the bytes of a message; knowing it allows a large reply to be sent piece by
-//! piece.
+//! Computes the length of a range reply before it is encoded.
+//!
+//! A message's length precedes its bytes, so a large reply can be sent piece by piece only if its length is known. No
+//! value is read for this: the index has the lengths of the values that are in memory.
 
 use std::sync::Arc;
 
@@ -11,10 +12,10 @@ use crate::keyspace::key_value::{frame_len, int64_len};
 use crate::revision::Revision;
 use crate::shared::SharedStore;
 
-/// Keys visited while the index lock is held once.
+/// How many keys are visited before the index lock is released.
 const STEP_KEYS: usize = 100;
 
-/// What is left of a range.
+/// The part of a range request that a cursor has not encoded yet.
 pub(super) struct RemainingRange {
     pub(super) before: Revision,
     pub(super) next_key: Vec<u8>,
@@ -23,7 +24,8 @@ pub(super) struct RemainingRange {
     pub(super) matched: usize,
 }
 
-/// A measurement in progress. It sees the revision that its cursor is pinned to, as long as the cursor lives.
+/// Measures the rest of a range reply in steps. It has no pin of its own, so it is correct only while the `RangeCursor`
+/// that created it exists.
 pub struct RangeMeasurement {
     shared: Arc<SharedStore>,
     rest: RemainingRange,
@@ -36,8 +38,8 @@ impl RangeMeasurement {
         Self { shared, rest, bytes: 0, done: false }
     }
 
-    /// Visits up to about `keys_max` more keys. `Some(true)` once all were visited; `None` if the length cannot be
-    /// computed because a value is not in memory.
+    /// Visits up to about `keys_max` more keys. Returns `Some(true)` once all keys were visited, and `None` if the
+    /// length cannot be computed because a value is not in memory.
     pub fn advance(&mut self, keys_max: usize) -> Option<bool> {
         for _ in 0..keys_max.div_ceil(STEP_KEYS) {
             if self.done {
@@ -62,6 +64,8 @@ impl RangeMeasurement {
         let index = self.shared.index.read();
         let from = std::mem::take(&mut self.rest.next_key);
         let interval = Interval::new(&from, &self.rest.range_end);
+
+        // Beyond the limit, keys add nothing to the length, and only need to be counted.
         if self.has_more() {
             let counted = index.count(&interval, self.rest.before);
             self.rest.matched += counted.keys;
@@ -69,6 +73,7 @@ impl RangeMeasurement {
             self.done = counted.resume.is_none();
             return Some(());
         }
+
         for (seen, entry) in index.range(&interval).enumerate() {
             if seen == STEP_KEYS {
                 self.rest.next_key = entry.key().to_vec();

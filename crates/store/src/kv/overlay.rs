@@ -1,8 +1,8 @@
 //! Applied changes that are not visible in the backend yet.
 //!
-//! Readers look here first and in the backend second. An item is removed only after the commit that contains it is
-//! visible, so one of the two always has it. The size is bounded by how much the server lets accumulate between
-//! commits.
+//! Readers look in the overlay first and in the backend second. An item leaves the overlay only after the commit that
+//! contains it is visible, so one of the two always has the item. How often the server commits bounds the overlay's
+//! size.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,20 +18,20 @@ pub(crate) struct OverlayItem {
     sequence: u64,
 }
 
-/// Items are added and removed in chunks of this size. Nothing moves or drops more than one chunk while it holds the
-/// lock: an entry may change millions of keys.
+/// Overlay items are added and removed in chunks of at most this size. A log entry may change millions of keys, and no
+/// operation should move or drop more than one chunk while it holds the overlay's lock.
 const CHUNK_ITEMS: usize = 256;
 
-/// One step of a bulk deletion.
+/// The tombstones that one step of a bulk deletion has written.
 #[derive(Debug)]
 pub(crate) struct BulkDeletion {
     pub(crate) tombstones: Tombstones,
-    /// The lease that each key had, up to the last key that had one.
+    /// The lease that each deleted key had, or 0, in key order. The list ends with the last key that had a lease.
     pub(crate) leases: Box<[i64]>,
     pub(crate) sequence: u64,
 }
 
-/// Consecutive revisions; at least one.
+/// A run of consecutive uncommitted revisions. A chunk is never empty.
 #[derive(Debug)]
 pub(crate) enum Chunk {
     Items(VecDeque<OverlayItem>),
@@ -39,7 +39,7 @@ pub(crate) enum Chunk {
 }
 
 impl Chunk {
-    /// The last revision and its sequence number.
+    /// The chunk's last revision, and the sequence number of the commit that contains that revision.
     fn last(&self) -> (Revision, u64) {
         match self {
             Self::Items(items) => items.back().map(|last| (last.revision, last.sequence)).expect("no chunk is empty"),
@@ -82,12 +82,12 @@ impl Overlay {
         assert!(is_above, "revision {revision:?} must be above all earlier ones");
     }
 
-    /// The first chunk that may contain this revision or a later one.
+    /// The position of the first chunk that contains `revision` or a later revision.
     fn chunk_of(&self, revision: Revision) -> usize {
         self.chunks.partition_point(|chunk| chunk.last().0 < revision)
     }
 
-    /// The value of a revision that is not a tombstone.
+    /// The encoded `KeyValue` of a put revision; `None` if the revision is not in the overlay.
     pub(crate) fn value(&self, revision: Revision) -> Option<KvBytes> {
         let Chunk::Items(items) = self.chunks.get(self.chunk_of(revision))? else { return None };
         let position = items.binary_search_by_key(&revision, |item| item.revision).ok()?;
@@ -118,8 +118,8 @@ impl Overlay {
         found
     }
 
-    /// Removes some of the oldest items with this sequence number or a lower one. The caller drops them after releasing
-    /// the lock, and repeats the call until it returns none.
+    /// Removes and returns up to one chunk of the oldest items that commit `sequence` or an earlier commit has stored.
+    /// The caller drops the chunk after releasing the lock, and repeats the call until it returns `None`.
     pub(crate) fn evict(&mut self, sequence: u64) -> Option<Chunk> {
         let front = self.chunks.front_mut()?;
         if front.last().1 <= sequence {
@@ -143,7 +143,8 @@ impl Overlay {
     }
 }
 
-/// Uncommitted records of the other buckets; `None` means deleted.
+/// The uncommitted records of all buckets but `Bucket::Key`, each with the sequence number of its commit. A value of
+/// `None` marks a deleted record.
 #[derive(Debug, Default)]
 pub(crate) struct RecordOverlay {
     records: BTreeMap<(Bucket, Box<[u8]>), (Option<Box<[u8]>>, u64)>,

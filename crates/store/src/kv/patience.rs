@@ -1,28 +1,31 @@
-//! How long a compaction waits for readers that need what it would remove: as long as one of them makes progress.
+//! Decides how long a compaction waits for readers that have pinned revisions which it would remove.
 //!
-//! A reader that trickles could keep the database from shrinking until writes are refused, so the wait also ends once the
-//! database has used half of the space that was left, and after a limited time. Time is an argument.
+//! The compaction waits as long as one of these readers makes progress. But a very slow reader could keep the database
+//! from shrinking until the quota is reached and writes are refused. So the wait also ends after a fixed time, or once
+//! the database has used half of the quota that was free when the wait began. The caller supplies the time.
 
 use std::time::Duration;
 
-/// How long a compaction waits for a read that makes no progress. A slow client takes its reply in bursts, whose size
-/// is that of the buffers on its way.
+/// The default idle timeout of a pin: how long a compaction waits for a read that makes no progress.
+///
+/// The timeout is generous because a slow client seems to read in bursts, each as large as the network buffers.
 pub const READ_PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long a compaction waits in total.
+/// How long a compaction waits at most, even if its readers make progress.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
-/// The same while the database takes more than [`FULL_PERCENT`] of its quota: it cannot grow, since writes are refused.
+/// How long a compaction waits at most while the database uses more than [`FULL_PERCENT`] of its quota. The limit on
+/// growth would not end this wait, because writes are refused and the database cannot grow.
 const WAIT_WHILE_FULL_MAX: Duration = Duration::from_secs(5);
 const FULL_PERCENT: u64 = 98;
 
-/// The wait of one compaction.
+/// How long one compaction has waited for readers, and whether it should stop waiting.
 #[derive(Default)]
 pub(crate) struct Wait {
     total: Duration,
-    /// The time since the last progress of any reader that it waits for.
+    /// The time since any reader that the compaction waits for last made progress.
     idle: Duration,
-    /// The bytes in use at which the wait ends.
+    /// The database size above which the wait ends: halfway between the size when the wait began and the quota.
     in_use_bytes_max: Option<u64>,
     is_over: bool,
 }
@@ -44,7 +47,7 @@ impl Wait {
         };
     }
 
-    /// Whether the compaction still waits for a pin with this patience.
+    /// Whether the compaction should keep waiting for a pin whose idle timeout is `patience`.
     pub(crate) fn continues(&self, patience: Duration) -> bool {
         !self.is_over && self.idle < patience
     }

@@ -1,9 +1,11 @@
-//! Replies with reads that are not complete yet: those of read-only transactions, and those of applied entries whose
-//! reads would have delayed the entries behind them. Reads run in bounded steps, with no lock held in between, and all
-//! see the state that their operation saw.
+//! Replies that still need reads: those of read-only transactions, and those of log entries that read too much.
 //!
-//! The length of a reply precedes its bytes, so everything is read once to learn it. Short results are kept; the others
-//! are read again while the reply is sent, so that a large reply is never in memory as a whole.
+//! For example, a transaction puts one key and reads a million. Reading them while the entry is applied would delay all
+//! later entries, so the range is deferred, and a pin keeps its revision from being compacted. Deferred reads run in
+//! bounded steps with no lock held in between, and see the state that their operation saw.
+//!
+//! A message's length precedes its bytes, so all results are first read to learn the length. Short results are kept.
+//! Long results are read a second time while the reply is sent, so that a large reply is never in memory as a whole.
 
 use std::sync::Arc;
 
@@ -22,16 +24,17 @@ use crate::reply::{Encoder, Header, OpReply, RangeReply, Reply, ReplyGap, TxnRep
 use crate::revision::KvBytes;
 use crate::shared::{Pin, SharedStore};
 
-/// Bytes of encoded keys that one reply keeps between measuring and sending.
+/// How many bytes of read results one reply keeps in memory. Results that do not fit are read again when they are sent.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
-/// Keys that are visited for the reply of an entry while it is applied.
+/// How many keys may be read for a reply while its log entry is applied. Further reads are deferred.
 const ENTRY_KEYS_MAX: usize = 1000;
 
-/// Bytes that are copied into the reply of an entry while it is applied; exceeded by at most about one value.
+/// How many bytes may be copied into a reply while its log entry is applied; exceeded by at most about one value.
+/// Further reads are deferred.
 const ENTRY_BYTES_MAX: usize = 64 * 1024;
 
-/// The fixed cost of a read, charged to the budget on top of what it visits.
+/// The fixed cost of one read, charged to the budget of `PendingReply::advance` in addition to the keys that it visits.
 const READ_COST_BYTES: usize = 128;
 
 /// The part of a reply that the result of a read fills in.
@@ -63,7 +66,7 @@ pub struct DeferredPart {
     pub(crate) place: ReplyField,
 }
 
-/// A read that is pending or complete.
+/// One deferred range read of a reply, and its result once the read is complete.
 pub(crate) struct PendingRead {
     pub(crate) request: RangeRequest,
     pub(crate) view: View,
@@ -77,7 +80,7 @@ pub(crate) struct ReadResult {
     pub(crate) bytes: usize,
     pub(crate) more: bool,
     pub(crate) count: i64,
-    /// The encoded keys, unless there are too many to keep.
+    /// The encoded keys; `None` if they are too large to keep, and must be read again when the reply is sent.
     kvs: Option<Vec<u8>>,
 }
 
@@ -91,15 +94,15 @@ impl PendingRead {
     }
 }
 
-/// The reads that the reply of an entry needs. Short ones run while the entry is applied. The others are deferred to a
-/// [`PendingReply`], so that neither the entries behind this one nor its own writes wait for them.
+/// The reads that the reply to one log entry needs. Short reads run while the entry is applied. Longer reads are
+/// deferred to a [`PendingReply`], so that they delay neither the entry's own writes nor later entries.
 pub(crate) struct EntryReads {
     has_requester: bool,
     pub(crate) budget: ReadBudget,
     pub(crate) deferred: Vec<PendingRead>,
 }
 
-/// What may still be read while the entry is applied.
+/// How many more keys and bytes may be read for a reply while its log entry is applied.
 #[derive(Clone, Copy)]
 pub(crate) struct ReadBudget {
     keys: usize,
@@ -107,8 +110,8 @@ pub(crate) struct ReadBudget {
 }
 
 impl ReadBudget {
-    /// Charges a key and its value, and returns whether any budget was left before. So the last value may exceed the
-    /// budget.
+    /// Charges one key and its value to the budget. Returns whether any budget was left before the charge, so the last
+    /// admitted value may exceed the budget.
     pub(crate) fn admits(&mut self, value_bytes: usize) -> bool {
         let admits = self.keys > 0 && self.bytes > 0;
         self.spend(1, value_bytes);
@@ -154,7 +157,7 @@ impl EntryReads {
 /// A reply with reads that may not be complete yet.
 pub struct PendingReply {
     shared: Arc<SharedStore>,
-    /// Protects what the reads need from compactions.
+    /// Keeps compactions from removing the revisions that the reads need.
     pin: Pin,
     revision: i64,
     undecided: Option<Undecided>,
@@ -172,13 +175,14 @@ pub struct PendingReply {
 /// A read-only transaction whose compares have not chosen a branch yet.
 struct Undecided {
     request: TxnRequest,
-    /// Index of the current compare.
+    /// The index in `request.compare` of the compare that is being evaluated.
     position: usize,
     walk: CompareWalk,
 }
 
 impl PendingReply {
-    /// The reply of an entry that was just applied. Must be called before anything can be compacted.
+    /// Creates the reply of a log entry that was just applied, and pins the revisions that its reads need. Must be
+    /// called before the writer runs another compaction step.
     pub(crate) fn of_entry(shared: &Arc<SharedStore>, reply: Reply, reads: Vec<PendingRead>) -> Self {
         let lowest = reads.iter().map(|read| read.view.needed_revision()).min().unwrap_or_else(|| shared.revision());
         Self::new(shared, Pin::hold(shared, lowest), reply, reads)
@@ -221,7 +225,7 @@ impl PendingReply {
         self.found_bytes + self.cursor.as_ref().and_then(RangeCursor::counted_bytes).unwrap_or(0)
     }
 
-    /// Bytes of the results that are in memory.
+    /// Bytes of read results that this reply currently holds in memory.
     pub fn held_bytes(&self) -> usize {
         self.kept_bytes + self.cursor.as_ref().map_or(0, RangeCursor::encoded_len)
     }
@@ -237,7 +241,8 @@ impl PendingReply {
         self.run(budget_bytes, true)
     }
 
-    /// The complete reply, if all reads are complete and their results were short enough to keep.
+    /// Returns the complete reply if all reads are complete and all results were short enough to keep. Otherwise
+    /// returns `self` as the error.
     #[expect(clippy::result_large_err, reason = "the error returns the reply itself")]
     pub fn into_short_reply(mut self) -> Result<Reply, Self> {
         let is_short = self.undecided.is_none()
@@ -259,11 +264,13 @@ impl PendingReply {
             self.undecided.is_none() && self.done == self.reads.len(),
             "a reply is encoded after its reads are complete"
         );
+
         let mut encoder = Encoder::new(&self.reads);
         let bytes = encoder.encoded_len(&self.reply, header);
         let mut skeleton = Vec::with_capacity(bytes - self.found_bytes);
         encoder.encode(&self.reply, header, &mut skeleton);
         let gaps = encoder.gaps;
+
         ReplyPieces {
             pending: self,
             bytes,
@@ -297,10 +304,12 @@ impl PendingReply {
                 return Ok(progress);
             }
         }
+
         while let Some(read) = self.reads.get(self.done) {
             if left == 0 {
                 return Ok(Progress::More);
             }
+
             let (cursor, before) = match &mut self.cursor {
                 Some(cursor) => {
                     let effort = cursor.effort();
@@ -308,6 +317,7 @@ impl PendingReply {
                 }
                 cursor => (cursor.insert(read.begin(&self.shared)?), 0),
             };
+
             let progress = cursor.run(left, use_backend)?;
             left = left.saturating_sub(cursor.effort() - before + READ_COST_BYTES);
             match progress {
@@ -319,7 +329,8 @@ impl PendingReply {
         Ok(Progress::Done)
     }
 
-    /// Evaluates the compares, then chooses the branch.
+    /// Evaluates the compares of a read-only transaction within the budget `left`, and then schedules the chosen
+    /// branch.
     fn decide(&mut self, left: &mut usize, use_backend: bool) -> Result<Progress, ReadError> {
         let Some(undecided) = &mut self.undecided else { return Ok(Progress::Done) };
         let mut succeeded = true;
@@ -327,10 +338,12 @@ impl PendingReply {
             if *left == 0 {
                 return Ok(Progress::More);
             }
+
             let visited = undecided.walk.visited;
             let step = undecided.walk.step(&self.shared, compare, self.revision, use_backend);
             self.pin.check()?;
             let step = step?;
+
             let cost = (undecided.walk.visited - visited) * VISIT_COST_BYTES + READ_COST_BYTES;
             *left = left.saturating_sub(cost);
             match step {
@@ -343,6 +356,7 @@ impl PendingReply {
                 }
             }
         }
+
         if let Some(Undecided { request, position, .. }) = self.undecided.take() {
             let ops = if succeeded { request.success.len() } else { request.failure.len() };
             let ranges = (position + ops) as u64;
@@ -357,7 +371,8 @@ impl PendingReply {
         let ops = if succeeded { request.success } else { request.failure };
         let mut responses = Vec::with_capacity(ops.len());
         self.reads.reserve_exact(ops.len());
-        // The index lock keeps compactions out between the check and the pin.
+
+        // Holding the index lock prevents a compaction between checking the revisions and pinning the lowest of them.
         let index = self.shared.index.read();
         let compact_revision = self.shared.compact_revision();
         let mut lowest = current;
@@ -367,16 +382,19 @@ impl PendingReply {
                 EtcdError::FutureRev => ReadError::FutureRevision,
                 _ => ReadError::Compacted,
             })?;
+
             let at = if range.revision > 0 { range.revision } else { current };
             lowest = lowest.min(at);
             let part = DeferredPart { read: self.reads.len(), place: ReplyField::Range };
             responses.push(OpReply { revision: current, reply: Reply::DeferredPart(part) });
             self.reads.push(PendingRead::new(range, View::at(at, current)));
         }
+
         if lowest < current {
             self.pin = Pin::hold(&self.shared, lowest);
         }
         drop(index);
+
         self.reply = Reply::Txn(TxnReply { succeeded, responses, revision: current });
         Ok(())
     }
@@ -395,7 +413,7 @@ impl PendingReply {
         self.done += 1;
     }
 
-    /// Switches to counting once the result is too long to keep.
+    /// Makes the current read only count its bytes, once its result has become too long to keep in memory.
     fn count_if_long(&mut self) {
         if let Some(cursor) = &mut self.cursor
             && self.kept_bytes.saturating_add(cursor.encoded_len()) > self.kept_bytes_max
@@ -444,7 +462,7 @@ fn unframe(mut kvs: &[u8]) -> Vec<KvBytes> {
     found
 }
 
-/// A reply that is encoded piece by piece. Results that were not kept are read again.
+/// Encodes a reply piece by piece while it is sent. Read results that were too long to keep are read a second time.
 pub struct ReplyPieces {
     pending: PendingReply,
     bytes: usize,
@@ -462,8 +480,8 @@ impl ReplyPieces {
         self.bytes
     }
 
-    /// Encodes about `budget_bytes` more, or less if that would need the backend and `use_backend` is false. All pieces
-    /// up to [`Progress::Done`] form the message.
+    /// Encodes about `budget_bytes` more of the reply. Stops early if a value must be read from the backend and
+    /// `use_backend` is false. The pieces that `take` returns, up to [`Progress::Done`], form the whole message.
     pub fn advance(&mut self, budget_bytes: usize, use_backend: bool) -> Result<Progress, ReadError> {
         self.pending.pin.note_progress();
         while self.encoded.len() < budget_bytes {
@@ -478,6 +496,8 @@ impl ReplyPieces {
                 self.append(piece);
                 return Ok(progress);
             }
+
+            // Copy the skeleton up to the next gap, then fill the gap with the kept result or begin to read it again.
             let Some(gap) = self.gaps.next() else {
                 self.encoded.extend_from_slice(&self.skeleton[self.copied..]);
                 self.copied = self.skeleton.len();
@@ -485,6 +505,7 @@ impl ReplyPieces {
             };
             self.encoded.extend_from_slice(&self.skeleton[self.copied..gap.position]);
             self.copied = gap.position;
+
             let read = &mut self.pending.reads[gap.read];
             match read.found.kvs.take() {
                 Some(kvs) => self.append(kvs),

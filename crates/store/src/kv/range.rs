@@ -1,8 +1,8 @@
 //! Range requests: the index is walked in short steps, and values are copied straight into the reply.
 //!
-//! etcd's `txn.Range` makes three passes (fetch, filter and sort, cut). Here the usual request, in key order and
-//! without filters, takes one walk; if something must be sorted, it takes two. A cursor reads the backend only if the
-//! caller allows that; otherwise it returns [`Progress::NeedsBackend`].
+//! etcd's `txn.Range` makes three passes: fetch, filter and sort, and apply the limit. Here the usual request, in key
+//! order and without filters, takes one pass, and a sorted request takes two. A cursor reads the backend only if the
+//! caller allows it; otherwise the cursor returns [`Progress::NeedsBackend`].
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,16 +22,18 @@ use crate::reply::RangeReply;
 use crate::revision::{KvBytes, Revision};
 use crate::shared::{Pin, SharedStore, missing};
 
-/// Keys visited while the index lock is held once.
+/// How many keys are visited before the index lock is released.
 pub(crate) const STEP_KEYS: usize = 100;
 
-/// Bytes copied while the index lock is held once; exceeded by at most about one value.
+/// How many bytes are copied before the index lock is released; exceeded by at most about one value.
 const STEP_BYTES: usize = 64 * 1024;
 
-/// Maximum number of keys that are sorted on a thread that serves connections; more need [`Progress::NeedsBackend`].
+/// The maximum number of keys that are sorted on a thread that serves connections. With more keys, the cursor returns
+/// [`Progress::NeedsBackend`], so that the caller continues on another thread.
 const SORT_KEYS_MAX: usize = 1000;
 
-/// What a visited key costs of the budget of an advance, so that counting yields too.
+/// What each visited key is charged to the byte budget of `advance`. This makes a range yield even if it only counts
+/// keys and encodes nothing.
 pub(crate) const VISIT_COST_BYTES: usize = 32;
 
 /// The field number of `RangeResponse.kvs`.
@@ -48,7 +50,7 @@ pub enum Progress {
     Done,
 }
 
-/// The state that a range reads, and how it appears in the reply.
+/// The point in history at which a range reads, and how the result appears in the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct View {
     /// The first revision that the range does not see.
@@ -95,7 +97,7 @@ impl RangeCursor {
         Self::begin_view(shared, &index, request, View::at(at, current))
     }
 
-    /// Starts a range at `view`, whatever revision the request names.
+    /// Starts a range at `view`, and ignores the revision in the request.
     #[inline]
     pub(crate) fn begin_view(
         shared: &Arc<SharedStore>,
@@ -135,8 +137,8 @@ impl RangeCursor {
         }
     }
 
-    /// Returns what was encoded so far, so that a large reply need not be one piece of memory. The pieces in order,
-    /// followed by the `kvs` of [`Self::finish`], form the whole.
+    /// Takes the bytes that were encoded so far, so that a large reply need not be in memory as a whole. The pieces in
+    /// order, followed by the `kvs` of [`Self::finish`], form the reply's keys.
     pub fn take_encoded(&mut self) -> Vec<u8> {
         match &mut self.0 {
             Inner::Finished(_) => Vec::new(),
@@ -144,14 +146,15 @@ impl RangeCursor {
         }
     }
 
-    /// Discards encoded bytes that were not taken yet. From here on only the length of the keys is computed.
+    /// Discards the encoded bytes that were not taken yet. From here on, the cursor only adds up the length of the
+    /// keys.
     pub(crate) fn switch_to_counting(&mut self) {
         if let Inner::Walking(walking) = &mut self.0 {
             walking.walk.kvs.switch_to_counting();
         }
     }
 
-    /// The length of all keys so far, after [`Self::switch_to_counting`].
+    /// The encoded length of all keys so far; `None` unless [`Self::switch_to_counting`] was called.
     pub(crate) fn counted_bytes(&self) -> Option<usize> {
         match &self.0 {
             Inner::Finished(_) => None,
@@ -167,7 +170,7 @@ impl RangeCursor {
         }
     }
 
-    /// The cost of the range so far, in the unit of the budgets.
+    /// The work that the range has done so far, in the unit of `budget_bytes`.
     pub(crate) fn effort(&self) -> usize {
         match &self.0 {
             Inner::Finished(reply) => reply.kvs.len() + VISIT_COST_BYTES,
@@ -183,8 +186,8 @@ impl RangeCursor {
         }
     }
 
-    /// Starts to measure the rest of the range, for a reply whose length must be known before it is sent. `None` for
-    /// ranges that are sorted, filtered or without values, and while a value waits to be fetched.
+    /// Starts to measure the rest of the range, for a reply whose length must be known before it is sent. Returns
+    /// `None` if the range is sorted, filtered or without values, or while a value still has to be fetched.
     pub fn measure_rest(&self) -> Option<RangeMeasurement> {
         match &self.0 {
             Inner::Walking(walking) if walking.walk.is_plain() => {
@@ -207,8 +210,9 @@ impl Walking {
     fn advance(&mut self, budget_bytes: usize, use_backend: bool) -> Result<Progress, ReadError> {
         let target = self.walk.effort().saturating_add(budget_bytes);
         self.pin.note_progress();
+
         loop {
-            // Every step of the walk is followed by this check.
+            // The previous step has read correct data only if the pin is still valid afterwards.
             self.pin.check()?;
             if !self.walk.fetch_pending(&self.shared, use_backend).map_err(|error| self.pin.explain(error))? {
                 return Ok(Progress::NeedsBackend);
@@ -222,6 +226,7 @@ impl Walking {
             if self.walk.has_pending() {
                 continue;
             }
+
             match self.walk.phase {
                 Phase::Walk => self.walk.step(&self.shared.index.read()),
                 Phase::Sort if self.walk.collected.len() > SORT_KEYS_MAX && !use_backend => {
@@ -235,8 +240,8 @@ impl Walking {
     }
 }
 
-/// The revision that a range reads, with the checks in etcd's order. `current` may be lower than `compact_revision` if
-/// it is pinned.
+/// Returns the revision that a range reads, after etcd's checks in etcd's order. A `current` that is pinned may be
+/// lower than `compact_revision`.
 pub(crate) fn resolve_revision(requested: i64, current: i64, compact_revision: i64) -> Result<i64, ReadError> {
     if requested > current {
         return Err(ReadError::FutureRevision);
@@ -254,25 +259,28 @@ fn has_filters(request: &RangeRequest) -> bool {
         || request.max_create_revision != 0
 }
 
-/// The complete reply of a plain range for one key, unless its value is not in memory or longer than `bytes_max`.
+/// The fast path for reading one key without filters. Returns `None` for other requests, and if the value is not in
+/// memory or is longer than `bytes_max`.
 #[inline]
 fn read_single_key(index: &Index, request: &RangeRequest, view: View, bytes_max: usize) -> Option<RangeReply> {
     if !request.range_end.is_empty() || request.keys_only || request.count_only || has_filters(request) {
         return None;
     }
+
     let revision = view.revision;
     let live = index.entry(&request.key).and_then(|entry| Some((entry, entry.live_before(view.before)?)));
     let Some((entry, stamp)) = live else {
         return Some(RangeReply { kvs: Vec::new(), more: false, count: 0, revision });
     };
+
     let value = entry.value_at(&stamp).filter(|value| value.len() <= bytes_max)?;
     let mut kvs = Vec::with_capacity(value.len() + 6);
     put_frame(view.field, value, &mut kvs);
     Some(RangeReply { kvs, more: false, count: 1, revision })
 }
 
-/// The complete reply of a short range: one that takes a single step, whose values are in memory or in
-/// the overlay and take at most `bytes_max`. The state must be the current one or pinned.
+/// Reads a short range in one call. Returns `None` if the range needs more than one step, needs the backend, or is
+/// larger than `bytes_max`. `view` must be the current state, or pinned.
 pub(crate) fn read_short_range(
     index: &Index,
     shared: &SharedStore,
@@ -283,10 +291,11 @@ pub(crate) fn read_short_range(
     if let Some(reply) = read_single_key(index, request, view, bytes_max) {
         return Some(reply);
     }
+
     let mut walk = Walk::new(request, view);
     walk.step(index);
     while !walk.is_done() {
-        // Without the backend a read of values cannot fail.
+        // `fetch_pending` cannot fail here, because it may not read the backend.
         if walk.is_walking() || walk.kvs.len() > bytes_max || !walk.fetch_pending(shared, false).unwrap_or(false) {
             return None;
         }
@@ -297,6 +306,7 @@ pub(crate) fn read_short_range(
             Phase::Walk | Phase::Resolve(_) | Phase::Done => {}
         }
     }
+
     (walk.kvs.len() <= bytes_max).then(|| walk.finish())
 }
 
@@ -304,9 +314,9 @@ pub(crate) fn read_short_range(
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Projection {
     Whole,
-    /// `keys_only`: from the index alone, so without the lease, as in etcd 3.7.
+    /// For `keys_only`: the fields come from the index alone, so the lease is missing, as in etcd 3.7.
     IndexOnly,
-    /// `keys_only` sorted by value: the value is read but not sent.
+    /// For `keys_only` sorted by value: the value is read for sorting, but not sent.
     WithoutValue,
 }
 
@@ -335,13 +345,13 @@ impl Filters {
 struct Match {
     stamp: Stamp,
     value: Option<KvBytes>,
-    /// Set only if values are not needed.
+    /// The key, if the reply needs no values. Otherwise the key is part of `value`.
     key: Option<Box<[u8]>>,
 }
 
 enum Phase {
     Walk,
-    /// Fetching the values to sort by; the number of those fetched so far.
+    /// Fetching the values to sort by. The number says how many of the collected keys have their value.
     Resolve(usize),
     /// All keys are collected and can be sorted.
     Sort,
@@ -349,7 +359,7 @@ enum Phase {
     Done,
 }
 
-/// The state of a range, without locks and pins.
+/// The progress of one range request through the index. The caller supplies the index lock and holds the pin.
 pub(crate) struct Walk {
     key: Bytes,
     range_end: Bytes,
@@ -364,14 +374,14 @@ pub(crate) struct Walk {
     phase: Phase,
     next_key: Vec<u8>,
     count: usize,
-    /// Keys that passed the filters; exact only up to one more than `collect_max`.
+    /// The number of keys that passed the filters. It may stop growing once it exceeds `collect_max`.
     matched: usize,
-    /// Cost of visited keys and values that were not encoded, in the unit of the budgets.
+    /// The work done on keys and values that were not encoded, in the unit of `budget_bytes`.
     visited_bytes: usize,
-    /// In key order, to be sorted.
+    /// The matches of a sorted request, in key order until they are sorted.
     collected: Vec<Match>,
     sorted: std::vec::IntoIter<Match>,
-    /// In reply order, waiting for their values.
+    /// Matches that are next in the reply, in order, and wait until their values are fetched.
     pending: VecDeque<Match>,
     more: bool,
     kvs: EncodedKeys,
@@ -388,20 +398,24 @@ impl Walk {
             SortOrder::None => Some((target, SortOrder::Ascend)),
             order => Some((target, order)),
         };
+
         let filters = Filters::new(request);
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
-        // With order NONE etcd fetches the first limit + 1 keys in key order even when it sorts by something else.
+        // With sort order `NONE`, etcd fetches only the first `limit + 1` keys in key order, even if it then sorts them
+        // by another target.
         let fetch_in_key_order = filters.is_none() && (order == SortOrder::None || sort.is_none());
         let collect_max = match limit {
             Some(limit) if sort.is_none() => limit,
             Some(limit) if fetch_in_key_order => limit.saturating_add(1),
             _ => usize::MAX,
         };
+
         let projection = match (request.keys_only, target) {
             (false, _) => Projection::Whole,
             (true, SortTarget::Value) => Projection::WithoutValue,
             (true, _) => Projection::IndexOnly,
         };
+
         Self {
             key: request.key.clone(),
             range_end: request.range_end.clone(),
@@ -429,7 +443,8 @@ impl Walk {
         self.kvs.encoded_bytes() + self.visited_bytes
     }
 
-    /// Whether only values in key order are left to encode.
+    /// Whether the rest of the reply consists of whole `KeyValue`s in key order, so that `RangeMeasurement` can measure
+    /// it.
     fn is_plain(&self) -> bool {
         self.is_walking()
             && self.sort.is_none()
@@ -453,12 +468,13 @@ impl Walk {
         matches!(self.phase, Phase::Walk)
     }
 
-    /// Whether matches wait for their values; these are handled first.
+    /// Whether any matches wait for their values. They must be added to the reply before the walk continues.
     fn has_pending(&self) -> bool {
         !self.pending.is_empty()
     }
 
-    /// The phase can be `Done` while the last values are still pending.
+    /// Whether the reply is complete. The phase alone does not tell: it can be `Done` while the last values are
+    /// pending.
     fn is_done(&self) -> bool {
         matches!(self.phase, Phase::Done) && !self.has_pending()
     }
@@ -470,7 +486,7 @@ impl Walk {
         RangeReply { kvs: self.kvs.into_bytes(), more, count, revision }
     }
 
-    /// Visits the next [`STEP_KEYS`] keys, or counts more if only their number is missing.
+    /// Visits the next [`STEP_KEYS`] keys. If the reply only lacks its `count`, runs a step of counting instead.
     fn step(&mut self, index: &Index) {
         let key = self.key.clone();
         let range_end = self.range_end.clone();
@@ -480,6 +496,7 @@ impl Walk {
             IntervalEnd::Single => interval.from,
             _ => &next_key,
         };
+
         let resume = if self.count_only || self.matched > self.collect_max {
             let counted = index.count(&interval, self.view.before);
             self.count += counted.keys;
@@ -488,6 +505,7 @@ impl Walk {
         } else {
             self.visit_some(index, &interval)
         };
+
         self.next_key = next_key;
         match resume {
             Some(key) => {
@@ -498,7 +516,7 @@ impl Walk {
         }
     }
 
-    /// Returns the key to continue with.
+    /// Visits one step's worth of keys. Returns the key to continue with, or `None` at the end of the interval.
     fn visit_some<'a>(&mut self, index: &'a Index, interval: &Interval<'_>) -> Option<&'a [u8]> {
         let bytes_max = self.kvs.len().saturating_add(STEP_BYTES);
         for (seen, entry) in index.range(interval).enumerate() {
@@ -522,6 +540,7 @@ impl Walk {
         if self.matched > self.collect_max {
             return;
         }
+
         let index_only = self.projection == Projection::IndexOnly;
         let value = if index_only { None } else { entry.value_at(&stamp) };
         if self.sort.is_some() {
@@ -586,8 +605,8 @@ impl Walk {
         }
     }
 
-    /// Fetches missing values and copies some into the reply. False if that needs the backend and `use_backend` is
-    /// false.
+    /// Fetches the next missing values, either for sorting or to copy them into the reply. Returns false if that needs
+    /// the backend and `use_backend` is false.
     fn fetch_pending(&mut self, shared: &SharedStore, use_backend: bool) -> Result<bool, BackendError> {
         if let Phase::Resolve(start) = self.phase {
             let end = self.collected.len().min(start + STEP_KEYS);
@@ -599,9 +618,11 @@ impl Walk {
             }
             return Ok(start + fetched == end);
         }
+
         if self.pending.is_empty() {
             return Ok(true);
         }
+
         let fetched = fetch_values(shared, self.pending.make_contiguous(), STEP_BYTES, use_backend)?;
         for found in self.pending.drain(..fetched) {
             let value = found.value.as_deref().expect("just fetched");
@@ -624,8 +645,8 @@ fn sort_value(found: &Match) -> &[u8] {
     KeyValueParts::parse(value).map_or(&[], |parts| parts.value)
 }
 
-/// Fills in missing values from the overlay and, if allowed, the backend, in order and up to about `bytes_max`. Returns
-/// how many of the first items have their value.
+/// Fills in the missing values of `items` in order, from the overlay and, if allowed, the backend, up to about
+/// `bytes_max`. Returns how many leading items have their value.
 fn fetch_values(
     shared: &SharedStore,
     items: &mut [Match],
@@ -633,12 +654,14 @@ fn fetch_values(
     use_backend: bool,
 ) -> Result<usize, BackendError> {
     if items.iter().any(|found| found.value.is_none()) {
-        // Look up all of them before the backend is opened: what has left the overlay by now is visible in the backend.
+        // Search the overlay for all values before the read transaction begins. A value that has left the overlay by
+        // then is certain to be visible in the transaction.
         let overlay = shared.overlay.read();
         for found in items.iter_mut().filter(|found| found.value.is_none()) {
             found.value = overlay.value(found.stamp.revision);
         }
     }
+
     let mut bytes = 0;
     let mut fetched = 0;
     for value in items.iter().map_while(|found| found.value.as_ref()) {
@@ -651,8 +674,9 @@ fn fetch_values(
     if fetched == items.len() || !use_backend {
         return Ok(fetched);
     }
+
     shared.backend.read(&mut |transaction| {
-        // The first is read at once.
+        // The first missing value needs no prefetch, because it is read immediately.
         begin_loading(transaction, &items[fetched + 1..], bytes_max - bytes)?;
         for found in &mut items[fetched..] {
             if found.value.is_none() {
@@ -671,7 +695,8 @@ fn fetch_values(
     Ok(fetched)
 }
 
-/// Fetches the missing values of about the first `bytes_max` without reading them, so that the disk loads them all at once.
+/// Prefetches the missing values among about the first `bytes_max` of `items`. The values are looked up but not read,
+/// so that the disk loads them in parallel.
 fn begin_loading(transaction: &dyn ReadTransaction, items: &[Match], bytes_max: usize) -> Result<(), BackendError> {
     let mut bytes = 0;
     for found in items {

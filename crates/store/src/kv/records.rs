@@ -1,4 +1,4 @@
-//! Reads the stored revisions in order, backend and overlay as one.
+//! Reads the stored revisions in order, from the backend and the overlay as if they were one sequence.
 
 use std::ops::ControlFlow;
 
@@ -31,8 +31,8 @@ impl Stored<'_> {
 /// Visits at most `limit` revisions with `from <= revision` and `main <= until`, in order and in one short transaction,
 /// until `visit` breaks. Returns the revision to continue from, or `None` at the end (or after a break).
 ///
-/// The overlay is copied first: revisions that leave it afterwards are in the copy, those that left it before are in
-/// the backend.
+/// The overlay is copied before the backend is read, so a concurrent commit hides nothing. A revision that leaves the
+/// overlay later is in the copy, and a revision that left it earlier is in the backend.
 pub(crate) fn visit_records(
     shared: &SharedStore,
     from: Revision,
@@ -43,6 +43,7 @@ pub(crate) fn visit_records(
     let recent = shared.overlay.read().from(from, limit);
     let end = Revision::new(until.saturating_add(1), 0);
     let backend_end = recent.first().map_or(end, |item| item.revision.min(end));
+
     let mut left = limit;
     let mut last = None;
     let mut broken = false;
@@ -65,6 +66,7 @@ pub(crate) fn visit_records(
             return Err(BackendError("bucket key holds a key that is not a revision".to_owned()));
         }
     }
+
     for item in &recent {
         if broken || left == 0 || item.revision >= end {
             break;
@@ -73,6 +75,7 @@ pub(crate) fn visit_records(
         left -= 1;
         broken = visit(item.revision, item.tombstone, Stored::SharedStore(&item.value)).is_break();
     }
+
     if broken || left > 0 {
         return Ok(None);
     }

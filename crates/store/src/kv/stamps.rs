@@ -1,4 +1,4 @@
-//! The revisions of one key, packed: a put that follows a put takes two to four bytes.
+//! The revisions of one key in packed form: a put that follows a put takes two to four bytes.
 //!
 //! The list is a sequence of blocks of [`BLOCK_BYTES`], so that a lookup is a binary search followed by a scan of one
 //! block. All numbers are varints. A block starts with one byte, the number of its stamps that a compaction has
@@ -18,7 +18,7 @@ const BLOCK_BYTES: usize = 64;
 const TAG_PADDING: u64 = 0;
 const TAG_FULL: u64 = 1;
 
-/// One revision of a key.
+/// One revision of a key, with its create revision and version, but without its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
     pub(crate) revision: Revision,
@@ -37,7 +37,7 @@ impl Stamp {
         self.version == 0
     }
 
-    /// The numbers of a full stamp, after `tag`.
+    /// The numbers that encode this stamp in full, preceded by `tag`.
     fn full(&self, tag: u64) -> [u64; 5] {
         [tag, self.revision.main as u64, self.revision.sub as u64, self.create_revision as u64, self.version as u64]
     }
@@ -48,7 +48,8 @@ impl Stamp {
     }
 }
 
-/// No stamps, or at least two in ascending order.
+/// The packed revisions of one key, in ascending order. The list is either empty or has at least two stamps, because a
+/// key's only revision is stored in its `KeyEntry`.
 #[derive(Debug, Default)]
 pub(crate) struct Stamps {
     bytes: Vec<u8>,
@@ -59,11 +60,12 @@ impl Stamps {
         self.bytes.is_empty()
     }
 
-    /// Appends `next`. `last` is the stamp before it: the last one of the list, or the first one of an empty list.
+    /// Appends `next`. `last` must be the key's previous stamp; if the list is empty, `last` is stored first.
     pub(crate) fn push(&mut self, last: &Stamp, next: &Stamp) {
         if self.bytes.is_empty() {
             self.start_block(last);
         }
+
         let is_next_version =
             next.create_revision == last.create_revision && last.version.checked_add(1) == Some(next.version);
         let distance = next.revision.main.checked_sub(last.revision.main).filter(|distance| *distance > 0);
@@ -72,6 +74,7 @@ impl Stamps {
             (Some(distance), sub) => &[2 * distance as u64 + 1, sub as u64],
             (None, _) => &next.full(TAG_FULL),
         };
+
         let length = encoded_len(numbers);
         if self.bytes.len() + length <= self.bytes.len().next_multiple_of(BLOCK_BYTES) {
             self.append(numbers, length);
@@ -101,12 +104,13 @@ impl Stamps {
         self.bytes.chunks(BLOCK_BYTES).rev().flat_map(|block| stamps_of(block).collect::<Vec<_>>().into_iter().rev())
     }
 
-    /// Drops the oldest stamps. The list becomes empty if fewer than two would be left.
+    /// Drops the oldest `count` stamps. The list becomes empty if fewer than two stamps would be left.
     pub(crate) fn drop_oldest(&mut self, mut count: usize) {
         if self.oldest_first().nth(count + 1).is_none() {
             self.bytes = Vec::new();
             return;
         }
+
         let mut start = 0;
         for block in self.bytes.chunks(BLOCK_BYTES) {
             let Some(rest) = count.checked_sub(stamps_of(block).count()) else { break };
@@ -115,6 +119,7 @@ impl Stamps {
         }
         self.bytes.drain(..start);
         self.bytes[0] += u8::try_from(count).expect("a block has fewer stamps than bytes");
+
         if self.bytes.capacity() > 4 * self.bytes.len() {
             self.bytes.shrink_to_fit();
         }
@@ -134,7 +139,8 @@ impl Stamps {
         numbers.iter().for_each(|number| put_varint(*number, &mut self.bytes));
     }
 
-    /// Grows by half: most keys have few revisions, and those with many are compacted soon.
+    /// Makes room for `total` bytes. The capacity grows by only half, because most keys have few revisions, and keys
+    /// with many are compacted soon.
     fn reserve(&mut self, total: usize) {
         if total > self.bytes.capacity() {
             self.bytes.reserve_exact((total + total / 2).next_multiple_of(16) - self.bytes.len());

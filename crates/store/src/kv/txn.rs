@@ -1,8 +1,8 @@
 //! Transactions that write: first evaluate all compares, then check everything that could fail, then write.
 //!
-//! Like etcd, this also evaluates the compares of nested transactions before the first write. The outcome of all
-//! compares is a path through the tree, and only the operations on that path are checked and executed. Until the path
-//! is known, nothing is written and no lock is held for long.
+//! As in etcd, the compares of nested transactions are also evaluated before the first write. Their outcomes form a
+//! *path* through the tree of transactions, and only the operations on that path are checked and executed. Until the
+//! path is known, nothing is written and no lock is held for long.
 
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::request_op::Request;
@@ -39,7 +39,8 @@ impl From<BackendError> for RequestError {
     }
 }
 
-/// The branches that a transaction and, in order, its nested transactions take: true for `success`.
+/// The branch that a transaction takes, followed by those of its nested transactions in execution order. True means the
+/// `success` branch.
 type Path = [bool];
 
 /// Chooses the branches of a transaction at the current revision, and checks that it can be executed.
@@ -66,6 +67,7 @@ fn choose_branches(
             break;
         }
     }
+
     path.push(succeeded);
     for op in branch(request, succeeded) {
         if let Some(Request::RequestTxn(nested)) = &op.request {
@@ -84,7 +86,7 @@ fn holds(shared: &SharedStore, compare: &Compare) -> Result<bool, BackendError> 
     }
 }
 
-/// The checks that etcd makes along the path before the first write.
+/// Makes etcd's checks for all operations on the path, before anything is written.
 fn check_txn(
     shared: &SharedStore,
     request: &TxnRequest,
@@ -108,7 +110,8 @@ fn check_txn(
     Ok(())
 }
 
-/// etcd's check of a range inside a transaction. Unlike outside of one, a negative revision can fail as compacted.
+/// etcd's check of the revision of a range inside a transaction. Unlike for a plain range, a negative revision can fail
+/// as compacted here.
 pub(crate) fn check_txn_revision(requested: i64, current: i64, compact_revision: i64) -> Result<(), EtcdError> {
     match requested {
         0 => Ok(()),
@@ -137,12 +140,12 @@ pub(crate) fn check_put(shared: &SharedStore, request: &PutRequest) -> Result<()
     Ok(())
 }
 
-/// Whether etcd reads the key before it puts it.
+/// Whether etcd reads the key before this put. Such a read counts as a range in the metrics.
 fn reads_previous(request: &PutRequest) -> bool {
     request.prev_kv || request.ignore_value || request.ignore_lease
 }
 
-/// These execute requests that passed [`prepare`] or the check of their kind.
+/// Executes requests. Each request must have passed [`prepare`], `check_range` or `check_put`, according to its kind.
 impl WriteSession<'_> {
     pub(crate) fn txn(&mut self, request: &TxnRequest, path: &Path) -> Result<Reply, BackendError> {
         let mut reply = self.nested_txn(request, &mut &*path)?;
@@ -154,6 +157,7 @@ impl WriteSession<'_> {
         let succeeded = next_branch(path);
         let ops = branch(request, succeeded);
         let mut responses = Vec::with_capacity(if self.reads.has_requester() { ops.len() } else { 0 });
+
         for op in ops {
             let (revision, reply) = match &op.request {
                 Some(Request::RequestRange(range)) => (self.revision(), self.range(range)),
@@ -172,6 +176,7 @@ impl WriteSession<'_> {
                 responses.push(OpReply { revision, reply });
             }
         }
+
         Ok(TxnReply { succeeded, responses, revision: 0 })
     }
 
@@ -192,9 +197,13 @@ impl WriteSession<'_> {
         let interval = Interval::new(&request.key, &request.range_end);
         self.operations.deletes += 1;
         self.operations.ranges += u64::from(request.prev_kv);
+
         if !request.prev_kv || !self.reads.has_requester() {
             return Reply::DeleteRange { deleted: self.delete(&interval, &mut |_| {}), previous: Vec::new() };
         }
+
+        // Collect the previous values while deleting. If one is not in memory or the budget runs out, give up and defer
+        // a read of the range as it was before the deletion.
         let shared = self.shared;
         let mut budget = self.reads.budget;
         let view = self.view(ReplyField::DeleteRange { deleted: 0 });
@@ -207,6 +216,7 @@ impl WriteSession<'_> {
             }
         });
         self.reads.budget = budget;
+
         match previous.filter(|previous| previous.len() as i64 == deleted) {
             Some(previous) => Reply::DeleteRange { deleted, previous },
             None => {
@@ -225,11 +235,13 @@ impl WriteSession<'_> {
         if request.ignore_value || request.ignore_lease {
             return self.put_with_kept_fields(request);
         }
+
         let view = self.view(ReplyField::Put);
         let overwritten = self.put(&request.key, &request.value, request.lease);
         let Some(old) = overwritten.filter(|_| request.prev_kv && self.reads.has_requester()) else {
             return Ok(Reply::Put { previous: None });
         };
+
         match old.value.or_else(|| self.shared.overlay.read().value(old.stamp.revision)) {
             Some(previous) if self.reads.budget.admits(previous.len()) => Ok(Reply::Put { previous: Some(previous) }),
             _ => {
@@ -239,11 +251,11 @@ impl WriteSession<'_> {
         }
     }
 
-    /// A put with `ignore_value` or `ignore_lease`. What it writes depends on the stored value, which is therefore read
-    /// on every member.
+    /// Executes a put with `ignore_value` or `ignore_lease`. What it writes depends on the stored value, so every
+    /// member reads that value, even if no client waits there.
     fn put_with_kept_fields(&mut self, request: &PutRequest) -> Result<Reply, BackendError> {
-        // The key existed when the transaction was checked, but an earlier operation may have deleted it by a range
-        // that etcd's overlap check misses. etcd panics in that case; here the key is created again.
+        // The key existed when the transaction was checked. But an earlier operation may have deleted it, with a range
+        // that etcd's check for duplicate keys misses. etcd panics in that case; here the key is created again.
         let previous: Option<KvBytes> = self.current(&request.key)?;
         let parts = previous.as_deref().and_then(KeyValueParts::parse).unwrap_or_default();
         let value = if request.ignore_value { parts.value } else { &request.value };

@@ -1,6 +1,7 @@
-//! Estimates which key prefixes use the most space: samples the whole history and splits keys into path segments. A
-//! hint for operators, computed concurrently with everything else: it reads a bounded number of revisions, in short
-//! transactions, and holds no lock in between.
+//! Estimates which key prefixes use the most space, as a hint for operators.
+//!
+//! The estimate samples the whole history and splits the keys into path segments. It reads a bounded number of
+//! revisions in short transactions and holds no lock in between, so it can run concurrently with everything else.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -11,10 +12,10 @@ use crate::event::checked_key_of;
 use crate::revision::Revision;
 use crate::shared::SharedStore;
 
-/// Number of places, evenly spaced, at which the history is sampled.
+/// The number of evenly spaced revisions at which the history is sampled.
 const PLACES: i64 = 128;
 
-/// Revisions read at each place.
+/// How many consecutive revisions are read at each of the `PLACES`.
 const REVISIONS_PER_PLACE: usize = 64;
 
 /// Only this many bytes of a key are considered.
@@ -23,17 +24,17 @@ const KEY_BYTES_MAX: usize = 256;
 /// Maximum number of prefixes in the result.
 const PREFIXES_MAX: usize = 5;
 
-/// A segment with at least this share of its level is split further.
+/// A prefix is broken down into longer prefixes if it has at least this share of the bytes at its level.
 const DOMINANT_PERCENT: u64 = 80;
 
-/// A segment is not split further if the largest parts together would have less than this share of it: many small keys say
-/// less than what they have in common.
+/// A prefix is not broken down if its largest parts together have less than this share of its bytes. A list of a few
+/// small keys would tell an operator less than their common prefix does.
 const SHOWN_PERCENT: u64 = 50;
 
-/// Maximum number of segments that are split further.
+/// How many times at most a prefix is broken down into longer prefixes.
 const SEGMENTS_MAX: usize = 8;
 
-/// Overhead of a revision in addition to its key and value.
+/// The estimated bytes that a stored revision takes in addition to its encoded `KeyValue`.
 const REVISION_BYTES: u64 = 32;
 
 /// The prefixes that use the most space, the largest first.
@@ -51,19 +52,21 @@ pub struct PrefixUse {
     pub bytes: u64,
 }
 
-/// A key and the number of bytes it represents.
+/// A sampled key, and the bytes of history that the sample stands for.
 type Sample = (Box<[u8]>, u64);
 
 pub(crate) fn space_use(shared: &SharedStore) -> Result<SpaceUse, BackendError> {
     Ok(split(&sample(shared)?))
 }
 
-/// Reads the first revisions of each stretch of history and extrapolates to the whole stretch.
+/// Divides the history into `PLACES` intervals, reads the first revisions of each, and extrapolates to the whole
+/// interval.
 fn sample(shared: &SharedStore) -> Result<Vec<Sample>, BackendError> {
     let revision = shared.revision();
     let stretch = revision / PLACES + 1;
     let mut samples = Vec::new();
     let mut first = 1;
+
     while first <= revision {
         let last = (first + stretch - 1).min(revision);
         let mut seen: Vec<Sample> = Vec::new();
@@ -75,23 +78,27 @@ fn sample(shared: &SharedStore) -> Result<Vec<Sample>, BackendError> {
             }
             ControlFlow::Continue(())
         })?;
+
         if let Some(next) = resume {
             let all = last - first + 1;
             let looked_at = (next.main - first).max(1);
             let weigh = |bytes: u64| bytes.saturating_mul(all.unsigned_abs()) / looked_at.unsigned_abs();
             seen.iter_mut().for_each(|(_, bytes)| *bytes = weigh(*bytes));
         }
+
         samples.append(&mut seen);
         first = last + 1;
     }
     Ok(samples)
 }
 
-/// Descends the path while one segment has nearly all bytes; the result is the largest parts at that level.
+/// Extends a common prefix segment by segment, as long as one segment has nearly all bytes. Returns the largest
+/// prefixes at the level where that stops.
 fn split(samples: &[Sample]) -> SpaceUse {
     let total_bytes = samples.iter().map(|(_, bytes)| bytes).sum();
     let mut within: Vec<&Sample> = samples.iter().collect();
     let mut depth = 0;
+
     for _ in 0..SEGMENTS_MAX {
         let parts = parts(&within, depth);
         let Some((largest, bytes)) = parts.iter().max_by_key(|(_, bytes)| **bytes) else { break };
@@ -100,6 +107,7 @@ fn split(samples: &[Sample]) -> SpaceUse {
         if *bytes * 100 < all * DOMINANT_PERCENT || !has_longer_keys {
             break;
         }
+
         let inside: Vec<&Sample> = within.iter().copied().filter(|(key, _)| key.starts_with(largest)).collect();
         let shown: u64 = largest_parts(&inside, largest.len()).iter().map(|part| part.bytes).sum();
         if shown * 100 < *bytes * SHOWN_PERCENT {
@@ -108,6 +116,7 @@ fn split(samples: &[Sample]) -> SpaceUse {
         depth = largest.len();
         within = inside;
     }
+
     SpaceUse { total_bytes, largest: largest_parts(&within, depth) }
 }
 
@@ -127,8 +136,8 @@ fn parts<'a>(samples: &[&'a Sample], depth: usize) -> BTreeMap<&'a [u8], u64> {
     parts
 }
 
-/// The end of the segment that starts at `depth`: after the next slash; in a key without one, after another separator;
-/// otherwise before the number at the end of the key.
+/// The end of the path segment of `key` that starts at byte `depth`. A segment ends after the next slash; without a
+/// slash, after the next other separator; and without that, before the number at the end of the key.
 fn segment_end(key: &[u8], depth: usize) -> usize {
     let rest = &key[depth..];
     let slashes = rest.iter().take_while(|byte| **byte == b'/').count();

@@ -1,9 +1,11 @@
 //! Puts and deletions: the operations that change the key space.
 //!
-//! All changes of one entry happen within one [`WriteSession`]. Readers use the revision that is published at its end,
-//! so they see all of the changes or none. The session holds the index lock but releases it after a number of keys,
-//! because a large entry takes long. Everything that readers access must therefore be able to hold changes beyond
-//! the last complete revision.
+//! A log entry makes all its changes within one [`WriteSession`]. The new revision is published only when the session
+//! ends, so readers see all of the changes or none.
+//!
+//! The session holds the index lock, but releases it regularly, so that an entry with a million deletions does not
+//! block reads. The index and the overlay may therefore hold changes beyond the last complete revision, which readers
+//! must ignore.
 
 pub(crate) mod bulk;
 
@@ -24,18 +26,18 @@ use crate::operations::OperationCounts;
 use crate::revision::{KvBytes, Revision};
 use crate::shared::SharedStore;
 
-/// Keys that are collected at a time when an interval is deleted.
+/// How many keys are collected at a time when a range or the keys of a lease are deleted.
 const SCAN_KEYS: usize = 128;
 
 /// Applied changes that wait for the next commit.
 pub(crate) struct Uncommitted {
     pub(crate) operations: Vec<Operation>,
-    /// See [`Operation::bytes`].
+    /// The approximate size of `operations`: the sum of [`Operation::bytes`].
     pub(crate) bytes: usize,
     /// The sequence number of the next commit.
     pub(crate) sequence: u64,
     scratch: Vec<u8>,
-    /// The lease changes of the entry that is being applied. Kept here so that not every entry allocates.
+    /// The lease changes of the log entry that is being applied. Kept here so that all entries reuse one allocation.
     lease_changes: LeaseChanges,
 }
 
@@ -61,21 +63,22 @@ impl Uncommitted {
     }
 }
 
+/// The changes that one log entry makes to keys. They get one main revision, and become visible together in `finish`.
 pub(crate) struct WriteSession<'a> {
     pub(crate) shared: &'a SharedStore,
     pub(crate) index: RwLockWriteGuard<'a, Index>,
     uncommitted: &'a mut Uncommitted,
     pauses: &'a mut Pauses,
-    /// Keys that may still be changed before the next pause.
+    /// How many more keys may be changed before the session releases the index lock for readers.
     slice_left: usize,
     pub(crate) reads: &'a mut EntryReads,
-    /// The revision before this session; all of its changes get the next one.
+    /// The store's revision before this session. The session's changes get the main revision `begin + 1`.
     begin: i64,
     changes: i64,
     pub(crate) operations: OperationCounts,
     events: Vec<Event>,
     omitted: Option<Box<OmittedDeletions>>,
-    /// The lease that this entry revokes, 0 for none. Its keys stay attached until the session ends.
+    /// The id of the lease that this log entry revokes, or 0. The lease still lists its keys until the session ends.
     revoked: i64,
 }
 
@@ -105,7 +108,8 @@ impl<'a> WriteSession<'a> {
         }
     }
 
-    /// Counts keys that are about to be visited or changed, and lets readers run once there were many.
+    /// Counts keys that are about to be visited or changed. After `Pauses::slice_keys` keys, briefly releases the index
+    /// lock so that readers can run.
     #[inline]
     pub(crate) fn spend(&mut self, keys: usize) {
         match self.slice_left.checked_sub(keys) {
@@ -117,10 +121,11 @@ impl<'a> WriteSession<'a> {
     #[cold]
     fn pause(&mut self) {
         let keys = self.pauses.slice_keys;
-        // Fair: waiting threads get the lock first. Otherwise the next slice would usually take it before them.
+        // A fair unlock hands the lock to waiting readers. Otherwise this thread would usually take it again before
+        // them.
         RwLockWriteGuard::unlocked_fair(&mut self.index, || {
             (self.pauses.pause)();
-            // Reserve space for the next slice while no lock is held: moving the content of a large vector takes long.
+            // Reserve space for the next keys while no lock is held, because reallocating a large vector takes long.
             self.events.reserve(keys + 1);
             self.uncommitted.operations.reserve(keys + 1);
             self.uncommitted.lease_changes.moves.reserve(keys + 1);
@@ -128,7 +133,7 @@ impl<'a> WriteSession<'a> {
         self.slice_left = keys;
     }
 
-    /// The state that the next operation sees.
+    /// The state that the transaction's next operation sees, which includes the session's changes so far.
     pub(crate) fn view(&self, place: ReplyField) -> View {
         View { before: Revision::new(self.begin + 1, self.changes), revision: self.revision(), field: place.field() }
     }
@@ -144,12 +149,13 @@ impl<'a> WriteSession<'a> {
         revision
     }
 
-    /// Stores a value. Returns what it replaced.
+    /// Puts a key. Returns the key's previous state, if the key existed.
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8], lease: i64) -> Option<Overwritten> {
         self.spend(1);
         let revision = self.next_revision();
-        // `ignore_lease` may keep the id of a lease that no longer exists. The id is stored, but the key is not
-        // attached.
+
+        // With `ignore_lease`, `lease` may name a lease that does not exist any more. The id is then stored in the
+        // `KeyValue`, but the key is attached to no lease.
         let attached = if lease != 0 && self.shared.leases.read().contains(lease) { lease } else { 0 };
         let scratch = &mut self.uncommitted.scratch;
         let (kv, overwritten) = self.index.put(key, revision, attached, |stamp: &Stamp| {
@@ -163,11 +169,13 @@ impl<'a> WriteSession<'a> {
             };
             encode(&parts, scratch)
         });
+
         let old_lease = overwritten.as_ref().map_or(0, |old| old.lease);
         if old_lease != attached {
             self.uncommitted.lease_changes.moves.push(LeaseMove { key: key.into(), from: old_lease, to: attached });
         }
         self.append(revision, false, kv.clone());
+
         let replaced = overwritten.as_ref().filter(|old| old.stamp.create_revision != revision.main);
         let created = replaced.is_none();
         let previous = replaced.map_or(Previous::None, |old| self.previous_of(key, old));
@@ -179,8 +187,8 @@ impl<'a> WriteSession<'a> {
         overwritten
     }
 
-    /// Deletes all keys of the interval and returns their number. `on_deleted` receives what each deletion replaced, in
-    /// key order, except for keys that are deleted in bulk.
+    /// Deletes all keys of the interval and returns their number. `on_deleted` receives the previous state of each key,
+    /// in key order, but is not called for keys that are deleted in bulk.
     pub(crate) fn delete(&mut self, interval: &Interval<'_>, on_deleted: &mut dyn FnMut(Overwritten)) -> i64 {
         if interval.is_single() {
             return i64::from(self.delete_key(interval.from).map(on_deleted).is_some());
@@ -198,7 +206,8 @@ impl<'a> WriteSession<'a> {
                     keys.push(entry.key().into());
                 }
             }
-            // Skipping deleted keys takes time too.
+
+            // Count the scan even if it found no key to delete, because skipping tombstones takes time too.
             self.spend(1);
             for key in &keys {
                 if self.deletes_in_bulk() {
@@ -211,7 +220,7 @@ impl<'a> WriteSession<'a> {
         self.changes - before
     }
 
-    /// Deletes the keys of a lease in order, and the lease itself at the end of the session.
+    /// Deletes the keys of a lease in key order. The lease itself is removed when the session ends.
     pub(crate) fn revoke(&mut self, id: i64) {
         self.revoked = id;
         let mut last: Option<Box<[u8]>> = None;
@@ -230,6 +239,7 @@ impl<'a> WriteSession<'a> {
                 break;
             }
         }
+
         self.operations.deletes += self.changes as u64;
     }
 
@@ -242,10 +252,12 @@ impl<'a> WriteSession<'a> {
             encode(&stored, scratch)
         })?;
         self.changes += 1;
+
         if overwritten.lease != 0 && overwritten.lease != self.revoked {
             self.uncommitted.lease_changes.moves.push(LeaseMove { key: key.into(), from: overwritten.lease, to: 0 });
         }
         self.append(revision, true, stored);
+
         let event_parts = KeyValueParts { key, mod_revision: revision.main, ..KeyValueParts::default() };
         let kv = encode(&event_parts, &mut self.uncommitted.scratch);
         let previous = self.previous_of(key, &overwritten);
@@ -253,7 +265,8 @@ impl<'a> WriteSession<'a> {
         Some(overwritten)
     }
 
-    /// The key's value before this session, given what a change has just replaced.
+    /// The `prev_kv` of an event: the key's value before this session. That differs from `overwritten` if the session
+    /// has already changed the key.
     fn previous_of(&self, key: &[u8], overwritten: &Overwritten) -> Previous {
         if overwritten.stamp.revision.main > self.begin {
             let before = self.index.entry(key).and_then(|entry| entry.live_at(self.begin));
@@ -278,7 +291,7 @@ impl<'a> WriteSession<'a> {
         }
     }
 
-    /// Publishes the changes to readers.
+    /// Ends the session: publishes its revision to readers, and appends its events to `events`.
     pub(crate) fn finish(mut self, events: &mut Vec<EventBatch>) {
         let revision = self.revision();
         self.shared.operations.add(&self.operations);
@@ -300,7 +313,8 @@ impl<'a> WriteSession<'a> {
     }
 }
 
-/// Publishes an entry that also changed leases, and empties `changes`.
+/// Applies a log entry's lease changes, and publishes its revision under the same lock, so that readers see both
+/// together. Empties `changes`.
 fn publish_with_leases(
     shared: &SharedStore,
     revision: i64,
@@ -311,6 +325,7 @@ fn publish_with_leases(
     let moves = &mut changes.moves;
     let many = (moves.len() > pauses.slice_keys).then(|| MovedKeys::new(std::mem::take(moves).into_iter()));
     let is_large = many.is_some();
+
     let mut leases = shared.leases.write();
     leases.remove(revoked, pauses.slice_keys);
     leases.apply(changes, revision);
@@ -319,6 +334,8 @@ fn publish_with_leases(
     }
     shared.publish_revision(revision);
     drop(leases);
+
+    // Readers already see the moves of a large entry. Merging them in steps keeps each hold of the lock short.
     while is_large && shared.leases.write().merge(pauses.slice_keys, revision) {
         (pauses.pause)();
     }

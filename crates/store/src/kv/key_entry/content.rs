@@ -1,14 +1,18 @@
-//! The key of an entry, inside its value or by itself, and the entry's small numbers. Those share a word with the tag of the
-//! enum, which would otherwise cost a word for each key.
+//! The part of an index entry that holds its key, either alone or inside the encoded value.
+//!
+//! The entry's small fields (`Numbers`) are stored in the same enum. There they share a machine word with the enum's
+//! tag, which would otherwise cost a whole word per key.
 
 use crate::event::key_of;
 use crate::revision::KvBytes;
 
-/// In [`Numbers::head_and_flag`].
+/// The bit of [`Numbers::head_and_flag`] that marks a key as deleted in place.
 const DELETED_IN_PLACE: u32 = 1;
 
-/// The head of a key: the three bytes after the first `skipped`, padded with zeros, as a number of 23 bits. The third counts
-/// only as far as it is ASCII. Of two keys that agree in the skipped bytes, the later never has the smaller head.
+/// Computes a key's head: a 23-bit number that lets a search order most keys without reading them.
+///
+/// The head consists of the three bytes after the first `skipped`, padded with zeros; the third byte is capped at
+/// `0x7f`. If two keys agree in the skipped bytes, the greater key never has the smaller head.
 #[inline]
 pub(crate) fn head_of(key: &[u8], skipped: usize) -> u32 {
     let byte = |position: usize| key.get(skipped + position).map_or(0, |byte| u32::from(*byte));
@@ -17,9 +21,10 @@ pub(crate) fn head_of(key: &[u8], skipped: usize) -> u32 {
 
 #[derive(Debug)]
 pub(super) enum Content {
-    /// An encoded `KeyValue`.
+    /// The encoded `KeyValue` of the latest put, which contains the key.
     Value(KvBytes, Numbers),
-    /// Without the counters of an `Arc`, which take a quarter as much as a usual key.
+    /// Only the key, if the value is not in memory. A `Box` saves the reference counts of an `Arc`, which would add a
+    /// quarter to a typical key.
     Key(Box<[u8]>, Numbers),
 }
 
@@ -53,7 +58,8 @@ impl Content {
         }
     }
 
-    /// Returns the previous value. The new one must have the same key.
+    /// Replaces the value and returns the previous value. The new value must contain the same key; `None` keeps only
+    /// the key.
     #[inline]
     pub(super) fn replace_value(&mut self, value: Option<KvBytes>) -> Option<KvBytes> {
         let new = match (value, &*self) {
@@ -67,7 +73,7 @@ impl Content {
         }
     }
 
-    /// A byte of the memory in which the key lies.
+    /// Reads the first byte of the allocation that holds the key, in order to load it into the CPU cache.
     #[inline]
     pub(super) fn first_byte(&self) -> u8 {
         let bytes: &[u8] = match self {

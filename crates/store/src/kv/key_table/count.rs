@@ -1,13 +1,14 @@
-//! Counts the keys of an interval at a revision. Every reply to a range has that number, whatever its limit, so it must not
-//! cost a visit of each key: most [spans](super::spans) know it, and so does a chunk in which no key was created or deleted
-//! since that revision.
+//! Counts the keys of an interval at a revision.
+//!
+//! Every range reply contains this count, even with a limit of 1, so counting must not visit each key. Most
+//! [spans](super::spans) know their count. So does a chunk in which no key was created or deleted since the revision.
 
 use std::ops::Bound;
 
 use super::{KeyEntry, KeyTable, is_within, up_to};
 use crate::revision::Revision;
 
-/// The keys of a chunk that exist now.
+/// How many keys of a chunk currently exist, and since when that number has been valid.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LiveKeys {
     pub(super) count: usize,
@@ -22,7 +23,7 @@ impl LiveKeys {
         Self { count, changed }
     }
 
-    /// `entry` is new, or has got a new revision.
+    /// Updates the count after `entry` was added or got a new revision. `was_live` says whether its key existed before.
     #[inline]
     pub(super) fn note(&mut self, was_live: bool, entry: &KeyEntry) {
         if entry.is_live() != was_live {
@@ -32,18 +33,19 @@ impl LiveKeys {
     }
 }
 
-/// The result of one step.
+/// The result of one step of counting keys.
 #[derive(Default)]
 pub(crate) struct Counted<'a> {
     pub(crate) keys: usize,
-    /// The spans, chunks and entries that were read.
+    /// The number of spans, chunks and entries that the step has read.
     pub(crate) effort: usize,
-    /// Where the next step begins, if one is needed.
+    /// The key at which the next step begins; `None` if the count is complete.
     pub(crate) resume: Option<&'a [u8]>,
 }
 
 impl KeyTable {
-    /// Counts the keys of [`Self::range`] that existed just before a revision, with an effort of about `effort_max`.
+    /// Counts the keys of [`Self::range`] that existed just before revision `before`. Stops early after reading about
+    /// `effort_max` spans, chunks and entries.
     ///
     /// # Panics
     /// If `end` precedes `from`.
@@ -57,6 +59,7 @@ impl KeyTable {
                 counted.resume = Some(bound);
                 break;
             }
+
             let next = spans.peek().map(|(next, _)| *next).filter(|next| is_within(next, end));
             let is_whole = from <= bound && (next.is_some() || end == Bound::Unbounded);
             if let Some(keys) = span.live_before(before).filter(|_| is_whole) {
@@ -77,17 +80,20 @@ impl KeyTable {
         effort_max: usize,
         counted: &mut Counted<'a>,
     ) {
-        // Only the first and the last chunk can have keys outside the interval. The keys of the others are not read.
+        // Only the first and the last chunk can have keys outside the interval, so only their keys are compared with
+        // its ends.
         let last = match end {
             Bound::Included(end) | Bound::Excluded(end) => Some(self.chunk_of(end)),
             Bound::Unbounded => None,
         };
+
         let chunks = self.chunks.range::<[u8], _>((Bound::Included(self.bound_of(from)), end));
         for (position, (bound, chunk)) in chunks.enumerate() {
             if counted.effort >= effort_max {
                 counted.resume = Some(bound);
                 break;
             }
+
             counted.effort += 1;
             let mut entries = &chunk.entries[..];
             if position == 0 || last.is_some_and(|last| std::ptr::eq(last, chunk)) {

@@ -1,5 +1,7 @@
-//! Runs of neighbouring chunks that know how many keys they have, and how that number has changed lately. Ten million keys have
-//! a few thousand spans, so a count reads little, also at an older revision while keys come and go everywhere.
+//! Spans: runs of neighbouring chunks of the key table, each with its number of keys and that number's recent changes.
+//!
+//! Ten million keys form only a few thousand spans, so counting a large range reads little. The list of changes keeps a
+//! count at an older revision just as cheap, even while keys are created and deleted all over the range.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -7,14 +9,15 @@ use std::ops::Bound;
 use super::{Chunk, Chunks, KeyEntry};
 use crate::revision::Revision;
 
-/// A count visits all chunks of the two spans at its ends. Tests have small spans, so that they have many.
+/// The maximum number of chunks in a span. A count visits all chunks of the spans at the two ends of its range. Tests
+/// use small spans in order to have many.
 const SPAN_CHUNKS_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
-/// How many revisions that created or deleted keys a span lists, in 16 bytes each. A count from before them visits the span's
-/// keys: at most eight for each of these changes.
+/// How many revisions that created or deleted keys a span remembers, at 16 bytes each. A count at an older revision
+/// must visit the span's keys, which are at most eight per remembered revision.
 const CHANGES_MAX: usize = SPAN_CHUNKS_MAX * super::CHUNK_KEYS / 8;
 
-/// Each is under the bound of its first chunk.
+/// All spans of the key table, each stored under the bound of its first chunk.
 #[derive(Debug)]
 pub(super) struct Spans(BTreeMap<Box<[u8]>, Span>);
 
@@ -22,9 +25,10 @@ pub(super) struct Spans(BTreeMap<Box<[u8]>, Span>);
 pub(super) struct Span {
     chunks: usize,
     live: usize,
-    /// Oldest first: a main revision, and the number of keys before it.
+    /// The recent main revisions that created or deleted keys, oldest first, each with the number of keys just before
+    /// it.
     changes: VecDeque<(i64, usize)>,
-    /// All changes after this main revision are listed.
+    /// `changes` lists every change after this main revision, but may lack older changes.
     unlisted: i64,
 }
 
@@ -35,23 +39,24 @@ impl Spans {
         spans
     }
 
-    /// From the span of `key` on, each with its bound.
+    /// Iterates over the span that contains `key` and all later spans, each with its bound.
     pub(super) fn from(&self, key: &[u8]) -> impl Iterator<Item = (&[u8], &Span)> {
         let spans = self.0.range::<[u8], _>((Bound::Included(self.bound_of(key)), Bound::Unbounded));
         spans.map(|(bound, span)| (&**bound, span))
     }
 
-    /// The chunks of the spans after that of `key`.
+    /// The number of chunks in the spans after the span that contains `key`.
     pub(super) fn chunks_after(&self, key: &[u8]) -> usize {
         self.from(key).skip(1).map(|(_, span)| span.chunks).sum()
     }
 
-    /// The newest revision has created or deleted keys in the chunk of `key`.
+    /// Records that the newest revision, `main`, has changed the number of keys in the span of `key` by `added`.
     pub(super) fn note(&mut self, key: &[u8], main: i64, added: isize) {
         self.span_of(key).note(main, added);
     }
 
-    /// The chunk with this bound was split off the one before it.
+    /// Records that the chunk with this bound was split off the preceding chunk. Splits the span if it has become too
+    /// large.
     pub(super) fn add_chunk(&mut self, chunks: &Chunks, bound: &[u8]) {
         let span = self.span_of(bound);
         span.chunks += 1;
@@ -61,7 +66,7 @@ impl Spans {
         }
     }
 
-    /// The chunk with this bound has become part of the one before it.
+    /// Records that the chunk with this bound was merged into the preceding chunk.
     pub(super) fn remove_chunk(&mut self, chunks: &Chunks, bound: &[u8]) {
         match self.0.remove(bound) {
             Some(removed) => {
@@ -72,7 +77,8 @@ impl Spans {
         }
     }
 
-    /// Replaces the span of `key` by as few spans as can hold its chunks, which list the changes after `unlisted`.
+    /// Replaces the span that contains `key` by as few spans as can hold its chunks. The new spans list the changes
+    /// after revision `unlisted`.
     fn regroup(&mut self, chunks: &Chunks, key: &[u8], unlisted: i64) {
         let next = self.0.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded)).next();
         let end = next.map_or(Bound::Unbounded, |(bound, _)| Bound::Excluded(&**bound));
@@ -104,6 +110,8 @@ impl Span {
                 chunk.entries.iter().for_each(|entry| find_changes(entry, unlisted, &mut changes));
             }
         }
+
+        // Go back to the number of keys before the listed changes, then replay the changes in order.
         let added: isize = changes.iter().map(|(_, added)| added).sum();
         span.live = span.live.checked_add_signed(-added).expect("keys that were added and not deleted exist");
         changes.sort_unstable();
@@ -121,7 +129,7 @@ impl Span {
         self.live = self.live.checked_add_signed(added).expect("only keys that exist are deleted");
     }
 
-    /// The keys that existed just before a revision, if it knows that.
+    /// The number of keys that existed just before revision `before`; `None` if the span's list of changes cannot tell.
     pub(super) fn live_before(&self, before: Revision) -> Option<usize> {
         if before.main <= self.unlisted {
             return None;
@@ -130,12 +138,14 @@ impl Span {
             return Some(self.live);
         }
         let (main, live) = self.changes[self.changes.partition_point(|(main, _)| *main < before.main)];
-        // A transaction reads some of its own changes.
+        // A transaction that reads after its own writes sees only part of a main revision, and no count is stored for
+        // that.
         (main > before.main || before.sub == 0).then_some(live)
     }
 }
 
-/// Adds the main revisions after `unlisted` that created (1) or deleted (-1) a key, or both (0). Skips its other puts.
+/// Appends to `changes` each main revision after `unlisted` that created the key (1), deleted it (-1), or did both (0).
+/// Puts that only updated the key are skipped.
 fn find_changes(entry: &KeyEntry, unlisted: i64, changes: &mut Vec<(i64, isize)>) {
     let mut latest = Some(entry.latest());
     while let Some(stamp) = latest {

@@ -1,8 +1,10 @@
-//! Bulk deletion: how an entry deletes keys once it has made many changes. Every later entry waits for it, so it only
-//! walks the index, marks each key in place and copies the key into packed [`Tombstones`].
+//! Bulk deletion: the fast way in which a log entry deletes keys once it has made many changes.
 //!
-//! Everything else happens later, on other threads. Watchers of these keys read their events from history. Values are
-//! freed, and keys removed from their leases, after the commit ([`clean_up`]).
+//! Deleting a prefix with millions of keys delays every later entry. So the deletion only walks the index, marks each
+//! key in place, and copies the key into packed [`Tombstones`].
+//!
+//! All other work happens later, on other threads. No events are created: watchers of these keys read them from
+//! history. Values are freed, and keys are removed from their leases, after the commit ([`clean_up`]).
 
 use std::ops::Bound;
 
@@ -18,12 +20,12 @@ use crate::revision::Revision;
 use crate::shared::SharedStore;
 use crate::tombstones::Tombstones;
 
-/// When an entry deletes in bulk.
+/// The thresholds of bulk deletion.
 #[derive(Clone, Copy, Debug)]
 pub struct BulkLimits {
-    /// Changes of one entry after which the keys of ranges and leases are deleted in bulk.
+    /// Once a log entry has made this many changes, it deletes the remaining keys of ranges and revoked leases in bulk.
     pub after_changes: usize,
-    /// Keys that are visited while the index lock is held once.
+    /// How many keys a bulk deletion visits before it releases the index lock.
     pub step_keys: usize,
 }
 
@@ -52,7 +54,8 @@ impl WriteSession<'_> {
         }
     }
 
-    /// Deletes the keys of the revoked lease from `first` on. Each step starts at a key of the lease.
+    /// Deletes the keys of the revoked lease, from key `first` on. Each step jumps to the lease's next key, so that
+    /// long runs of unrelated keys are skipped.
     pub(super) fn revoke_in_bulk(&mut self, first: &[u8]) {
         let mut deleted = DeletedKeys::default();
         let mut next_key: Option<Box<[u8]>> = Some(first.into());
@@ -63,8 +66,8 @@ impl WriteSession<'_> {
         }
     }
 
-    /// Deletes the first keys of the interval: all of them, or only those of the revoked lease. Returns the key to
-    /// continue with.
+    /// Visits the next `step_keys` keys of the interval and deletes them; during a revocation, only those of the
+    /// revoked lease. Returns the key to continue with.
     fn delete_step(&mut self, interval: &Interval<'_>, deleted: &mut DeletedKeys) -> Option<Box<[u8]>> {
         let first = Revision::new(self.begin + 1, self.changes);
         let resume = self.index.delete_some(interval, self.revoked, first, self.pauses.bulk.step_keys, deleted);
@@ -79,6 +82,8 @@ impl WriteSession<'_> {
             self.shared.overlay.write().push_bulk(BulkDeletion { tombstones: tombstones.clone(), leases, sequence });
             self.uncommitted.push(Operation::AppendTombstones(tombstones));
         }
+
+        // If more steps follow, always release the index lock for readers first.
         self.spend(if resume.is_some() { usize::MAX } else { deleted.count });
         resume
     }
@@ -97,14 +102,15 @@ impl WriteSession<'_> {
     }
 }
 
-/// Frees the values of keys that were deleted in bulk, and removes the keys from their leases. Changes nothing that
-/// readers or entries can observe.
+/// Frees the values of keys that were deleted in bulk, and removes the keys from their leases. This only reclaims
+/// memory: neither readers nor later log entries see a difference.
 pub(crate) fn clean_up(shared: &SharedStore, deletion: &BulkDeletion) {
     let tombstones = &deletion.tombstones;
     let mut index = shared.index.write();
     index.free_deleted_values(tombstones.first_key(), tombstones.last_key());
-    // Fair: otherwise the next call would usually take the lock before the waiting writer.
+    // A fair unlock hands the lock to the waiting writer. Otherwise the next `clean_up` would usually take it first.
     RwLockWriteGuard::unlock_fair(index);
+
     if !deletion.leases.is_empty() {
         let mut leases = shared.leases.write();
         for (key, lease) in tombstones.keys().zip(&deletion.leases) {
