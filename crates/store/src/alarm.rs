@@ -12,12 +12,12 @@ pub(crate) struct Alarms {
 }
 
 impl Alarms {
-    /// False if the alarm was already raised.
+    /// Raises an alarm. Returns false if it was already raised.
     pub(crate) fn raise(&mut self, alarm: AlarmMember) -> bool {
         self.raised.insert((alarm.alarm, alarm.member_id))
     }
 
-    /// False if the alarm was not raised.
+    /// Clears an alarm. Returns false if it was not raised.
     pub(crate) fn lift(&mut self, alarm: AlarmMember) -> bool {
         self.raised.remove(&(alarm.alarm, alarm.member_id))
     }
@@ -32,12 +32,13 @@ impl Alarms {
         self.raised.range((kind as i32, 0)..=(kind as i32, u64::MAX)).next().is_some()
     }
 
-    /// While the cluster is corrupt, fails every request that changes keys or leases, or compacts.
+    /// Fails while the CORRUPT alarm is raised. Requests that read or change keys, grant or revoke leases, or compact
+    /// are checked with this when they are applied.
     pub(crate) fn check_corrupt(&self) -> Result<(), EtcdError> {
         if self.is_raised(AlarmType::Corrupt) { Err(EtcdError::Corrupt) } else { Ok(()) }
     }
 
-    /// While space is short, fails a request that would store `cost` more bytes.
+    /// Fails while the NOSPACE alarm is raised, unless the request stores nothing (`cost` is 0).
     pub(crate) fn check_space(&self, cost: u64) -> Result<(), EtcdError> {
         if cost > 0 && self.is_raised(AlarmType::Nospace) { Err(EtcdError::NoSpace) } else { Ok(()) }
     }

@@ -38,19 +38,20 @@ use crate::request_kind::RequestKind;
 use crate::shared::SharedStore;
 use crate::version::{CLUSTER_VERSION_MAX, FIRST_STORAGE_VERSION, Version};
 
-/// Keys that an entry changes while the index lock is held once, unless [`Writer::pause_every`] sets another number.
-/// Takes a fraction of a millisecond.
+/// How many keys a log entry changes before it releases the index lock for readers, unless [`Writer::pause_every`] sets
+/// another number. Changing this many keys takes a fraction of a millisecond.
 const SLICE_KEYS: usize = 256;
 
-/// Who gets the reply of an entry. State, errors and events are the same in both cases. If no client waits on this
-/// member, only the reads for the reply are skipped, so that the ranges of a request cost nothing on other members and
-/// after a restart.
+/// Whether a client waits on this member for the reply to a log entry.
+///
+/// State, errors and events are the same in both cases. If no client waits, only the reads for the reply are skipped.
+/// So the ranges in a transaction cost nothing on the other members, or when the log is replayed after a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyTo {
     /// The client waits on this member.
     Requester,
-    /// The client waits on another member, or no longer waits: [`Applied::reply`] lacks everything that would have to
-    /// be read.
+    /// The client waits on another member, or has gone. [`Applied::reply`] then lacks range results and previous
+    /// values.
     Nobody,
 }
 
@@ -64,7 +65,7 @@ pub enum LeaseChange {
     Revoked {
         id: i64,
     },
-    /// 0 clears an earlier checkpoint.
+    /// The lease's remaining TTL was checkpointed. A `remaining_ttl_seconds` of 0 clears the earlier checkpoint.
     Checkpointed {
         id: i64,
         remaining_ttl_seconds: i64,
@@ -76,13 +77,13 @@ pub enum LeaseChange {
 pub struct Effects {
     pub events: Vec<EventBatch>,
     pub leases: Vec<LeaseChange>,
-    /// Call [`Writer::compaction_step`] until it says there is no more.
+    /// A compaction was scheduled: the caller must call [`Writer::compaction_step`] until that returns `Finished`.
     pub compaction_scheduled: bool,
     pub alarms_raised: Vec<AlarmMember>,
     pub alarms_lifted: Vec<AlarmMember>,
-    /// The quota is exceeded and no NOSPACE alarm is raised: this member should propose one.
+    /// The quota is exceeded and no NOSPACE alarm is raised yet: this member should propose the alarm.
     pub space_exceeded: bool,
-    /// The new cluster version; a caller with an older version must stop.
+    /// The new cluster version, if an entry has set it. A member whose own version is older must stop.
     pub cluster_version: Option<String>,
     /// The cluster version was lowered: take a snapshot now, so that the log from which a downgraded member starts
     /// contains no entry of the newer version.
@@ -100,7 +101,7 @@ pub struct Applied {
     pub reply: Reply,
     /// The store's revision after the request, for the reply's header.
     pub revision: i64,
-    /// The reply, if it needs more reads than could be made at once; [`Self::reply`] is then empty.
+    /// Set if the reply needs more reading than is allowed while an entry is applied; [`Self::reply`] is then empty.
     pub pending: Option<Box<PendingReply>>,
 }
 
@@ -121,18 +122,19 @@ pub struct Writer {
     pub(crate) uncommitted: Uncommitted,
     pub(crate) compactions: Compactions,
     pub(crate) applied: Position,
-    /// The position that the last commit batch included.
+    /// The applied log position that the last batch from `take_commit` included.
     pub(crate) taken: Position,
     pub(crate) storage_version: Option<String>,
     pub(crate) size_in_use_bytes: u64,
     pub(crate) pauses: Pauses,
-    /// An entry failed and may have made only part of its changes. They must not become durable.
+    /// Set when a log entry has failed, perhaps after making part of its changes. Nothing is committed afterwards, so
+    /// that the partial changes never become durable.
     pub(crate) has_failed: bool,
-    /// `None` unless [`Self::record_changes`] was called.
+    /// The writes of the applied entries, for the archive. `None` unless [`Self::record_changes`] was called.
     pub(crate) changes: Option<Vec<Change>>,
 }
 
-/// When a large entry pauses to let other threads use the locks.
+/// How a log entry that changes many keys is divided into steps, between which readers can take the index lock.
 pub(crate) struct Pauses {
     pub(crate) slice_keys: usize,
     pub(crate) pause: Box<dyn FnMut() + Send>,
@@ -146,19 +148,20 @@ impl Default for Pauses {
 }
 
 impl Writer {
-    /// Calls `pause` each time an entry has changed `keys` keys, while no lock is held. Readers then continue at the
-    /// last complete revision and see nothing of the entry.
+    /// Makes the writer release its locks and call `pause` each time a log entry has changed `keys` keys. Readers that
+    /// run during the pause use the last complete revision, and see nothing of the unfinished entry.
     pub fn pause_every(&mut self, keys: usize, pause: Box<dyn FnMut() + Send>) {
         self.pauses.slice_keys = keys.max(1);
         self.pauses.pause = pause;
     }
 
-    /// Changes when entries delete in bulk, so that tests reach that path with few keys. Members may differ in this.
+    /// Sets the thresholds for bulk deletion, so that tests reach that path with few keys. The thresholds do not affect
+    /// replicated state, so members may use different values.
     pub fn set_bulk_limits(&mut self, limits: BulkLimits) {
         self.pauses.bulk = BulkLimits { step_keys: limits.step_keys.max(1), ..limits };
     }
 
-    /// Applies one entry. The outer error stops the member; the inner one is etcd's answer to the client.
+    /// Applies one log entry. The outer error must stop the member; the inner error is etcd's answer to the client.
     pub fn apply(
         &mut self,
         position: Position,
@@ -167,6 +170,7 @@ impl Writer {
         effects: &mut Effects,
     ) -> Result<Result<Applied, ApplyError>, ApplyFailure> {
         assert!(!self.has_failed, "no entry may be applied after one that failed");
+
         let first = self.uncommitted.operations.len();
         let mut reads = EntryReads::new(reply_to);
         let result = match self.dispatch(position, request, &mut reads, effects) {
@@ -184,6 +188,7 @@ impl Writer {
                 return Err(ApplyFailure { index: position.index, field, reason: error.to_string() });
             }
         };
+
         self.advance(position, first);
         Ok(result)
     }
@@ -212,7 +217,8 @@ impl Writer {
         (self.shared.auth_generation() != 0).then(|| self.shared.auth().revision())
     }
 
-    /// Checks whether a committed change may still be made. If not, it must be applied to raft as a no-op.
+    /// Checks whether a committed membership change is still valid. The caller must apply an invalid change to raft as
+    /// a no-op.
     pub fn check_member_change(&self, change: &MemberChange) -> Result<(), ApplyError> {
         self.shared.membership.read().check(change, self.config.learners_max)
     }
@@ -227,6 +233,7 @@ impl Writer {
     ) -> Result<(), ApplyError> {
         let first = self.uncommitted.operations.len();
         let checked = self.check_member_change(&change);
+
         if checked.is_ok() {
             let id = change.id();
             let mut membership = (**self.shared.membership.read()).clone();
@@ -240,33 +247,37 @@ impl Writer {
             *self.shared.membership.write() = Arc::new(membership);
             self.set(Bucket::Meta, meta::CONF_STATE.into(), Some(conf_state_json.into()));
         }
+
         self.advance(position, first);
         checked
     }
 
-    /// All changes since the last call, with the log position that they include. `None` if there are none.
+    /// Takes all changes since the last call as one batch for the backend, with the consistent index that covers them.
+    /// Returns `None` if nothing has changed, or if an entry has failed.
     pub fn take_commit(&mut self) -> Option<CommitBatch> {
         if self.has_failed || (self.uncommitted.operations.is_empty() && self.taken == self.applied) {
             return None;
         }
+
         if self.applied.index > LogIndex(0) {
             self.set(Bucket::Meta, meta::CONSISTENT_INDEX.into(), Some(meta::number(self.applied.index.0)));
             if self.applied.term > Term(0) {
                 self.set(Bucket::Meta, meta::TERM.into(), Some(meta::number(self.applied.term.0)));
             }
         }
+
         self.taken = self.applied;
         let batch = CommitBatch { sequence: self.uncommitted.sequence, operations: self.uncommitted.take() };
         self.uncommitted.sequence += 1;
         Some(batch)
     }
 
-    /// About the bytes of keys and values in the next commit so far.
+    /// The approximate size of the keys and values that wait for the next commit.
     pub fn pending_bytes(&self) -> usize {
         self.uncommitted.bytes
     }
 
-    /// Number of operations in the next commit so far. One operation holds thousands of tombstones of a bulk deletion.
+    /// The number of operations that wait for the next commit. Thousands of tombstones of a bulk deletion count as one.
     pub fn pending_operations(&self) -> usize {
         self.uncommitted.operations.len()
     }
@@ -284,30 +295,30 @@ impl Writer {
         Ok(step)
     }
 
-    /// Counts time that has passed after [`CompactionStep::Blocked`]. A compaction stops waiting for readers only
-    /// through these calls.
+    /// Adds `time` to how long the scheduled compactions have waited for readers; call it after each
+    /// [`CompactionStep::Blocked`]. The store has no clock, so without these calls the wait never times out.
     pub fn note_wait(&mut self, time: std::time::Duration) {
         self.compactions.note_wait(time, &self.shared, self.size_in_use_bytes, self.config.quota_bytes);
     }
 
-    /// Lets the scheduled compaction of a large store begin without its hash, unless it is one of those that all members
-    /// hash. `HashKV` at its revision is then answered as after a restart.
+    /// Lets the next compaction of a large store skip computing its hash, unless all members are due to hash that
+    /// compaction (`is_hash_due`). `HashKV` at its revision then finds no saved hash, as after a restart.
     pub fn skip_hash_unless_due(&mut self) {
         self.compactions.skip_hash_unless_due();
     }
 
-    /// The work of the running compaction so far, and an estimate of all of it.
+    /// The progress of the running compaction: the work done so far, and an estimate of the total.
     pub fn compaction_progress(&self) -> (u64, u64) {
         self.compactions.progress(&self.shared)
     }
 
-    /// The hash job with which the scheduled compaction starts, to be run without holding the writer. The compaction is
-    /// blocked until [`Self::finish_hash_job`].
+    /// Takes the hash computation with which the next compaction starts, so that the caller can run it without holding
+    /// the writer. The compaction is blocked until [`Self::finish_hash_job`].
     pub fn take_hash_job(&mut self) -> Option<HashJob> {
         self.compactions.take_hash_job()
     }
 
-    /// Hands back a hash job that has no steps left.
+    /// Hands back a completed job from `take_hash_job`, so that its compaction can continue.
     pub fn finish_hash_job(&mut self, job: &HashJob) {
         self.compactions.finish_hash(job);
     }
@@ -317,10 +328,12 @@ impl Writer {
         self.compactions.finished
     }
 
-    /// Succeeds if the compaction at `revision` has left a hash, with which `HashKV` answers at once.
+    /// Succeeds if the compaction at `revision` has saved a hash, so that `HashKV` at that revision answers without a
+    /// scan.
     ///
     /// # Errors
-    /// `FutureRevision` while it still may, and `Compacted` if it made none, or a restart has lost it.
+    /// `FutureRevision` if that compaction has not finished yet. `Compacted` if it computed no hash, or if a restart
+    /// has lost the hash.
     pub fn check_compaction_hash(&self, revision: i64) -> Result<(), ReadError> {
         match self.shared.hashes.read().at(revision) {
             Some(_) => Ok(()),
@@ -329,7 +342,7 @@ impl Writer {
         }
     }
 
-    /// Sets the size that the quota is compared with; called after each commit.
+    /// Sets the database size that is compared with the quota. Call it after each commit.
     pub fn set_backend_size(&mut self, in_use_bytes: u64) {
         self.size_in_use_bytes = in_use_bytes;
     }
@@ -343,7 +356,7 @@ impl Writer {
         self.applied
     }
 
-    /// Completes an entry, whose operations start at position `first` of the uncommitted ones.
+    /// Marks a log entry as applied. `first` is the index of the entry's first operation in `uncommitted.operations`.
     fn advance(&mut self, position: Position, first: usize) {
         assert!(
             position.index > self.applied.index,
@@ -366,6 +379,7 @@ impl Writer {
         let header = request.header.as_ref();
         let caller =
             header.map_or(Caller::NOBODY, |header| Caller { user: &header.username, revision: header.auth_revision });
+
         if let Some(version) = &request.cluster_version_set {
             return self.set_cluster_version(version, effects);
         }
@@ -379,6 +393,7 @@ impl Writer {
             // etcd's own tests put it into logs; it does nothing.
             return Ok(Reply::Empty);
         }
+
         if let Some(range) = &request.range {
             self.check_corrupt()?;
             self.check_permission(|auth| auth.check_keys(caller, Access::Read, &range.key, &range.range_end))?;
@@ -397,6 +412,7 @@ impl Writer {
         if let Some(compaction) = &request.compaction {
             return self.compact(compaction, effects);
         }
+
         if let Some(grant) = &request.lease_grant {
             return self.grant(grant, effects);
         }
@@ -409,6 +425,7 @@ impl Writer {
         if let Some(alarm) = &request.alarm {
             return Ok(Reply::Alarm(self.alarm(alarm, effects)));
         }
+
         self.auth_request(position, request, caller, effects).unwrap_or_else(|| {
             Err(EntryError::Unsupported(
                 "this version does not know the request; run the version that the other members run".to_owned(),
@@ -431,9 +448,11 @@ impl Writer {
         self.check_gates(cost)?;
         self.check_permission(|auth| auth.check_put(caller, &self.shared.leases.read(), request))?;
         check_put(&self.shared, request)?;
+
         let mut session = self.session(reads);
         let reply = session.put_request(request).map_err(RequestError::Backend)?;
         session.finish(&mut effects.events);
+
         self.check_quota(cost, effects)?;
         Ok(reply)
     }
@@ -464,9 +483,11 @@ impl Writer {
         self.check_gates(cost)?;
         self.check_permission(|auth| auth.check_txn(caller, &self.shared.leases.read(), request))?;
         let path = prepare(&self.shared, request)?;
+
         let mut session = self.session(reads);
         let reply = session.txn(request, &path).map_err(RequestError::Backend)?;
         session.finish(&mut effects.events);
+
         self.check_quota(cost, effects)?;
         Ok(reply)
     }
@@ -474,7 +495,7 @@ impl Writer {
     fn compact(&mut self, request: &CompactionRequest, effects: &mut Effects) -> Result<Reply, EntryError> {
         self.check_corrupt()?;
         {
-            // Readers read the revision and the compact revision together under this lock.
+            // The index lock lets readers see a consistent pair of current revision and compact revision.
             let index = self.shared.index.write();
             let previous = self.shared.compact_revision();
             if request.revision <= previous {
@@ -483,12 +504,15 @@ impl Writer {
             if request.revision > self.shared.revision() {
                 return Err(EtcdError::FutureRev.into());
             }
+
             self.compactions.schedule(request.revision, previous, index.live_keys(), &self.shared);
             self.shared.publish_compact_revision(request.revision);
         }
+
         self.set(Bucket::Meta, meta::SCHEDULED_COMPACTION.into(), Some(meta::compaction(request.revision)));
         effects.compaction_scheduled = true;
-        // etcd reads a key to get the revision for its reply.
+
+        // Count one range for the metrics, because etcd reads a key to get the revision for its reply.
         self.shared.operations.add(&OperationCounts { ranges: 1, ..OperationCounts::default() });
         Ok(Reply::Compaction)
     }
@@ -502,14 +526,16 @@ impl Writer {
             }
             leases.insert(request.id, LeaseInfo { ttl_seconds, remaining_ttl_seconds: 0 });
         }
+
         let value = lease_record::value(request.id, ttl_seconds, 0);
         self.set(Bucket::Lease, lease_record::key(request.id), Some(value));
         effects.leases.push(LeaseChange::Granted { id: request.id, ttl_seconds });
+
         self.check_quota(check::LEASE_COST_BYTES, effects)?;
         Ok(Reply::LeaseGrant { id: request.id, ttl_seconds })
     }
 
-    /// Deletes the lease's keys in sorted order at one revision.
+    /// Revokes a lease. Its keys are deleted in key order, all at one revision.
     fn revoke(
         &mut self,
         caller: Caller<'_>,
@@ -522,10 +548,12 @@ impl Writer {
         if !leases.read().contains(request.id) {
             return Err(EtcdError::LeaseNotFound.into());
         }
+
         let mut reads = EntryReads::new(ReplyTo::Nobody);
         let mut session = self.session(&mut reads);
         session.revoke(request.id);
         session.finish(&mut effects.events);
+
         self.set(Bucket::Lease, lease_record::key(request.id), None);
         effects.leases.push(LeaseChange::Revoked { id: request.id });
         Ok(Reply::LeaseRevoke)
@@ -550,7 +578,8 @@ impl Writer {
         Reply::LeaseCheckpoint
     }
 
-    /// A cluster of version 3.6 or later always persists them.
+    /// Whether lease checkpoints are written to the backend: always from cluster version 3.6 on, and before that only
+    /// with the feature gate.
     fn persists_checkpoints(&self) -> bool {
         let membership = self.shared.membership.read().clone();
         let version = membership.cluster_version.as_deref().and_then(|text| text.parse::<Version>().ok());
@@ -592,18 +621,21 @@ impl Writer {
             let reason = "invalid downgrade; server version is lower than determined cluster version";
             return Err(EntryError::Unsupported(format!("{reason} ({version})")));
         }
+
         let text = version.to_string();
         let mut membership = (**self.shared.membership.read()).clone();
         let before = membership.cluster_version.replace(text.clone()).and_then(|before| before.parse::<Version>().ok());
         *self.shared.membership.write() = Arc::new(membership);
         self.set(Bucket::Cluster, cluster::CLUSTER_VERSION.into(), Some(text.as_bytes().into()));
-        // etcd's monitor updates the storage version to the cluster version soon after; before 3.6 there was none.
+
+        // The storage version follows the cluster version, as etcd's monitor ensures. Versions before 3.6 store none.
         let storage = (version >= FIRST_STORAGE_VERSION).then(|| version.cluster().to_string());
         if self.storage_version != storage {
             let value = storage.as_ref().map(|storage| storage.as_bytes().into());
             self.set(Bucket::Meta, meta::STORAGE_VERSION.into(), value);
             self.storage_version = storage;
         }
+
         effects.snapshot_forced |= before.is_some_and(|before| version < before);
         effects.cluster_version = Some(text);
         Ok(Reply::Empty)
@@ -621,6 +653,7 @@ impl Writer {
             }
             return Err(EntryError::Unsupported(format!("member {:x} is unknown", request.member_id)));
         };
+
         let attributes = request.member_attributes.clone().unwrap_or_default();
         member.name = attributes.name;
         member.client_urls = attributes.client_urls;
@@ -641,7 +674,7 @@ impl Writer {
         Reply::Empty
     }
 
-    /// Costs one atomic load while authentication is disabled.
+    /// Runs `check` if authentication is enabled. While authentication is disabled, this costs only one atomic load.
     #[inline]
     fn check_permission(&self, check: impl FnOnce(&AuthState) -> Result<(), EtcdError>) -> Result<(), EtcdError> {
         if self.shared.auth_generation() == 0 { Ok(()) } else { check(&self.shared.auth()) }
@@ -651,14 +684,16 @@ impl Writer {
         self.shared.alarms.read().check_corrupt()
     }
 
+    /// Fails if the CORRUPT alarm is raised, or if the NOSPACE alarm is raised and the request would store `cost`
+    /// bytes.
     fn check_gates(&self, cost: u64) -> Result<(), EtcdError> {
         let alarms = self.shared.alarms.read();
         alarms.check_corrupt()?;
         alarms.check_space(cost)
     }
 
-    /// Checked after the request, as in etcd: a request that exceeds the quota was applied and is still answered with
-    /// an error.
+    /// Fails with `NoSpace` if `cost` more bytes reach the quota. As in etcd, this runs after the request was applied,
+    /// so the request takes effect although its client gets the error.
     fn check_quota(&self, cost: u64, effects: &mut Effects) -> Result<(), EtcdError> {
         let Some(quota_bytes) = self.config.quota_bytes else { return Ok(()) };
         if cost == 0 || self.size_in_use_bytes.saturating_add(cost) < quota_bytes {
@@ -668,7 +703,7 @@ impl Writer {
         Err(EtcdError::NoSpace)
     }
 
-    /// Writes a record of a small bucket; `None` deletes it.
+    /// Writes a record to any bucket but `Bucket::Key`, for the next commit. A `value` of `None` deletes the record.
     pub(crate) fn set(&mut self, bucket: Bucket, key: Box<[u8]>, value: Option<Box<[u8]>>) {
         let sequence = self.uncommitted.sequence;
         self.shared.records.write().set(bucket, key.clone(), value.clone(), sequence);
@@ -679,10 +714,10 @@ impl Writer {
     }
 }
 
-/// Why an entry has no reply.
+/// Why applying a log entry produced no reply.
 pub(crate) enum EntryError {
     Request(RequestError),
-    /// This version cannot apply it.
+    /// This version of Kvorum cannot apply the entry, for the given reason. The member must stop.
     Unsupported(String),
 }
 

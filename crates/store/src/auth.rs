@@ -1,8 +1,8 @@
 //! Users and roles, and the only place that decides whether a user may do something. Members use the same functions
 //! when they apply an entry and when they answer a read.
 //!
-//! Passwords and tokens are checked elsewhere: that needs randomness, clocks and much time, and happens before a
-//! request is proposed.
+//! Passwords and tokens are checked outside this crate, before a request is proposed: those checks need randomness and
+//! a clock, and are slow.
 
 mod change;
 mod permissions;
@@ -22,9 +22,10 @@ use permissions::{Keys, Permissions};
 /// The user and the role that may do everything.
 pub const ROOT: &str = "root";
 
-/// Maximum length of a user or role name in bytes: the longest key of etcd's database. etcd itself has no limit and
-/// stops at a longer name. Here such a name is refused, both before it is proposed and in entries proposed by other
-/// members.
+/// Maximum length of a user or role name in bytes, which is the longest key that etcd's database can store.
+///
+/// etcd does not check the length, and its members stop when they apply a longer name. Kvorum refuses such a name, both
+/// before proposing it and when it applies an entry that another member proposed.
 pub const AUTH_NAME_BYTES_MAX: usize = 32 * 1024;
 
 /// The user who makes a request, and the auth revision at which they were authenticated. Revision 0 means not
@@ -56,19 +57,19 @@ impl fmt::Debug for Token {
     }
 }
 
-/// A change to the simple tokens that members issue. Every member keeps them, since a client may present its token to
-/// any.
+/// A change to the set of valid simple tokens. Every member keeps the whole set, because a client may present its token
+/// to any member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenChange {
     Assigned {
         user: Arc<str>,
         token: Token,
     },
-    /// The user was deleted or has a new password.
+    /// The user's tokens become invalid, because the user was deleted or has a new password.
     Forgotten {
         user: Arc<str>,
     },
-    /// Authentication was disabled.
+    /// All tokens become invalid, because authentication was disabled.
     AllForgotten,
 }
 
@@ -85,7 +86,7 @@ pub struct AuthState {
 struct User {
     record: Arc<authpb::User>,
     is_root: bool,
-    /// Merged from the roles on first use after a change.
+    /// The merged permissions of the user's roles, computed on first use after a change.
     permissions: OnceLock<Arc<Permissions>>,
 }
 
@@ -123,16 +124,16 @@ impl AuthState {
         self.enabled
     }
 
-    /// Counts changes of users, roles and permissions; starts at 1 in a new cluster.
+    /// The auth revision, which counts the changes of users, roles and permissions. It starts at 1 in a new cluster.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// The bcrypt hash of a user's password, against which a login must be checked. Users without a password
-    /// authenticate by other means.
+    /// The bcrypt hash against which a user's password must be checked. `None` for a user without a password, who
+    /// authenticates by other means.
     ///
     /// # Errors
-    /// `AuthNotEnabled`, and `AuthFailed` for a user that does not exist. `Ok(None)`: the user has no password.
+    /// `AuthNotEnabled` while authentication is disabled, and `AuthFailed` for a user that does not exist.
     pub fn password_hash(&self, user: &str) -> Result<Option<&[u8]>, EtcdError> {
         if !self.enabled {
             return Err(EtcdError::AuthNotEnabled);
@@ -144,7 +145,7 @@ impl AuthState {
     /// Checks whether the caller may administer the cluster: users, members and the like.
     ///
     /// # Errors
-    /// The errors of etcd's `IsAdminPermitted`. The caller's revision does not matter.
+    /// The errors of etcd's `IsAdminPermitted`. Unlike in `check_keys`, an outdated auth revision is no error.
     pub fn check_admin(&self, caller: Caller<'_>) -> Result<(), EtcdError> {
         if !self.enabled {
             return Ok(());
@@ -184,8 +185,8 @@ impl AuthState {
         if self.permits(caller.user, access, key, range_end) { Ok(()) } else { Err(EtcdError::PermissionDenied) }
     }
 
-    /// Whether the roles of a user permit this, whenever the user was authenticated. If authentication is disabled,
-    /// everything is permitted.
+    /// Whether a user's current roles permit this access, regardless of the auth revision at which the user logged in.
+    /// While authentication is disabled, everything is permitted.
     pub fn permits(&self, user: &str, access: Access, key: &[u8], range_end: &[u8]) -> bool {
         if !self.enabled {
             return true;
@@ -212,8 +213,10 @@ impl AuthState {
         Permissions::merge(roles.flat_map(|role| &role.key_permission))
     }
 
-    /// A put may also read (`prev_kv`). Attaching a key to a lease requires write permission for all keys of that
-    /// lease: callers who may not delete those keys may not tie a key of their own to their end.
+    /// Checks the permissions for a put: write permission for the key, and read permission too with `prev_kv`.
+    ///
+    /// A put with a lease also requires write permission for all keys of that lease. A caller who may not delete those
+    /// keys may not tie a key of their own to the same lease.
     pub(crate) fn check_put(&self, caller: Caller<'_>, leases: &Leases, put: &PutRequest) -> Result<(), EtcdError> {
         self.check_keys(caller, Access::Write, &put.key, &[])?;
         if put.lease != 0 {
@@ -233,7 +236,8 @@ impl AuthState {
         Ok(())
     }
 
-    /// Checks both branches at all levels, whichever is taken.
+    /// Checks the permissions for all compares and for both branches at every level, regardless of which branch is
+    /// taken.
     pub(crate) fn check_txn(&self, caller: Caller<'_>, leases: &Leases, txn: &TxnRequest) -> Result<(), EtcdError> {
         for compare in &txn.compare {
             self.check_keys(caller, Access::Read, &compare.key, &compare.range_end)?;
@@ -257,7 +261,8 @@ impl AuthState {
         Ok(())
     }
 
-    /// Checks whether the caller may access all keys of a lease; a lease that does not exist has none.
+    /// Checks whether the caller may access all keys of a lease. A lease that does not exist has no keys, so the check
+    /// passes.
     pub(crate) fn check_lease(
         &self,
         caller: Caller<'_>,

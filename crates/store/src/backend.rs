@@ -53,7 +53,8 @@ impl Bucket {
     }
 }
 
-/// The backend could not read or write. The member stops on a failed write; a failed read fails its request.
+/// The backend could not read or write. A failed write stops the member; a failed read fails the request that needed
+/// it.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("database: {0}")]
 pub struct BackendError(pub String);
@@ -61,16 +62,16 @@ pub struct BackendError(pub String);
 /// One change to be made durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// A new revision in [`Bucket::Key`]. Within a batch revisions are ascending, and above every revision already
-    /// stored.
+    /// Stores a new revision in [`Bucket::Key`]. The revisions of a batch are ascending, and above every stored
+    /// revision.
     AppendRevision {
         revision: Revision,
         tombstone: bool,
         value: KvBytes,
     },
-    /// Many new revisions, all of them tombstones; otherwise like [`Self::AppendRevision`].
+    /// Stores the tombstones of a bulk deletion, with the same effect as one [`Self::AppendRevision`] for each of them.
     AppendTombstones(Tombstones),
-    /// Removes a compacted revision from [`Bucket::Key`]; absent ones are ignored.
+    /// Removes a compacted revision from [`Bucket::Key`]. Does nothing if the revision is not stored.
     RemoveRevision {
         revision: Revision,
         tombstone: bool,
@@ -80,7 +81,7 @@ pub enum Operation {
         key: Box<[u8]>,
         value: Box<[u8]>,
     },
-    /// Absent keys are ignored.
+    /// Deletes a record. Does nothing if the key is not stored.
     Delete {
         bucket: Bucket,
         key: Box<[u8]>,
@@ -88,7 +89,8 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// The operation itself, or one [`Self::AppendRevision`] for each of its tombstones.
+    /// Unpacks `AppendTombstones` into one [`Self::AppendRevision`] per tombstone. Yields any other operation
+    /// unchanged.
     pub fn expand(&self) -> impl Iterator<Item = Self> {
         let packed = if let Self::AppendTombstones(tombstones) = self { Some(tombstones) } else { None };
         let append =
@@ -96,7 +98,7 @@ impl Operation {
         packed.into_iter().flat_map(Tombstones::iter).map(append).chain(packed.is_none().then(|| self.clone()))
     }
 
-    /// About the bytes of its key and value.
+    /// The approximate size of the keys and values in this operation.
     pub fn bytes(&self) -> usize {
         match self {
             Self::AppendRevision { value, .. } => REVISION_KEY_LENGTH + value.len(),
@@ -111,15 +113,16 @@ impl Operation {
 /// The contents of one durable transaction: applied changes together with the consistent index that covers them.
 #[derive(Clone, Debug, Default)]
 pub struct CommitBatch {
-    /// Once the commit is visible to readers, the overlay may drop items with this sequence number or a lower one.
+    /// The number of this commit; each batch gets the next number. Once the commit is visible to readers, the overlay
+    /// may drop the items that carry this number or a lower one.
     pub sequence: u64,
     pub operations: Vec<Operation>,
 }
 
 /// A consistent view of the backend, held for a bounded time.
 pub trait ReadTransaction {
-    /// Passes the value to `receive` if the key exists, and returns whether it does. The value may still be on its way
-    /// from the disk: `receive` waits for it only if it reads the bytes.
+    /// Passes the value to `receive` if the key exists, and returns whether the key exists. The value may not be loaded
+    /// from disk yet: `receive` blocks only if it reads the bytes, not if it only takes their length.
     fn fetch(&self, bucket: Bucket, key: &[u8], receive: &mut dyn FnMut(&[u8])) -> Result<bool, BackendError>;
 
     /// Visits records with `from <= key < until` in key order until `visit` breaks. Without `until`, the scan runs to
@@ -132,7 +135,8 @@ pub trait ReadTransaction {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<(), BackendError>;
 
-    /// The last main revision in [`Bucket::Key`]; 0 if there is none. A binary search, because scans only run forward.
+    /// The highest main revision in [`Bucket::Key`], or 0 if the bucket is empty. Found by binary search, because scans
+    /// only run forward.
     fn last_revision(&self) -> Result<i64, BackendError> {
         let mut low = 0;
         let mut high = i64::MAX;
@@ -154,7 +158,8 @@ pub trait ReadTransaction {
 
 /// Durable storage. Many threads read while one commits.
 pub trait Backend: Send + Sync {
-    /// Runs `action` in one read transaction. Keep it short: an old transaction keeps freed space from being reused.
+    /// Runs `action` in one read transaction. Keep `action` short: an open transaction prevents the reuse of freed
+    /// space.
     fn read(
         &self,
         action: &mut dyn FnMut(&dyn ReadTransaction) -> Result<(), BackendError>,
@@ -167,6 +172,6 @@ pub trait Backend: Send + Sync {
     /// Size of the database file on disk.
     fn size_bytes(&self) -> u64;
 
-    /// Size of the data, without free or partly used space of the file. The quota limits it.
+    /// Size of the data, without the free or partly used space of the file. The quota applies to this size.
     fn size_in_use_bytes(&self) -> u64;
 }

@@ -40,8 +40,8 @@ pub fn check_delete_range(request: &DeleteRangeRequest) -> Result<(), EtcdError>
     check_key(&request.key)
 }
 
-/// Checks the operations and their number (nested ones against what their parents left), and that no key is written
-/// twice.
+/// Validates a transaction: each operation, the number of operations, and that no key is written twice. A nested
+/// transaction may have only as many operations as its parents have left of `max_txn_ops`.
 pub fn check_txn(request: &TxnRequest, max_txn_ops: usize) -> Result<(), EtcdError> {
     check_ops(request, max_txn_ops)?;
     for branch in [&request.success, &request.failure] {
@@ -50,17 +50,18 @@ pub fn check_txn(request: &TxnRequest, max_txn_ops: usize) -> Result<(), EtcdErr
     Ok(())
 }
 
-/// Whether the transaction only reads and needs no log entry. One with nested transactions always needs one.
+/// Whether the transaction only reads, and so needs no log entry. A transaction with nested transactions never counts
+/// as read-only.
 pub fn is_read_only(request: &TxnRequest) -> bool {
     all_ranges(request, |_| true)
 }
 
-/// Whether local state is enough to answer the transaction.
+/// Whether the transaction consists only of serializable ranges, so that a member may answer it from its local state.
 pub fn is_serializable_txn(request: &TxnRequest) -> bool {
     all_ranges(request, |range| range.serializable)
 }
 
-/// What a request costs of the quota, in bytes; 0 if it stores nothing.
+/// The bytes that a request is charged against the quota; 0 if the request stores nothing.
 pub fn quota_cost(request: &InternalRaftRequest) -> u64 {
     if let Some(put) = &request.put {
         put_cost(put)
@@ -77,7 +78,7 @@ pub fn put_cost(request: &PutRequest) -> u64 {
     KEY_COST_BYTES + request.key.len() as u64 + request.value.len() as u64
 }
 
-/// The cost of the more expensive branch, including nested transactions.
+/// The quota cost of a transaction: that of its more expensive branch, including nested transactions.
 pub fn txn_cost(request: &TxnRequest) -> u64 {
     let cost = |ops: &[RequestOp]| -> u64 {
         let costs = ops.iter().map(|op| match &op.request {
@@ -139,11 +140,13 @@ impl<'a> Written<'a> {
                 written.delete(&delete.key, &delete.range_end);
             }
         }
+
         for op in ops {
             if let Some(Request::RequestTxn(txn)) = &op.request {
                 written.add_nested(Self::collect(&txn.success)?, Self::collect(&txn.failure)?)?;
             }
         }
+
         for op in ops {
             if let Some(Request::RequestPut(put)) = &op.request
                 && (written.deletes(&put.key) || !written.puts.insert(&put.key))
@@ -154,7 +157,8 @@ impl<'a> Written<'a> {
         Ok(written)
     }
 
-    /// Only one of the two branches is executed, so both may write the same key.
+    /// Adds the writes of a nested transaction, and fails if its puts conflict with earlier writes. Its two branches
+    /// may write the same key, because only one of them is executed.
     fn add_nested(&mut self, success: Self, failure: Self) -> Result<(), EtcdError> {
         for nested in [&success, &failure] {
             if !self.puts.is_disjoint(&nested.puts) || self.deletes_any(&nested.puts) {
@@ -166,8 +170,8 @@ impl<'a> Written<'a> {
         Ok(())
     }
 
-    /// Adds the keys of another set. The smaller set is always moved into the larger one: a key is moved only when the
-    /// set around it at least doubles, not at every level it is nested in.
+    /// Adds the keys and intervals of `other`. The smaller set is always moved into the larger set, so that a key is
+    /// moved only a logarithmic number of times, and not once per level of nesting.
     fn absorb(&mut self, mut other: Self) {
         for (own, others) in [(&mut self.puts, &mut other.puts), (&mut self.deleted_keys, &mut other.deleted_keys)] {
             if own.len() < others.len() {
@@ -178,6 +182,7 @@ impl<'a> Written<'a> {
             // `append` walks through both sets; if there are few keys to add, inserting each is cheaper.
             if others.len() > own.len() / 16 { own.append(others) } else { own.extend(std::mem::take(others)) }
         }
+
         if self.deleted_intervals.len() < other.deleted_intervals.len() {
             std::mem::swap(&mut self.deleted_intervals, &mut other.deleted_intervals);
         }
@@ -196,7 +201,7 @@ impl<'a> Written<'a> {
         }
     }
 
-    /// Adds an interval and merges it with those it touches.
+    /// Adds a deleted interval, and merges it with the intervals that it touches or overlaps.
     fn delete_interval(&mut self, mut begin: &'a [u8], mut end: &'a [u8]) {
         if let Some((&before, &before_end)) = self.deleted_intervals.range(..=begin).next_back()
             && before_end >= begin
@@ -221,7 +226,7 @@ impl<'a> Written<'a> {
         self.deleted_keys.contains(key) || interval.is_some_and(|(_, end)| key < *end)
     }
 
-    /// Whether any of the keys is deleted. Looks up the smaller collection in the larger one.
+    /// Whether this branch deletes any of `keys`. Iterates over the smaller collection and searches in the larger one.
     fn deletes_any(&self, keys: &BTreeSet<&[u8]>) -> bool {
         if keys.len() < self.deleted_intervals.len() {
             return keys.iter().any(|key| self.deletes(key));

@@ -1,9 +1,10 @@
-//! Decodes client requests and log entries exactly as etcd does, since all members must apply the same. The protobuf
-//! library decodes nearly everything; messages that it rejects are decoded again by etcd's rules.
+//! Decodes client requests and log entries exactly as etcd does, because all members of a mixed cluster must apply the
+//! same requests. The protobuf library (prost) decodes nearly everything; a message that it rejects is decoded again by
+//! etcd's rules.
 //!
-//! The library rejects a known field with an unexpected wire type, where etcd treats the field as unknown, and it stops
-//! after 100 levels of nested messages or groups. That is 49 levels of transactions; etcd counts each level as an
-//! operation and accepts 128 by default. Messages that the library accepts mean the same to both.
+//! prost differs from etcd in two ways. It rejects a known field with an unexpected wire type, which etcd treats as an
+//! unknown field. And it stops after 100 levels of nested messages or groups, which is 49 levels of transactions, while
+//! etcd accepts 128 by default. A message that prost accepts has the same meaning for etcd.
 
 mod known;
 
@@ -58,17 +59,17 @@ pub fn decode_txn(message: &Bytes) -> Result<TxnRequest, DecodeError> {
     })
 }
 
-/// Decodes a log entry. A request of the v2 store becomes the request that replaced it.
+/// Decodes a log entry. A request for etcd's former v2 store is converted to the v3 request that replaced it.
 ///
 /// # Errors
-/// If it is malformed, so that no member of etcd could apply it. If it is nested too deeply, use
+/// `Malformed` if no etcd member could decode the entry either. After `NestedTooDeeply`, decode the entry with
 /// [`decode_deep_request`].
 pub fn decode_request(data: &Bytes) -> Result<InternalRaftRequest, DecodeError> {
     let mut request = InternalRaftRequest::default();
     decode_request_into(data, &mut request).map(|()| request)
 }
 
-/// Like [`decode_request`], but replaces the content of `request`, which is too large to be moved for every entry.
+/// Like [`decode_request`], but overwrites `request` in place, because the struct is too large to move for every entry.
 ///
 /// # Errors
 /// As [`decode_request`].
@@ -80,8 +81,8 @@ pub fn decode_request_into(data: &Bytes, request: &mut InternalRaftRequest) -> R
     Ok(())
 }
 
-/// Like [`decode_request`], for any nesting depth: members of etcd can be configured to accept more levels than this
-/// one. Code that walks the result, including its drop, needs a stack for up to 5,000 levels.
+/// Like [`decode_request`], but without the limit on nested transactions, because etcd members can be configured to
+/// accept more levels than Kvorum. Code that walks or drops the result needs enough stack for 5,000 levels.
 ///
 /// # Errors
 /// If it is malformed.
@@ -105,10 +106,11 @@ fn decode_like_etcd(
     error: prost::DecodeError,
     levels_max: usize,
 ) -> Result<InternalRaftRequest, DecodeError> {
-    // Try the v2 format first: its path has the field number of a range, but is not a valid range.
+    // Try the v2 format first: a v2 request's path has the field number of `range`, but is not a valid `RangeRequest`.
     if let Some(request) = request_v2::read(data) {
         return Ok(request);
     }
+
     let known = Bytes::from(known_fields(data, InternalRaftRequest::FIELDS, Rules::Lenient).ok_or(error)?);
     let mut request = InternalRaftRequest::default();
     for field in Fields::of(&known) {
@@ -137,8 +139,8 @@ struct OpenOp {
     is_success: bool,
 }
 
-/// Merges a message without unknown fields into a transaction. The library decodes the fields of each level; the levels
-/// are handled here with an explicit stack, so that deep nesting cannot overflow the thread's stack.
+/// Decodes `message`, which must have no unknown fields, into `txn`. prost decodes the fields of each level. The
+/// nesting is handled here with an explicit stack, so that it cannot overflow the thread's stack.
 fn merge_txn(txn: TxnRequest, message: &Bytes, levels_max: usize) -> Result<TxnRequest, DecodeError> {
     let mut open = vec![OpenTxn { txn, fields: Fields::of(message), op: None }];
     while let Some(innermost) = open.last_mut() {
@@ -160,10 +162,11 @@ fn merge_txn(txn: TxnRequest, message: &Bytes, levels_max: usize) -> Result<TxnR
             }
             continue;
         };
+
         match fields.next() {
             Some(Field { nested: Some((OP_TXN, content)), .. }) => {
-                // As everywhere in protobuf, a repeated transaction is merged into the first one, and replaces an
-                // operation of another kind.
+                // As protobuf requires, a second transaction in the same operation is merged into the first, while an
+                // operation of another kind is replaced.
                 let txn = match op.request.take() {
                     Some(Request::RequestTxn(txn)) => txn,
                     _ => TxnRequest::default(),
@@ -185,8 +188,8 @@ fn merge_txn(txn: TxnRequest, message: &Bytes, levels_max: usize) -> Result<TxnR
     unreachable!("the outermost transaction is returned at its end")
 }
 
-/// Splits a message into its fields, each with its tag. A group or malformed data cannot be split here: it becomes one
-/// last field with everything after it, which the library then accepts or rejects.
+/// Iterates over the encoded fields of a message, each with its tag. A group or malformed data cannot be split here. It
+/// is yielded together with the rest of the message as one last field, which prost then accepts or rejects.
 pub(crate) struct Fields {
     message: Bytes,
     position: usize,

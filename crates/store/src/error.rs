@@ -4,8 +4,9 @@ use kvorum_api::{EtcdError, LogIndex};
 
 use crate::backend::BackendError;
 
-/// The error for the client if the entry was applied but its request failed. The state is then unchanged, except for
-/// [`EtcdError::NoSpace`] over quota: etcd applies such a request and still fails it.
+/// The error that a client gets when its log entry was applied but its request failed. The state is then unchanged,
+/// with one exception: as in etcd, a request that exceeds the quota takes effect and still fails with
+/// [`EtcdError::NoSpace`].
 pub type ApplyError = EtcdError;
 
 /// An entry that this version cannot apply. The member must stop: if it skipped the entry, its state would differ from
@@ -34,7 +35,7 @@ pub enum ReadError {
 }
 
 impl ReadError {
-    /// The error for the client; etcd's error table has none for a failing backend.
+    /// The etcd error for the client. `None` for a backend failure, for which etcd defines no error.
     pub fn etcd(&self) -> Option<EtcdError> {
         match self {
             Self::Compacted => Some(EtcdError::Compacted),
@@ -47,7 +48,7 @@ impl ReadError {
 /// Why past events cannot be returned.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum HistoryError {
-    /// The requested start is before this compact revision.
+    /// The requested start revision is below the compact revision, which the variant carries.
     #[error("history up to revision {0} has been compacted")]
     Compacted(i64),
     #[error(transparent)]
@@ -59,10 +60,11 @@ pub enum HistoryError {
 pub enum OpenError {
     #[error(transparent)]
     Backend(#[from] BackendError),
-    /// A record that etcd would not have written: bucket, key in hexadecimal, what is wrong.
+    /// The backend has a record that etcd would not have written. `key` is in hexadecimal, and `reason` says what is
+    /// wrong.
     #[error("database: bucket {bucket}, key {key}: {reason}")]
     Malformed { bucket: &'static str, key: String, reason: String },
-    /// The received state ends before the last entry that this member has applied.
+    /// The snapshot from another member is older than the last entry that this member has applied.
     #[error("the received database ends at entry {received}, but this member has applied entry {applied}")]
     Behind { received: LogIndex, applied: LogIndex },
 }

@@ -9,14 +9,14 @@ pub enum EventKind {
     Delete,
 }
 
-/// The key's value at the revision before an event, for watchers that ask for `prev_kv`. As in etcd, an earlier change
-/// in the same transaction does not count.
+/// The value that an event's key had at the previous main revision, for watchers that ask for `prev_kv`. As in etcd, an
+/// earlier change in the same transaction does not count.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Previous {
     /// The key did not exist before.
     None,
     Known(KvBytes),
-    /// The key existed; its value is in the overlay or the backend under this revision.
+    /// The key existed, but its value is not at hand. The overlay or the backend stores the value under this revision.
     Stored(Revision),
 }
 
@@ -49,12 +49,12 @@ impl Event {
 pub struct EventBatch {
     pub revision: i64,
     pub events: Vec<Event>,
-    /// Deletions that are missing from `events`. Watchers of these keys must read the revision from history, whose
-    /// batches are always complete.
+    /// Set if the revision deleted keys in bulk, whose events are missing from `events`. Watchers of those keys must
+    /// read the revision from history, where batches are always complete.
     pub omitted: Option<Box<OmittedDeletions>>,
 }
 
-/// The keys that an entry deleted in bulk.
+/// Describes the keys that a log entry deleted in bulk, without creating events for them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OmittedDeletions {
     pub count: usize,
@@ -65,7 +65,7 @@ pub struct OmittedDeletions {
 /// The first byte of an encoded `KeyValue`: field 1, length-delimited.
 pub(crate) const KEY_TAG: u8 = 0x0a;
 
-/// The key of an encoded `KeyValue` that this crate wrote: field 1 is present and comes first.
+/// The key of an encoded `KeyValue`. Only for bytes that this crate wrote, in which the key is the first field.
 #[inline]
 pub fn key_of(kv: &[u8]) -> &[u8] {
     assert_eq!(kv.first(), Some(&KEY_TAG), "a stored KeyValue begins with its key");
@@ -83,7 +83,7 @@ pub fn key_of(kv: &[u8]) -> &[u8] {
     }
 }
 
-/// Like [`key_of`], for bytes that the disk may have damaged.
+/// Like [`key_of`], but returns `None` instead of panicking, for bytes that may have been damaged on disk.
 pub(crate) fn checked_key_of(kv: &[u8]) -> Option<&[u8]> {
     let mut rest = kv.strip_prefix(&[KEY_TAG])?;
     let length = prost::encoding::decode_varint(&mut rest).ok()?;

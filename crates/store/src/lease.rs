@@ -11,8 +11,10 @@ use kvorum_api::etcdserverpb::LeaseGrantRequest;
 /// etcd's maximum for a granted TTL.
 pub(crate) const LEASE_TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
-/// What decides grants and revocations, apart from the leases themselves. Only entries about alarms, and those that switch
-/// authentication on or off, change it.
+/// The state that decides whether a lease grant or revocation succeeds, apart from the leases themselves.
+///
+/// Only log entries about alarms, and entries that enable or disable authentication, change these rules. The leader
+/// uses them to predict the outcome of committed entries that it has not applied yet.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaseRules {
     pub(crate) alarms: Result<(), EtcdError>,
@@ -22,16 +24,18 @@ pub struct LeaseRules {
 }
 
 impl LeaseRules {
-    /// Whether a revocation is accepted whichever keys the lease has. The user root cannot lose its role.
+    /// Whether a revocation is certain to pass the alarm and permission checks, whichever keys the lease has. With
+    /// authentication, that holds only for the user `root`, who cannot lose the root role.
     pub fn accepts_revocation(&self, is_by_root: bool) -> bool {
         !self.is_corrupt && (is_by_root || !self.has_authentication)
     }
 
-    /// The TTL that a lease with a free id gets.
+    /// The TTL that the grant gives its lease, or the error that refuses the grant. Does not check whether the id is in
+    /// use.
     pub fn ttl_seconds(&self, request: &LeaseGrantRequest) -> Result<i64, EtcdError> {
         self.alarms?;
         if request.id == 0 {
-            // The proposer chooses the id; etcd answers with this error to an entry without one.
+            // The proposing member must have chosen an id. etcd answers an entry without an id with this error.
             return Err(EtcdError::LeaseNotFound);
         }
         if request.ttl > LEASE_TTL_SECONDS_MAX {
@@ -44,17 +48,18 @@ impl LeaseRules {
 /// A lease without its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseInfo {
-    /// As granted.
+    /// The TTL with which the lease was granted.
     pub ttl_seconds: i64,
-    /// As of the last checkpoint; 0 if there was none, or if the lease was renewed since.
+    /// The remaining TTL at the last checkpoint; 0 if there was no checkpoint, or if the lease was renewed since.
     pub remaining_ttl_seconds: i64,
 }
 
 #[derive(Debug)]
 pub(crate) struct LeaseState {
     pub(crate) info: LeaseInfo,
-    /// Sorted, so that a revocation deletes them in the same order on every member. Each has the revision that attached
-    /// it, and counts only if no later one has cleared it: see [`Leases::cleared`].
+    /// The attached keys, each with the revision that attached it. Sorted, so that a revocation deletes them in the
+    /// same order on every member. A key that a later bulk deletion has covered is still listed, but does not count:
+    /// see [`Leases::cleared`].
     keys: BTreeMap<Box<[u8]>, i64>,
 }
 
@@ -66,11 +71,11 @@ pub(crate) struct LeaseMove {
     pub(crate) to: i64,
 }
 
-/// What an entry does to the keys of leases.
+/// How one log entry changes which keys are attached to which leases.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseChanges {
     pub(crate) moves: Vec<LeaseMove>,
-    /// Ranges that were deleted in bulk: the first key, and the end if there is one.
+    /// The ranges that were deleted in bulk, each as its first key and its exclusive end (`None` for no end).
     pub(crate) cleared: Vec<(Box<[u8]>, Option<Box<[u8]>>)>,
 }
 
@@ -83,13 +88,15 @@ impl LeaseChanges {
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     by_id: BTreeMap<i64, LeaseState>,
-    /// Keys that a large entry moved and that are not in `by_id` yet, by lease, with whether they are attached. Readers
-    /// see them at once; they are merged in small steps.
+    /// Changes by a large log entry that are not in `by_id` yet: lease id → key → true if attached, false if detached.
+    /// Readers see these changes at once, and the writer merges them into `by_id` in small steps.
     unmerged: BTreeMap<i64, BTreeMap<Box<[u8]>, bool>>,
-    /// Bulk deletions whose keys are still in `by_id`. All keys from one key of this map up to the next were deleted at
-    /// the given revision; 0 means that they were not.
+    /// The ranges that bulk deletions have covered, while their keys are still listed in `by_id`. Each map key starts a
+    /// range that ends at the next map key. The value is the revision at which that range was deleted, or 0 if it was
+    /// not.
     cleared: BTreeMap<Box<[u8]>, i64>,
-    /// Revoked leases with too many keys to free them while an entry is applied.
+    /// Revoked leases with so many keys that freeing them would delay the next log entry. They are freed after a
+    /// commit.
     ended: Vec<LeaseState>,
 }
 
@@ -102,7 +109,8 @@ impl Leases {
         self.by_id.insert(id, LeaseState { info, keys: BTreeMap::new() });
     }
 
-    /// Removes a lease. If it has more than `keys_max` keys, they are freed after [`Self::finish_clean_up`].
+    /// Removes a lease. If it has more than `keys_max` keys, their memory is freed later, after
+    /// [`Self::finish_clean_up`].
     pub(crate) fn remove(&mut self, id: i64, keys_max: usize) {
         self.ended.extend(self.by_id.remove(&id).filter(|lease| lease.keys.len() > keys_max));
     }
@@ -123,7 +131,8 @@ impl Leases {
         self.by_id.keys().copied()
     }
 
-    /// The number of a lease's keys, apart from moves that are not merged and deletions that are not cleaned up yet.
+    /// The number of keys of a lease. Approximate while a large entry's changes are unmerged, and until the keys of a
+    /// bulk deletion are cleaned up.
     pub(crate) fn key_count(&self, id: i64) -> usize {
         self.by_id.get(&id).map_or(0, |lease| lease.keys.len())
     }
@@ -138,7 +147,8 @@ impl Leases {
         known.filter(move |key| moved.is_none_or(|moved| !moved.contains_key(*key))).chain(attached_keys)
     }
 
-    /// The first keys of a lease from a bound on, in order. Only for the writer: between entries nothing is unmerged.
+    /// Up to `limit` keys of a lease, in order, starting at `from`. Only the writer may call this: the method ignores
+    /// `unmerged`, which is certain to be empty only from the writer's point of view.
     pub(crate) fn keys_from(&self, id: i64, from: Bound<&[u8]>, limit: usize) -> Vec<Box<[u8]>> {
         assert!(self.unmerged.is_empty(), "the moves of an entry are merged before the next is applied");
         let Some(lease) = self.by_id.get(&id) else { return Vec::new() };
@@ -164,7 +174,7 @@ impl Leases {
         within.for_each(|(_, cleared)| *cleared = revision);
     }
 
-    /// Frees a key that was deleted in bulk at `revision`, unless it was attached again since.
+    /// Removes a key that was deleted in bulk at `revision` from lease `id`, unless the key was attached again since.
     pub(crate) fn remove_deleted_key(&mut self, id: i64, key: &[u8], revision: i64) {
         if let Some(lease) = self.by_id.get_mut(&id)
             && let Some((key, attached)) = lease.keys.remove_entry(key)
@@ -178,8 +188,8 @@ impl Leases {
         !self.cleared.is_empty() || !self.ended.is_empty()
     }
 
-    /// Called when all keys that were deleted in bulk up to `revision` are removed. Returns revoked leases, which the
-    /// caller drops after releasing the lock.
+    /// Forgets the bulk deletions up to `revision`, once `remove_deleted_key` has removed all their keys. Returns the
+    /// large revoked leases, which the caller drops after releasing the lock.
     pub(crate) fn finish_clean_up(&mut self, revision: i64) -> Vec<LeaseState> {
         let mut previous = 0;
         self.cleared.retain(|_, cleared| {
@@ -191,7 +201,7 @@ impl Leases {
         std::mem::take(&mut self.ended)
     }
 
-    /// False if there is no such lease.
+    /// Attaches a key to a lease. Returns false if there is no such lease.
     pub(crate) fn attach(&mut self, id: i64, key: Box<[u8]>, revision: i64) -> bool {
         let Some(lease) = self.by_id.get_mut(&id) else { return false };
         lease.keys.insert(key, revision);
@@ -218,13 +228,15 @@ impl Leases {
         }
     }
 
-    /// Makes many moves visible at once. Must be followed by [`Self::merge`] until that returns false.
+    /// Makes a large entry's changes to lease keys visible to readers at once. The caller must then call
+    /// [`Self::merge`] until it returns false.
     pub(crate) fn apply_many(&mut self, moved: MovedKeys) {
         assert!(self.unmerged.is_empty(), "the moves of an entry are merged before the next is applied");
         self.unmerged = moved.by_lease;
     }
 
-    /// Merges up to `limit` keys of the entry with this revision. True while more are left.
+    /// Moves up to `limit` keys from `unmerged` into their leases. `revision` is that of the entry that moved them.
+    /// Returns true if more may be left.
     pub(crate) fn merge(&mut self, limit: usize, revision: i64) -> bool {
         for _ in 0..limit {
             let Some(mut lease) = self.unmerged.first_entry() else { return false };
@@ -239,7 +251,8 @@ impl Leases {
     }
 }
 
-/// Moves of many keys, sorted before any lock is taken for them.
+/// The keys that a large log entry attaches and detaches, by lease. Sorting them takes long, so it is done before the
+/// leases are locked.
 #[derive(Debug, Default)]
 pub(crate) struct MovedKeys {
     by_lease: BTreeMap<i64, BTreeMap<Box<[u8]>, bool>>,

@@ -36,13 +36,14 @@ impl Member {
         crate::keyspace::members::value(self).into_vec()
     }
 
-    /// Whether the member has published its client URLs, as it does when it first reaches a leader.
+    /// Whether the member has ever started: it publishes its client URLs when it first reaches a leader.
     pub fn has_started(&self) -> bool {
         !self.client_urls.is_empty()
     }
 }
 
-/// How log lines and errors name a member: `b (http://10.0.0.2:2380)`, or its id in place of the name if it has not started yet.
+/// Names a member for log lines and errors: `b (http://10.0.0.2:2380)`. A member that has no name yet is shown with its
+/// id.
 impl fmt::Display for Member {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.name.is_empty() {
@@ -71,7 +72,7 @@ pub struct Downgrade {
     pub target_version: String,
 }
 
-/// The members as of some log entry. Readers can hold it while later entries change the current one.
+/// The membership as of one log entry. A reader can keep this value, because later entries change a copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
     pub members: BTreeMap<MemberId, Member>,
@@ -82,8 +83,7 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// Names a member in a log line or an error (see [`Member`]'s `Display`); members that are not in the list by their
-    /// id.
+    /// Names a member for a log line or an error, as [`Member`]'s `Display` does. An unknown member is named by its id.
     pub fn describe(&self, member_id: MemberId) -> String {
         self.members.get(&member_id).map_or_else(|| format!("{member_id:x}"), Member::to_string)
     }
@@ -92,7 +92,7 @@ impl Membership {
 /// A committed configuration change, as far as the store records it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// `name` is known (and stored) for the members of a static bootstrap only.
+    /// Adds a member. `name` is empty except for the members of a static bootstrap.
     Add {
         id: MemberId,
         name: String,
@@ -122,7 +122,8 @@ pub enum MemberChangeError {
     OtherId { id: MemberId, in_context: MemberId },
 }
 
-/// The fields of etcd's `membership.ConfigChangeContext` that a change needs, from a [`GoObject`].
+/// The fields of etcd's `membership.ConfigChangeContext` that the store needs. The names are in lower case, because the
+/// struct is read from a [`GoObject`].
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct ChangeContext {
@@ -182,11 +183,13 @@ impl MemberChange {
         if kind == ConfChangeRemoveNode {
             return Ok(Self::Remove { id });
         }
+
         let json = change.context.as_deref().unwrap_or_default();
         let context = change_context(json).map_err(|error| MemberChangeError::Context { id, error })?;
         if context.id != id {
             return Err(MemberChangeError::OtherId { id, in_context: context.id });
         }
+
         let peer_urls = context.peer_urls;
         Ok(match kind {
             ConfChangeAddNode | ConfChangeAddLearnerNode if context.is_promote => Self::Promote { id },
@@ -205,13 +208,14 @@ impl MemberChange {
 }
 
 impl Membership {
-    /// etcd's `ValidateConfigurationChange`: whether a committed change may still be made. `learners_max` is
-    /// `--max-learners`; members should agree on it.
+    /// Checks whether a committed membership change is still valid, as etcd's `ValidateConfigurationChange` does.
+    /// `learners_max` is `--max-learners`, which should be the same on all members.
     pub fn check(&self, change: &MemberChange, learners_max: usize) -> Result<(), EtcdError> {
         let id = change.id();
         if self.removed.contains(&id) {
             return Err(EtcdError::MemberNotFound);
         }
+
         let known = self.members.get(&id);
         match change {
             MemberChange::Add { peer_urls, learner, .. } => {
@@ -231,7 +235,8 @@ impl Membership {
             },
             MemberChange::Remove { .. } => match known {
                 None => Err(EtcdError::MemberNotFound),
-                // etcd's raft panics instead, so no member ever continues after this change.
+                // Refuse to remove the last voter. etcd's raft panics at this change, so no etcd member ever continues
+                // with it applied.
                 Some(member) if !member.is_learner && self.voters().count() == 1 => {
                     Err(EtcdError::MemberNotEnoughStarted)
                 }

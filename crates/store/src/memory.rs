@@ -1,6 +1,6 @@
-//! A backend in memory, for tests and simulations: the same contract, but nothing is durable.
+//! A backend in memory, for tests and simulations. It keeps the contract of `Backend`, except that nothing is durable.
 //!
-//! Commits can lag behind the writer: [`MemoryBackend::snapshot`] is what a restart at that moment would find.
+//! The backend has only committed changes, so [`MemoryBackend::snapshot`] is what a restart at that moment would find.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -56,7 +56,8 @@ impl Backend for MemoryBackend {
         &self,
         action: &mut dyn FnMut(&dyn ReadTransaction) -> Result<(), BackendError>,
     ) -> Result<(), BackendError> {
-        // Do not queue behind a waiting commit: this reader may hold a lock that another reader's action needs.
+        // `read_recursive` does not queue behind a waiting commit. Queueing could deadlock, because this reader may
+        // hold a lock that another reader's `action` needs.
         let records = self.records.read_recursive();
         action(&MemoryTransaction(&records))
     }

@@ -1,5 +1,5 @@
-//! Opens the store from a backend: the index is rebuilt from the stored revisions, everything else is read. The same
-//! happens in place when another member sends its state.
+//! Opens the store from a backend: rebuilds the index from the stored revisions, and reads all other buckets into
+//! memory. Installing a snapshot from another member does the same to a running store.
 
 mod jobs;
 mod key_ranges;
@@ -37,13 +37,15 @@ const FIRST_REVISION: i64 = 1;
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
     pub member_id: MemberId,
-    /// Memory for the encoded current values in the index. If 0, all values are read from overlay and backend.
+    /// How many bytes of current values the index may keep in memory. With 0, every value is read from the overlay or
+    /// the backend.
     pub value_budget_bytes: u64,
-    /// `None`: no quota.
+    /// The database size at which writes are refused; `None` for no quota.
     pub quota_bytes: Option<u64>,
-    /// Shorter granted TTLs are raised to this.
+    /// The minimum TTL of a lease. A grant with a shorter TTL gets this TTL instead.
     pub lease_ttl_seconds_min: i64,
-    /// Whether checkpoints are persisted in a cluster older than 3.6 (a feature gate); later ones always do.
+    /// Whether lease checkpoints are written to the backend in a cluster older than 3.6 (a feature gate). Newer
+    /// clusters always write them.
     pub lease_checkpoint_persist: bool,
     /// Maximum number of learners in the cluster (`--max-learners`); all members should agree.
     pub learners_max: usize,
@@ -54,24 +56,24 @@ pub struct StoreConfig {
 pub struct RestoredLease {
     pub id: i64,
     pub ttl_seconds: i64,
-    /// 0: none stored.
+    /// The remaining TTL at the last stored checkpoint; 0 if no checkpoint is stored.
     pub remaining_ttl_seconds: i64,
 }
 
-/// Stored data that other components need at start.
+/// The stored data that other components need after the store was opened, or after a snapshot was installed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restored {
-    /// Entries up to this index are in the backend; 0 for a new one.
+    /// The backend contains the effects of all log entries up to this index; 0 for a new backend.
     pub consistent_index: LogIndex,
     pub consistent_term: Term,
-    /// JSON as it was stored.
+    /// Raft's configuration, in the JSON form in which it was stored.
     pub conf_state: Option<Vec<u8>>,
     pub membership: Arc<Membership>,
     /// Sorted by id.
     pub leases: Vec<RestoredLease>,
-    /// A compaction was under way: call [`Writer::compaction_step`] until it says there is no more.
+    /// A compaction was interrupted: the caller must call [`Writer::compaction_step`] until that returns `Finished`.
     pub compaction_pending: bool,
-    /// See [`has_client_data`].
+    /// Whether the backend has any data that clients have written: see [`has_client_data`].
     pub has_client_data: bool,
 }
 
@@ -95,7 +97,7 @@ pub fn open(config: StoreConfig, backend: Arc<dyn Backend>) -> Result<(Writer, R
     open_with(config, backend, revisions.into_index()?)
 }
 
-/// Like [`open`], for a caller who has seen all revisions of the backend.
+/// Like [`open`], for a caller that has already scanned the backend and built the index with `StoredRevisions`.
 pub fn open_with(
     config: StoreConfig,
     backend: Arc<dyn Backend>,
@@ -107,6 +109,7 @@ pub fn open_with(
     let applied = loaded.applied();
     let storage_version = loaded.meta.storage_version.clone();
     let restored = loaded.install(&shared);
+
     let mut writer = Writer {
         shared,
         config,
@@ -120,34 +123,36 @@ pub fn open_with(
         has_failed: false,
         changes: None,
     };
+
     begin_auth(&mut writer);
     let reader = writer.reader();
     Ok((writer, reader, restored))
 }
 
 impl Writer {
-    /// Replaces the state by one that another member sent, while readers continue. `received` contains that state. Once
-    /// it is read, `switch` is called, which must make the received state the content of the backend that this writer
-    /// was opened with.
+    /// Replaces the state with a snapshot from another member, while readers continue.
     ///
-    /// Applied changes that are not committed are discarded: the received state includes them. Existing readers
-    /// continue with the new state. A read that started before and needs data that the received state has compacted
-    /// fails as compacted; all others give the same answer as before, since both states belong to one history.
+    /// `received` contains the snapshot. After reading it, this method calls `switch`, which must make the snapshot the
+    /// content of the backend that this writer was opened with.
+    ///
+    /// Applied changes that are not committed yet are discarded, because the snapshot includes them. Existing readers
+    /// continue with the new state. A read in progress fails as compacted if the snapshot has compacted its revision.
+    /// All other reads give the same answer as before, because the snapshot only extends the history.
     ///
     /// The caller must:
     /// - ensure that no commit is in progress, and that no batch taken earlier is committed afterwards;
-    /// - replace its own copy of the leases by [`Restored::leases`], and the sizes of its backend;
+    /// - replace its own copy of the leases with [`Restored::leases`], and update the backend sizes that it keeps;
     /// - call [`Self::compaction_step`] if a compaction is pending;
-    /// - treat all watchers as behind, as etcd does: each continues after the last revision it received, with
-    ///   [`Reader::history`], which reports whether that is compacted. No events of the skipped revisions are
-    ///   published, so publishing continues at the revision after [`Reader::revision`].
+    /// - treat all watchers as unsynced, as etcd does. The skipped revisions produce no events, so each watcher must
+    ///   read them with [`Reader::history`], which reports whether they are compacted. Events resume with the revision
+    ///   after [`Reader::revision`].
     ///
     /// The old and the new index are in memory at the same time.
     ///
     /// # Errors
-    /// Before `switch` is called, nothing has changed. If `switch` fails, nothing has changed here either, except that
-    /// reads which need data missing from the received state may have failed as compacted. Whether the member can
-    /// continue is up to the caller.
+    /// If the snapshot cannot be read or is too old, or if `switch` fails, the store is unchanged. While a failing
+    /// `switch` ran, reads below the snapshot's compact revision may have failed as compacted. The caller decides
+    /// whether the member can continue.
     pub fn restore(
         &mut self,
         received: &dyn Backend,
@@ -162,7 +167,8 @@ impl Writer {
         &self.config
     }
 
-    /// Like [`Self::restore`], for a store that was read before. Takes the time of `switch`, and that for freeing the old index.
+    /// Like [`Self::restore`], for a snapshot that was already read into memory. Holds the writer only for about as
+    /// long as `switch` and freeing the old index take.
     pub fn install(
         &mut self,
         received: Received,
@@ -173,10 +179,12 @@ impl Writer {
         if applied.index < self.applied.index {
             return Err(OpenError::Behind { received: applied.index, applied: self.applied.index });
         }
+
         let compactions = loaded.compactions(&self.shared, self.compactions.epoch() + 1);
         let storage_version = loaded.meta.storage_version.clone();
         let shared = self.shared.clone();
         let restored = loaded.install_after(&shared, switch)?;
+
         self.compactions = compactions;
         self.storage_version = storage_version;
         self.uncommitted.take();
@@ -189,7 +197,8 @@ impl Writer {
     }
 }
 
-/// A store read into memory from a backend that is to become the live one. Reading takes a while and needs no writer.
+/// A snapshot from another member, read into memory and ready for `Writer::install`. Reading is slow, so it is a
+/// separate step that does not need the writer.
 pub struct Received(Loaded);
 
 impl Received {
@@ -197,12 +206,12 @@ impl Received {
         Self::with(config, backend, StoredRevisions::read(backend, config.value_budget_bytes)?)
     }
 
-    /// Like [`Self::read`], for a caller who has seen all revisions of the backend.
+    /// Like [`Self::read`], for a caller that has already passed all revisions of the backend to `revisions`.
     pub fn with(config: &StoreConfig, backend: &dyn Backend, revisions: StoredRevisions) -> Result<Self, OpenError> {
         Ok(Self(Loaded::read(config, backend, revisions.into_index()?)?))
     }
 
-    /// The last entry whose effects are included.
+    /// The last log entry whose effects the snapshot includes.
     pub fn applied(&self) -> Position {
         self.0.applied()
     }
@@ -226,8 +235,10 @@ impl Loaded {
         let meta = read_meta(backend)?;
         let StoredIndex { mut index, last_revision } = stored;
         let leases = read_leases(backend, config.lease_ttl_seconds_min)?;
-        // A compaction may have removed the newest revisions.
+        // The store's revision can be above the last stored revision, if a compaction has removed the newest records.
         let revision = last_revision.max(meta.compact_revision()).max(FIRST_REVISION);
+
+        // Attach the keys to their leases. A stored key may name a lease that does not exist, and then has no lease.
         let mut lease_table = Leases::default();
         for lease in &leases {
             let RestoredLease { id, ttl_seconds, remaining_ttl_seconds } = *lease;
@@ -238,6 +249,7 @@ impl Loaded {
                 entry.set_lease(0);
             }
         }
+
         let alarms = read_alarms(backend)?;
         let membership = read_membership(backend)?;
         let auth = read_auth(backend)?;
@@ -263,7 +275,8 @@ impl Loaded {
         self.install_after(shared, || Ok(())).expect("an empty `switch` cannot fail")
     }
 
-    /// Readers see all of the new state or none of it: they read index and revisions under the index lock.
+    /// Calls `switch`, and then replaces the shared state with the loaded state. Readers see all of the new state or
+    /// none of it, because the index lock is held throughout.
     fn install_after(
         self,
         shared: &SharedStore,
@@ -271,15 +284,19 @@ impl Loaded {
     ) -> Result<Restored, BackendError> {
         let mut index = shared.index.write();
         let compact_revision = self.meta.compact_revision();
-        // Publish this before the switch: a read that misses data afterwards looks here for the reason.
+
+        // Raise the purged revision before the switch. A read that then misses a record in the new backend fails as
+        // compacted, instead of reporting a damaged store.
         let purged_revision = shared.purged_revision();
         shared.publish_purged_revision(compact_revision.max(purged_revision));
-        // Switch before clearing the overlay: readers look there first, and what leaves it must be in the backend by
-        // then.
+
+        // Switch before clearing the overlay: a reader that does not find a value in the overlay must find it in the
+        // backend.
         if let Err(error) = switch() {
             shared.publish_purged_revision(purged_revision);
             return Err(error);
         }
+
         let old_index = std::mem::replace(&mut *index, self.index);
         shared.overlay.write().clear();
         shared.records.write().clear();
@@ -289,9 +306,11 @@ impl Loaded {
         *shared.membership.write() = Arc::clone(&membership);
         shared.change_auth(|auth| *auth = self.auth);
         *shared.hashes.write() = FinishedHashes::default();
+
         shared.publish_compact_revision(compact_revision);
         shared.publish_revision(self.revision);
         shared.publish_applied_index(self.meta.consistent_index);
+
         drop(index);
         drop(old_index);
         Ok(Restored {
@@ -317,7 +336,7 @@ struct Meta {
 }
 
 impl Meta {
-    /// -1: never compacted.
+    /// The revision of the latest compaction, finished or not; -1 if the store was never compacted.
     fn compact_revision(&self) -> i64 {
         self.finished_compaction.unwrap_or(-1).max(self.scheduled_compaction.unwrap_or(-1))
     }
@@ -339,7 +358,7 @@ fn read_meta(backend: &dyn Backend) -> Result<Meta, OpenError> {
             meta::STORAGE_VERSION => {
                 found.storage_version = Some(str::from_utf8(value)?.to_owned());
             }
-            // Written by a later version; left as it is.
+            // Ignore unknown records, which a later version may have written.
             _ => {}
         }
         Ok(())
@@ -391,10 +410,12 @@ pub fn membership_of(transaction: &dyn ReadTransaction) -> Result<Membership, Op
         membership.members.insert(id, members::parse_value(value)?);
         Ok(())
     })?;
+
     scan_bucket(transaction, Bucket::MembersRemoved, &mut |key, _| {
         membership.removed.insert(members::parse_key(key)?);
         Ok(())
     })?;
+
     scan_bucket(transaction, Bucket::Cluster, &mut |key, value| {
         match key {
             cluster::CLUSTER_VERSION => {
@@ -420,22 +441,25 @@ fn read_auth(backend: &dyn Backend) -> Result<AuthState, OpenError> {
         }
         Ok(())
     })?;
+
     let mut users = Vec::new();
     read_bucket(backend, Bucket::AuthUsers, &mut |key, value| {
         auth::parse_name(key)?;
         users.push(kvorum_api::authpb::User { name: key.to_vec().into(), ..auth::parse_user(value)? });
         Ok(())
     })?;
+
     let mut roles = Vec::new();
     read_bucket(backend, Bucket::AuthRoles, &mut |key, value| {
         auth::parse_name(key)?;
         roles.push(kvorum_api::authpb::Role { name: key.to_vec().into(), ..auth::parse_role(value)? });
         Ok(())
     })?;
+
     Ok(AuthState::restored(enabled, revision, users, roles))
 }
 
-/// etcd gives a new store auth revision 1 before the first entry.
+/// Sets the auth revision of a new store to 1, as etcd does before it applies the first entry.
 fn begin_auth(writer: &mut Writer) {
     if writer.shared.auth().revision() == 0 {
         let revision = writer.shared.change_auth(AuthState::begin);

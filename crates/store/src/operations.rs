@@ -1,12 +1,13 @@
-//! Counts the operations on keys, in the way of etcd's `mvcc` metrics: also those that an operation implies, such as the
-//! read for the previous value of a put.
+//! Counts the operations on keys as etcd's `mvcc` metrics do. That includes implied operations, such as the read of the
+//! previous value for a put.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Operations on keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OperationCounts {
-    /// Without the reads of [`Reader::range`](crate::Reader::range), which happen too often to be counted in one place.
+    /// Range reads, except for calls of [`Reader::range`](crate::Reader::range). Those are too frequent for one shared
+    /// counter, so the server counts them itself.
     pub ranges: u64,
     pub puts: u64,
     /// Bytes of keys and values that were put.

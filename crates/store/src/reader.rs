@@ -25,7 +25,8 @@ use crate::revision::{KvBytes, Revision};
 use crate::shared::{Pin, SharedStore};
 use crate::version::{FIRST_STORAGE_VERSION, Version};
 
-/// A view of the store. Methods that may read the backend say so; they are not for threads that serve connections.
+/// A handle for reading the store. Methods that may read the backend say so: they can block on the disk, and must not
+/// be called on a thread that serves connections.
 #[derive(Clone)]
 pub struct Reader {
     shared: Arc<SharedStore>,
@@ -49,31 +50,35 @@ impl Reader {
         Self { shared, pin: None }
     }
 
-    /// A reader whose [`Self::history`] and [`Self::value_before`] ignore compactions above `revision`. These wait for
-    /// it and its clones until `patience` has passed without [`Self::note_progress`]; after that it is an ordinary
-    /// reader.
+    /// Returns a reader that pins `revision`: its [`Self::history`] and [`Self::value_before`] still work after a
+    /// compaction above that revision.
     ///
-    /// It is an ordinary one from the start if such a compaction has begun to remove revisions. None has if the caller
-    /// holds a pin that is not higher, or has held the writer since the store was at `revision`.
+    /// Compactions wait for the returned reader and its clones, until `patience` (an idle timeout) has passed without a
+    /// call of [`Self::note_progress`]. The pin is then cut off, and the reader behaves like an unpinned reader.
+    ///
+    /// The pin has no effect if a compaction above `revision` has already begun to remove data. That cannot be the case
+    /// if the caller holds a valid pin on the same or a lower revision, or has held the writer since the store was at
+    /// `revision`.
     #[must_use]
     pub fn pinned(&self, revision: i64, patience: Duration) -> Self {
         let pin = Pin::with_patience(&self.shared, revision, patience);
         Self { shared: self.shared.clone(), pin: Some(Arc::new(pin)) }
     }
 
-    /// The revision that this reader has pinned, unless it was cut off.
+    /// The revision that this reader has pinned. `None` if it has no pin, or if a compaction or snapshot has cut the
+    /// pin off.
     pub fn pinned_revision(&self) -> Option<i64> {
         self.pin.as_ref().filter(|pin| pin.check().is_ok()).map(|pin| pin.revision)
     }
 
-    /// Makes the compactions that wait for this reader wait longer.
+    /// Restarts the idle timeout of the compactions that wait for this reader's pin.
     pub fn note_progress(&self) {
         if let Some(pin) = &self.pin {
             pin.note_progress();
         }
     }
 
-    /// Fails if [`Self::history`] cannot begin at this revision.
+    /// Fails if revision `from` is compacted, so that [`Self::history`] cannot begin there.
     pub fn check_history(&self, from: i64) -> Result<(), HistoryError> {
         check_not_compacted(&self.shared, self.pin.as_deref(), from)
     }
@@ -83,7 +88,7 @@ impl Reader {
         self.shared.revision()
     }
 
-    /// The revision last compacted to; -1 if none was.
+    /// The revision of the latest compaction; -1 if the store was never compacted.
     pub fn compact_revision(&self) -> i64 {
         self.shared.compact_revision()
     }
@@ -106,13 +111,14 @@ impl Reader {
         list_folder(&index, query, self.shared.revision())
     }
 
-    /// The last `limit` revisions before `before` at which a key was put or deleted, newest first, without those that have
-    /// been compacted.
+    /// The last `limit` revisions below `before` at which `key` was put or deleted, newest first. Compacted revisions
+    /// are left out.
     pub fn revisions(&self, key: &[u8], before: i64, limit: usize) -> Vec<KeyRevision> {
         let index = self.shared.index.read();
         let current = self.shared.revision();
         let compacted = self.shared.compact_revision();
         let Some(entry) = index.entry(key) else { return Vec::new() };
+
         let mut revisions = Vec::new();
         let mut last_revision = current;
         for stamp in entry.newest_first().skip_while(|stamp| stamp.revision.main > current) {
@@ -154,7 +160,7 @@ impl Reader {
                 None => stamp.revision,
             }
         };
-        // A compaction may remove the value in the meantime; then it is `None`.
+        // A compaction may have removed the value since the index lock was released; the result is then `None`.
         Ok(self.shared.fetch(found)?)
     }
 
@@ -173,7 +179,7 @@ impl Reader {
         hash_kv(&self.shared, revision, is_wanted)
     }
 
-    /// The hashes of the last compactions since the start, in ascending order of revisions.
+    /// The hashes that the latest compactions have saved since this member started, in ascending order of revision.
     pub fn finished_hashes(&self) -> Vec<FinishedHash> {
         self.shared.hashes.read().all()
     }
@@ -202,7 +208,7 @@ impl Reader {
         self.shared.alarms.read().list(AlarmType::None as i32)
     }
 
-    /// 0 while authentication is disabled, otherwise a new number after each change of users, roles and permissions.
+    /// 0 while authentication is disabled; otherwise a number that changes whenever users, roles or permissions change.
     #[inline]
     pub fn auth_generation(&self) -> u64 {
         self.shared.auth_generation()
@@ -212,7 +218,8 @@ impl Reader {
         self.shared.share_auth()
     }
 
-    /// Checks whether the caller may run a transaction, including its effects on the keys of leases.
+    /// Checks whether the caller may run a transaction. A put with a lease also needs write permission for that lease's
+    /// keys.
     pub fn check_txn_permission(
         &self,
         auth: &AuthState,
@@ -222,7 +229,8 @@ impl Reader {
         auth.check_txn(caller, &self.shared.leases.read(), txn)
     }
 
-    /// Checks whether the caller may access all keys of a lease; a lease that does not exist has none.
+    /// Checks whether the caller may access all keys of a lease. A lease that does not exist has no keys, so the check
+    /// passes.
     pub fn check_lease_permission(
         &self,
         auth: &AuthState,
@@ -237,15 +245,15 @@ impl Reader {
         self.shared.membership.read().cluster_version.clone()
     }
 
-    /// The etcd version of the storage schema. It follows the cluster version; etcd before 3.6 stored none, and 3.5 is
-    /// reported for it.
+    /// The etcd version of the storage schema, which follows the cluster version. Clusters older than 3.6 store no such
+    /// version, and report 3.5.
     pub fn storage_version(&self) -> Option<String> {
         let version: Version = self.cluster_version()?.parse().ok()?;
         let stored = if version < FIRST_STORAGE_VERSION { Version::of(3, 5) } else { version.cluster() };
         Some(stored.to_string())
     }
 
-    /// In ascending order.
+    /// The ids of all leases, in ascending order.
     pub fn lease_ids(&self) -> Vec<i64> {
         self.first_lease_ids(usize::MAX)
     }
@@ -254,7 +262,8 @@ impl Reader {
         self.shared.leases.read().ids().take(limit).collect()
     }
 
-    /// Some keys of a lease, and the number of all, which lags after a large entry until the next commit.
+    /// Up to `limit` keys of a lease, and the total number of its keys. After a log entry that changed many keys, the
+    /// total may be out of date until the next commit.
     pub fn first_lease_keys(&self, id: i64, limit: usize) -> (Vec<Box<[u8]>>, usize) {
         let leases = self.shared.leases.read();
         (leases.keys(id).take(limit).cloned().collect(), leases.key_count(id))
@@ -275,12 +284,12 @@ impl Reader {
         keys
     }
 
-    /// Removes committed changes from the overlay, and frees what bulk deletions have left. Must be called once the commit
-    /// with this sequence number is visible in the backend.
+    /// Removes committed changes from the overlay, and frees the memory of keys that were deleted in bulk. Must be
+    /// called once the commit with this sequence number is visible in the backend.
     pub fn committed(&self, sequence: u64) {
         let mut cleaned = 0;
         loop {
-            // Drop the items after the lock is released: every put waits for it.
+            // Drop the evicted items only after the overlay's lock is released, because every put needs that lock.
             let evicted = self.shared.overlay.write().evict(sequence);
             match evicted {
                 Some(Chunk::Bulk(deletion)) => {
@@ -291,14 +300,16 @@ impl Reader {
                 None => break,
             }
         }
+
         if self.shared.leases.read().needs_clean_up() {
             let ended = self.shared.leases.write().finish_clean_up(cleaned);
             drop(ended);
         }
+
         self.shared.records.write().evict(sequence);
     }
 
-    /// The operations since the store was opened.
+    /// Counts of the operations on keys since the store was opened, for metrics.
     pub fn operations(&self) -> OperationCounts {
         self.shared.operations.counts()
     }

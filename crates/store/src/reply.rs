@@ -23,14 +23,14 @@ pub struct RangeReply {
 }
 
 impl RangeReply {
-    /// Encodes the message in two parts: the part before the keys is appended to `head`; the rest, which is `kvs`
-    /// followed by the last fields, is returned. So a large reply is sent without another copy.
+    /// Encodes the response in two parts, so that a large reply is sent without copying its keys again. Appends the
+    /// header to `head`, and returns the rest: `kvs`, followed by `more` and `count`.
     pub fn split(self, header: &Header, head: &mut Vec<u8>) -> Vec<u8> {
         header.encode_field(head);
         self.into_rest()
     }
 
-    /// The message without its header.
+    /// The encoded `RangeResponse` without its header.
     pub fn into_rest(self) -> Vec<u8> {
         let mut rest = self.kvs;
         put_int64(3, i64::from(self.more), &mut rest);
@@ -58,7 +58,8 @@ pub struct TxnReply {
 /// The reply to an applied request. Each variant corresponds to one response message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// A header at most: the reply to cluster versions, member attributes, downgrades, and changes of users and roles.
+    /// A response with only a header. Used for changes of the cluster version, member attributes, downgrades, users and
+    /// roles.
     Empty,
     Range(RangeReply),
     Put {
@@ -68,7 +69,7 @@ pub enum Reply {
         deleted: i64,
         previous: Vec<KvBytes>,
     },
-    /// Only within a [`crate::PendingReply`].
+    /// A placeholder for a result that is read later. Occurs only within a [`crate::PendingReply`].
     DeferredPart(DeferredPart),
     Txn(TxnReply),
     Compaction,
@@ -88,7 +89,7 @@ pub enum Reply {
         /// The auth revision at which the user was authenticated.
         auth_revision: u64,
     },
-    /// Users, roles, or the roles of a user.
+    /// The names of all users, of all roles, or of one user's roles.
     Names(Vec<String>),
     /// The permissions of a role.
     Permissions(Vec<Permission>),
@@ -158,18 +159,19 @@ impl OpReply {
     }
 }
 
-/// A position in an encoded reply where the result of a read belongs.
+/// A position in an encoded reply at which the result of a deferred read must be inserted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReplyGap {
     pub(crate) position: usize,
     pub(crate) read: usize,
 }
 
-/// Encodes one reply, without the results of its reads: first call [`Self::encoded_len`], then [`Self::encode`].
+/// Encodes one reply, and leaves a gap for the result of each deferred read. [`Self::encoded_len`] must be called
+/// before [`Self::encode`].
 pub(crate) struct Encoder<'a> {
     reads: &'a [PendingRead],
-    /// Lengths of nested transactions in encoding order. Computed only once; otherwise each level of nesting would
-    /// compute all levels below it again.
+    /// The lengths of the nested transactions, in encoding order. `encoded_len` saves them, so that `encode` need not
+    /// measure all deeper levels again at each level.
     txn_lengths: Vec<usize>,
     next_txn: usize,
     pub(crate) gaps: Vec<ReplyGap>,

@@ -22,13 +22,13 @@ macro_rules! kinds {
                 None
             }
 
-            /// The name of the field: `lease_grant`.
+            /// The name of the request's field in `InternalRaftRequest`, such as `lease_grant`.
             #[must_use]
             pub fn field(self) -> &'static str {
                 match self { $(Self::$kind => stringify!($field),)* }
             }
 
-            /// The name in etcd's metrics: `LeaseGrant`.
+            /// The name of the request in etcd's metrics, such as `LeaseGrant`.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $(Self::$kind => stringify!($kind),)* }
@@ -37,7 +37,7 @@ macro_rules! kinds {
     };
 }
 
-// In the order in which etcd looks for them.
+// The kinds are listed in the order in which etcd checks the fields of a request.
 kinds! {
     ClusterVersionSet = cluster_version_set,
     ClusterMemberAttrSet = cluster_member_attr_set,

@@ -1,6 +1,8 @@
-//! Requests of etcd's former v2 store (`etcdserverpb.Request`), which a log of etcd 3.5 or older may contain in place
-//! of an `InternalRaftRequest`. The two that etcd 3.6 still applies are converted to the requests that replaced them. A
-//! log without v2 clients contains no others, so the others are refused.
+//! Requests for etcd's former v2 store (`etcdserverpb.Request`), which a log of etcd 3.5 or older may contain in place
+//! of an `InternalRaftRequest`.
+//!
+//! etcd 3.6 still applies two of them: setting the cluster version, and setting a member's attributes. These two are
+//! converted to the requests that replaced them. All others come only from v2 clients, and are refused.
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
@@ -42,10 +44,12 @@ pub(crate) fn read(data: &Bytes) -> Option<InternalRaftRequest> {
         return None;
     }
     let value = text(VALUE)?;
+
     if path == VERSION_PATH {
         let set = ClusterVersionSetRequest { ver: value };
         return Some(InternalRaftRequest { cluster_version_set: Some(set), ..InternalRaftRequest::default() });
     }
+
     let id = path.strip_prefix(MEMBERS_PATH)?.strip_suffix(ATTRIBUTES)?;
     let member_id = u64::from_str_radix(id, 16).ok()?;
     let AttributesJson { name, client_urls } = serde_json::from_str(&value).ok()?;
@@ -54,10 +58,10 @@ pub(crate) fn read(data: &Bytes) -> Option<InternalRaftRequest> {
     Some(InternalRaftRequest { cluster_member_attr_set: Some(set), ..InternalRaftRequest::default() })
 }
 
-/// Checks that a log entry with this data can be applied, as far as its format tells.
+/// Checks that the data of a log entry has a format that this version can apply.
 ///
 /// # Errors
-/// The reason why not, and what to do about it.
+/// A message for the operator that says why the entry cannot be applied and, for a v2 request, what to do.
 pub fn check_entry_data(data: &Bytes) -> Result<(), String> {
     let has_v2 = Fields::of(data).any(|field| field.nested.is_some_and(|(number, _)| number == NESTED));
     if has_v2 && read(data).is_none() {

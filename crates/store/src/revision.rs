@@ -23,7 +23,7 @@ impl Revision {
         Self { main, sub }
     }
 
-    /// The first revision that a reader at a main revision does not see.
+    /// The lowest revision that a read at main revision `main` does not see.
     pub const fn after(main: i64) -> Self {
         Self::new(main + 1, 0)
     }

@@ -1,6 +1,6 @@
 //! The state shared by the writer and its readers.
 //!
-//! Locks are taken in this order: index, overlay, pins. Readers hold none of them while they read the backend.
+//! Locks are taken in this order: index, overlay, pins. Readers hold none of these locks while they read the backend.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -33,39 +33,46 @@ pub(crate) struct SharedStore {
     pub(crate) alarms: RwLock<Alarms>,
     pub(crate) membership: RwLock<Arc<Membership>>,
     auth: RwLock<Arc<AuthState>>,
-    /// 0 while authentication is disabled, otherwise a new number after each change.
+    /// 0 while authentication is disabled; otherwise a number that changes whenever users, roles or permissions change.
     auth_generation: AtomicU64,
     pub(crate) hashes: RwLock<FinishedHashes>,
     pub(crate) pins: Mutex<Pins>,
     pub(crate) operations: OperationTotals,
-    /// The last revision whose changes are all in the index.
+    /// The last complete revision, which readers see. The index may also hold changes of a log entry that is still
+    /// being applied.
     revision: AtomicI64,
-    /// -1 before the first compaction, as in etcd.
+    /// The revision of the latest compaction request that was applied; -1 before the first compaction, as in etcd.
     compact_revision: AtomicI64,
-    /// Pins below this revision are not honoured. It is raised before anything that they need is removed.
+    /// Reads below this revision fail as compacted, even if they hold a pin. The value is raised before any data is
+    /// removed, and trails `compact_revision` while a compaction waits for pins.
     purged_revision: AtomicI64,
     applied_index: AtomicU64,
 }
 
-/// The revisions that readers still need. Bounded by the number of unfinished reads.
+/// The revisions that unfinished reads have pinned against compaction. The number of such reads bounds the size.
 #[derive(Default)]
 pub(crate) struct Pins {
-    /// The number of pins for each revision and patience.
+    /// The number of pins for each pair of revision and idle timeout (`Pin::patience`).
     held: BTreeMap<(i64, Duration), usize>,
-    /// The lowest revision whose reader has made progress, since this was last taken.
+    /// The lowest pinned revision whose reader has reported progress since a waiting compaction last took this value.
     pub(crate) progressed: Option<i64>,
 }
 
 impl Pins {
-    /// The longest patience among the pins on these revisions; `None` if there are no pins.
+    /// The longest idle timeout among the pins on these revisions; `None` if none of the revisions is pinned.
     pub(crate) fn patience(&self, revisions: Range<i64>) -> Option<Duration> {
         let from_start = self.held.range((revisions.start, Duration::ZERO)..).map(|(pin, _)| *pin);
         from_start.take_while(|(revision, _)| *revision < revisions.end).map(|(_, patience)| patience).max()
     }
 }
 
-/// Keeps a revision readable until it is dropped, or until a compaction or a received state cuts it off. What was read
-/// from the index is right if the pin is still honoured *afterwards*, or under the same lock.
+/// Keeps a revision readable by making later compactions wait until the pin is dropped.
+///
+/// For example, a large range is being read at revision 100 when a client compacts to 150. New reads below 150 fail at
+/// once, but the old revisions stay until the range is complete.
+///
+/// A pin becomes invalid ("is cut off") if the compaction stops waiting, or if the member installs a snapshot that is
+/// compacted further. So a reader must call `check` *after* it has read the index, or under the same index lock.
 pub(crate) struct Pin {
     shared: Arc<SharedStore>,
     pub(crate) revision: i64,
@@ -73,13 +80,16 @@ pub(crate) struct Pin {
 }
 
 impl Pin {
-    /// The pin is honoured if the revision is not compacted while the caller holds the index lock or the writer, or if
-    /// the caller holds an honoured pin that is not higher.
+    /// Pins `revision` with the default idle timeout.
+    ///
+    /// The new pin is certain to be valid in two cases: the caller holds the index lock or the writer, and the revision
+    /// is not compacted; or the caller holds a valid pin on the same or a lower revision.
     pub(crate) fn hold(shared: &Arc<SharedStore>, revision: i64) -> Self {
         Self::with_patience(shared, revision, READ_PATIENCE)
     }
 
-    /// `patience` is how long a compaction waits for this pin without [`Self::note_progress`].
+    /// Pins `revision`. `patience` is the pin's idle timeout: how long a compaction waits without a call of
+    /// [`Self::note_progress`].
     pub(crate) fn with_patience(shared: &Arc<SharedStore>, revision: i64, patience: Duration) -> Self {
         *shared.pins.lock().held.entry((revision, patience)).or_default() += 1;
         Self { shared: shared.clone(), revision, patience }
@@ -89,12 +99,13 @@ impl Pin {
         self.shared.check_not_purged(self.revision)
     }
 
-    /// Why a read at this revision failed: if the pin is no longer honoured, its data may have been compacted.
+    /// Chooses the error for a failed backend read: `Compacted` if the pin was cut off, because a compaction may then
+    /// have removed the data, and otherwise the backend's own error.
     pub(crate) fn explain(&self, error: BackendError) -> ReadError {
         self.check().err().unwrap_or(ReadError::Backend(error))
     }
 
-    /// Makes the compactions that wait for this pin wait longer. Takes no lock if there are none.
+    /// Restarts the idle timeout of the compactions that wait for this pin. Takes no lock if no compaction waits.
     pub(crate) fn note_progress(&self) {
         if self.revision < self.shared.compact_revision() && self.check().is_ok() {
             let progressed = &mut self.shared.pins.lock().progressed;
@@ -149,11 +160,11 @@ impl SharedStore {
         self.auth_generation.load(Ordering::Acquire)
     }
 
-    /// Changes users and roles. Readers that hold the previous state keep it unchanged.
+    /// Changes users and roles by copy-on-write: readers that hold the previous `AuthState` do not see the change.
     pub(crate) fn change_auth<T>(&self, act: impl FnOnce(&mut AuthState) -> T) -> T {
         let mut auth = self.auth.write();
         let result = act(Arc::make_mut(&mut auth));
-        // Always a new number, even if authentication was disabled in between.
+        // A generation is never reused, even if authentication was disabled and enabled again.
         let generation = if auth.is_enabled() { next_generation() } else { 0 };
         self.auth_generation.store(generation, Ordering::Release);
         result
@@ -175,14 +186,17 @@ impl SharedStore {
         self.compact_revision.store(revision, Ordering::Release);
     }
 
-    /// The compact revision for a reader with this pin: later compactions do not count while the pin is honoured. A
-    /// received state has purged revisions before its compact revision is published.
+    /// The compact revision as a reader with this pin sees it: while the pin is valid, compactions above it do not
+    /// count.
+    ///
+    /// The result is at least the purged revision, because installing a snapshot raises the purged revision before it
+    /// publishes the new compact revision.
     pub(crate) fn compact_revision_for(&self, pin: Option<&Pin>) -> i64 {
         let honoured = pin.filter(|pin| pin.check().is_ok());
         self.compact_revision().min(honoured.map_or(i64::MAX, |pin| pin.revision)).max(self.purged_revision())
     }
 
-    /// Fails if something that a read at this revision needs may have been removed.
+    /// Fails as compacted if data that a read at `revision` needs may have been removed.
     pub(crate) fn check_not_purged(&self, revision: i64) -> Result<(), ReadError> {
         if revision < self.purged_revision() { Err(ReadError::Compacted) } else { Ok(()) }
     }
@@ -203,7 +217,7 @@ impl SharedStore {
         self.applied_index.store(index.0, Ordering::Release);
     }
 
-    /// The value of a revision that is not a tombstone: from the overlay, otherwise from the backend.
+    /// Reads the `KeyValue` of a put revision from the overlay, or else from the backend. Does not find tombstones.
     pub(crate) fn fetch(&self, revision: Revision) -> Result<Option<KvBytes>, BackendError> {
         if let Some(value) = self.overlay.read().value(revision) {
             return Ok(Some(value));
@@ -216,13 +230,15 @@ impl SharedStore {
         Ok(found)
     }
 
-    /// The value of a revision that is in the index.
+    /// Like `fetch`, for a revision that the index lists. A missing record is an error, because the store is then
+    /// damaged.
     pub(crate) fn fetch_known(&self, revision: Revision) -> Result<KvBytes, BackendError> {
         self.fetch(revision)?.ok_or_else(|| missing(revision))
     }
 }
 
-/// Numbers the authentication states within this process; no replicated state depends on them.
+/// Returns a number for a new `AuthState` that is unique within this process. No replicated state depends on the
+/// number.
 fn next_generation() -> u64 {
     static LAST: AtomicU64 = AtomicU64::new(0);
     LAST.fetch_add(1, Ordering::Relaxed) + 1

@@ -1,4 +1,4 @@
-//! The tombstones of a bulk deletion, packed, so that deleting a key allocates nothing.
+//! The tombstones of a bulk deletion, packed into one buffer, so that deleting a key needs no allocation of its own.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use crate::event::key_of;
 use crate::keyspace::key_value::frame_len;
 use crate::revision::{REVISION_KEY_LENGTH, Revision};
 
-/// Tombstones with consecutive sub revisions and ascending keys; at least one. Cheap to clone.
+/// A non-empty run of tombstones with consecutive sub revisions and ascending keys. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tombstones(Arc<Packed>);
 
@@ -16,7 +16,7 @@ struct Packed {
     count: usize,
     /// The stored records, one after another. Each is a `KeyValue` with only the key.
     records: Box<[u8]>,
-    /// Where the last record starts.
+    /// The offset of the last record in `records`.
     last_record: usize,
 }
 
@@ -25,7 +25,7 @@ impl Tombstones {
         Self(Arc::new(Packed { first, count, records: records.into(), last_record }))
     }
 
-    /// Each revision with its stored record.
+    /// Iterates over the tombstones: the revision of each, with the record that the backend stores for it.
     pub fn iter(&self) -> impl Iterator<Item = (Revision, &[u8])> {
         let Packed { first, count, records, .. } = &*self.0;
         let mut rest = &records[..];
@@ -56,7 +56,7 @@ impl Tombstones {
         Revision::new(self.0.first.main, self.0.first.sub + self.0.count as i64 - 1)
     }
 
-    /// About the bytes of the keys and values that the backend stores.
+    /// The approximate size of the keys and values that the backend stores for these tombstones.
     pub(crate) fn bytes(&self) -> usize {
         self.0.count * REVISION_KEY_LENGTH + self.0.records.len()
     }

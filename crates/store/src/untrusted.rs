@@ -1,5 +1,5 @@
-//! Checks entries that anyone may have posted to a peer port. An entry that members cannot apply must not get into the
-//! log: it would stop all of them, at every start.
+//! Checks proposals that arrive at the peer port, where anyone may have posted them. An entry that members cannot apply
+//! must never enter the log: it would stop every member, and stop it again at each restart.
 
 use bytes::Bytes;
 use kvorum_api::MemberId;

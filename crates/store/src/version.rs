@@ -6,11 +6,11 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
-/// The newest cluster version whose entries this store can apply: that of the etcd release it behaves like. A member
-/// stops at a newer one before storing it, as etcd does.
+/// The newest cluster version whose log entries this store can apply: that of the etcd release which Kvorum behaves
+/// like. As in etcd, a member stops at an entry that sets a newer version, before storing that version.
 pub const CLUSTER_VERSION_MAX: Version = Version::of(3, 7);
 
-/// The first release that stores the version of its storage schema.
+/// The first etcd release that stores the version of its storage schema.
 pub const FIRST_STORAGE_VERSION: Version = Version::of(3, 6);
 
 /// A semantic version, read as etcd's library reads it: three decimal numbers, then `-pre-release`, then `+metadata`.
@@ -20,7 +20,7 @@ pub struct Version {
     pub minor: i64,
     pub patch: i64,
     pub pre_release: String,
-    /// Displayed but never compared.
+    /// The build metadata after `+`. It is displayed, but ignored in comparisons.
     pub metadata: String,
 }
 
@@ -56,6 +56,7 @@ impl FromStr for Version {
         if !identifier(metadata) || !identifier(pre_release) {
             return Err(NotAVersion);
         }
+
         let mut parts = text.splitn(3, '.').map(|part| part.parse::<i64>().map_err(|_| NotAVersion));
         let mut number = || parts.next().unwrap_or(Err(NotAVersion));
         let major = number()?;
@@ -100,7 +101,8 @@ impl Ord for Version {
     }
 }
 
-/// A pre-release comes before its release; its parts are compared one by one, numbers before words.
+/// Orders the pre-release parts of two versions. A pre-release is lower than its release (an empty string). Two
+/// pre-releases are compared part by part, and a number is lower than a word.
 fn compare_pre_releases(left: &str, right: &str) -> Ordering {
     match (left.is_empty(), right.is_empty()) {
         (true, true) => return Ordering::Equal,
@@ -108,6 +110,7 @@ fn compare_pre_releases(left: &str, right: &str) -> Ordering {
         (false, true) => return Ordering::Less,
         (false, false) => {}
     }
+
     let mut left = left.split('.');
     let mut right = right.split('.');
     loop {

@@ -1,4 +1,5 @@
-//! The registry of watchers: finds the watchers of a change, by key and by range. Each connection thread has its own.
+//! The registry of watchers: finds the watchers of a change, by key and by range. Each connection thread has its own
+//! registries.
 //!
 //! Finding the watchers of a batch of events takes time that depends on the number of watchers found and the logarithm
 //! of the number of ranges, never on the number of all watchers. The registry uses no clock, sends nothing, and keeps
@@ -20,7 +21,7 @@ use interval::{Intervals, NodeIndex};
 pub enum WatchEnd {
     /// Only the key itself is watched.
     Single,
-    /// Keys from the start up to, but not including, this one. It must be greater than the start.
+    /// The range ends before this key, which must be greater than the start key.
     Before(Arc<[u8]>),
     /// All keys from the start on (`range_end` is one zero byte on the wire).
     Unbounded,
@@ -57,7 +58,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Whether the watcher may have to receive one of the deletions that the batch of this revision omits.
+    /// Whether the watcher may need one of the bulk deletions that the batch of `revision` has no events for. Such a
+    /// watcher must read that revision from history.
     pub fn needs(&self, revision: i64, omitted: &OmittedDeletions) -> bool {
         let ends_after_lowest = match &self.end {
             WatchEnd::Single => *self.key >= *omitted.lowest_key,
@@ -75,13 +77,13 @@ impl Watch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct WatchSlot(u32);
 
-/// One event for one watcher. Ordered as they are sent: by watcher, then in the order of the events.
+/// One event to send to one watcher. Deliveries sort in sending order: by watcher, then by batch and event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Delivery {
     pub watcher: u32,
     /// The number that the caller gave the batch in [`Registry::matches`].
     pub batch: u32,
-    /// Index into that batch's events.
+    /// The index of the event in `EventBatch::events`.
     pub event: u32,
 }
 
@@ -123,8 +125,8 @@ impl Deliveries {
     }
 }
 
-/// Watchers of the same key, or of the same range, form a ring through their slots. Adding and removing one allocates
-/// nothing and costs the same however many share the key.
+/// One watcher in the registry. Watchers of the same key, or of the same range, are linked into a ring through their
+/// slots, so that adding or removing one takes the same time however many share the key.
 #[derive(Debug)]
 struct Slot {
     watch: Watch,
@@ -133,14 +135,16 @@ struct Slot {
     range: Option<NodeIndex>,
 }
 
-/// All watchers of a thread, indexed by what they watch.
+/// A set of watchers, indexed by the keys and ranges that they watch.
 #[derive(Debug, Default)]
 pub struct Registry {
     slots: Vec<Option<Slot>>,
-    /// Empty slots. An entry may be out of date (reused, or removed by `pop`) and is then skipped.
+    /// The indexes of empty slots. An index may be stale, if its slot was reused or `pop` removed it, and is then
+    /// skipped.
     free: Vec<u32>,
     count: usize,
-    // Only looked up, never iterated: the order of a `HashMap` must not affect any result.
+    // The first slot of the ring for each watched single key. Never iterate: the order of a `HashMap` must not affect
+    // results.
     keys: HashMap<Arc<[u8]>, u32>,
     ranges: Intervals,
     previous_watchers: usize,
@@ -168,6 +172,7 @@ impl Registry {
         let index = self.vacant_slot();
         self.count += 1;
         self.previous_watchers += usize::from(watch.wants_previous);
+
         let key = Arc::clone(&watch.key);
         let (range, head) = match &watch.end {
             WatchEnd::Single => (None, self.keys.get(&watch.key[..]).copied()),
@@ -180,6 +185,7 @@ impl Registry {
                 (Some(node), head)
             }
         };
+
         let (next, previous) = match head {
             Some(head) => (head, self.slot(head).previous),
             None => (index, index),
@@ -191,6 +197,7 @@ impl Registry {
         } else if range.is_none() {
             self.keys.insert(key, index);
         }
+
         WatchSlot(index)
     }
 
@@ -201,6 +208,7 @@ impl Registry {
         self.free.push(index);
         self.count -= 1;
         self.previous_watchers -= usize::from(removed.watch.wants_previous);
+
         if removed.next == index {
             match removed.range {
                 Some(node) => self.ranges.remove(node),
@@ -210,6 +218,7 @@ impl Registry {
             }
             return removed.watch;
         }
+
         self.slot_mut(removed.previous).next = removed.next;
         self.slot_mut(removed.next).previous = removed.previous;
         let head = match removed.range {
@@ -222,7 +231,7 @@ impl Registry {
         removed.watch
     }
 
-    /// Removes any one watcher, for moving all of them elsewhere step by step.
+    /// Removes and returns an arbitrary watcher, so that a caller can move all watchers elsewhere step by step.
     pub fn pop(&mut self) -> Option<Watch> {
         if self.is_empty() {
             *self = Self::default();
@@ -246,7 +255,7 @@ impl Registry {
         self.matches_part(batch, batch_number, 0..batch.events.len(), deliveries);
     }
 
-    /// Like [`Self::matches`], for some of the batch's events.
+    /// Like [`Self::matches`], for only the events whose indexes are in `part`.
     pub fn matches_part(&self, batch: &EventBatch, batch_number: u32, part: Range<usize>, deliveries: &mut Deliveries) {
         deliveries.needs_sort |= !deliveries.is_empty() || part.len() > 1;
         for (position, event) in part.clone().zip(&batch.events[part]) {

@@ -1,17 +1,17 @@
 //! What each applied entry wrote, for the archive. Nothing is recorded until [`Writer::record_changes`] is called.
 //!
-//! Every member records the same operations for an entry. Writes whose timing is local are left out: the removal of
-//! compacted revisions, the mark of a finished compaction, and the consistent index and term.
+//! Every member records the same operations for a log entry. Writes that each member makes at a time of its own are
+//! left out: the removal of compacted revisions, the mark of a finished compaction, and the consistent index and term.
 
 use crate::apply::{Position, Writer};
 use crate::backend::Operation;
 
-/// One step of the store's state.
+/// One change of the store's state, as reported to the archive.
 #[derive(Clone, Debug)]
 pub enum Change {
     /// An entry was applied. Entries that wrote nothing are reported too, so indexes have no gaps.
     Entry(EntryChanges),
-    /// A received database replaced the state. What the entries up to `position` wrote is unknown.
+    /// A snapshot from another member replaced the state. What the skipped entries up to `position` wrote is unknown.
     Replaced { position: Position, revision: i64 },
 }
 
@@ -25,13 +25,13 @@ pub struct EntryChanges {
 }
 
 impl EntryChanges {
-    /// The writes in their order. There is no [`Operation::AppendTombstones`] among them: its tombstones are unpacked one by
-    /// one, on the caller's thread.
+    /// The entry's writes, in order. Each [`Operation::AppendTombstones`] is unpacked into single tombstones while the
+    /// caller iterates, so that this work is done on the caller's thread.
     pub fn operations(&self) -> impl Iterator<Item = Operation> + Send + '_ {
         self.operations.iter().flat_map(Operation::expand)
     }
 
-    /// The number of operations.
+    /// The number of operations that `operations` yields: each tombstone of a bulk deletion counts as one.
     pub fn len(&self) -> usize {
         let count = |operation: &Operation| match operation {
             Operation::AppendTombstones(tombstones) => tombstones.count(),
@@ -44,7 +44,7 @@ impl EntryChanges {
         self.operations.is_empty()
     }
 
-    /// About the bytes of keys and values in the operations.
+    /// The approximate size of the keys and values in the operations.
     pub fn bytes(&self) -> usize {
         self.operations.iter().map(Operation::bytes).sum()
     }
@@ -61,7 +61,8 @@ impl Writer {
         self.changes.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Records the entry that was just applied; `first` is the position of its first uncommitted operation.
+    /// Records the log entry that was just applied. `first` is the index of its first operation in
+    /// `uncommitted.operations`.
     pub(crate) fn record_entry(&mut self, first: usize) {
         if let Some(changes) = &mut self.changes {
             let operations = self.uncommitted.operations[first..].to_vec();

@@ -48,6 +48,7 @@ impl Writer {
         if let Some(get) = &request.auth_role_get {
             return Some(self.role_get(caller, &get.role));
         }
+
         let is_change = request.auth_enable.is_some()
             || request.auth_disable.is_some()
             || request.auth_user_add.is_some()
@@ -80,6 +81,7 @@ impl Writer {
         if request.auth_role_list.is_some() {
             return Ok(Reply::Names(self.shared.auth().roles.keys().map(|name| name.to_string()).collect()));
         }
+
         if request.auth_enable.is_some() {
             self.enable()?;
         } else if request.auth_disable.is_some() {
@@ -103,6 +105,7 @@ impl Writer {
         } else if let Some(delete) = &request.auth_role_delete {
             self.role_delete(delete)?;
         }
+
         effects.auth_changed = true;
         Ok(Reply::Empty)
     }
@@ -131,8 +134,10 @@ impl Writer {
         effects.tokens.push(TokenChange::AllForgotten);
     }
 
-    /// The password was checked before the entry was proposed. The token ends with the index of the previous entry: a
-    /// member that has not applied the log up to there cannot know the token yet.
+    /// Applies a login, whose password was checked before the entry was proposed.
+    ///
+    /// The new token ends with the index of the preceding log entry. From that number, a member that lags behind can
+    /// tell that it cannot know the token yet.
     fn authenticate(
         &mut self,
         position: Position,
@@ -147,6 +152,7 @@ impl Writer {
         if has_no_password(&user.record) {
             return Err(EtcdError::AuthFailed.into());
         }
+
         let token = Token(format!("{}.{}", login.simple_token, position.index.0.saturating_sub(1)).into());
         effects.tokens.push(TokenChange::Assigned { user: name.clone(), token: token.clone() });
         Ok(Reply::Authenticated { token, auth_revision: state.revision })
@@ -170,7 +176,8 @@ impl Writer {
         }
         let role = state.roles.get(name).ok_or(EtcdError::RoleNotFound)?;
         if name == ROOT {
-            // All keys, in a form that etcd accepts in no grant.
+            // The root role is reported with read and write permission for all keys. etcd would refuse this form, with
+            // its empty key, in a grant.
             let everything =
                 Permission { perm_type: Type::Readwrite as i32, key: "".into(), range_end: b"\0"[..].into() };
             return Ok(Reply::Permissions(vec![everything]));
@@ -186,6 +193,7 @@ impl Writer {
         if self.shared.auth().users.contains_key(add.name.as_str()) {
             return Err(EtcdError::UserAlreadyExist.into());
         }
+
         let options = add.options.unwrap_or_default();
         let password = match options.no_password {
             true => Vec::new(),
@@ -282,7 +290,8 @@ impl Writer {
         match permissions.get_mut(position) {
             Some(old) if old.key == new.key && old.range_end == new.range_end => old.perm_type = new.perm_type,
             _ => {
-                // Copied, since the request shares its memory with other entries of the log.
+                // Copy the keys: the request shares its buffer with other log entries, and the role would keep that
+                // buffer alive.
                 let key = new.key.to_vec().into();
                 let range_end = new.range_end.to_vec().into();
                 permissions.push(kvorum_api::authpb::Permission { perm_type: new.perm_type, key, range_end });
@@ -312,6 +321,7 @@ impl Writer {
         }
         let (name, _) = state.roles.get_key_value(delete.role.as_str()).ok_or(EtcdError::RoleNotFound)?;
         let name = name.clone();
+
         let mut users: Vec<authpb::User> = Vec::new();
         for user in state.users.values() {
             let mut user = (*user.record).clone();
@@ -320,6 +330,7 @@ impl Writer {
             }
         }
         drop(state);
+
         self.set(Bucket::AuthRoles, name.as_bytes().into(), None);
         for user in &users {
             self.set(Bucket::AuthUsers, user.name[..].into(), Some(auth::user(user)));
@@ -367,7 +378,8 @@ impl AuthState {
         self.users.insert(name, User::new(user));
     }
 
-    /// Adds or replaces a role. Its users merge their permissions again on next use.
+    /// Adds or replaces a role, and discards the merged permissions of its users, so that they are merged again on next
+    /// use.
     fn put_role(&mut self, role: Role) {
         let name: Arc<str> = String::from_utf8_lossy(&role.name).into();
         for user in self.users.values_mut().filter(|user| user.record.roles.iter().any(|other| **other == *name)) {
@@ -383,15 +395,16 @@ fn remove_role(user: &mut authpb::User, role: &str) -> bool {
     user.roles.len() < before
 }
 
-/// Members of etcd stop at an entry with a longer name. They can continue from the database of a member that refused
-/// it.
+/// Refuses a user or role name longer than `AUTH_NAME_BYTES_MAX`. etcd members stop at an entry with such a name; they
+/// can continue from the database of a member that has refused it.
 fn check_name(name: &str) -> Result<(), EtcdError> {
     if name.len() <= AUTH_NAME_BYTES_MAX { Ok(()) } else { Err(EtcdError::RequestTooLarge) }
 }
 
-/// The stored form of a password: the hash that was computed before the proposal. For a plain-text password, as
-/// proposed by etcd before 3.5, each member of that version computed a different hash; here all members compute the
-/// same one.
+/// The bcrypt hash to store for a password, which the proposing member has normally computed already.
+///
+/// etcd before 3.5 proposes the password in plain text, and each of its members hashes it with a different salt. Here
+/// the salt is the entry's log position, so that all members store the same hash.
 fn stored_password(position: Position, password: &str, hashed: &str) -> Result<Vec<u8>, EtcdError> {
     if hashed.is_empty() && !password.is_empty() {
         let mut salt = [0; 16];
@@ -400,7 +413,8 @@ fn stored_password(position: Position, password: &str, hashed: &str) -> Result<V
         let parts = bcrypt::hash_with_salt(password, OLD_ENTRY_BCRYPT_COST, salt).map_err(|_| EtcdError::AuthFailed)?;
         return Ok(parts.format_for_version(bcrypt::Version::TwoA).into_bytes());
     }
-    // Go's decoder skips line breaks.
+
+    // Remove line breaks, because Go's base64 decoder, which etcd uses, ignores them.
     let text: Vec<u8> = hashed.bytes().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect();
     STANDARD.decode(text).map_err(|_| EtcdError::AuthFailed)
 }

@@ -1,8 +1,8 @@
 //! The keys that a user may read and write: the permissions of all roles, merged into disjoint intervals in key order.
 //! A check takes one binary search, however many permissions there are.
 //!
-//! The results are those of etcd's interval trees: adjacent intervals count as one, a single key is inside or not, and
-//! an empty interval is judged by its start.
+//! The results equal those of etcd's interval trees. Adjacent permissions count as one interval, and a request for an
+//! empty range is permitted if its start key is.
 
 use kvorum_api::authpb::Permission;
 use kvorum_api::authpb::permission::Type;
@@ -32,17 +32,17 @@ impl<'a> Keys<'a> {
     }
 }
 
-/// Whether such a permission may be granted: for a single key, for `key` up to a larger end, or for `key` and
-/// everything after it.
+/// Whether a permission for these keys may be granted. `key` must not be empty, and `range_end` must be empty (one
+/// key), "\0" (all keys from `key` on), or greater than `key`.
 pub(super) fn is_valid(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || range_end == [0] || key < range_end)
 }
 
-/// Disjoint intervals that do not touch, in ascending order.
+/// A set of keys, as intervals in ascending order that neither overlap nor touch.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Intervals {
     begins: Vec<Box<[u8]>>,
-    /// The end of the interval at the same position; `None` if it has no end.
+    /// `ends[i]` is the exclusive end of the interval that starts at `begins[i]`; `None` if the interval has no end.
     ends: Vec<Option<Box<[u8]>>>,
 }
 
@@ -53,7 +53,7 @@ impl Intervals {
         for (begin, end) in permissions {
             let end = end.to_owned_end();
             match intervals.ends.last_mut() {
-                // The previous interval reaches this one, or beyond.
+                // The previous interval touches or overlaps this permission, so merge the two.
                 Some(last) if last.as_deref().is_none_or(|last| last >= begin) => {
                     if compare_ends(last.as_deref(), end.as_deref()).is_lt() {
                         *last = end;
@@ -72,7 +72,7 @@ impl Intervals {
         self.cover_counting(keys, &mut || {})
     }
 
-    /// Calls `compared` for each comparison of keys.
+    /// Implements `cover`, and calls `compared` for each comparison of keys, so that tests can count the comparisons.
     fn cover_counting(&self, keys: Keys<'_>, compared: &mut dyn FnMut()) -> bool {
         let (Keys::One(key) | Keys::Range(key, _)) = keys;
         let after = self.begins.partition_point(|begin| {
@@ -80,11 +80,13 @@ impl Intervals {
             **begin <= *key
         });
         let Some(position) = after.checked_sub(1) else { return false };
+
         let end = self.ends[position].as_deref();
         compared();
         if end.is_some_and(|end| end <= key) {
             return false;
         }
+
         let Keys::Range(_, wanted) = keys else { return true };
         compared();
         match (end, wanted) {
@@ -95,10 +97,10 @@ impl Intervals {
     }
 }
 
-/// The end of a permission before it is stored.
+/// The exclusive end of a permission's interval, borrowed from the permission.
 #[derive(Clone, Copy)]
 enum EndBytes<'a> {
-    /// The smallest key after this one.
+    /// The permission is for this single key, so its interval ends at the next possible key.
     After(&'a [u8]),
     Before(&'a [u8]),
     Never,
@@ -130,14 +132,16 @@ impl Permissions {
             let end = match &permission.range_end[..] {
                 [] => EndBytes::After(key),
                 [0] => EndBytes::Never,
-                // Older versions allowed such grants; they contain no key.
+                // Older versions allowed granting a range that ends at or before its start. Such a range contains no
+                // key.
                 end if key >= end => continue,
                 end => EndBytes::Before(end),
             };
-            // Likewise: no key is empty, so no valid interval starts with the empty key.
+            // A permission that starts at the empty key is invalid too (see `is_valid`), and permits nothing.
             if key.is_empty() {
                 continue;
             }
+
             match Type::try_from(permission.perm_type) {
                 Ok(Type::Read) => read.push((key, end)),
                 Ok(Type::Write) => write.push((key, end)),

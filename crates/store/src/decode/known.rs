@@ -1,6 +1,7 @@
-//! Removes the fields that etcd's decoder does not know, so that the protobuf library can decode the rest with the same
-//! meaning. To etcd's decoder a known field number with an unexpected wire type is an unknown field, and it follows
-//! nested groups far deeper than the library does.
+//! Removes the fields that etcd's decoder treats as unknown, so that prost can decode the rest with the same meaning.
+//!
+//! For etcd, a known field number with an unexpected wire type is an unknown field. etcd also skips nested groups to a
+//! far greater depth than prost does.
 //!
 //! The work is linear in the size of the message, and nothing here is recursive: the sender chooses how deeply a
 //! message is nested.
@@ -14,8 +15,8 @@ use prost::encoding::encode_varint;
 pub(super) enum Rules {
     /// The rules of etcd 3.7, for client requests.
     Strict,
-    /// The more lenient rules of etcd 3.6 and 3.7 combined, for log entries. etcd 3.6 keeps unknown fields with numbers
-    /// out of range and groups whose end has another number, and accepts strings that are not UTF-8.
+    /// For log entries: accepts whatever etcd 3.6 or 3.7 accepts. etcd 3.6 also accepts unknown fields with numbers out
+    /// of range, groups whose end tag has another field number, and strings that are not UTF-8.
     Lenient,
 }
 
@@ -40,7 +41,7 @@ const FIXED_32: u64 = 5;
 struct Level<'a> {
     fields: Fields,
     rest: &'a [u8],
-    /// Where its content starts in the output; `None` for the outermost message.
+    /// The offset in the output at which this message's content starts; `None` for the outermost message.
     content: Option<usize>,
 }
 
@@ -56,6 +57,7 @@ pub(super) fn known_fields(message: &[u8], fields: Fields, rules: Rules) -> Opti
             levels.pop();
             continue;
         }
+
         let begin = level.rest;
         let (number, wire_type) = read_tag(&mut level.rest, NUMBER_MAX, rules)?;
         let field = level.fields.iter().find(|field| u64::from(field.number) == number);
@@ -106,6 +108,7 @@ fn skip(rest: &mut &[u8], mut number: u64, mut wire_type: u64, rules: Rules) -> 
             GROUP_END if groups.pop().is_some_and(|open| rules == Rules::Lenient || open == number) => {}
             _ => return None,
         }
+
         if groups.is_empty() {
             return Some(());
         }

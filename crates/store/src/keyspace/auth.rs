@@ -6,9 +6,10 @@ use prost::Message;
 
 use crate::RecordError;
 
-/// One byte, 1 or 0; absent until authentication is first enabled.
+/// The key of the record that says whether authentication is enabled. Its value is one byte, 1 or 0; the record is
+/// absent until authentication is first enabled.
 pub const ENABLED: &[u8] = b"authEnabled";
-/// 8 bytes big-endian.
+/// The key of the record with the auth revision, 8 bytes big-endian.
 pub const REVISION: &[u8] = b"authRevision";
 
 pub fn enabled(on: bool) -> Box<[u8]> {

@@ -27,7 +27,7 @@ impl<'a> KeyValueParts<'a> {
                 (4, 0) => parts.version = take_varint(&mut bytes)? as i64,
                 (5, 2) => parts.value = take_bytes(&mut bytes)?,
                 (6, 0) => parts.lease = take_varint(&mut bytes)? as i64,
-                // Field 0 does not exist, and the known fields above have other wire types.
+                // Reject field 0, which protobuf does not allow, and a known field with the wrong wire type.
                 (0..=6, _) => return None,
                 (_, 0) => drop(take_varint(&mut bytes)?),
                 (_, 1) => bytes = bytes.get(8..)?,

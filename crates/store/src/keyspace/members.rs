@@ -9,7 +9,7 @@ use crate::member::Member;
 /// The value of every entry in `members_removed`.
 pub const REMOVED: &[u8] = b"removed";
 
-/// Field order and omitted fields match etcd's `membership.Member`.
+/// A member as etcd stores it in JSON. Field order and omitted fields match etcd's `membership.Member`.
 #[derive(Serialize, Deserialize)]
 struct MemberJson {
     id: MemberId,

@@ -1,6 +1,7 @@
-//! The membership in the format of etcd's former v2 store. etcd 3.6 reads it from `.snap` files and received snapshots
-//! before it looks at its own buckets, and does not start without it. etcd 3.7 writes it only for that reason and never
-//! reads it.
+//! Writes the membership in the format of etcd's former v2 store.
+//!
+//! etcd 3.6 reads this format from `.snap` files and received snapshots before it looks at its own buckets, and does
+//! not start without it. etcd 3.7 writes the format only for that reason, and never reads it.
 //!
 //! The output equals what etcd produces by writing the members to an empty v2 store and saving it: a tree of nodes, a
 //! ring buffer with the last 1000 writes, and counters. etcd writes members in no particular order; here they are
@@ -42,6 +43,7 @@ fn write(members: &[&Member], removed: &[MemberId], cluster_version: Option<&str
         }
         member_nodes.add(node);
     }
+
     let mut cluster = Node::directory("/0", 0);
     if !members.is_empty() {
         cluster.add(member_nodes);
@@ -56,6 +58,7 @@ fn write(members: &[&Member], removed: &[MemberId], cluster_version: Option<&str
     if let Some(version) = cluster_version {
         cluster.add(store.write("set", "/0/version".to_owned(), version.to_owned()));
     }
+
     let mut root = Node::directory("/", 0);
     root.add(cluster);
     root.add(Node::directory("/1", 0));
@@ -90,6 +93,7 @@ impl Store {
         let size = written.min(HISTORY_EVENTS_MAX);
         let front = if written > HISTORY_EVENTS_MAX { written % HISTORY_EVENTS_MAX } else { 0 };
         let start_index = if written == 0 { 0 } else { self.index + 1 - size as u64 };
+
         let mut slots: Vec<Option<Event>> = (0..HISTORY_EVENTS_MAX).map(|_| None).collect();
         for (number, event) in self.events.into_iter().enumerate() {
             slots[number % HISTORY_EVENTS_MAX] = Some(event);
@@ -97,11 +101,12 @@ impl Store {
         let queue =
             Queue { events: slots, size, front, back: written % HISTORY_EVENTS_MAX, capacity: HISTORY_EVENTS_MAX };
         let event_history = EventHistory { queue, start_index, last_index: self.index };
+
         let saved = Saved {
             root,
             watcher_hub: WatcherHub { event_history },
             current_index: self.index,
-            // etcd checks once whether members exist already; that lookup fails.
+            // etcd first looks up whether the v2 store has members already, and counts that as one failed get.
             stats: Stats { gets_fail: 1, sets_success: self.set, create_success: self.created, ..Stats::default() },
             current_version: FORMAT_VERSION,
         };
@@ -135,7 +140,7 @@ struct Saved {
     current_version: u32,
 }
 
-/// A directory has `children`, a value does not.
+/// A node of the v2 store's tree: a directory if it has `children`, and otherwise a value.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Node {

@@ -4,17 +4,18 @@
 use crate::RecordError;
 use crate::revision::Revision;
 
-/// 8 bytes big-endian: the index of the last entry whose effects are stored.
+/// The key under which the index of the last log entry whose effects are in the backend is stored, 8 bytes big-endian.
 pub const CONSISTENT_INDEX: &[u8] = b"consistent_index";
-/// 8 bytes big-endian: that entry's term.
+/// The key under which the term of the entry at `CONSISTENT_INDEX` is stored, 8 bytes big-endian.
 pub const TERM: &[u8] = b"term";
-/// JSON of `raftpb.ConfState`.
+/// The key under which raft's configuration is stored, as the JSON of `raftpb.ConfState`.
 pub const CONF_STATE: &[u8] = b"confState";
-/// A revision key: the latest compaction that was requested.
+/// The key under which the revision of the latest requested compaction is stored, encoded like a revision key.
 pub const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
-/// A revision key: the latest compaction that was completed.
+/// The key under which the revision of the latest completed compaction is stored, encoded like a revision key.
 pub const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
-/// The etcd release whose storage schema this is, for example `3.7.0`. Written once the cluster version is known.
+/// The key under which the etcd version of the storage schema is stored, for example `3.7.0`. Written once the cluster
+/// version is known.
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 
 pub fn number(value: u64) -> Box<[u8]> {

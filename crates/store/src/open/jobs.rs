@@ -1,16 +1,17 @@
-//! Work that the caller may spread over threads. The store starts none, and no result depends on the order of the jobs.
+//! Jobs for building the index, which the caller may spread over threads. The store itself starts no thread, and no
+//! result depends on the order in which the jobs run.
 
 use std::sync::mpsc::{self, Receiver, Sender};
 
 pub type Job = Box<dyn FnOnce() + Send>;
 
-/// Whoever does the jobs.
+/// Runs the jobs that build the index, for example on a thread pool.
 pub trait Workers {
-    /// Does the job now or soon, on any thread. Waiting jobs hold memory, so only a few may wait.
+    /// Runs `job` now or soon, on any thread. Queued jobs hold memory, so an implementation must queue only a few.
     fn start(&mut self, job: Job);
 }
 
-/// Does each job at once.
+/// Runs each job immediately, on the thread that starts it.
 pub struct CallingThread;
 
 impl Workers for CallingThread {
@@ -19,7 +20,7 @@ impl Workers for CallingThread {
     }
 }
 
-/// Jobs that have been started, each with a result.
+/// Collects the results of started jobs.
 pub(super) struct Jobs<T> {
     count: usize,
     sender: Sender<(usize, T)>,
@@ -36,11 +37,11 @@ impl<T: Send + 'static> Jobs<T> {
         let number = self.count;
         let sender = self.sender.clone();
         self.count += 1;
-        // Nobody wants the result if reading the database has failed meanwhile.
+        // Sending fails if the receiver was dropped because reading the database failed. The result is not needed then.
         workers.start(Box::new(move || drop(sender.send((number, job())))));
     }
 
-    /// Waits for all results, and returns them in the order of the starts.
+    /// Waits for all jobs, and returns their results in the order in which the jobs were started.
     pub(super) fn finish(self) -> Vec<T> {
         drop(self.sender);
         let mut results: Vec<(usize, T)> = self.receiver.into_iter().collect();
@@ -50,7 +51,8 @@ impl<T: Send + 'static> Jobs<T> {
     }
 }
 
-/// Does the jobs, and returns their results in order. The caller does the last, instead of waiting for it.
+/// Runs all jobs and returns their results in order. The calling thread runs the last job itself, instead of only
+/// waiting.
 pub(super) fn run_all<T: Send + 'static>(
     workers: &mut dyn Workers,
     jobs: impl Iterator<Item = impl FnOnce() -> T + Send + 'static>,

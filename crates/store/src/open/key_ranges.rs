@@ -1,21 +1,23 @@
-//! Builds the index from revisions in any order. They are dealt into ranges of keys, which are sorted one by one: a range fits
-//! the processor's cache, and each can have a thread of its own.
+//! Builds the index from revisions in any order, with a sample sort. The revisions are distributed ("dealt") into
+//! ranges of keys, and each range is sorted by itself. A range fits into the CPU cache, and ranges can be sorted in
+//! parallel.
 
 use std::sync::Arc;
 
 use super::jobs::{Workers, run_all};
 use crate::kv::index::{Index, KeyEntry};
 
-/// One of this many revisions is a sample. A prime, so that no rhythm of the writes hides a prefix.
+/// The key of every n-th revision is sampled to choose the bounds of the ranges. The number is a prime, so that a
+/// periodic pattern of writes does not hide a prefix from the sample.
 const SAMPLE_REVISIONS: usize = if cfg!(test) { 3 } else { 509 };
 
-/// A range has about this many samples. Tests have small ranges, so that they have many.
+/// A range of keys covers about this many samples. Tests use small ranges in order to have many.
 const RANGE_SAMPLES: usize = if cfg!(test) { 2 } else { 16 };
 
-/// Each range comes in this many pieces at most, one from each job that deals.
+/// The maximum number of jobs that distribute revisions into ranges. Each job produces one piece of every range.
 const PIECES_MAX: usize = 32;
 
-/// Builds the index from batches of revisions, each given as the entry of a key that has no other.
+/// Builds the index from batches of revisions, each revision given as a `KeyEntry` with just that revision.
 pub(super) fn build_index(workers: &mut dyn Workers, mut batches: Vec<Vec<KeyEntry>>, value_bytes_max: u64) -> Index {
     let bounds = Arc::new(bounds_of(&batches));
     let ranges = bounds.len() + 1;
@@ -26,6 +28,7 @@ pub(super) fn build_index(workers: &mut dyn Workers, mut batches: Vec<Vec<KeyEnt
         move || deal(share, &bounds)
     });
     let mut dealt = run_all(workers, dealing);
+
     let sorting = (0..ranges).map(|range| {
         let pieces: Vec<Vec<KeyEntry>> = dealt.iter_mut().map(|pieces| std::mem::take(&mut pieces[range])).collect();
         move || Index::from_revisions(pieces.into_iter().flatten(), value_bytes_max)
@@ -33,7 +36,7 @@ pub(super) fn build_index(workers: &mut dyn Workers, mut batches: Vec<Vec<KeyEnt
     Index::join(run_all(workers, sorting), value_bytes_max)
 }
 
-/// The first key of each range but the first.
+/// Chooses the bounds between the ranges from a sample of the keys. Each bound is the first key of a range.
 fn bounds_of(batches: &[Vec<KeyEntry>]) -> Vec<Box<[u8]>> {
     let mut samples: Vec<&[u8]> = batches.iter().flatten().step_by(SAMPLE_REVISIONS).map(KeyEntry::key).collect();
     samples.sort_unstable();
@@ -42,7 +45,7 @@ fn bounds_of(batches: &[Vec<KeyEntry>]) -> Vec<Box<[u8]>> {
     bounds
 }
 
-/// Returns the entries of each range. They are counted first, so that no list has room to spare.
+/// Distributes the entries into one list per range. The entries are counted first, so that no list has unused capacity.
 fn deal(batches: Vec<Vec<KeyEntry>>, bounds: &[Box<[u8]>]) -> Vec<Vec<KeyEntry>> {
     let range_of = |key: &[u8]| bounds.partition_point(|bound| **bound <= *key);
     let mut destinations = Vec::new();
@@ -50,6 +53,7 @@ fn deal(batches: Vec<Vec<KeyEntry>>, bounds: &[Box<[u8]>]) -> Vec<Vec<KeyEntry>>
         KeyEntry::prefetch(batch);
         destinations.extend(batch.iter().map(KeyEntry::key).map(range_of));
     }
+
     let mut counts = vec![0; bounds.len() + 1];
     destinations.iter().for_each(|range| counts[*range] += 1);
     let mut pieces: Vec<Vec<KeyEntry>> = counts.into_iter().map(Vec::with_capacity).collect();

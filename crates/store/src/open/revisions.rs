@@ -18,21 +18,21 @@ const STEP_RECORDS: usize = 10_000;
 /// The size at which a [`Batch`] goes to a worker.
 const BATCH_BYTES: usize = if cfg!(test) { 500 } else { 256 * 1024 };
 
-/// The records of [`Bucket::Key`].
+/// Collects the records of [`Bucket::Key`], in any order, and builds the index from them.
 pub struct StoredRevisions {
     workers: Box<dyn Workers>,
     batch: Batch,
-    /// One for each revision of the earlier batches.
+    /// The jobs that turn the full batches into index entries, one entry per revision.
     entries: Jobs<Vec<KeyEntry>>,
     value_bytes_max: u64,
     value_bytes_free: u64,
     /// The highest main revision, or 0.
     last: i64,
-    /// About the first record that is malformed.
+    /// The error for the first malformed record, if there was any.
     problem: Option<OpenError>,
 }
 
-/// The index of all [`StoredRevisions`].
+/// The index that was built from [`StoredRevisions`], ready for `open_with`.
 pub struct StoredIndex {
     pub(super) index: Index,
     /// The highest main revision, or 0.
@@ -40,7 +40,7 @@ pub struct StoredIndex {
 }
 
 impl StoredRevisions {
-    /// See [`crate::StoreConfig::value_budget_bytes`].
+    /// `value_bytes_max` is the memory budget for values: see [`crate::StoreConfig::value_budget_bytes`].
     pub fn new(value_bytes_max: u64, workers: impl Workers + 'static) -> Self {
         Self {
             workers: Box::new(workers),
@@ -72,7 +72,7 @@ impl StoredRevisions {
         Ok(revisions)
     }
 
-    /// A malformed record is reported by [`Self::into_index`].
+    /// Adds one record of the bucket `key`. If the record is malformed, [`Self::into_index`] reports that later.
     pub fn add(&mut self, key: &[u8], value: &[u8]) {
         if let Err(reason) = self.parse(key, value) {
             self.problem.get_or_insert_with(|| malformed(Bucket::Key, key, reason));
@@ -83,7 +83,8 @@ impl StoredRevisions {
         }
     }
 
-    /// With small values, this takes about as long as reading them did.
+    /// Sorts the revisions and builds the index. With small values, this takes about as long as reading the records
+    /// did.
     ///
     /// # Errors
     /// If a record was malformed.
@@ -100,10 +101,13 @@ impl StoredRevisions {
             return Err("the sub revision is out of range");
         }
         self.last = self.last.max(revision.main);
-        // `snapshot restore --bump-revision` leaves a revision without content, which only says how far they were counted.
+
+        // `snapshot restore --bump-revision` writes an empty record, whose only purpose is to raise the store's
+        // revision.
         if value.is_empty() && !tombstone {
             return Ok(());
         }
+
         let parts = KeyValueParts::parse(value).ok_or("not a KeyValue")?;
         if parts.key.is_empty() {
             return Err("the KeyValue has no key");
@@ -112,6 +116,7 @@ impl StoredRevisions {
             self.batch.add(parts.key, None, Stamp::tombstone(revision), 0);
             return Ok(());
         }
+
         let stamp = Stamp { revision, create_revision: parts.create_revision, version: parts.version };
         if stamp.is_tombstone() {
             return Err("the KeyValue has no version");
@@ -119,6 +124,8 @@ impl StoredRevisions {
         if value[0] != KEY_TAG {
             return Err("the KeyValue does not begin with its key");
         }
+
+        // Keep the value in memory if the budget has room for it, and otherwise only the key.
         let left = self.value_bytes_free.checked_sub(value.len() as u64);
         self.value_bytes_free = left.unwrap_or(self.value_bytes_free);
         self.batch.add(parts.key, left.map(|_| value), stamp, parts.lease);
@@ -126,8 +133,8 @@ impl StoredRevisions {
     }
 }
 
-/// Parsed revisions that have no memory of their own yet. Getting fresh memory from the system takes longer than reading the
-/// file, so workers do that.
+/// Parsed revisions, copied into one buffer. Allocating each revision's own memory takes longer than reading the
+/// database file, so worker threads do that (`into_entries`).
 #[derive(Default)]
 struct Batch {
     bytes: Vec<u8>,
@@ -135,7 +142,7 @@ struct Batch {
 }
 
 struct Parsed {
-    /// In [`Batch::bytes`]: the encoded `KeyValue` if it stays in memory, otherwise the key.
+    /// The position in [`Batch::bytes`] of the encoded `KeyValue` if `has_value` is set, and otherwise of the key.
     content: Range<usize>,
     has_value: bool,
     stamp: Stamp,
@@ -143,7 +150,7 @@ struct Parsed {
 }
 
 impl Batch {
-    /// Leaves room for the next batch.
+    /// Takes the batch, and leaves an empty batch with enough capacity in its place.
     fn take(&mut self) -> Self {
         let bytes = Vec::with_capacity(BATCH_BYTES + BATCH_BYTES / 8);
         let revisions = Vec::with_capacity(self.revisions.len());

@@ -1,6 +1,8 @@
-//! An interval tree: finds all ranges that contain a key. It is a treap ordered by (start, end) in which every node
-//! knows the greatest end in its subtree. Equal ranges share a node. For each range it stores one number: the head of
-//! the caller's ring of watchers.
+//! An interval tree, which finds all watched ranges that contain a key.
+//!
+//! The tree is a treap ordered by (start, end), in which every node knows the greatest end in its subtree. Equal ranges
+//! share a node. For each range the tree stores one number, its *head*: the first slot of the caller's ring of
+//! watchers.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -10,7 +12,7 @@ use kvorum_base::random::Random;
 
 const NIL: u32 = u32::MAX;
 
-/// A node of the tree; valid until it is removed.
+/// The index of a node in the tree; valid until the node is removed.
 pub(super) type NodeIndex = u32;
 
 type End = Option<Arc<[u8]>>;
@@ -33,7 +35,7 @@ pub(super) struct Intervals {
     nodes: Vec<Node>,
     free: Vec<u32>,
     root: u32,
-    /// The seed is fixed: priorities only balance the tree.
+    /// The source of the treap's priorities. A fixed seed is enough, because priorities only balance the tree.
     priorities: Random,
 }
 
@@ -44,7 +46,8 @@ impl Default for Intervals {
 }
 
 impl Intervals {
-    /// The node of this range and, if the range was known, the head of its ring. A new node gets `head` as its ring.
+    /// Finds the node of a range, or inserts a node with `head` as the start of its ring. Returns the node and, if the
+    /// range already existed, the head of its ring.
     pub(super) fn find_or_insert(
         &mut self,
         start: &Arc<[u8]>,
@@ -60,6 +63,7 @@ impl Intervals {
                 Ordering::Greater => index = node.right,
             }
         }
+
         let new = self.allocate(Arc::clone(start), end.cloned(), head);
         self.root = self.insert_below(self.root, new);
         (new, None)
@@ -156,6 +160,7 @@ impl Intervals {
             self.refresh(new);
             return new;
         }
+
         if self.compare_nodes(new, root) == Ordering::Less {
             let child = self.insert_below(self.nodes[root as usize].left, new);
             self.nodes[root as usize].left = child;
@@ -192,6 +197,7 @@ impl Intervals {
             let right = self.nodes[root as usize].right;
             return self.join(left, right);
         }
+
         if self.compare_nodes(target, root) == Ordering::Less {
             let child = self.remove_below(self.nodes[root as usize].left, target);
             self.nodes[root as usize].left = child;
@@ -203,7 +209,7 @@ impl Intervals {
         root
     }
 
-    /// Joins two subtrees; all nodes of the first must be below all of the second.
+    /// Joins two subtrees. All ranges in `left` must sort before all ranges in `right`.
     fn join(&mut self, left: u32, right: u32) -> u32 {
         if left == NIL || right == NIL {
             return if left == NIL { right } else { left };
