@@ -1,9 +1,9 @@
 //! Brings unsynced watchers up to date: one task per thread reads history for them, group by group, until they are
 //! synced.
 //!
-//! Watchers at the same revision share one read, and a group that reaches the revision of another merges with it.
-//! Groups take turns of one window each, so a group that is far behind does not delay the others. Between slices of a
-//! window the thread does other work.
+//! Watchers that need the same revision next form a *group* and share one history read. A group that reaches the
+//! revision of another group merges with it. The groups take turns, each with one read (a *window*), so a group that is
+//! far behind does not delay the others. A window is delivered in *slices*, between which the thread does other work.
 
 mod large;
 
@@ -22,7 +22,7 @@ use super::hub::Inner;
 use super::pin::PinnedHistory;
 use super::state::HubState;
 
-/// The delay before history is read again for a revision that it should already contain.
+/// The delay before a history read is repeated, if the read did not return a revision that was already published.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Wakes the catch-up task.
@@ -43,13 +43,14 @@ impl CatchUpSignal {
     }
 }
 
-/// Previous values of events, by (batch, event) of the window.
+/// The previous values of a window's events, by the index of the batch and the index of the event in that batch.
 type PreviousValues = HashMap<(u32, u32), Option<KvBytes>>;
 
 struct CatchUp {
     inner: Rc<Inner>,
     history: Rc<dyn HistorySource>,
-    /// Groups take turns in ascending order of their revisions, starting here.
+    /// The next turn goes to the first group at or above this revision. Groups take turns in ascending order, wrapping
+    /// around.
     next_position: i64,
     /// The next window, read while the current one is being delivered.
     prefetched: Option<Prefetched>,
@@ -80,13 +81,14 @@ pub(super) async fn run(inner: Rc<Inner>, history: Rc<dyn HistorySource>) {
 }
 
 impl CatchUp {
-    /// Takes the group whose turn it is out of the queue.
+    /// Resumes the watchers of streams that have room again, then takes the group whose turn is next out of the queue.
     fn next_group(&mut self) -> Option<usize> {
         let roomy = std::mem::take(&mut *self.inner.catch_up.roomy_streams.borrow_mut());
         let mut state = self.inner.state.borrow_mut();
         for stream in roomy {
             state.unpark(stream);
         }
+
         loop {
             let upwards = state.by_position.range(self.next_position..).next();
             let position = *upwards.or_else(|| state.by_position.first_key_value())?.0;
@@ -99,7 +101,8 @@ impl CatchUp {
         }
     }
 
-    /// Advances one group by at most one window. Meanwhile no watcher joins the group, but watchers may leave it.
+    /// Advances one group by at most one window of history. While this runs, watchers may leave the group, but none
+    /// joins it.
     async fn advance(&mut self, group: usize) {
         let position = self.inner.state.borrow().groups[group].position;
         if position <= self.inner.state.borrow().delivered {
@@ -111,6 +114,7 @@ impl CatchUp {
                 self.inner.state.borrow_mut().queue_group(group);
                 return tokio::time::sleep(RETRY_DELAY).await;
             }
+
             self.prefetch(group, window.next);
             match self.deliver_window(group, &window).await {
                 Ok(group) => self.release(group),
@@ -132,7 +136,7 @@ impl CatchUp {
 
     fn prefetch(&mut self, group: usize, next: i64) {
         let state = self.inner.state.borrow();
-        // If there are other groups, the next turn is theirs.
+        // Prefetch only if no other group waits, because the next turn would otherwise go to that group.
         if next <= state.delivered && state.by_position.is_empty() {
             drop(state);
             let pin = self.pin_of(group);
@@ -156,7 +160,7 @@ impl CatchUp {
         self.inner.outbox.limits.history_revisions
     }
 
-    /// Ends a group's turn: the group becomes synced or is queued for its next turn.
+    /// Ends a group's turn: its watchers become synced if they have caught up, and otherwise the group is queued again.
     fn release(&mut self, group: usize) {
         let mut state = self.inner.state.borrow_mut();
         let position = state.groups[group].position;
@@ -174,7 +178,8 @@ impl CatchUp {
             HistoryFailure::Backend(reason) => state.end_streams(group, reason),
             HistoryFailure::Compacted(compact_revision) => {
                 state.cancel_compacted(group, *compact_revision);
-                // Other groups below the compacted revision need no read to find this out.
+                // Other groups below the compact revision would fail too, so cancel their unpinned watchers without a
+                // read.
                 let late: Vec<usize> = state.by_position.range(..*compact_revision).map(|(_, late)| *late).collect();
                 for late in late {
                     state.cancel_unpinned(late, *compact_revision);
@@ -184,7 +189,7 @@ impl CatchUp {
         state.refresh_counters();
     }
 
-    /// Delivers a window to a group, in slices. Returns the group, which may be a different one after a merge.
+    /// Delivers a window of history to a group, in slices. Returns the group's index, which a merge may have changed.
     async fn deliver_window(
         &mut self,
         mut group: usize,
@@ -200,6 +205,7 @@ impl CatchUp {
                 let delivered = large::deliver(&self.inner, history, group, &window.batches[start]).await;
                 delivered.map_err(|failure| (group, failure))?;
             }
+
             let requests = self.previous_requests(window);
             let previous = if requests.is_empty() {
                 PreviousValues::new()
@@ -210,10 +216,12 @@ impl CatchUp {
                     Err(failure) => return Err((group, failure)),
                 };
                 assert_eq!(values.len(), places.len(), "every request must get one value");
-                // Watchers may have left meanwhile, and their numbers may have been reused, so match again.
+                // During the read, watchers may have left and their numbers may have been reused, so match the events
+                // again.
                 self.match_batches(group, &window.batches, start, slice.end, usize::MAX);
                 places.into_iter().zip(values).collect()
             };
+
             self.deliver(group, window, &previous);
             start = slice.end;
             match self.advance_group(group, slice.next, window.next) {
@@ -224,7 +232,7 @@ impl CatchUp {
         }
     }
 
-    /// Advances the group to `next`, and merges it with any group that waits there.
+    /// Moves the group's position to revision `next`, and merges it with any group that is queued at that revision.
     fn advance_group(&self, mut group: usize, next: i64, window_next: i64) -> WindowProgress {
         let mut state = self.inner.state.borrow_mut();
         let advanced = &mut state.groups[group];
@@ -240,8 +248,11 @@ impl CatchUp {
         }
     }
 
-    /// Determines the next slice and matches its batches. A slice ends at the end of the window, at the last revision
-    /// that the hub has seen, or at the next group's revision, and contains about one turn's worth of events.
+    /// Chooses the next slice of the window, from batch `start` on, and matches its events against the group's
+    /// watchers.
+    ///
+    /// A slice has about one turn's worth of events. It ends earlier at the end of the window, at the last revision
+    /// that the hub has seen, or at the revision of the next group, so that the two groups can merge.
     fn plan(&mut self, group: usize, window: &HistoryWindow, start: usize) -> Slice {
         let (next, deliveries_max) = {
             let state = self.inner.state.borrow();
@@ -252,6 +263,7 @@ impl CatchUp {
             }
             (next, state.config.limits.deliveries_per_turn)
         };
+
         let end = start + window.batches[start..].partition_point(|batch| batch.revision < next);
         let matched = self.match_batches(group, &window.batches, start, end, deliveries_max);
         let is_large = matched == start && start < end;
@@ -260,8 +272,8 @@ impl CatchUp {
         Slice { end: matched, next, is_large }
     }
 
-    /// Matches batches until there are enough deliveries, or up to a large batch. Returns the index of the first batch
-    /// that was not matched.
+    /// Matches the batches `start..end` against the group's watchers. Stops early after `enough` deliveries, or before
+    /// a batch with too many events for one turn. Returns the index of the first batch that was not matched.
     fn match_batches(
         &mut self,
         group: usize,
@@ -299,9 +311,11 @@ impl CatchUp {
         places.into_iter().map(|place| (place, request(place))).collect()
     }
 
-    /// Appends the matched events, watcher by watcher. Watchers whose stream is full are parked. As in etcd, the
-    /// header has the store's current revision, not the watcher's, so that it is never below the revision in the
-    /// created response.
+    /// Appends the matched events to the outboxes, watcher by watcher. A watcher whose outbox is full is parked until
+    /// it has room.
+    ///
+    /// As in etcd, the response header has the store's current revision, not that of the events. So the header's
+    /// revision is never below that of the watcher's "created" response.
     fn deliver(&mut self, group: usize, window: &HistoryWindow, previous: &PreviousValues) {
         let mut state = self.inner.state.borrow_mut();
         let state: &mut HubState = &mut state;
@@ -319,6 +333,7 @@ impl CatchUp {
                 };
                 EventRef { event, previous }
             }));
+
             if !state.append_from_history(watcher, &events) {
                 state.park(watcher, group, window.batches[deliveries[0].batch as usize].revision);
             }
@@ -326,7 +341,7 @@ impl CatchUp {
     }
 }
 
-/// Whether a group has received its whole window.
+/// Whether a group's turn is over, or the group continues with the next slice of its window. Holds the group's index.
 enum WindowProgress {
     Finished(usize),
     Continues(usize),
@@ -338,7 +353,7 @@ struct Slice {
     end: usize,
     /// The revision that the group needs after the slice.
     next: i64,
-    /// The slice is one batch with too many events for a turn, and is not matched yet.
+    /// True if the slice is a single batch with too many events for one turn. `large::deliver` matches and delivers it.
     is_large: bool,
 }
 

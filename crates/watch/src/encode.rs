@@ -10,8 +10,8 @@ use kvorum_store::{Event, EventKind, KvBytes};
 use super::HeaderSource;
 use super::outbox::{OutboxHandle, SHARE_BYTES_MIN, Sink};
 
-/// The size of a response with several revisions. gRPC clients accept 4 MiB by default, and a proxy may give the
-/// response a longer watch id.
+/// The maximum size of a response that combines several revisions. gRPC clients accept 4 MiB by default; the margin
+/// lets a proxy replace the watch id with a longer one.
 const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024 - 16;
 
 const TAG_HEADER: u8 = 1 << 3 | 2;
@@ -22,8 +22,7 @@ const TAG_EVENT_TYPE: u8 = 1 << 3;
 const TAG_EVENT_KV: u8 = 2 << 3 | 2;
 const TAG_EVENT_PREVIOUS: u8 = 3 << 3 | 2;
 
-/// A small buffer without an allocation; large enough for a header field (two 10-byte and two 11-byte fields after two
-/// bytes).
+/// A small buffer that needs no allocation. It is large enough for an encoded response header.
 #[derive(Clone, Copy)]
 pub(super) struct SmallBuffer {
     bytes: [u8; 56],
@@ -72,6 +71,7 @@ pub(super) fn header_field(source: &dyn HeaderSource, revision: i64) -> SmallBuf
             inner.push_varint(value);
         }
     }
+
     let mut field = SmallBuffer::new();
     field.push(TAG_HEADER);
     field.push_varint(inner.length as u64);
@@ -102,7 +102,7 @@ impl EventRef<'_> {
         1 + length_delimiter_len(inner) + inner
     }
 
-    /// The bytes that precede the `KeyValue`.
+    /// The encoded bytes that precede the event's `KeyValue` in the response.
     fn head(&self) -> SmallBuffer {
         let mut head = SmallBuffer::new();
         head.push(TAG_EVENTS);
@@ -151,8 +151,8 @@ impl ResponseShape<'_> {
     }
 }
 
-/// How many of the first events form the next response: complete revisions, at least one, and more while the response
-/// stays within [`RESPONSE_BYTES_MAX`].
+/// How many of the leading events go into the next response. A response has at least one whole revision, and further
+/// whole revisions as long as it stays within [`RESPONSE_BYTES_MAX`].
 pub(super) fn response_events(shape: ResponseShape<'_>, events: &[EventRef<'_>]) -> usize {
     let mut length = shape.header_field.length + shape.watch_id_field().length;
     let mut count = 0;
@@ -171,6 +171,7 @@ pub(super) fn append_events(outbox: &OutboxHandle, shape: ResponseShape<'_>, eve
     let watch_id = shape.watch_id_field();
     let base = shape.header_field.length + watch_id.length;
     let whole = base + events.iter().map(EventRef::field_length).sum::<usize>();
+
     let frame = |events: &[EventRef<'_>], length: usize, more: bool| {
         outbox.append(length, events.len(), |writer| {
             writer.put(shape.header_field.as_slice());
@@ -184,10 +185,12 @@ pub(super) fn append_events(outbox: &OutboxHandle, shape: ResponseShape<'_>, eve
         });
         length
     };
+
     let limit = match shape.fragment_bytes {
         Some(limit) if whole >= limit && events.len() > 1 => limit,
         _ => return frame(events, whole, false),
     };
+
     let mut rest = events;
     let mut appended = 0;
     while !rest.is_empty() {
@@ -205,16 +208,16 @@ pub(super) fn append_events(outbox: &OutboxHandle, shape: ResponseShape<'_>, eve
     appended
 }
 
-/// The same bytes as from [`append_events`], encoded event by event outside the outbox.
+/// A response that is encoded event by event, outside the outbox. The bytes equal those that [`append_events`] writes.
 pub(super) struct LargeResponse {
-    /// The header and the watch id.
+    /// The encoded header and watch id, with which every fragment begins.
     base: Vec<u8>,
     fragment_bytes: usize,
-    /// At least one.
+    /// The events so far, divided into fragments. Never empty.
     fragments: Vec<Fragment>,
 }
 
-/// The encoded events of one message.
+/// The encoded events of one fragment of a `LargeResponse`.
 #[derive(Default)]
 struct Fragment {
     pieces: Vec<Bytes>,
@@ -265,13 +268,15 @@ impl LargeResponse {
         last.events += 1;
     }
 
-    /// Returns the number of events.
+    /// Appends the response to the outbox, in fragments if necessary. Returns the number of events.
     pub(super) fn append_to(self, outbox: &OutboxHandle) -> usize {
         let length =
             |fragments: &[Fragment]| self.base.len() + fragments.iter().map(|fragment| fragment.length).sum::<usize>();
         let events = |fragments: &[Fragment]| fragments.iter().map(|fragment| fragment.events).sum();
-        // A response that fits without the fragment flag is not split.
+        // `add` has reserved two bytes for the fragment flag. If all events fit without that flag, send them as one
+        // message.
         let per_message = if length(&self.fragments) < self.fragment_bytes { self.fragments.len() } else { 1 };
+
         let mut messages = self.fragments.chunks(per_message).peekable();
         while let Some(fragments) = messages.next() {
             let flag: &[u8] = if messages.peek().is_some() { &[TAG_FRAGMENT, 1] } else { &[] };

@@ -9,15 +9,16 @@ use kvorum_store::{Event, EventBatch, KvBytes, Previous, Revision};
 /// A read in progress. It need not be `Send`: it is awaited on the thread that started it.
 pub type HistoryFuture<T> = Pin<Box<dyn Future<Output = Result<T, HistoryFailure>>>>;
 
-/// Complete batches from the store's history.
+/// The result of one history read: the complete event batches of consecutive revisions.
 #[derive(Debug)]
 pub struct HistoryWindow {
     /// All batches from the requested revision up to, but not including, `next`; in order.
     pub batches: Vec<EventBatch>,
-    /// The first revision that is not covered: the current revision plus one if everything was read. Always above the
-    /// requested revision if that has been published.
+    /// The first revision that `batches` does not cover; the current revision plus one if everything was read. If the
+    /// requested revision was already published, `next` is above it.
     pub next: i64,
-    /// The store's compact revision before the read. Only a pinned source returns batches below it.
+    /// The store's compact revision before the read. Only a source that holds a pin returns batches below this
+    /// revision.
     pub compact_revision: i64,
 }
 
@@ -26,9 +27,9 @@ pub struct HistoryWindow {
 pub struct PreviousRequest {
     /// The event's encoded `KeyValue`, which begins with the key (`kvorum_store::event::key_of`).
     pub kv: KvBytes,
-    /// The event's main revision. The requested value is that at the revision before.
+    /// The event's main revision. The request is for the key's value at `revision - 1`.
     pub revision: i64,
-    /// Where that value is stored, if the event contains this.
+    /// The revision under which the previous value is stored, if the event names that revision.
     pub stored: Option<Revision>,
 }
 
@@ -39,14 +40,14 @@ impl PreviousRequest {
     }
 }
 
-/// Whether the previous value of an event from history must be requested.
+/// Whether an event's previous value must be read with `previous_values`, because the event does not contain it.
 pub(super) fn needs_lookup(event: &Event) -> bool {
     !event.created && !matches!(event.previous, Previous::Known(_))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HistoryFailure {
-    /// The requested history begins below this compacted revision.
+    /// The requested history begins below the compact revision, which the variant carries.
     Compacted(i64),
     /// The backend could not be read.
     Backend(String),
@@ -54,13 +55,17 @@ pub enum HistoryFailure {
 
 /// Reads the store's history outside the connection threads.
 pub trait HistorySource {
-    /// Returns batches from revision `from` on: at most `revisions_max`, of bounded size, and at least one if any
-    /// exists. Everything that was published before the call must be visible. `from` may equal the compacted revision,
-    /// as in etcd: compaction keeps the events of its own revision. Only `Previous::Known` is used of the events'
-    /// `previous`.
+    /// Returns the batches from revision `from` on: at most `revisions_max`, of bounded size, and at least one if any
+    /// exists.
+    ///
+    /// The read must see everything that was published before the call. As in etcd, `from` may equal the compact
+    /// revision, because a compaction keeps the events of its own revision. The caller uses an event's `previous` only
+    /// if it is `Previous::Known`.
     fn history(&self, from: i64, revisions_max: usize) -> HistoryFuture<HistoryWindow>;
 
-    /// Returns one value per request, in order. `None` if there was no value, or if the event is of the compacted
-    /// revision, even if the value still exists: etcd then omits it from the event. Fails as compacted for an older event.
+    /// Returns the previous value for each request, in order.
+    ///
+    /// A value is `None` if the key did not exist. As in etcd, it is also `None` for an event at the compact revision,
+    /// even if the value is still stored. For an older event, the call fails as compacted.
     fn previous_values(&self, requests: Vec<PreviousRequest>) -> HistoryFuture<Vec<Option<KvBytes>>>;
 }

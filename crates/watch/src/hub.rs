@@ -18,13 +18,15 @@ pub(super) struct Inner {
     pub(super) catch_up: Rc<CatchUpSignal>,
     pub(super) outbox: Rc<OutboxShared>,
     pub(super) queue: Arc<ThreadQueue>,
-    /// Set if a panic left the state inconsistent.
+    /// Set if a panic in `change` may have left `state` inconsistent.
     pub(super) is_broken: Cell<bool>,
 }
 
 impl Inner {
-    /// Changes the state on behalf of one stream. A panic in here would only end that stream's connection, but the
-    /// inconsistent state affects all streams. So it is flagged for the hub's task, which then panics too.
+    /// Changes the hub's state on behalf of one stream.
+    ///
+    /// A panic in `change` would end only that stream's connection, but leave inconsistent state for all streams. So
+    /// the panic sets `is_broken`, which makes the hub's task panic too, and that stops the member.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut HubState) -> T) -> T {
         let guard = PanicGuard(self);
         let changed = change(&mut self.state.borrow_mut());
@@ -33,7 +35,7 @@ impl Inner {
     }
 }
 
-/// A guard that is only dropped by a panic.
+/// Marks the hub as broken when dropped. `Inner::change` forgets the guard on success, so only a panic drops it.
 struct PanicGuard<'a>(&'a Inner);
 
 impl Drop for PanicGuard<'_> {
@@ -74,15 +76,18 @@ impl WatchHub {
         Rc::new(Self { inner: Rc::new(Inner { state, catch_up, outbox, queue, is_broken }), shared, history })
     }
 
-    /// The tasks that deliver events to the watchers, to be run on the hub's thread for as long as the hub exists.
-    /// Without them no watcher receives anything, so a panic in one must not go unnoticed.
+    /// The two tasks that deliver events: one for synced watchers, and one that catches up unsynced watchers.
+    ///
+    /// The caller must run them on the hub's thread for as long as the hub exists, and must not ignore a panic in
+    /// either: watchers would silently stop receiving events.
     pub fn tasks(&self) -> [Pin<Box<dyn Future<Output = ()>>>; 2] {
         let deliver_published = deliver_published(Rc::clone(&self.inner));
         let catch_up = catch_up::run(Rc::clone(&self.inner), Rc::clone(&self.history));
         [Box::pin(deliver_published), Box::pin(catch_up)]
     }
 
-    /// A queue for the responses of one stream; see [`super::serve_stream`]. `client` is only shown to operators.
+    /// Creates the queue for the responses of one stream; see [`super::serve_stream`]. `client` is used only in
+    /// diagnostics.
     pub fn outbox(&self, client: Option<SocketAddr>) -> (Outbox, OutboxReceiver) {
         outbox(Rc::clone(&self.inner.outbox), client)
     }

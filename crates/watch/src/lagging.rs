@@ -1,4 +1,5 @@
-//! For operators: which watchers lag behind or wait for the future, and who has most.
+//! Diagnostics for operators: which watchers lag behind, which wait for a future revision, and which client has the
+//! most.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -7,20 +8,20 @@ use std::sync::Arc;
 use super::hub::WatchHub;
 use super::state::{HubState, StreamState, WatchEntry};
 
-/// Groups and streams that one call of [`WatchHub::lagging`] looks at, so that it takes no longer than a fraction of a
-/// millisecond.
+/// How many groups, streams or watchers one diagnostic call such as [`WatchHub::lagging`] examines. The limit keeps the
+/// call below a millisecond.
 const EXAMINED_MAX: usize = 4096;
 
-/// A watcher that has not been sent all events of the past: it is catching up, or its client does not read.
+/// A watcher that has not been sent all past events, because it is catching up or its client does not read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LaggingWatcher {
-    /// As given to [`WatchHub::outbox`].
+    /// The client's address, as given to [`WatchHub::outbox`].
     pub client: Option<SocketAddr>,
     pub user: Option<Arc<str>>,
     pub key: Arc<[u8]>,
-    /// As in requests: empty for a single key.
+    /// The end of the watched range, as in a watch request: empty for a single key.
     pub range_end: Vec<u8>,
-    /// How many revisions it has not been sent.
+    /// How many revisions the watcher is behind.
     pub behind: i64,
 }
 
@@ -29,12 +30,12 @@ pub struct LaggingWatcher {
 pub struct WatchingClient {
     pub client: Option<SocketAddr>,
     pub watchers: usize,
-    /// The user and the key of its watch with the highest id.
+    /// The user of one of the connection's watchers: that with the highest id on its stream. `newest_key` is its key.
     pub user: Option<Arc<str>>,
     pub newest_key: Arc<[u8]>,
 }
 
-/// A watcher whose first revision is beyond the next one.
+/// A watcher whose start revision lies in the future, beyond the store's next revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FutureWatcher {
     pub client: Option<SocketAddr>,
@@ -44,7 +45,8 @@ pub struct FutureWatcher {
 }
 
 impl WatchHub {
-    /// The watcher of this thread that begins last, if that is in the future. With very many watchers, it may be missed.
+    /// The watcher of this thread with the highest start revision, if that revision is in the future. Only the first
+    /// `EXAMINED_MAX` watchers are examined.
     pub fn furthest_ahead(&self) -> Option<FutureWatcher> {
         let state = self.inner.state.borrow();
         let watchers = state.watchers.iter().take(EXAMINED_MAX).map(|(_, watcher)| watcher);
@@ -57,18 +59,20 @@ impl WatchHub {
         })
     }
 
-    /// The connection of this thread with most watchers, if the thread has at least `watchers_min`. With very many streams, it
-    /// may be missed.
+    /// The connection of this thread with the most watchers; `None` if the thread has fewer than `watchers_min` in
+    /// total. Only the first `EXAMINED_MAX` streams are examined.
     pub fn most_watching(&self, watchers_min: usize) -> Option<WatchingClient> {
         let state = self.inner.state.borrow();
         if state.watchers.len() < watchers_min {
             return None;
         }
+
         let mut clients: HashMap<Option<SocketAddr>, (usize, &StreamState)> = HashMap::new();
         for (_, stream) in state.streams.iter().take(EXAMINED_MAX).filter(|(_, stream)| !stream.watches.is_empty()) {
             let known = clients.entry(stream.outbox.client()).or_insert((0, stream));
             *known = (known.0 + stream.watches.len(), stream);
         }
+
         let (client, (watchers, stream)) = clients.into_iter().max_by_key(|(_, (watchers, _))| *watchers)?;
         let newest = stream.watches.values().rev().take(EXAMINED_MAX).find_map(|entry| match entry {
             WatchEntry::Live(watcher) => Some(&state.watchers[*watcher as usize]),
@@ -77,7 +81,8 @@ impl WatchHub {
         Some(WatchingClient { client, watchers, user: newest.user.clone(), newest_key: Arc::clone(&newest.key) })
     }
 
-    /// Watchers of this thread that lag behind, furthest first. With very many streams, some may be missing.
+    /// Up to `limit` watchers of this thread that lag behind, the furthest behind first. With more than `EXAMINED_MAX`
+    /// streams or groups, some may be missing.
     pub fn lagging(&self, limit: usize) -> Vec<LaggingWatcher> {
         self.inner.state.borrow().lagging(limit)
     }
@@ -88,6 +93,7 @@ impl HubState {
         if self.watchers.len() == self.groups[self.synced].registry.len() {
             return Vec::new();
         }
+
         let unsynced = self.groups.iter().take(EXAMINED_MAX).filter(|(index, _)| *index != self.synced);
         let catching_up = unsynced.flat_map(|(_, group)| {
             let watches = group.registry.watches().take(limit);
@@ -97,6 +103,7 @@ impl HubState {
             let watches = stream.parked.iter().take(limit);
             watches.map(|(watcher, (position, _))| (*position, *watcher))
         });
+
         let mut positions: Vec<(i64, u32)> =
             catching_up.chain(parked).filter(|(position, _)| *position <= self.delivered).collect();
         positions.sort_unstable();

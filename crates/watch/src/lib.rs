@@ -4,11 +4,15 @@
 //! batch of events once. Every thread matches the batch against its own watchers and appends ready gRPC frames to the
 //! outboxes of their streams. Threads share no state of connections.
 //!
-//! A watcher is *synced* when it has received everything that the hub has seen; an *unsynced* one reads history through
-//! a [`HistorySource`] until it has caught up. Every problem of a synced watcher (its client does not read, the thread
-//! falls behind, a value for `prev_kv` is not in memory) has the same solution: the watcher becomes unsynced at the
-//! revision it needs next. So no event is lost or repeated, and a slow client delays neither the apply path nor other
-//! clients. A compaction waits for such a watcher while its client reads (`pin.rs`).
+//! A watcher is *synced* when it has received everything that the hub has seen. An *unsynced* watcher reads history
+//! through a [`HistorySource`] until it has caught up.
+//!
+//! A synced watcher can meet three problems: its client does not read, its thread falls behind, or a value for
+//! `prev_kv` is not in memory. In each case the watcher becomes unsynced at the revision that it needs next. So no
+//! event is lost or repeated, and a slow client delays neither the apply path nor other clients. A compaction waits for
+//! such a watcher as long as its client keeps reading (`pin.rs`).
+//!
+//! Work is done in *turns*: bounded portions, between which the thread serves its other requests.
 //!
 //! This crate never reads the backend on a connection thread and never holds a lock of the store.
 
@@ -49,7 +53,7 @@ pub trait HeaderSource {
 
 /// Checks users' permissions to watch keys.
 pub trait WatchPermits {
-    /// A number that differs after each change of permissions; 0 while authentication is disabled.
+    /// A number that changes whenever users, roles or permissions change; 0 while authentication is disabled.
     fn generation(&self) -> u64;
     /// Whether a user may currently read these keys. A watcher that was created before authentication was enabled has
     /// no user.
@@ -60,14 +64,14 @@ pub trait WatchPermits {
 /// its cancellation.
 pub type WatchGate = dyn Fn(&[u8], &[u8]) -> Result<Option<Arc<str>>, String>;
 
-/// Settings of the operator.
+/// The settings of Watch.
 #[derive(Clone, Debug)]
 pub struct WatchConfig {
-    /// How often an idle watcher that requested progress notifications gets the store's revision. Each stream adds up
-    /// to a tenth at random.
+    /// How often an idle watcher that requested progress notifications is sent the store's revision. Each stream adds a
+    /// random jitter of up to 10 %.
     pub progress_interval: Duration,
-    /// Responses of this encoded size or more are split for watchers that requested fragments: the maximum request size
-    /// plus [`FRAGMENT_OVERHEAD_BYTES`].
+    /// A response of at least this size is split, if its watcher requested fragments. The value is the maximum request
+    /// size plus [`FRAGMENT_OVERHEAD_BYTES`].
     pub fragment_bytes: usize,
     pub limits: WatchLimits,
 }
@@ -94,28 +98,30 @@ pub struct WatchLimits {
     /// Bytes queued in one stream's outbox. At this limit, the stream's watchers become unsynced at their next event,
     /// and its requests are not read. One response may exceed the limit.
     pub outbox_bytes: usize,
-    /// Responses queued in one stream's outbox; as above.
+    /// Responses queued in one stream's outbox. Reaching this limit has the same effect as reaching `outbox_bytes`.
     pub outbox_messages: usize,
-    /// Bytes queued in all outboxes of a thread. At this limit, streams with at least `outbox_bytes_floor` count as
-    /// full.
+    /// Bytes queued in all outboxes of a thread. At this limit, each outbox that holds at least `outbox_bytes_floor`
+    /// counts as full.
     pub thread_bytes: usize,
     pub outbox_bytes_floor: usize,
-    /// Watches of one stream, and of all streams of a thread. A further one is canceled when it is created, with "too
-    /// many requests". etcd has no such limit.
+    /// Watchers of one stream; `thread_watchers` limits those of all streams of a thread. A watcher beyond either limit
+    /// is canceled at creation with "too many requests". etcd has no such limits.
     pub stream_watches: usize,
     pub thread_watchers: usize,
-    /// Bytes of the keys and range ends of a thread's watches. A watch that does not fit is canceled likewise, unless it
-    /// has at most `key_bytes_floor`.
+    /// Bytes of the keys and range ends of all watchers of a thread. A watcher that does not fit is canceled at
+    /// creation, unless its key and range end take at most `key_bytes_floor`.
     pub thread_key_bytes: usize,
     pub key_bytes_floor: usize,
-    /// Frames are gathered into chunks for the connection; a chunk is closed at this size.
+    /// The size at which the outbox closes a chunk. Small frames are gathered into chunks, so that the connection takes
+    /// many frames at once.
     pub chunk_bytes: usize,
-    /// Batches queued for a thread. Beyond this, they are dropped, and the thread's watchers read history instead.
+    /// Event batches queued for one thread. Beyond this limit the queue is dropped, and the thread's watchers read
+    /// history instead.
     pub queue_batches: usize,
-    /// Bytes of events that a thread's queued batches keep in memory; as above.
+    /// Bytes of events in one thread's queue. Exceeding this limit has the same effect as exceeding `queue_batches`.
     pub queue_bytes: usize,
-    /// Revisions in one history read, and so the most in one response. etcd's `watchBatchMaxRevs` is 1000, but a thread
-    /// that encodes as many at once delays its other requests by half a millisecond.
+    /// Revisions per history read, which is also the maximum in one response. etcd's `watchBatchMaxRevs` is 1000, but
+    /// encoding that many at once would delay the thread's other requests by half a millisecond.
     pub history_revisions: usize,
     /// Events delivered to watchers before the thread does other work. A revision from history with more events takes
     /// several turns.

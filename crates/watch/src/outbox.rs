@@ -1,5 +1,5 @@
-//! The queue of responses between the hub and one stream's connection: bounded, of ready gRPC frames, within one
-//! thread.
+//! The outbox: a bounded queue of encoded gRPC frames, from the hub to the connection of one stream. Both ends are on
+//! the same thread.
 //!
 //! Producers append and never wait; they check [`Outbox::is_full`] first. Small frames share one buffer, so a
 //! connection can take many at once. Large values are not copied.
@@ -23,7 +23,8 @@ use std::sync::Arc;
 /// Values of this size or more are passed on by reference.
 pub(super) const SHARE_BYTES_MIN: usize = 16 * 1024;
 
-/// The most that a connection takes at once, so that a client that reads a long response is seen to make progress.
+/// The most bytes that a connection takes from an outbox at once. Each take counts as progress for the pin of parked
+/// watchers, so a client that slowly reads one huge response does not appear stalled.
 const TAKEN_BYTES_MAX: usize = 64 * 1024;
 
 struct Chunk {
@@ -56,20 +57,22 @@ struct OutboxState {
     receiver_waker: Option<Waker>,
     receiver_gone: bool,
     producer_gone: bool,
-    /// The stream whose parked watchers wait for room.
+    /// The index of this outbox's stream, set while its parked watchers wait for room in the outbox.
     waiting_stream: Option<usize>,
-    /// The history that they need. Whatever the client takes is progress.
+    /// Keeps compactions from removing the history that the stream's parked watchers need. Every chunk that the
+    /// connection takes restarts the pin's idle timeout.
     pin: Option<PinnedHistory>,
     room_wanted: bool,
     signal: Rc<Notify>,
 }
 
-/// The producing half. When it is dropped, the receiver still gets what is queued, then the end.
+/// The producing half of a stream's response queue. After it is dropped, the receiver still gets the queued responses,
+/// and then the end of the stream.
 pub struct Outbox {
     state: Rc<RefCell<OutboxState>>,
 }
 
-/// The consuming half, for the connection. When it is dropped, the stream's service ends.
+/// The consuming half of a stream's response queue, held by the connection. Dropping it ends `serve_stream`.
 pub struct OutboxReceiver {
     state: Rc<RefCell<OutboxState>>,
 }
@@ -105,7 +108,8 @@ impl OutboxState {
             || (self.bytes >= limits.outbox_bytes_floor && self.shared.thread_bytes.get() >= limits.thread_bytes)
     }
 
-    /// Whether the outbox is at most half full: enough room to make resuming worth a history read.
+    /// Whether the outbox is at most half full. Parked watchers resume only then, because resuming costs a history
+    /// read.
     fn is_roomy(&self) -> bool {
         let limits = &self.shared.limits;
         self.bytes <= limits.outbox_bytes / 2
@@ -137,6 +141,7 @@ impl OutboxState {
             }
             _ => self.chunks.pop_front()?,
         };
+
         self.bytes -= chunk.bytes.len();
         self.messages -= chunk.messages;
         self.last_messages = chunk.messages;
@@ -144,6 +149,7 @@ impl OutboxState {
         let shared = Rc::clone(&self.shared);
         shared.thread_bytes.set(shared.thread_bytes.get() - chunk.bytes.len());
         shared.counters.add_pending_events(-(chunk.events as i64));
+
         if let Some(pin) = &self.pin {
             pin.note_progress();
         }
@@ -169,7 +175,8 @@ impl OutboxState {
 }
 
 impl Outbox {
-    /// Whether producers must stop. While it is false, one response of any size may be appended.
+    /// Whether producers must stop appending. As long as the outbox is not full, one more response of any size may be
+    /// appended.
     pub fn is_full(&self) -> bool {
         self.state.borrow().is_full()
     }
@@ -193,7 +200,7 @@ impl Outbox {
         }
     }
 
-    /// Notified when the outbox has room, or when something else about the stream changed.
+    /// The signal that wakes `serve_stream`: when the outbox has room, the receiver is gone, or the stream has failed.
     pub(super) fn signal(&self) -> Rc<Notify> {
         Rc::clone(&self.state.borrow().signal)
     }
@@ -232,7 +239,8 @@ impl OutboxHandle {
         self.state.borrow_mut().waiting_stream = Some(stream);
     }
 
-    /// Keeps the history from revision `next` on for a parked watcher, until [`Self::take_pin`].
+    /// Pins the history from revision `next` on for a parked watcher, until [`Self::take_pin`]. Does nothing if the
+    /// outbox's pin already covers `next`, or if `pin` does not.
     pub(super) fn keep_history(&self, pin: &PinnedHistory, next: i64) {
         let held = &mut self.state.borrow_mut().pin;
         if !held.as_ref().is_some_and(|held| held.covers(next)) && pin.covers(next) {
@@ -254,6 +262,7 @@ impl OutboxHandle {
         if state.receiver_gone {
             return;
         }
+
         let total = HEAD_BYTES + length;
         if total < SHARE_BYTES_MIN {
             state.tail.reserve(total);
@@ -262,13 +271,14 @@ impl OutboxHandle {
         let mut writer = FrameWriter { state: &mut state, written: HEAD_BYTES };
         write(&mut writer);
         assert_eq!(writer.written, total, "a frame must have the announced length");
+
         state.bytes += total;
         state.messages += 1;
         let shared = Rc::clone(&state.shared);
         shared.thread_bytes.set(shared.thread_bytes.get() + total);
         shared.counters.add_pending_events(events as i64);
         if state.tail.is_empty() {
-            // The frame ended with a shared value, so it is counted with the last chunk.
+            // The frame ended with a value that was passed by reference, so that value's chunk counts the message.
             let last = state.chunks.back_mut().expect("the frame's last chunk was just added");
             last.messages += 1;
             last.ends_message = true;
@@ -280,6 +290,7 @@ impl OutboxHandle {
                 state.close_tail(true);
             }
         }
+
         if let Some(waker) = state.receiver_waker.take() {
             waker.wake();
         }
@@ -292,14 +303,14 @@ pub(super) struct FrameWriter<'a> {
     written: usize,
 }
 
-/// Takes the bytes of a message.
+/// A destination for the encoded bytes of a message.
 pub(super) trait Sink {
     fn put(&mut self, bytes: &[u8]);
 
-    /// As [`Self::put`], without a copy.
+    /// Appends `bytes` by reference, without copying them.
     fn put_piece(&mut self, bytes: Bytes);
 
-    /// As [`Self::put`], but large values are not copied.
+    /// Appends an encoded `KeyValue`: by reference if it is large, and otherwise as a copy.
     fn put_shared(&mut self, bytes: &KvBytes) {
         if bytes.len() < SHARE_BYTES_MIN {
             self.put(bytes)
@@ -323,18 +334,19 @@ impl Sink for FrameWriter<'_> {
 }
 
 impl OutboxReceiver {
-    /// How many messages end in the bytes that were taken last.
+    /// How many messages end in the bytes that `poll_next` returned last.
     pub fn last_messages(&self) -> usize {
         self.state.borrow().last_messages
     }
 
-    /// Whether the bytes that were taken last may end inside a message. The rest of it is queued.
+    /// Whether the bytes that `poll_next` returned last may end inside a message. The rest of that message is already
+    /// queued.
     pub fn is_inside_message(&self) -> bool {
         self.state.borrow().is_inside_message
     }
 
-    /// The next piece of the stream's body: one or more complete frames, or a part of a large one. `None` once the
-    /// service has ended and everything was taken.
+    /// The next piece of the response body: one or more complete frames, or a part of a large frame. Returns `None`
+    /// once the `Outbox` was dropped and everything was taken.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let mut state = self.state.borrow_mut();
         if let Some(bytes) = state.take_chunk() {

@@ -1,7 +1,11 @@
-//! Keeps compactions from taking what a watcher that was synced must read from history.
+//! Keeps compactions from removing events that a synced watcher has fallen behind on.
 //!
-//! A pin is passed on without a gap: from the published batches to the thread's queue, to a group of unsynced watchers,
-//! to the outbox of parked ones, and back. It moves forward with its group, and ends when that is synced.
+//! For example, a watcher's outbox is full at revision 100, so the watcher must later read from 100 on in history. If a
+//! client then compacts to 120, the watcher would be canceled. A pin makes the compaction wait instead.
+//!
+//! The pin is handed on without a gap: from the published batches to the thread's queue, then to a group of unsynced
+//! watchers, and to the outbox and back while watchers are parked. It advances with its group, and is dropped when the
+//! group is synced.
 
 use std::time::Duration;
 
@@ -9,40 +13,44 @@ use kvorum_store::{READ_PATIENCE, Reader};
 
 use super::store_history::StoreHistory;
 
-/// How long a compaction waits for parked watchers whose client reads nothing: such a client does not keep up. Short
-/// enough that a physical compaction is answered within etcdctl's default timeout.
+/// How long a compaction waits for parked watchers whose client reads nothing.
+///
+/// The timeout is short, because such a client is not keeping up, and so that a physical compaction is still answered
+/// within etcdctl's default timeout.
 const PARKED_PATIENCE: Duration = Duration::from_secs(3);
 
-/// History from some revision on, with the previous values of its events; see [`Reader::pinned`].
+/// A pin that keeps the events from some revision on readable, together with their previous values; see
+/// [`Reader::pinned`].
 #[derive(Clone)]
 pub(super) struct PinnedHistory {
     pub(super) source: StoreHistory,
 }
 
 impl PinnedHistory {
-    /// For the revisions from `next` on.
+    /// Pins the events from revision `next` on. The pin is on `next - 1`, which has their previous values.
     pub(super) fn new(reader: &Reader, next: i64) -> Self {
         Self { source: StoreHistory(reader.pinned(next - 1, READ_PATIENCE)) }
     }
 
-    /// Another pin, for a group that needs revision `next`.
+    /// Creates a new pin for a group of unsynced watchers that needs revision `next`. Counts as progress for this pin.
     pub(super) fn for_group(&self, next: i64) -> Self {
         self.note_progress();
         Self::new(&self.source.0, next)
     }
 
-    /// Another pin, for parked watchers that need revision `next`.
+    /// Creates a new pin, with the short idle timeout `PARKED_PATIENCE`, for parked watchers that need revision `next`.
     pub(super) fn for_parked(&self, next: i64) -> Self {
         self.note_progress();
         Self { source: StoreHistory(self.source.0.pinned(next - 1, PARKED_PATIENCE)) }
     }
 
-    /// Another pin, for parked watchers that no longer wait for their client, but for their turn.
+    /// Creates a pin on the same revision with the normal idle timeout, for parked watchers whose outbox has room
+    /// again. They wait for the catch-up task then, not for their client. `None` if this pin was cut off.
     pub(super) fn for_unparking(&self) -> Option<Self> {
         self.source.0.pinned_revision().map(|revision| self.for_group(revision + 1))
     }
 
-    /// Whether it protects the revisions from `next` on.
+    /// Whether the pin is still valid and protects the events from revision `next` on.
     pub(super) fn covers(&self, next: i64) -> bool {
         self.source.0.pinned_revision().is_some_and(|revision| revision < next)
     }

@@ -22,7 +22,7 @@ use super::{HeaderSource, HistorySource, WatchConfig, WatchPermits};
 pub struct WatchStatistics {
     pub streams: i64,
     pub watchers: i64,
-    /// Unsynced watchers.
+    /// The number of unsynced watchers, including parked watchers.
     pub slow_watchers: i64,
     /// Events queued in outboxes.
     pub pending_events: i64,
@@ -32,7 +32,8 @@ pub struct WatchStatistics {
     pub queue_overflows_total: u64,
 }
 
-/// One thread's share of [`WatchStatistics`]. Only that thread writes it.
+/// One thread's share of [`WatchStatistics`]. Only that thread writes it, except that the publisher counts queue
+/// overflows.
 #[derive(Default)]
 pub(super) struct ThreadCounters {
     pub(super) streams: AtomicI64,
@@ -58,7 +59,8 @@ impl ThreadCounters {
 #[derive(Clone)]
 pub(super) struct Published {
     pub(super) batches: Arc<[EventBatch]>,
-    /// For synced watchers that must read these revisions from history after all.
+    /// Keeps these revisions from being compacted, in case a synced watcher falls behind and must read them from
+    /// history.
     pub(super) pin: Option<PinnedHistory>,
 }
 
@@ -67,14 +69,15 @@ struct QueueState {
     batches: VecDeque<Published>,
     batch_count: usize,
     bytes: usize,
-    /// The last revision that was dropped, if any was.
+    /// Set if batches were dropped from the queue: the last revision that the thread must read from history instead.
     dropped_up_to: Option<i64>,
-    /// The pin of the first revision that was dropped.
+    /// The pin of the oldest dropped batch, which keeps all dropped revisions readable in history.
     dropped_pin: Option<PinnedHistory>,
 }
 
 impl QueueState {
-    /// Drops all revisions up to this one. `pin` is that of the revisions after the queued ones.
+    /// Empties the queue, and records that the revisions up to `revision` were dropped. Keeps the oldest pin; `pin`,
+    /// which belongs to the newest batches, is used only if the queue has none.
     fn drop_up_to(&mut self, revision: i64, pin: Option<&PinnedHistory>) {
         let first_queued = self.batches.front().and_then(|published| published.pin.as_ref());
         let dropped_pin = self.dropped_pin.take().or_else(|| first_queued.or(pin).cloned());
@@ -82,9 +85,9 @@ impl QueueState {
     }
 }
 
-/// The queue of one thread.
+/// The bounded queue of published batches for one connection thread.
 pub(super) struct ThreadQueue {
-    /// Whether the thread has watchers. Read without the lock: see [`WatchPublisher::publish`].
+    /// Whether the thread has watchers. Read without the lock; `WatchPublisher::push` explains why no batch is missed.
     active: AtomicBool,
     state: Mutex<QueueState>,
     pub(super) wake: Notify,
@@ -93,7 +96,7 @@ pub(super) struct ThreadQueue {
     bytes_max: usize,
 }
 
-/// The content of a thread's queue.
+/// Everything that `ThreadQueue::take` has removed from a thread's queue.
 pub(super) struct Taken {
     pub(super) batches: VecDeque<Published>,
     pub(super) dropped_up_to: Option<i64>,
@@ -162,7 +165,7 @@ impl PublisherShared {
     }
 }
 
-/// The apply path's end of Watch. Cheap to clone.
+/// The handle through which the code that applies log entries publishes their events to all threads. Cheap to clone.
 #[derive(Clone)]
 pub struct WatchPublisher {
     shared: Arc<PublisherShared>,
@@ -174,24 +177,27 @@ impl WatchPublisher {
         Self { shared: Arc::new(PublisherShared { revision: AtomicI64::new(revision), threads: RwLock::default() }) }
     }
 
-    /// Publishes batches to every thread. Must be called in the order of revisions, by one caller at a time, after the
-    /// batches are visible to the store's readers and before any client is answered because of them. This ensures that
-    /// a watch created after such an answer starts at its revision or later.
+    /// Publishes event batches to every thread that has watchers.
+    ///
+    /// Calls must be in revision order, one at a time. Each call must come after the store's readers can see the
+    /// batches, and before any client gets a reply for them. Then a watch that is created after such a reply starts at
+    /// the reply's revision or later.
     pub fn publish(&self, batches: Arc<[EventBatch]>) {
         self.push(batches, None);
     }
 
-    /// Like [`Self::publish`], and keeps compactions from taking these revisions while synced watchers may still have to
-    /// read them from history. The caller must have held the store's writer since it applied the batches.
+    /// Like [`Self::publish`], but also pins the revisions, so that a compaction waits for synced watchers that fall
+    /// behind on them. The caller must have held the store's writer since it applied the batches.
     pub fn publish_pinned(&self, batches: Arc<[EventBatch]>, reader: &Reader) {
         self.push(batches, Some(reader));
     }
 
     fn push(&self, batches: Arc<[EventBatch]>, reader: Option<&Reader>) {
         let Some((first, last)) = batches.first().zip(batches.last()) else { return };
-        // Store the revision first, then read `active`; a thread does this in reverse order when it starts. So either
-        // the thread sees this revision, or this call sees the thread. If both happen, the thread ignores the batches
-        // it already knows.
+
+        // Store the revision first, then read `active`. A thread that gets its first watcher sets `active` first, then
+        // reads the revision. So either that thread sees this revision, or this call sees the thread as active. If both
+        // happen, the thread ignores the batches up to the revision that it read.
         self.shared.revision.store(last.revision, Ordering::SeqCst);
         let threads = self.shared.threads.read();
         let mut active = threads.iter().filter(|thread| thread.active.load(Ordering::SeqCst)).peekable();
@@ -203,15 +209,16 @@ impl WatchPublisher {
         }
     }
 
-    /// Makes every thread check its watchers again, because users, roles or permissions changed.
+    /// Makes every thread check the permissions of its watchers again. Call it after users, roles or permissions have
+    /// changed.
     pub fn permissions_changed(&self) {
         for thread in self.shared.threads.read().iter() {
             thread.wake.notify_one();
         }
     }
 
-    /// Called when the store was replaced or advanced without events: every watcher continues from history up to this
-    /// revision.
+    /// Reports that the store has reached `revision` without publishing events, as when it installs a snapshot. Every
+    /// watcher then reads the skipped revisions from history.
     pub fn skip_to(&self, revision: i64) {
         self.shared.revision.store(revision, Ordering::SeqCst);
         for thread in self.shared.threads.read().iter() {
@@ -255,7 +262,7 @@ impl WatchPublisher {
         sum
     }
 
-    /// The watchers of the thread that has the most.
+    /// The number of watchers on the thread that has the most watchers.
     pub fn most_watchers(&self) -> i64 {
         let threads = self.shared.threads.read();
         threads.iter().map(|thread| thread.counters.watchers.load(Ordering::Relaxed)).max().unwrap_or(0)

@@ -1,6 +1,8 @@
-//! Paces clients that create the same watch of the past again and again, because they cannot process its first events.
-//! Some do so without a pause: the API server of Kubernetes while a conversion webhook fails. etcd limits them to ten
-//! attempts per second, because it sends past events only at that interval.
+//! Rate-limits clients that create the same watch at a past revision again and again.
+//!
+//! A client does that if it cannot process the watch's first events. Some retry without any backoff, such as
+//! Kubernetes' API server while a conversion webhook fails. etcd implicitly limits them to ten attempts per second,
+//! because it sends past events only every 100 ms.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -9,30 +11,35 @@ use std::time::Duration;
 use kvorum_api::etcdserverpb::WatchCreateRequest;
 use tokio::time::Instant;
 
-/// The time between two attempts: etcd's interval for watchers of the past.
+/// The minimum time between serving two identical watches of past revisions. etcd syncs its unsynced watchers at this
+/// interval.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Watches remembered for one client. When there are more, all are forgotten, and the next attempts are not paced.
+/// How many recent watches are remembered per client. If a client has more, all are forgotten, and their next attempts
+/// are not delayed.
 const WATCHES_MAX: usize = 1024;
 
-/// The recent watches of the past of one client, shared by its streams. The first of each is served immediately.
+/// One client's recent watches that start at a past revision, shared by the client's streams. Only a repeated watch is
+/// delayed; the first is served immediately.
 #[derive(Default)]
 pub struct Retries {
-    /// When a watch with this hash of keys and first revision is served.
+    /// When each watch was or will be served, by the hash of its key, range end and start revision.
     served: HashMap<u64, Instant>,
     hasher: RandomState,
 }
 
 impl Retries {
-    /// Returns when to send the events of a new watch of the past: `now`, or later if the client has just had the same.
+    /// Returns when a new watch at a past revision may get its events: `now`, or later if the client has just created
+    /// an identical watch.
     pub(super) fn serve_at(&mut self, now: Instant, request: &WatchCreateRequest) -> Instant {
         let watch = self.hasher.hash_one((&request.key, &request.range_end, request.start_revision));
         let at = match self.served.get(&watch) {
-            // Equal watches that are created together also wait together.
+            // An identical watch is already waiting. Serve both at the same time, so that delays do not add up.
             Some(next) if now < *next => *next,
             Some(last) => now.max(*last + RETRY_INTERVAL),
             None => now,
         };
+
         if self.served.len() >= WATCHES_MAX {
             self.served.retain(|_, last| now < *last + RETRY_INTERVAL);
             if self.served.len() >= WATCHES_MAX {

@@ -1,9 +1,9 @@
 //! The state of a hub: its streams, its watchers, and the progress of each. Everything here is synchronous; the hub's
 //! tasks decide when it runs.
 //!
-//! `delivered` is the last revision that the hub has seen. A synced watcher has received everything up to it. Unsynced
-//! watchers are grouped by the revision they need next, which is never above `delivered + 1`, or are parked until their
-//! stream's outbox has room.
+//! `delivered` is the last revision that the hub has seen, and a synced watcher has received everything up to it.
+//! Unsynced watchers are grouped by the revision that they need next, which is never above `delivered + 1`. A watcher
+//! whose outbox is full is *parked*: it belongs to no group until the outbox has room.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -32,7 +32,8 @@ use super::{HeaderSource, WatchConfig, WatchPermits};
 pub(super) struct Group {
     pub(super) position: i64,
     pub(super) registry: Registry,
-    /// The history from `position` on, if a watcher that was synced has joined.
+    /// Keeps the history from `position` on from being compacted. Set only if a watcher that was once synced has
+    /// joined.
     pub(super) pin: Option<PinnedHistory>,
 }
 
@@ -50,11 +51,13 @@ enum WatcherLocation {
 pub(super) struct Watcher {
     pub(super) stream: usize,
     watch_id: i64,
-    /// As requested by the client; no progress is reported before this revision is reached.
+    /// The start revision that the client requested. The watcher gets no progress notification before the hub has
+    /// reached it.
     pub(super) start_revision: i64,
     wants_previous: bool,
     wants_fragments: bool,
-    /// `None` if the watcher did not request progress notifications; otherwise whether it gets one at the next tick.
+    /// Whether the watcher gets a progress notification at the next interval; `None` if it did not request
+    /// notifications.
     progress_due: Option<bool>,
     /// The revision of the last event that the watcher was sent; 0 before the first.
     last_event_revision: i64,
@@ -62,14 +65,15 @@ pub(super) struct Watcher {
     pub(super) key: Arc<[u8]>,
     end: WatchEnd,
     location: WatcherLocation,
-    /// Only such a watcher may read history that a pin keeps from a compaction.
+    /// Whether the watcher has ever been synced. Only then may it use a pin to read history below the compact revision.
     was_synced: bool,
 }
 
 /// What a watch id of a stream refers to.
 pub(super) enum WatchEntry {
     Live(u32),
-    /// Canceled by a compaction. The id remains in use until the client cancels it, as in etcd.
+    /// The watcher was canceled because its revision was compacted. As in etcd, the id stays in use until the client
+    /// cancels it.
     Compacted,
 }
 
@@ -79,7 +83,7 @@ pub(super) struct StreamState {
     pub(super) next_id: i64,
     /// Watchers that wait for room in the outbox, with the revision that each needs next.
     pub(super) parked: BTreeMap<u32, (i64, Watch)>,
-    /// Set if the stream must end, with the reason.
+    /// Why the stream must end, if the history of one of its watchers could not be read.
     pub(super) failure: Option<String>,
 }
 
@@ -92,7 +96,8 @@ pub(super) struct NewWatcher {
     pub(super) wants_progress: bool,
     pub(super) user: Option<Arc<str>>,
     pub(super) watch: Watch,
-    /// The watcher gets nothing before [`HubState::end_wait`]. Only for watchers of the past.
+    /// If set, the watcher gets no events before [`HubState::end_wait`]. `Retries` delays repeated watches of past
+    /// revisions this way.
     pub(super) waits: bool,
 }
 
@@ -106,19 +111,20 @@ pub(super) struct HubState {
     pub(super) queue: Arc<ThreadQueue>,
     catch_up: Rc<CatchUpSignal>,
     pub(super) watchers: Slab<Watcher>,
-    /// The size of their keys and range ends.
+    /// The total size of the keys and range ends of all watchers.
     pub(super) key_bytes: usize,
     pub(super) streams: Slab<StreamState>,
     pub(super) groups: Slab<Group>,
-    /// The unsynced groups that wait for their turn to read history, by revision.
+    /// The groups of unsynced watchers that wait for their turn to read history, by the revision that they need next.
     pub(super) by_position: BTreeMap<i64, usize>,
+    /// The index in `groups` of the group that holds all synced watchers.
     pub(super) synced: usize,
     pub(super) delivered: i64,
-    /// Watchers that compactions have canceled, since this was last taken.
+    /// How many watchers were canceled as compacted since the last call of `WatchHub::take_compacted`.
     pub(super) compacted: u64,
     active: bool,
     backlog: VecDeque<Published>,
-    /// How many batches of the backlog's first entry have been delivered.
+    /// How many batches of the first element of `backlog` have been delivered.
     backlog_offset: usize,
     deliveries: Deliveries,
     jitter: Random,
@@ -162,7 +168,7 @@ impl HubState {
 
     // ---- delivering published events ----
 
-    /// Delivers about one turn's worth of events. Returns true if there are more.
+    /// Delivers published events, up to the limits for one turn. Returns true if more are waiting.
     pub(super) fn deliver_turn(&mut self) -> bool {
         self.deliver_published(self.config.limits.deliveries_per_turn, self.config.limits.bytes_per_turn)
     }
@@ -193,6 +199,7 @@ impl HubState {
                 self.backlog.pop_front();
                 self.backlog_offset = 0;
             }
+
             let Some(taken) = self.queue.take() else {
                 self.refresh_counters();
                 return false;
@@ -201,12 +208,14 @@ impl HubState {
                 self.unsync_all(revision, taken.dropped_pin.as_ref());
             }
             self.backlog = taken.batches;
-            // Batches published after a change of permissions must only reach users who may still read them.
+            // Check again: batches that were published after a change of permissions must reach only users who may
+            // still read them.
             self.check_permissions();
         }
     }
 
-    /// Called when events up to this revision were dropped: all synced watchers read them from history.
+    /// Makes all synced watchers unsynced, because the hub has missed the events up to `revision`. They read those from
+    /// history.
     fn unsync_all(&mut self, revision: i64, pin: Option<&PinnedHistory>) {
         if revision <= self.delivered {
             return;
@@ -216,13 +225,15 @@ impl HubState {
         if self.groups[self.synced].registry.is_empty() {
             return;
         }
+
         let behind = std::mem::replace(&mut self.synced, self.groups.insert(Group::default()));
         self.groups[behind].position = position;
         self.groups[behind].pin = pin.map(|pin| pin.for_group(position));
         self.queue_group(behind);
     }
 
-    /// Delivers one batch to the synced watchers. Returns the number of events delivered and of bytes appended.
+    /// Delivers one batch to the synced watchers. Returns the work done: the number of deliveries plus one for the
+    /// batch, and the bytes appended.
     fn deliver_live(&mut self, batch: &EventBatch, pin: Option<&PinnedHistory>) -> (usize, usize) {
         if batch.revision <= self.delivered {
             return (0, 0);
@@ -232,6 +243,9 @@ impl HubState {
             return (0, 0);
         }
         self.delivered = batch.revision;
+
+        // The batch has no events for keys that were deleted in bulk, so their watchers must read the revision from
+        // history.
         if let Some(omitted) = &batch.omitted {
             let watches =
                 self.groups[self.synced].registry.watches().filter(|watch| watch.needs(batch.revision, omitted));
@@ -239,6 +253,7 @@ impl HubState {
                 self.unsync(watcher, batch.revision, pin);
             }
         }
+
         let mut deliveries = std::mem::take(&mut self.deliveries);
         deliveries.clear();
         self.groups[self.synced].registry.matches(batch, 0, &mut deliveries);
@@ -247,6 +262,7 @@ impl HubState {
             self.deliveries = deliveries;
             return (1, 0);
         }
+
         let field = header_field(&*self.header, batch.revision);
         let mut appended = 0;
         let mut events = Vec::new();
@@ -257,6 +273,7 @@ impl HubState {
                 self.park_with(group[0].watcher, batch.revision, pin);
                 continue;
             }
+
             events.clear();
             let mut missing = false;
             for delivery in group {
@@ -272,12 +289,15 @@ impl HubState {
                 events.push(EventRef { event, previous });
             }
             if missing {
+                // A previous value is not in memory, and this thread must not wait for the backend.
                 self.unsync(group[0].watcher, batch.revision, pin);
                 continue;
             }
+
             watcher.last_event_revision = batch.revision;
             appended += append_events(&stream.outbox, watcher.begin_response(&field, &self.config), &events);
         }
+
         self.deliveries = deliveries;
         self.queue.counters.add_events(count as u64);
         (count + 1, appended)
@@ -285,7 +305,7 @@ impl HubState {
 
     // ---- moving watchers between groups ----
 
-    /// Adds a watcher to the group that needs this revision next.
+    /// Adds a watcher to the queued group that needs revision `position` next, and creates that group if necessary.
     fn add_unsynced(&mut self, watch: Watch, position: i64, pin: Option<&PinnedHistory>) {
         let group = match self.by_position.get(&position) {
             Some(group) => *group,
@@ -327,7 +347,7 @@ impl HubState {
         self.add_unsynced(watch, position, pin);
     }
 
-    /// Parks a watcher of an unsynced group until its stream has room; then it continues with this revision.
+    /// Parks a watcher of an unsynced group until its outbox has room. The watcher then resumes at revision `position`.
     pub(super) fn park(&mut self, watcher: u32, group: usize, position: i64) {
         let pin = self.groups[group].pin.clone();
         self.park_with(watcher, position, pin.as_ref());
@@ -345,7 +365,7 @@ impl HubState {
         self.watchers[watcher as usize].location = WatcherLocation::Parked;
     }
 
-    /// Called when a stream has room again: its parked watchers continue.
+    /// Resumes the parked watchers of a stream whose outbox has room again. They continue as unsynced watchers.
     pub(super) fn unpark(&mut self, stream: usize) {
         let Some(state) = self.streams.get_mut(stream) else { return };
         let pin = state.outbox.take_pin();
@@ -369,7 +389,7 @@ impl HubState {
         self.catch_up.wake();
     }
 
-    /// Moves the watchers of the smaller group into the larger one, and returns that.
+    /// Moves the watchers of the smaller group into the larger group, and returns the index of the larger group.
     pub(super) fn merge(&mut self, left: usize, right: usize) -> usize {
         let (small, large) = if self.groups[left].registry.len() < self.groups[right].registry.len() {
             (left, right)
@@ -385,8 +405,8 @@ impl HubState {
         large
     }
 
-    /// Makes watchers of a group synced that has caught up, at most one turn's worth. Returns true if all were moved,
-    /// and the group removed.
+    /// Moves up to `moves_per_turn` watchers of a group that has caught up to the synced watchers. Returns true if the
+    /// group became empty and was removed.
     pub(super) fn promote(&mut self, group: usize) -> bool {
         assert_eq!(self.groups[group].position, self.delivered + 1, "only watchers that have caught up become synced");
         for _ in 0..self.config.limits.moves_per_turn {
@@ -422,13 +442,15 @@ impl HubState {
                 self.remove_watcher(watcher);
             }
         }
-        // The outbox lives on until its client has read everything.
+        // Release the pin explicitly: the outbox lives on until its client has read everything, and would delay
+        // compactions.
         drop(self.streams.remove(stream).outbox.take_pin());
         self.deactivate_if_idle();
         self.refresh_counters();
     }
 
-    /// Starts receiving events, if the hub was idle. Returns the revision after which a new watcher begins.
+    /// Starts receiving published batches, if the hub had no watchers. Returns the revision after which a new watcher
+    /// begins.
     pub(super) fn activate(&mut self) -> i64 {
         if !self.active {
             self.active = true;
@@ -458,17 +480,19 @@ impl HubState {
         }
     }
 
-    /// Adds a watcher. The caller must first call [`Self::current_revision`], then [`Self::activate`], and append the
-    /// created response.
+    /// Adds a watcher. Before this call, the caller must call [`Self::current_revision`], then [`Self::activate`], and
+    /// then append the "created" response.
     pub(super) fn add_watcher(&mut self, new: NewWatcher) -> u32 {
         debug_assert!(self.active, "an idle hub receives no events");
         let NewWatcher { stream, watch_id, start_revision, wants_fragments, wants_progress, user, mut watch, waits } =
             new;
+
         let next = self.delivered + 1;
         let entry = self.watchers.vacant_entry();
         watch.watcher = u32::try_from(entry.key()).expect("a thread has fewer than 2^32 watchers");
         watch.minimum_revision = if start_revision == 0 { next } else { start_revision };
         self.streams[stream].watches.insert(watch_id, WatchEntry::Live(watch.watcher));
+
         let added = entry.insert(Watcher {
             stream,
             watch_id,
@@ -484,6 +508,7 @@ impl HubState {
             was_synced: false,
         });
         self.key_bytes += added.key_bytes();
+
         let watcher = watch.watcher;
         if waits {
             self.streams[stream].parked.insert(watcher, (watch.minimum_revision, watch));
@@ -494,7 +519,7 @@ impl HubState {
         watcher
     }
 
-    /// Starts a watcher that was added with `waits`, unless it was removed meanwhile.
+    /// Starts a watcher that was added with `NewWatcher::waits` set. Does nothing if the watcher was removed meanwhile.
     pub(super) fn end_wait(&mut self, stream: usize, watcher: u32) {
         if let Some((position, watch)) = self.streams[stream].parked.remove(&watcher) {
             self.add_unsynced(watch, position, None);
@@ -522,7 +547,8 @@ impl HubState {
         true
     }
 
-    /// Called after watchers were removed and their streams answered.
+    /// Updates the statistics, and stops receiving batches if no watcher is left. Call it after removing watchers and
+    /// answering their streams.
     pub(super) fn after_removal(&mut self) {
         self.deactivate_if_idle();
         self.refresh_counters();
@@ -533,14 +559,15 @@ impl HubState {
         self.key_bytes -= self.watchers.remove(watcher as usize).key_bytes();
     }
 
-    /// Cancels watchers whose user may no longer read the watched keys, if permissions changed. etcd lets such watchers
-    /// continue; here, revoking a permission takes effect immediately.
+    /// If permissions have changed, cancels the watchers whose user may not read the watched keys any more. etcd lets
+    /// such watchers continue; in Kvorum, revoking a permission takes effect immediately.
     pub(super) fn check_permissions(&mut self) {
         let generation = self.permits.generation();
         if generation == self.permits_seen {
             return;
         }
         self.permits_seen = generation;
+
         let mut revoked: Vec<(usize, i64)> = Vec::new();
         for (_, watcher) in &self.watchers {
             let range_end = watcher.range_end();
@@ -548,6 +575,7 @@ impl HubState {
                 revoked.push((watcher.stream, watcher.watch_id));
             }
         }
+
         for (stream, watch_id) in revoked {
             self.remove_watch(stream, watch_id);
             let cancel_reason = super::stream::reason(EtcdError::PermissionDenied);
@@ -557,16 +585,18 @@ impl HubState {
         self.after_removal();
     }
 
-    /// Cancels the watchers of a group that need a compacted revision and have no pin.
+    /// If the group needs a revision below `compact_revision`, cancels those of its watchers that no pin protects.
     pub(super) fn cancel_unpinned(&mut self, group: usize, compact_revision: i64) {
         let position = self.groups[group].position;
         if position >= compact_revision {
             return;
         }
+
         let watchers = self.groups[group].registry.watches().map(|watch| watch.watcher);
         let has_pin = self.groups[group].pin.is_some();
         let is_pinned = |watcher: u32| has_pin && self.watchers[watcher as usize].was_synced;
         let unpinned: Vec<u32> = watchers.filter(|watcher| !is_pinned(*watcher)).collect();
+
         let late = self.groups.insert(Group { position, ..Group::default() });
         for watcher in unpinned {
             let watch = self.take(watcher);
@@ -575,23 +605,25 @@ impl HubState {
         self.cancel_compacted(late, compact_revision);
     }
 
-    /// Cancels the watchers of a group whose history was compacted, except those that start later.
+    /// Removes a group whose history was compacted, and cancels its watchers. A watcher whose start revision is later,
+    /// and not compacted, continues from there instead.
     pub(super) fn cancel_compacted(&mut self, group: usize, compact_revision: i64) {
         let pin = self.groups[group].pin.take();
         while let Some(watch) = self.groups[group].registry.pop() {
-            // A watcher that starts in the future can be in this group if the queue overflowed and all watchers became
-            // unsynced.
+            // A watcher with a later start revision gets into this group when the queue overflows, because all synced
+            // watchers then become unsynced together.
             let begins = watch.minimum_revision;
             if begins >= compact_revision && begins > self.groups[group].position {
                 self.start(watch, pin.as_ref());
                 continue;
             }
+
             let watcher = self.watchers.remove(watch.watcher as usize);
             self.key_bytes -= watcher.key_bytes();
             let stream = &mut self.streams[watcher.stream];
             stream.watches.insert(watcher.watch_id, WatchEntry::Compacted);
             self.compacted += 1;
-            // etcd omits the revision in this header (mvcc sends the cancellation without one).
+            // The header's revision is 0, because etcd sends this cancellation without a revision.
             let response = WatchResponse {
                 header: Some(header(&*self.header, 0)),
                 watch_id: watcher.watch_id,
@@ -613,7 +645,7 @@ impl HubState {
             let index = self.watchers[watcher as usize].stream;
             let stream = &mut self.streams[index];
             stream.failure.get_or_insert_with(|| reason.to_owned());
-            // Parked without a request for room: the stream is about to be closed.
+            // Park the watcher without asking to be told about room in the outbox: the stream is about to be closed.
             stream.parked.insert(watcher, (self.groups[group].position, watch));
             stream.outbox.wake_service();
             self.watchers[watcher as usize].location = WatcherLocation::Parked;
@@ -634,8 +666,8 @@ impl HubState {
             && self.delivered >= watcher.start_revision
     }
 
-    /// Answers a progress request: with one response for the whole stream if all its watchers are synced, otherwise not
-    /// at all. etcd drops such requests too; clients ask again.
+    /// Answers a progress request with one response for the whole stream, if the stream has watchers and all are
+    /// synced. Otherwise the request gets no answer, as in etcd, and the client must ask again.
     pub(super) fn answer_progress_request(&mut self, stream: usize) {
         let revision = self.current_revision();
         let mut live = self.streams[stream].watches.values().filter_map(|entry| match entry {
@@ -659,6 +691,7 @@ impl HubState {
             return;
         }
         let revision = self.current_revision();
+
         let mut due = Vec::new();
         for (watch_id, entry) in &self.streams[stream].watches {
             let WatchEntry::Live(index) = entry else { continue };
@@ -673,8 +706,8 @@ impl HubState {
         self.notify_progress(stream, revision, due);
     }
 
-    /// Reports progress to the synced watchers of a stream that is about to end, whether or not they requested it. Without
-    /// that, the client of an idle watcher would resume from its last event, which may be long compacted.
+    /// Sends a progress notification to the idle, synced watchers of a stream that is about to end, even if they
+    /// requested none. Otherwise their client would resume from its last event, which may have been compacted long ago.
     pub(super) fn report_last_progress(&mut self, stream: usize) {
         let revision = self.current_revision();
         let is_idle = |watcher: &Watcher| self.is_synced(watcher) && watcher.last_event_revision < revision;
@@ -687,7 +720,7 @@ impl HubState {
 
     fn notify_progress(&mut self, stream: usize, revision: i64, watch_ids: Vec<i64>) {
         for watch_id in watch_ids {
-            // The client does not read, and progress notifications may be omitted.
+            // A full outbox means that the client does not read. Progress notifications are optional, so drop the rest.
             if self.streams[stream].outbox.is_full() {
                 break;
             }
@@ -695,18 +728,20 @@ impl HubState {
         }
     }
 
-    /// Appends events from history for one watcher, in as few responses as their size allows. Returns false if its
-    /// stream is full.
+    /// Appends events from history for one watcher, in as few responses as their size allows. Returns false, and
+    /// appends nothing, if the watcher's outbox is full.
     pub(super) fn append_from_history(&mut self, watcher: u32, mut events: &[EventRef<'_>]) -> bool {
         let watcher = &mut self.watchers[watcher as usize];
         let stream = &self.streams[watcher.stream];
         if stream.outbox.is_full() {
             return false;
         }
+
         self.queue.counters.add_events(events.len() as u64);
         let field = header_field(&*self.header, self.delivered);
         watcher.last_event_revision =
             events.last().map_or(watcher.last_event_revision, |last| last.event.revision.main);
+
         let shape = watcher.begin_response(&field, &self.config);
         while !events.is_empty() {
             let (response, rest) = events.split_at(response_events(shape, events));
@@ -716,14 +751,15 @@ impl HubState {
         true
     }
 
-    /// Whether a watcher has not left a group that is being advanced. No watcher joins such a group, so the number
-    /// still means the same watcher.
+    /// Whether a watcher is still in a group that the catch-up task is advancing. No watcher joins such a group, so a
+    /// reused watcher number cannot be mistaken for the original watcher.
     pub(super) fn is_in_group(&self, watcher: u32, group: usize) -> bool {
         let location = self.watchers.get(watcher as usize).map(|watcher| watcher.location);
         matches!(location, Some(WatcherLocation::Group { group: current, .. }) if current == group)
     }
 
-    /// Starts a response from history that is encoded over several turns. `None` if the watcher's stream is full.
+    /// Starts a response from history that is encoded over several turns. Returns `None` if the watcher's outbox is
+    /// full.
     pub(super) fn begin_large(&self, watcher: u32) -> Option<LargeResponse> {
         let watcher = &self.watchers[watcher as usize];
         let header_field = &header_field(&*self.header, self.delivered);
@@ -732,7 +768,7 @@ impl HubState {
         (!self.streams[watcher.stream].outbox.is_full()).then(|| LargeResponse::new(shape))
     }
 
-    /// Appends the response, even if the stream has become full since [`Self::begin_large`].
+    /// Appends a finished large response, even if the watcher's outbox has become full since [`Self::begin_large`].
     pub(super) fn append_large(&mut self, watcher: u32, response: LargeResponse) {
         let watcher = &mut self.watchers[watcher as usize];
         if let Some(due) = &mut watcher.progress_due {
@@ -745,7 +781,7 @@ impl HubState {
         self.watchers[watcher as usize].wants_previous
     }
 
-    /// A random number for a stream's progress interval.
+    /// A random number for the jitter of a stream's progress interval.
     pub(super) fn next_jitter(&mut self) -> u64 {
         self.jitter.number()
     }
@@ -764,7 +800,7 @@ impl Watcher {
         self.key.len() + self.range_end().len()
     }
 
-    /// The end of the watched range as in requests.
+    /// The end of the watched range, in the form of a watch request's `range_end`.
     pub(super) fn range_end(&self) -> &[u8] {
         match &self.end {
             WatchEnd::Single => &[],
@@ -773,7 +809,8 @@ impl Watcher {
         }
     }
 
-    /// The shape of a response with events, which takes the place of the next progress notification.
+    /// Returns the header, watch id and fragment size for a response with events. Also cancels the watcher's next
+    /// progress notification, which only idle watchers get.
     fn begin_response<'a>(&mut self, header_field: &'a SmallBuffer, config: &WatchConfig) -> ResponseShape<'a> {
         if let Some(due) = &mut self.progress_due {
             *due = false;
@@ -783,7 +820,7 @@ impl Watcher {
     }
 }
 
-/// A seed for the random part of progress intervals, different on every thread and in every run.
+/// A seed for the jitter of progress intervals, different on every thread and in every run.
 fn seed() -> u64 {
     use std::hash::{BuildHasher, Hasher};
     std::collections::hash_map::RandomState::new().build_hasher().finish()

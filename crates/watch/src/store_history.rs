@@ -1,11 +1,11 @@
-//! The history of a real store.
+//! Implements `HistorySource` with a reader of the store.
 
 use kvorum_store::event::key_of;
 use kvorum_store::{HistoryError, KvBytes, Reader};
 
 use super::history::{HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest};
 
-/// Reads the store's history on the thread's reader pool.
+/// Reads the store's history on the connection thread's pool of blocking reader threads.
 #[derive(Clone)]
 pub struct StoreHistory(pub Reader);
 
@@ -26,9 +26,10 @@ impl HistorySource for StoreHistory {
 }
 
 fn previous_value(reader: &Reader, request: &PreviousRequest) -> Result<Option<KvBytes>, HistoryFailure> {
-    // Not read through `request.stored`: etcd omits values from before the compaction, even if they still exist.
+    // Do not fetch `request.stored` directly: etcd omits a previous value from before the compact revision, even if it
+    // is still stored.
     let value = reader.value_before(key_of(&request.kv), request.revision);
-    // A compaction since the event was read must not make it look as if the key had had no value.
+    // Fail if the event itself was compacted since it was read. Otherwise the key would seem to have had no value.
     reader.check_history(request.revision).map_err(failure)?;
     value.map_err(|error| HistoryFailure::Backend(error.to_string()))
 }

@@ -26,13 +26,13 @@ use super::state::{HubState, NewWatcher};
 /// The watch id in responses that belong to no watcher.
 const NO_WATCH_ID: i64 = -1;
 
-/// Watchers of one stream that wait at the same time; further ones start immediately.
+/// How many watchers of one stream `Retries` may delay at the same time. Further watchers start immediately.
 const WAITING_MAX: usize = 1024;
 
 /// Why a watcher is not created. The text is etcd's `cancel_reason`.
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
-    /// The reason of the [`WatchGate`].
+    /// The [`WatchGate`] has refused the watcher, with this reason.
     #[error("{0}")]
     Gate(String),
     #[error(transparent)]
@@ -43,48 +43,53 @@ enum Refusal {
     DuplicateId,
 }
 
-/// Formats an error as etcd does in the reason of a cancellation: like its gRPC library.
+/// Formats an error for the `cancel_reason` of a watch response. As in etcd, the format is that of Go's gRPC errors.
 pub fn reason(error: EtcdError) -> String {
     format!("rpc error: code = {:?} desc = {}", error.code(), error.text())
 }
 
-/// Why the service of a stream ended.
+/// Why `serve_stream` returned.
 #[derive(Debug, PartialEq, Eq)]
 pub enum StreamEnd<E> {
     /// The receiver of the outbox was dropped.
     ReceiverGone,
-    /// Reading requests failed. A canceled stream is answered with `EtcdError::WatchCanceled`.
+    /// Reading the client's requests failed. If the client canceled the stream, it is answered with
+    /// `EtcdError::WatchCanceled`.
     RequestFailed(E),
-    /// The history of a watcher could not be read, for this reason. To be answered as UNAVAILABLE, so that clients
-    /// reconnect and resume.
+    /// The history of a watcher could not be read, for this reason. The caller should answer with UNAVAILABLE, so that
+    /// the client reconnects and resumes.
     HistoryFailed(String),
     /// The member has ended the stream with this status, so that its client resumes at another member.
     Interrupted(E),
 }
 
-/// Removes the stream and its watchers when the service ends, even if its future is dropped.
+/// A stream that is registered with the hub. Dropping it removes the stream and its watchers, even if the future of
+/// `serve_stream` is dropped before it completes.
 struct OpenStream<'a> {
     hub: &'a WatchHub,
     index: usize,
     gate: &'a WatchGate,
     retries: &'a RefCell<Retries>,
-    /// Watchers that wait, with the time when they start.
+    /// The watchers that `Retries` has delayed, each with the time at which it starts.
     waiting: RefCell<BTreeSet<(Instant, u32)>>,
 }
 
 impl Drop for OpenStream<'_> {
     fn drop(&mut self) {
-        // After a panic the state may be inconsistent, and the member stops.
+        // After a panic the hub's state may be inconsistent, so leave it alone. The member is stopping anyway.
         if !self.hub.inner.is_broken.get() {
             self.hub.inner.change(|state| state.close_stream(self.index));
         }
     }
 }
 
-/// Serves one Watch stream until the client disconnects. If the client only closes its sending side, its watchers
-/// remain, as in etcd. Requests are not read while the outbox is full; `requests` limits how many are read in one turn
-/// of the thread. Must run on the hub's thread, with an outbox from [`WatchHub::outbox`]. After it returns, the
-/// receiver still gets what is queued. `retries` is shared by the streams of one client.
+/// Serves one Watch stream until the client disconnects.
+///
+/// If the client only closes its sending side, its watchers remain, as in etcd. No requests are read while the outbox
+/// is full, and the `requests` stream itself must limit how many it yields in one turn of the thread.
+///
+/// Must run on the hub's thread, with an outbox from [`WatchHub::outbox`]. After this function returns, the receiver
+/// still gets the queued responses. `retries` is shared by the streams of one client.
 ///
 /// When `interruption` completes, the watchers get a last progress notification and the stream ends.
 pub async fn serve_stream<R, E>(
@@ -100,12 +105,14 @@ where
 {
     let index = hub.inner.change(|state| state.open_stream(outbox.handle()));
     let stream = OpenStream { hub: &hub, index, gate: &*gate, retries: &retries, waiting: RefCell::default() };
+
     let interval = stream.progress_interval();
     let mut ticks = tokio::time::interval_at(Instant::now() + interval, interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let signal = outbox.signal();
     let mut requests_open = true;
     let mut interruption = pin!(interruption);
+
     loop {
         if outbox.receiver_gone() {
             return StreamEnd::ReceiverGone;
@@ -113,12 +120,14 @@ where
         if let Some(reason) = stream.failure() {
             return StreamEnd::HistoryFailed(reason);
         }
+
         let next_request = async {
             outbox.room().await;
             poll_fn(|context| Pin::new(&mut requests).poll_next(context)).await
         };
         let next_start = stream.waiting.borrow().first().map(|(at, _)| *at);
-        // `room` and this select wait for the same signal. Whichever receives it, the loop runs again.
+        // `outbox.room()` and the first branch wait for the same signal. Whichever of them receives it, the loop runs
+        // again.
         tokio::select! {
             biased;
             () = signal.notified() => {}
@@ -155,7 +164,7 @@ impl OpenStream<'_> {
         self.hub.inner.change(|state| state.progress_tick(self.index));
     }
 
-    /// Starts the watchers whose time has come.
+    /// Starts the delayed watchers whose start time has come.
     fn start_waiting(&self) {
         let now = Instant::now();
         let mut waiting = self.waiting.borrow_mut();
@@ -165,7 +174,7 @@ impl OpenStream<'_> {
         }
     }
 
-    /// When to start a watcher that has to wait: see [`Retries`].
+    /// When a new watcher should start, if [`Retries`] delays it; `None` if it starts immediately.
     fn waits_until(&self, state: &HubState, request: &WatchCreateRequest) -> Option<Instant> {
         let is_past = (1..=state.delivered).contains(&request.start_revision);
         if !is_past || self.waiting.borrow().len() >= WAITING_MAX {
@@ -184,15 +193,17 @@ impl OpenStream<'_> {
             Some(RequestUnion::ProgressRequest(_)) => {
                 self.hub.inner.change(|state| state.answer_progress_request(self.index));
             }
-            // An unknown kind of request must not end the stream.
+            // Ignore a request of an unknown kind; it must not end the stream.
             None => {}
         }
     }
 
     fn create(&self, state: &mut HubState, request: WatchCreateRequest) {
-        // First, because delivering takes note of changed permissions. Later it would skip the new watcher in that
-        // check, and make a hub that has no watcher yet idle again.
+        // Deliver the published events first, because that also handles changed permissions. If that came after the
+        // permission check below, the new watcher would miss the change. And after `activate`, it could deactivate a
+        // hub that has no watcher yet.
         let revision = state.current_revision();
+
         let limits = &state.config.limits;
         let key_bytes = request.key.len() + request.range_end.len();
         let is_full = state.watchers.len() >= limits.thread_watchers
@@ -202,6 +213,7 @@ impl OpenStream<'_> {
             true => Err(EtcdError::RequestTooManyRequests.into()),
             false => self.check(&mut state.streams[self.index], &request),
         };
+
         match checked {
             Err(refusal) => {
                 let response = WatchResponse {
@@ -217,6 +229,7 @@ impl OpenStream<'_> {
                 let revision = state.activate();
                 let response = WatchResponse { watch_id, created: true, ..WatchResponse::default() };
                 state.send_control(self.index, revision, response);
+
                 let waits_until = self.waits_until(state, &request);
                 let watcher = state.add_watcher(NewWatcher {
                     stream: self.index,
@@ -233,7 +246,8 @@ impl OpenStream<'_> {
         }
     }
 
-    /// Checks permissions first, then what etcd checks, in etcd's order. The watch id is assigned last.
+    /// Validates a create request: permissions first, then etcd's checks in etcd's order. Returns the watch id, the
+    /// user and the watch. The id is assigned last, so that a refused request uses none.
     fn check(
         &self,
         stream: &mut super::state::StreamState,
@@ -245,12 +259,14 @@ impl OpenStream<'_> {
         if request.start_revision < 0 {
             return Err(EtcdError::Compacted.into());
         }
+
         let end = match &request.range_end[..] {
             [] => WatchEnd::Single,
             [0] => WatchEnd::Unbounded,
             end if key >= end => return Err(Refusal::EmptyRange),
             end => WatchEnd::Before(Arc::from(end)),
         };
+
         let watch_id = if request.watch_id == 0 {
             while stream.watches.contains_key(&stream.next_id) {
                 stream.next_id += 1;
@@ -262,6 +278,7 @@ impl OpenStream<'_> {
         } else {
             request.watch_id
         };
+
         let filters = WatchFilters {
             no_put: request.filters.contains(&(FilterType::Noput as i32)),
             no_delete: request.filters.contains(&(FilterType::Nodelete as i32)),
@@ -278,7 +295,7 @@ impl OpenStream<'_> {
     }
 
     fn cancel(&self, state: &mut HubState, watch_id: i64) {
-        // Events published before the request must still be delivered.
+        // Deliver the events that were published before this request, so that they precede the cancellation.
         let revision = state.current_revision();
         if !state.remove_watch(self.index, watch_id) {
             return;

@@ -1,7 +1,7 @@
 //! Delivers a revision from history that has too many events for one turn, such as a deletion of millions of keys.
 //!
-//! A watcher must receive the revision as a whole, so its response is encoded over many turns outside the outbox and
-//! appended at the end. Watchers may leave the group between turns; none joins it.
+//! A watcher must receive a revision as a whole. So its response is encoded outside the outbox, over many turns, and
+//! appended once it is complete. Between turns, watchers may leave the group, but none joins it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,13 +13,14 @@ use crate::encode::{EventRef, LargeResponse};
 use crate::history::{HistoryFailure, HistorySource, PreviousRequest, needs_lookup};
 use crate::hub::Inner;
 
-/// Events that are matched at a time. Each may have many watchers.
+/// How many events are matched against the watchers in one step. The number is small, because each event may have many
+/// watchers.
 const MATCHED_EVENTS_MAX: usize = 64;
 
-/// Events that are encoded at a time, after one read of their previous values.
+/// How many events are encoded in one step. Their previous values are fetched with one read.
 const ENCODED_EVENTS_MAX: usize = 1024;
 
-/// Counts work, and lets the thread do other work after each turn's worth.
+/// Counts processed events, and yields to the thread's other tasks after every `events_per_turn` of them.
 struct Turns {
     events_per_turn: usize,
     done: usize,
@@ -39,8 +40,8 @@ impl Turns {
     }
 }
 
-/// Appends one response for each watcher of the group that receives events of the batch. Watchers whose stream is full
-/// are parked.
+/// Appends one response for each watcher of the group that receives events of the batch. A watcher whose outbox is full
+/// is parked until it has room.
 pub(super) async fn deliver(
     inner: &Inner,
     history: &dyn HistorySource,
@@ -60,6 +61,7 @@ pub(super) async fn deliver(
             };
             (response, state.wants_previous(watcher))
         };
+
         let mut events = runs.into_iter().flat_map(|run| &batch.events[run]).peekable();
         while events.peek().is_some() && inner.state.borrow().is_in_group(watcher, group) {
             let part: Vec<&Event> = events.by_ref().take(ENCODED_EVENTS_MAX.min(turns.events_per_turn)).collect();
@@ -69,6 +71,8 @@ pub(super) async fn deliver(
             }
             turns.spend(part.len()).await;
         }
+
+        // Encoding took several turns, in which the watcher may have been canceled or lost its permission.
         let mut state = inner.state.borrow_mut();
         state.check_permissions();
         if state.is_in_group(watcher, group) {
@@ -78,7 +82,7 @@ pub(super) async fn deliver(
     Ok(())
 }
 
-/// Frees batches over several turns, if they have many events.
+/// Drops the batches, over several turns if they have many events: freeing millions at once would block the thread.
 pub(super) async fn free(inner: &Inner, batches: Vec<EventBatch>) {
     let mut turns = Turns::new(inner);
     for mut batch in batches {
@@ -89,7 +93,7 @@ pub(super) async fn free(inner: &Inner, batches: Vec<EventBatch>) {
     }
 }
 
-/// The positions of the events that each watcher receives, as runs of consecutive ones.
+/// For each watcher of the group, the indexes of the events that it receives, as ranges of consecutive indexes.
 async fn match_events(
     inner: &Inner,
     group: usize,
@@ -117,7 +121,8 @@ async fn match_events(
     matched
 }
 
-/// Adds events to a response; with their previous values if there is a source for them.
+/// Adds events to a response. If `previous_source` is set, each event gets its previous value, read from there if
+/// necessary.
 async fn encode(
     events: &[&Event],
     previous_source: Option<&dyn HistorySource>,
@@ -127,9 +132,11 @@ async fn encode(
         events.iter().for_each(|event| response.add(EventRef { event, previous: None }));
         return Ok(());
     };
+
     let requests: Vec<_> =
         events.iter().copied().filter(|event| needs_lookup(event)).map(PreviousRequest::of).collect();
     let values = if requests.is_empty() { Vec::new() } else { history.previous_values(requests).await? };
+
     let mut values = values.iter();
     for event in events {
         let previous = match &event.previous {
