@@ -1,9 +1,12 @@
-//! Converts etcd's data directories: takes them over and gives them back in place, and exports ours to a new one. Log and
-//! `.snap` files have the same format, so only the database changes.
+//! Converts data directories between etcd and Kvorum. The log and the `.snap` files have the same format in both, so
+//! only the database is converted. There are three conversions:
+//! - A take-over converts etcd's directory to Kvorum's, in place.
+//! - A give-back converts Kvorum's directory to etcd's, in place.
+//! - An export writes a copy of Kvorum's directory that etcd can start from.
 //!
-//! All of them build the new data next to the old under a temporary name, and rename it when it is complete and
-//! durable: that rename is the switch. Unreadable data is rejected before anything has changed, with the file's name
-//! and advice. The caller decides whether log entries can be applied.
+//! Each conversion builds the new data under a temporary name, and renames it when it is complete and durable. That
+//! rename is called the switch. Unreadable data is rejected before anything has changed, with the file's name and
+//! advice. The caller decides whether log entries can be applied.
 
 mod etcd_meta;
 mod export;
@@ -58,18 +61,19 @@ impl MemberPaths {
         self.member.join("snap")
     }
 
-    /// etcd's database.
+    /// The path of etcd's bbolt database.
     pub fn database(&self) -> PathBuf {
         self.snapshots().join("db")
     }
 
-    /// Our backend.
+    /// The folder of Kvorum's first LMDB environment. Its successors have this path with a number appended.
     pub fn backend(&self) -> PathBuf {
         self.member.join("backend")
     }
 }
 
-/// Why a directory could not be taken over or exported. Nothing in it has changed.
+/// Why a data directory could not be taken over, given back or exported. The member's data is unchanged, unless the
+/// error came after the rename that puts the converted database in place.
 #[derive(Debug)]
 pub enum DirectoryError {
     Disk(DiskError),
@@ -139,11 +143,11 @@ impl fmt::Display for DirectoryError {
 
 impl std::error::Error for DirectoryError {}
 
-/// Checks the number of the data format in the folder `member` of a data directory, and in its live database. Neither needs
-/// to exist.
+/// Checks that this release can read the data format, by the version numbers in the folder `member` and in its live
+/// database. Neither the folder nor the database needs to exist.
 pub fn check_format(member: &Path) -> Result<(), FormatError> {
     format::check_file(member)?;
-    // Whoever opens the backend reports a folder that cannot be listed.
+    // An error in listing the folder is ignored here, since opening the backend reports it.
     live_file(&member.join("backend")).ok().flatten().map_or(Ok(()), |file| format_record::check(&file))
 }
 
@@ -152,7 +156,7 @@ pub fn lock_holder(file: &std::fs::File) -> Option<u32> {
     let status = rustix::fs::fstat(file).ok()?;
     let device = status.st_dev;
     let wanted = format!("{:02x}:{:02x}:{}", rustix::fs::major(device), rustix::fs::minor(device), status.st_ino);
-    // A line such as `1: FLOCK  ADVISORY  WRITE 708 00:16:2034 0 EOF`. Only Linux has this file.
+    // Look for a line such as `1: FLOCK  ADVISORY  WRITE 708 00:16:2034 0 EOF`. Only Linux has `/proc/locks`.
     let locks = std::fs::read_to_string("/proc/locks").ok()?;
     locks.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
         [_, "FLOCK", _, _, process, locked, ..] if locked == wanted => process.parse().ok().filter(|id| *id > 0),
@@ -160,8 +164,8 @@ pub fn lock_holder(file: &std::fs::File) -> Option<u32> {
     })
 }
 
-/// Takes the lock that bbolt takes on a database, and Kvorum on a data directory. It is held until the returned file is
-/// dropped.
+/// Takes an exclusive `flock` on `path`, as bbolt does on a database and Kvorum on a data directory. The lock is held
+/// until the returned file is dropped. `holder` is the program that the error names if `path` is already locked.
 fn lock(path: &Path, holder: &str) -> Result<std::fs::File, DirectoryError> {
     let file = std::fs::File::open(path).map_err(DiskError::at("open", path))?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {

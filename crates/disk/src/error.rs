@@ -5,7 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Advice for the operator when a member's data is unusable. Rejecting the data does not change it.
+/// Advice that error messages give the operator when a member's data is unusable. The member leaves such data
+/// unchanged.
 pub const REPLACE: &str = "Run `kvorumctl member replace` for this member, and start it on an empty data directory; if it is the \
                            only member, restore a snapshot";
 

@@ -1,6 +1,10 @@
-//! The file in which a member keeps what it knows about its history. It only adds to the safety of the log, so it is
-//! overwritten in place, and a damaged record counts as empty. The name and the terms change rarely, and are synced. The
-//! confirmations change several times a second, and are not; they have a page of their own.
+//! The file `member/history`, which helps to detect lost data and data from before a restore. It holds the name of the
+//! cluster's history, which changes with a restore; where recent terms began; and the confirmations, which say how far
+//! each member has stored the committed log.
+//!
+//! The file only adds checks to those of the log, so it is overwritten in place, and a damaged record counts as empty.
+//! The name and the terms change rarely, and are synced. The confirmations change several times a second and are not
+//! synced, so they have a page of their own.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -14,18 +18,19 @@ use crate::{DiskError, FileSystem, OpenMode};
 
 const FILE: &str = "history";
 
-/// Where the record of the confirmations begins. The one before has room for more terms than a member keeps.
+/// Offset of the file's second record, which holds the confirmations. The first record, with the starts of terms, has
+/// room before it for more terms than a member keeps.
 const CONFIRMATIONS_OFFSET: usize = 8192;
 
 pub struct HistoryFile {
     file_system: Arc<dyn FileSystem>,
     member: PathBuf,
-    /// `None` before the first write, and after one that failed.
+    /// The contents that were last written. `None` before the first write, and after a failed write.
     written: Option<History>,
 }
 
 impl HistoryFile {
-    /// For the folder `member`.
+    /// Refers to the history file in `member`, the folder `<data-dir>/member`. Does not access the disk.
     pub fn new(file_system: Arc<dyn FileSystem>, member: &Path) -> Self {
         Self { file_system, member: member.to_owned(), written: None }
     }
@@ -36,17 +41,21 @@ impl HistoryFile {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             read => read.map_err(DiskError::at("read", &path))?,
         };
+
         let synced = decode(&bytes).unwrap_or_default();
-        // After a power loss, they may be those of the name before.
+        // The confirmations are not synced, so after a power loss they may still belong to a previous history name.
+        // They are ignored then.
         let rest = bytes.get(CONFIRMATIONS_OFFSET..).and_then(decode).filter(|rest| rest.name == synced.name);
         Ok(History { confirmations: rest.unwrap_or_default().confirmations, ..synced })
     }
 
-    /// Does nothing if the file has this already.
+    /// Stores `history`, unless it equals what was last written. Syncs only on the first write, after a failed write,
+    /// or if the name or the terms have changed.
     pub fn write(&mut self, history: History) -> Result<(), DiskError> {
         if self.written.as_ref() == Some(&history) {
             return Ok(());
         }
+
         let is_synced =
             self.written.take().is_some_and(|last| last.name == history.name && last.terms == history.terms);
         let path = self.member.join(FILE);
@@ -62,6 +71,7 @@ impl HistoryFile {
             Ok(())
         };
         write().map_err(DiskError::at("write", &path))?;
+
         self.written = Some(history);
         Ok(())
     }

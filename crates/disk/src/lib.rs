@@ -1,10 +1,16 @@
-//! A member's data on disk. No other crate writes its database or its log.
+//! A member's data on disk. No other crate writes a member's database or log.
 //!
-//! It contains the write-ahead log ([`wal`], in etcd's format), the store's backend ([`lmdb`]), snapshot files
-//! ([`snap`]), databases in bbolt's format ([`bolt`]), a file of either format for the tools ([`database_file`]),
-//! recovery of a member's log after a restart ([`reopen`](mod@reopen)), the number of the data format ([`format`](mod@format)), what a
-//! member knows about its [`history`], and the conversion of data directories from and to etcd ([`directory`]). All of it uses a small file trait ([`file`](mod@file)) that
-//! tests and the simulator replace.
+//! The main modules:
+//! - [`wal`]: the write-ahead log, in etcd's format.
+//! - [`lmdb`]: the store's backend.
+//! - [`snap`]: raft's snapshot files.
+//! - [`bolt`]: databases in bbolt's format, which etcd uses.
+//! - [`database_file`]: opens a database in LMDB's or bbolt's format, for the tools.
+//! - [`reopen`](mod@reopen): recovers a member's log after a restart.
+//! - [`format`](mod@format): the version number of the data format.
+//! - [`history`]: the file that helps to detect lost data, and data from before a restore.
+//! - [`directory`]: converts data directories from and to etcd.
+//! - [`file`](mod@file): a small file system trait, which tests and the simulator replace. LMDB bypasses it.
 //!
 //! This crate knows nothing about consensus or the meaning of an entry, starts no thread, and never guesses: any failed
 //! read or write is an error that names the file. `docs/formats.md` shows the bytes.

@@ -1,5 +1,5 @@
 //! Recovery of an existing member's log: chooses the snapshot to start from and reads the entries after it. The server,
-//! the simulator and the tools share this code. It never guesses: inconsistent data is an error.
+//! the simulator and the tools share this code. Recovery never guesses: inconsistent data is an error.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,24 +15,25 @@ use crate::{DiskError, FileSystem, RealFileSystem, SnapDirectory, SnapshotFile};
 pub struct Reopened {
     pub wal: Wal,
     pub recovered: Recovered,
-    /// The snapshot that recovery started from; the default if there is none.
+    /// The snapshot that recovery started from; index and term are 0 if there is none.
     pub snapshot: Position,
-    /// The configuration at that snapshot.
+    /// Raft's membership configuration at `snapshot`.
     pub conf_state: ConfState,
     /// Corrupt snapshot files that were renamed, with the reasons.
     pub broken: Vec<(PathBuf, String)>,
-    /// Whether the snapshot's file is missing, so that its record in the log was used instead.
+    /// Whether the snapshot's `.snap` file is missing or damaged, so that the snapshot's record in the log was used
+    /// instead.
     pub is_file_missing: bool,
 }
 
-/// The part of [`Reopened`] that only needs reading.
+/// The fields of [`Reopened`] that can be determined without changing any file.
 pub struct Inspected {
     pub recovered: Recovered,
     pub snapshot: Position,
     pub conf_state: ConfState,
 }
 
-/// A log that was read and locked for a start. Nothing has changed until [`Self::open`].
+/// A log that was read and locked for a start. No file changes until [`Self::open`] is called.
 pub struct Unopened {
     wal: ExaminedWal,
     /// The snapshots that the log records.
@@ -96,7 +97,7 @@ pub fn examine(
     Ok((Unopened { wal, known, is_file_missing }, Inspected { recovered, snapshot, conf_state }))
 }
 
-/// Reads what [`examine`] would. Takes no lock.
+/// Returns the state that [`examine`] would find, but takes no lock.
 pub fn inspect(places: &MemberPaths) -> Result<Inspected, ReopenError> {
     let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
     let (file, known) = read_snapshots(&file_system, &places.wal, &places.snapshots())?;
@@ -105,7 +106,8 @@ pub fn inspect(places: &MemberPaths) -> Result<Inspected, ReopenError> {
     Ok(Inspected { recovered, snapshot: Position { index: from.index, term: from.term }, conf_state })
 }
 
-/// The newest sound snapshot file that the log records, and all snapshots that it records.
+/// Returns the newest intact snapshot file whose snapshot the log records, and all committed snapshots that the log
+/// records.
 fn read_snapshots(
     file_system: &Arc<dyn FileSystem>,
     log: &Path,
@@ -122,9 +124,11 @@ fn read_snapshots(
     Ok((file, known))
 }
 
-/// Chooses the snapshot to start from: the newest snapshot file, or a newer snapshot that is recorded in the log but
-/// whose file was damaged or lost. The record contains the same data. The older file may not help, because log segments
-/// are purged up to the newest snapshot.
+/// Chooses the snapshot to start from. Returns it with its configuration, and whether its file is missing.
+///
+/// Normally the newest snapshot file is used. If the log records a newer snapshot whose file was damaged or lost, that
+/// record is used, since it has the same index, term and configuration. Starting from the older file might fail,
+/// because segments are purged up to the newest snapshot.
 fn newest_snapshot(file: Option<SnapshotFile>, known: &[WalSnapshot]) -> (WalSnapshot, ConfState, bool) {
     let (from, conf_state) = match file {
         Some(file) => (WalSnapshot { index: file.index, term: file.term, conf_state: None }, file.conf_state),

@@ -6,7 +6,8 @@ use kvorum_api::Position;
 use kvorum_store::keyspace::{members, meta};
 use kvorum_store::{Backend, BackendError, Bucket, Member, Operation};
 
-/// The writes that replace the old cluster's members by `founders`, and the position in its log by `position`.
+/// Returns the writes that turn `database` into the database of a new cluster. They replace the old cluster's members
+/// by `founders`, forget its removed members, and set the consistent index and the term to `position`.
 pub fn database_changes(
     database: &dyn Backend,
     founders: &[Member],

@@ -2,16 +2,16 @@
 
 use std::path::PathBuf;
 
-/// A completed step of a take-over.
+/// A completed step of a take-over, the conversion of etcd's data directory to Kvorum's format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TakeOverStep {
-    /// All checks passed, and this database is being read.
+    /// All checks have passed, and the copy of etcd's `database` begins.
     Begun { database: PathBuf, bytes: u64 },
     /// Bytes of records copied so far.
     Copied { bytes: u64 },
-    /// The new environment is complete, but still has a temporary name.
+    /// The new LMDB environment is complete, but still has a temporary name.
     Prepared,
-    /// The new environment has its final name: the directory now belongs to Kvorum.
+    /// The new LMDB environment has its final name, so the data directory belongs to Kvorum.
     Switched,
     /// etcd's database has been removed.
     Removed,

@@ -2,12 +2,11 @@
 //! it.
 //!
 //! One [`Wal`] owns the folder's segments for writing. [`Wal::append`] encodes a batch into a buffer and writes it with
-//! one call; [`Wal::sync`] makes it durable. The log does not decide about batching and starts no thread. A failed
-//! write or sync is final: every later call returns the first error, because the contents of the disk are unknown after
-//! it.
+//! one call; [`Wal::sync`] makes it durable. The log does not decide about batching and starts no thread. After a
+//! failed write or sync, the contents of the disk are unknown, so every later call returns the first error.
 //!
-//! Opening a log verifies every checksum from the chosen snapshot on, repairs a torn tail as etcd does, and rejects any
-//! other damage, naming file and offset.
+//! Opening a log verifies every checksum from the chosen snapshot on. A torn tail (a last write that a crash left
+//! incomplete) is removed, as in etcd. Any other damage is an error that names the file and the offset.
 
 use kvorum_api::LogIndex;
 
@@ -39,21 +38,23 @@ pub const SEGMENT_SIZE_BYTES: u64 = 64 * 1000 * 1000;
 /// The unit that a disk writes atomically. etcd's detection of torn writes relies on it (`minSectorSize`).
 pub const SECTOR_BYTES: usize = 512;
 
-/// Initial size of the space that is zeroed ahead of a segment's tail. It doubles up to [`ZERO_WINDOW_BYTES_MAX`], so
-/// that idle members use little space, while busy ones sync into blocks that the file system has already allocated.
+/// Initial size of the window of zeros that is written ahead of the last record, so that later syncs go to blocks that
+/// are already allocated. Each further window is twice as large, up to [`ZERO_WINDOW_BYTES_MAX`], so only busy members
+/// use much space.
 pub const ZERO_WINDOW_BYTES_MIN: u64 = 64 * 1024;
 
-/// Maximum size of the space that is zeroed at once.
+/// Maximum size of the window of zeros that is written ahead of the last record.
 pub const ZERO_WINDOW_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Default of [`WalOptions::large_batch_bytes_min`]: a few dozen requests of typical size.
 pub const LARGE_BATCH_BYTES_MIN: usize = 16 * 1024;
 
-/// Default of [`WalOptions::small_batches_min`]. Even a busy log has some small batches; if a single one of them zeroed
-/// space ahead, large batches, which do not need it, would use it up.
+/// Default of [`WalOptions::small_batches_min`]. It is more than 1 because even a busy log has occasional small
+/// batches. If each of them wrote a window of zeros, the large batches that follow would use the window up without
+/// needing it.
 pub const SMALL_BATCHES_MIN: u32 = 8;
 
-/// The encoding buffer is freed after a batch that made it larger than this.
+/// The log reuses its encoding buffer between batches, unless a batch has made the buffer larger than this.
 pub const KEPT_BUFFER_BYTES_MAX: usize = 1024 * 1024;
 
 /// The file name of a segment: its sequence number, and the index of the first entry that it may contain.

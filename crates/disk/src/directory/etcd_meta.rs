@@ -1,4 +1,4 @@
-//! Reads the bucket `meta` of a database of etcd.
+//! Reads the bucket `meta` of etcd's database.
 
 use kvorum_api::LogIndex;
 use kvorum_store::keyspace::meta;

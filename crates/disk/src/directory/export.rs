@@ -1,5 +1,6 @@
-//! Exports a directory of Kvorum as one that etcd can start from: the backend as a bbolt database, log and `.snap`
-//! files unchanged. The source is only read, except for remains that any start would remove.
+//! Exports Kvorum's data directory as a new directory that etcd can start from. The backend is written as a bbolt
+//! database, and the log and the `.snap` files are copied. The source is only read, except that the remains of a crash
+//! are removed, as at any start.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::{DiskError, FileSystem, Generation, OpenMode, Wal};
 const COPY_BYTES: usize = 1 << 20;
 
 /// Exports the member in `data_directory`, which must not be running, to `target`, which must be absent or empty.
-/// `check_log` says whether a start would replay the member's log onto this database.
+/// `check_log` must fail if a start would refuse to replay the member's log onto its database.
 pub fn export<E: std::error::Error>(
     data_directory: &Path,
     places: &MemberPaths,
@@ -30,6 +31,7 @@ pub fn export<E: std::error::Error>(
     if !LmdbBackend::exists(&places.backend())? {
         return Err(DirectoryError::refused(data_directory, "it holds no database of Kvorum"));
     }
+
     let _lock = lock(data_directory, "Kvorum")?;
     if super::is_given_back(&RealFileSystem, places)? {
         return Err(DirectoryError::refused(
@@ -37,12 +39,14 @@ pub fn export<E: std::error::Error>(
             "it already belongs to etcd, after a downgrade of the cluster",
         ));
     }
+
     let backend = LmdbBackend::open(&places.backend(), LmdbOptions::default())?;
     if backend.has_received_mark() {
         let reason = "its database came from another member just before the stop. Start Kvorum on it once, stop it, and try again";
         return Err(DirectoryError::refused(data_directory, reason));
     }
     check_log(&backend.generation()).map_err(|error| DirectoryError::refused(&places.wal, error.to_string()))?;
+
     let staging = StagedMember::begin(target, None)?;
     let exported = write(&backend, places, staging.paths())?;
     staging.finish()?;
@@ -53,11 +57,13 @@ fn write(backend: &LmdbBackend, source: &MemberPaths, target: &MemberPaths) -> R
     create_durable_directories(&RealFileSystem, &target.snapshots())?;
     create_durable_directories(&RealFileSystem, &target.wal)?;
     copy_files(&source.wal, &target.wal, |name| wal::parse_segment_name(name).is_some())?;
-    // etcd may go on with the same --wal-dir, and Kvorum after it.
+    // Keep the `log-id` files of a member with `--wal-dir`. etcd may continue with that same log folder, and a later
+    // start of Kvorum checks that the data directory has the log's id.
     if source.wal != source.member.join("wal") {
         copy_files(&source.wal, &target.wal, |name| name == log_id::FILE)?;
         copy_files(&source.member, &target.member, |name| name == log_id::FILE)?;
     }
+
     copy_files(&source.snapshots(), &target.snapshots(), crate::snap::is_snapshot_name)?;
     let exported = backend.generation().write_bolt(&target.database(), true)?;
     RealFileSystem.sync_directory(&target.snapshots()).map_err(DiskError::at("sync", &target.snapshots()))?;
@@ -65,8 +71,9 @@ fn write(backend: &LmdbBackend, source: &MemberPaths, target: &MemberPaths) -> R
     Ok(exported)
 }
 
-/// Updates the commit index in the exported log. Everything in the database was committed, but our log may only record
-/// that with its next entries, while etcd's checks require it.
+/// Raises the commit index in the exported log to the database's consistent index, as etcd's checks require. Every
+/// entry in the database is committed, but Kvorum may record a new commit index only with its next entries. Fails if
+/// the log does not continue the database.
 fn commit_log(target: &MemberPaths, exported: &Exported) -> Result<(), DirectoryError> {
     let known = wal::valid_snapshot_entries(&RealFileSystem, &target.wal)?;
     let newest = known.iter().max_by_key(|snapshot| snapshot.index);
@@ -74,6 +81,7 @@ fn commit_log(target: &MemberPaths, exported: &Exported) -> Result<(), Directory
         newest.map_or_else(WalSnapshot::default, |snapshot| WalSnapshot { conf_state: None, ..snapshot.clone() });
     let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
     let (mut log, recovered) = Wal::open(file_system, &target.wal, &from, WalOptions::default())?;
+
     let HardState { term, vote, commit } = recovered.hard_state;
     if exported.consistent_index > log.last_index() {
         let index = exported.consistent_index;
@@ -86,6 +94,7 @@ fn commit_log(target: &MemberPaths, exported: &Exported) -> Result<(), Directory
         let reason = "the database is older than the log, so etcd would not start. Start Kvorum on it once, stop it, and try again";
         return Err(DirectoryError::refused(&target.wal, reason));
     }
+
     if commit < exported.consistent_index {
         log.append(&[], Some(&HardState { term, vote, commit: exported.consistent_index }))?;
         log.sync()?;

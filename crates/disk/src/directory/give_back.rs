@@ -1,9 +1,14 @@
-//! Gives a directory back to etcd in place: the opposite of a take-over. The member has stopped, and its log and `.snap`
-//! files are complete.
+//! Gives a data directory back to etcd: converts Kvorum's backend to a bbolt database, in place. This is the opposite
+//! of a take-over. The member must have stopped, with its log and `.snap` files complete.
 //!
-//! Steps: write the backend as a bbolt file under a temporary name, compare the two, and make the file durable; mark the
-//! backend; rename the file to `db`; remove the number of the format, and the backend. That rename is the switch. A crash before it leaves Kvorum's
-//! directory, a crash after it etcd's: the next start calls [`settle`], which removes what is left of the other form.
+//! The steps:
+//! 1. Write the backend as a bbolt file under a temporary name, make the file durable, and compare it with the backend.
+//! 2. Put the marker file `given-back` into the backend.
+//! 3. Rename the bbolt file to `db`. From this switch on, the directory is etcd's.
+//! 4. Remove the file `data-format`, and the backend.
+//!
+//! After a crash, the next start calls [`settle`], which undoes the give-back or completes it, depending on whether the
+//! rename happened.
 
 use kvorum_api::LogIndex;
 
@@ -17,7 +22,7 @@ use crate::{DiskError, FileSystem};
 pub struct GiveBack<'a> {
     pub file_system: &'a dyn FileSystem,
     pub places: &'a MemberPaths,
-    /// The backend in `places`, which receives no further commits.
+    /// The open backend of the directory in `places`. The caller must not commit to it any more.
     pub backend: &'a LmdbBackend,
     /// Called now and then with the percentage done.
     pub progress: &'a mut dyn FnMut(u8),
@@ -28,16 +33,19 @@ pub struct GiveBack<'a> {
 pub enum Settled {
     /// No give-back was interrupted.
     Nothing,
-    /// One was interrupted before the switch: the directory is still Kvorum's.
+    /// A give-back was interrupted before etcd's database got its final name. The directory is still Kvorum's.
     Undone,
-    /// One was interrupted after the switch: the directory is etcd's.
+    /// A give-back was interrupted after etcd's database got its final name. The directory is etcd's.
     Completed,
-    /// Somebody started etcd on the directory while it was Kvorum's. etcd created an empty database and stopped.
+    /// Somebody started etcd on the directory while it was Kvorum's. etcd created an empty database and stopped; that
+    /// database has been removed.
     EmptyDatabaseRemoved,
 }
 
-/// Converts the directory for etcd. The caller holds the directory's lock. After an error the directory is still
-/// Kvorum's, unless it was etcd's already and only the removal of the backend failed; [`settle`] distinguishes the two.
+/// Converts Kvorum's data directory to etcd's, in place. The caller must hold the directory's lock.
+///
+/// After an error, the directory is still Kvorum's, unless etcd's database already got its final name and only the
+/// cleanup failed. [`settle`] distinguishes the two cases.
 pub fn give_back(request: GiveBack<'_>) -> Result<Exported, DirectoryError> {
     let GiveBack { file_system, places, backend, progress } = request;
     if backend.has_received_mark() {
@@ -45,33 +53,39 @@ pub fn give_back(request: GiveBack<'_>) -> Result<Exported, DirectoryError> {
             "its database came from another member just before the stop. Start Kvorum on it once, and stop it again";
         return Err(DirectoryError::refused(&places.backend(), reason));
     }
+
     let folder = places.snapshots();
     let database = places.database();
     remove_empty_database(file_system, places)?;
     if file_system.exists(&database).map_err(DiskError::at("look for", &database))? {
         return Err(DirectoryError::refused(&database, "it would be overwritten: move this file away"));
     }
-    // Both programs remove this file when they start.
+
+    // After a crash, both etcd and Kvorum remove a file of this name when they start.
     let temporary = folder.join("tmp-db");
     let written = backend.generation().write_verified_bolt(file_system, &temporary, progress);
     let exported = written.inspect_err(|_| {
-        // If this fails too, the next start removes the file; the first error is more useful.
+        // If the removal fails too, the next start removes the file. The write's error is the more useful one to
+        // report.
         drop(file_system.remove_file(&temporary));
     })?;
+
     let first = places.backend();
     let obsolete = Obsolete { file_system, first: &first };
     obsolete.mark(exported.consistent_index.0)?;
     file_system.rename(&temporary, &database).map_err(DiskError::at("rename", &temporary))?;
     file_system.sync_directory(&folder).map_err(DiskError::at("sync", &folder))?;
+
     crate::format::remove(file_system, &places.member)?;
     obsolete.remove()?;
     Ok(exported)
 }
 
-/// Whether a directory belongs to etcd although there is still a backend: its removal was interrupted. Changes nothing.
+/// Whether a give-back has made the directory etcd's, but was interrupted before it removed Kvorum's backend. Changes
+/// nothing.
 ///
 /// # Errors
-/// If etcd's database does not continue the backend, so that either could be the current one.
+/// If etcd's database ends before Kvorum's backend does, so that the give-back cannot have written it.
 pub fn is_given_back(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<bool, DirectoryError> {
     let first = places.backend();
     let database = places.database();
@@ -79,7 +93,9 @@ pub fn is_given_back(file_system: &dyn FileSystem, places: &MemberPaths) -> Resu
     if !file_system.exists(&database).map_err(DiskError::at("look for", &database))? {
         return Ok(false);
     }
-    // If the switch did not happen, but somebody started etcd, it created a database without the member's data.
+
+    // The database may not be the give-back's: if somebody started etcd after a crash just before the rename, etcd
+    // created a database without the member's data.
     let index = consistent_index(&BoltFile::open(file_system, &database)?)?;
     if index < marked {
         let reason = format!(
@@ -108,8 +124,8 @@ pub fn settle(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<Sett
     Ok(Settled::Undone)
 }
 
-/// Whether there is a database of etcd to which no entry of the log was ever applied. A damaged file is left for an operator
-/// to see.
+/// Whether etcd's database exists, and no log entry was ever applied to it. A damaged file does not count as empty, so
+/// that it is kept for the operator to examine.
 pub(super) fn has_empty_database(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<bool, DirectoryError> {
     let database = places.database();
     let is_there = file_system.exists(&database).map_err(DiskError::at("look for", &database))?;
@@ -117,7 +133,7 @@ pub(super) fn has_empty_database(file_system: &dyn FileSystem, places: &MemberPa
     Ok(is_there && matches!(index(), Ok(LogIndex(0))))
 }
 
-/// Returns whether there was one.
+/// Removes etcd's database if no log entry was ever applied to it. Returns whether a file was removed.
 fn remove_empty_database(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<bool, DirectoryError> {
     let folder = places.snapshots();
     let database = places.database();

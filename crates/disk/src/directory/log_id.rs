@@ -1,8 +1,9 @@
-//! Ties a log to its data directory. Two logs can have the same ids, terms and indexes, so their contents do not tell the right
-//! one from a stale copy, or from the log before a restore.
+//! Ties a log to its data directory. Suppose that a member is restored, but its `--wal-dir` still names the log from
+//! before the restore, or a stale copy. The wrong log can have the same ids, terms and indexes as the right log, so its
+//! contents do not reveal the mistake.
 //!
-//! Both folders have a file with the same id, and a count of the starts. Data that only etcd, an earlier release or a restore
-//! has written have none.
+//! So the folder `member` and the log's folder each have a file `log-id`, called the mark, with the same id and a count
+//! of the member's starts. Data that only etcd, an earlier release or a restore has written has no mark.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -14,9 +15,10 @@ pub(super) const FILE: &str = "log-id";
 
 #[derive(Clone, Copy)]
 struct Mark {
-    /// The time of the first start.
+    /// The time of the member's first start, in nanoseconds since the Unix epoch.
     id: u128,
-    /// 0 while the log may have no mark yet.
+    /// How often the member has started with this log. 0 means that the first start has marked the data directory, but
+    /// perhaps not the log yet.
     starts: u64,
 }
 
@@ -33,7 +35,9 @@ pub struct OtherLog {
     member: PathBuf,
 }
 
-/// Records that the member which starts at this time runs with this log. `check` passes wherever this is interrupted.
+/// Records in both folders that the member starts with this log. At the first start, the time `start` becomes the id.
+///
+/// The writes are ordered so that `check` passes after a crash between any two of them.
 pub fn write(file_system: &dyn FileSystem, places: &MemberPaths, start: SystemTime) -> Result<(), DiskError> {
     let mark = match read(&places.member) {
         Some(mark) => mark,
@@ -49,7 +53,8 @@ pub fn write(file_system: &dyn FileSystem, places: &MemberPaths, start: SystemTi
     write_mark(file_system, &places.member, Mark { starts, ..mark })
 }
 
-/// The data directory may be older than the log, but not newer.
+/// Checks that the log has the data directory's id, and has seen at least as many starts. So the data directory may be
+/// an older copy, but the log may not.
 pub(super) fn check(places: &MemberPaths) -> Result<(), OtherLog> {
     let fits = match (read(&places.member), read(&places.wal)) {
         (Some(data), Some(log)) => data.id == log.id && data.starts <= log.starts,
@@ -59,13 +64,15 @@ pub(super) fn check(places: &MemberPaths) -> Result<(), OtherLog> {
     if fits { Ok(()) } else { Err(OtherLog { log: places.wal.clone(), member: places.member.clone() }) }
 }
 
-/// Whether the data directory has another log than the one in use, and no start has chosen between them.
+/// Whether `member/wal` exists although `--wal-dir` names another folder, and no start has tied the data directory to
+/// either log yet.
 pub(super) fn has_unused_log(places: &MemberPaths) -> bool {
     let own = places.member.join("wal").canonicalize().ok();
     own.is_some() && own != places.wal.canonicalize().ok() && read(&places.member).is_none_or(|data| data.starts == 0)
 }
 
-/// In place and always of the same length, so that neither a crash nor a full disk destroys the mark before.
+/// Overwrites the mark in place, always with the same length, so that neither a crash nor a full disk destroys the
+/// previous mark.
 fn write_mark(file_system: &dyn FileSystem, folder: &Path, Mark { id, starts }: Mark) -> Result<(), DiskError> {
     let path = folder.join(FILE);
     let write = || {

@@ -1,5 +1,6 @@
-//! Completes a restore by `etcdctl` 3.4. That tool writes the log and the snapshot file of a new cluster, but in the
-//! database it sets only the index: the term and the members remain those of the cluster that was saved.
+//! Completes a restore that `etcdctl` 3.4 has made. That tool writes the log and the snapshot file of a new cluster,
+//! but in the database it sets only the consistent index. The term and the members there are still those of the cluster
+//! that was backed up, so the take-over corrects them.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -22,18 +23,21 @@ const RESTORE_TERM: Term = Term(1);
 /// The buckets that [`restore::database_changes`] writes to.
 const CHANGED_BUCKETS: [Bucket; 3] = [Bucket::Meta, Bucket::Members, Bucket::MembersRemoved];
 
-/// What the log says about the new cluster, and the database does not.
+/// A restore by `etcdctl` 3.4: the new cluster's members and log position, which the log has but the database lacks.
 pub struct OldRestore {
     founders: Vec<Member>,
     position: Position,
 }
 
 impl OldRestore {
-    /// Recognizes such a restore by its snapshot file, which lies beside the database whatever `--wal-dir` says.
+    /// Detects a restore by `etcdctl` 3.4: the log and a snapshot file record a snapshot of term 1 at the database's
+    /// index, but the database does not have that term. The snapshot file is required because it always lies beside the
+    /// database, whereas `--wal-dir` may name an unrelated log.
     pub(super) fn find(places: &MemberPaths, database: &BoltFile) -> Result<Option<Self>, DirectoryError> {
         if meta_value(database, meta::TERM)?.as_deref() == Some(&meta::number(RESTORE_TERM.0)) {
             return Ok(None);
         }
+
         let position = Position { index: consistent_index(database)?, term: RESTORE_TERM };
         let mut recorded = wal::valid_snapshot_entries(&RealFileSystem, &places.wal)?;
         recorded.retain(|at| at.index == position.index && at.term == position.term);
@@ -50,7 +54,7 @@ impl OldRestore {
         Ok(is_same_cluster.then_some(Self { founders, position }))
     }
 
-    /// The writes that a later tool would have made.
+    /// Returns the writes to the database that a restore by a later release would have made.
     pub(super) fn changes(&self, database: &dyn Backend) -> Result<Vec<Operation>, BackendError> {
         restore::database_changes(database, &self.founders, self.position)
     }
@@ -63,7 +67,8 @@ fn added_member(data: &[u8]) -> Option<Member> {
     }
 }
 
-/// etcd's database as it will be after the take-over. The file itself is only read.
+/// A view of etcd's database as it will be after the take-over, with a restore by `etcdctl` 3.4 completed in memory.
+/// The file itself is only read.
 pub struct CompletedDatabase {
     pub(super) file: FileBackend,
     pub(super) old_restore: Option<OldRestore>,

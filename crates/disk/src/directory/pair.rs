@@ -1,4 +1,5 @@
-//! What the other files of a data directory say about a log whose entries fit its database. A start and the tools ask here.
+//! Checks that a log belongs to a data directory and has lost no entries, with the help of the files `log-id` and
+//! `history`. A start and the tools call this once they know that the log's entries continue the database.
 
 use std::sync::Arc;
 
@@ -9,18 +10,20 @@ use super::log_id::{self, OtherLog};
 use crate::RealFileSystem;
 use crate::history::HistoryFile;
 
-/// A database and a log.
+/// The facts about a database and a log that `Pair::check` needs.
 pub struct Pair {
     pub owner: MemberId,
-    /// The last entry of the database, and of the log.
+    /// The index of the last entry that the database includes.
     pub applied: LogIndex,
+    /// The index of the last entry in the log.
     pub last: LogIndex,
-    /// The last entry that the log itself proves to have been synced: see `commit_after_end` in [`crate::Recovered`]. Only the
-    /// log of the only voter proves that, since a follower may learn of a commit before it has synced the entry.
+    /// The last entry that the log itself proves to have been synced: see `commit_after_end` in [`crate::Recovered`]. 0
+    /// unless the member is the only voter, since a follower may learn of a commit before it has synced the entry.
     pub synced: LogIndex,
-    /// The log has seen an election.
+    /// Whether the log has seen an election, so that its term is above the term of a bootstrap or restore.
     pub has_run: bool,
-    /// The database has only what a bootstrap or a restore gave it.
+    /// Whether the database contains only what a bootstrap or a restore put into it. Its index and term then fit the
+    /// log of any bootstrap or restore.
     pub ends_in_bootstrap: bool,
 }
 
@@ -44,19 +47,23 @@ pub enum UnfitLog {
 }
 
 impl Pair {
-    /// [`UnfitLog::LostEntries`] means that nothing else is wrong.
+    /// Checks that the log may be replayed onto the database. [`UnfitLog::LostEntries`] is returned only if all other
+    /// checks have passed, so a caller may choose to accept the loss.
     pub fn check(&self, places: &MemberPaths) -> Result<(), UnfitLog> {
-        // An empty database fits any log that is complete.
+        // An empty database can be rebuilt from any complete log, so the log's id does not matter then.
         if self.applied > LogIndex(0) {
             log_id::check(places)?;
         }
+
         if !self.has_run {
             return self.check_end(self.synced);
         }
         if self.ends_in_bootstrap && log_id::has_unused_log(places) {
             return Err(UnfitLog::TwoLogs);
         }
-        // A sector of zeros looks like a write that a crash has interrupted. The only member has no peer to tell it better.
+
+        // A sector that the disk has zeroed looks like a torn write, and cuts the log short. A lone member has no peer
+        // to notice that, so compare the log's end with what the history file says this member had stored.
         let history = HistoryFile::new(Arc::new(RealFileSystem), &places.member).read().unwrap_or_default();
         let own = history.confirmations.iter().find(|row| row.member_id() == self.owner.0);
         self.check_end(self.synced.max(LogIndex(own.map_or(0, |row| row.index()))))

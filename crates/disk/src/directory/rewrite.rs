@@ -1,5 +1,5 @@
-//! Replaces etcd's database in a directory that was not taken over by a copy without free pages, for `defrag` and
-//! `migrate`. The copy gets its name when it is complete, read back and durable.
+//! Rewrites the bbolt database in a data directory that still belongs to etcd, for `kvorumutl defrag` and `migrate`. A
+//! copy without free pages replaces the database, once the copy is complete, durable and has been read back.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -15,18 +15,20 @@ use crate::{DiskError, FileSystem, RealFileSystem};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StorageVersion<'a> {
     Unchanged,
-    /// `None` removes it.
+    /// Sets the storage version to this value, or removes it if the value is `None`.
     Set(Option<&'a str>),
 }
 
-/// Returns the size of the new file. The caller holds the lock of the old one.
+/// Replaces etcd's database by a copy without free pages, and returns the size of the copy. The caller must hold the
+/// lock of the database.
 pub fn rewrite(places: &MemberPaths, version: StorageVersion<'_>) -> Result<u64, BoltError> {
     let folder = places.snapshots();
     let database = places.database();
-    // Both programs remove this file when they start.
+    // After a crash, both etcd and Kvorum remove a file of this name when they start.
     let temporary = folder.join("tmp-db");
     let file_bytes =
         copy(&database, &temporary, version).inspect_err(|_| drop(RealFileSystem.remove_file(&temporary)))?;
+
     RealFileSystem.rename(&temporary, &database).map_err(DiskError::at("rename", &temporary))?;
     RealFileSystem.sync_directory(&folder).map_err(DiskError::at("sync", &folder))?;
     Ok(file_bytes)
@@ -36,8 +38,10 @@ fn copy(source: &Path, target: &Path, version: StorageVersion<'_>) -> Result<u64
     let file = BoltFile::open(&RealFileSystem, source)?;
     let mut writer = BoltWriter::create(&RealFileSystem, target)?;
     let owner = source.metadata().map_err(DiskError::at("read", source))?;
-    // Only root can do this, and only root needs it: etcd's user must be able to open the new file.
+    // etcd's user must be able to open the copy, also if root runs this tool. Only root can change the owner, and only
+    // root needs to, so an error is ignored.
     drop(std::os::unix::fs::chown(target, Some(owner.uid()), Some(owner.gid())));
+
     let mut unwritten = if let StorageVersion::Set(version) = version { version } else { None };
     let mut depth = 0;
     let mut is_meta = false;
@@ -46,6 +50,8 @@ fn copy(source: &Path, target: &Path, version: StorageVersion<'_>) -> Result<u64
             Walk::Begin { name: key, .. } | Walk::Entry { key, .. } => Some(key),
             Walk::End => None,
         };
+        // Keys must be written in order: insert the new storage version at its place in `meta`, and skip the old
+        // version.
         if is_meta && depth == 1 && version != StorageVersion::Unchanged {
             if let Some(version) = unwritten.take_if(|_| next_key.is_none_or(|key| key >= meta::STORAGE_VERSION)) {
                 writer.put(meta::STORAGE_VERSION, version.as_bytes())?;
@@ -54,6 +60,7 @@ fn copy(source: &Path, target: &Path, version: StorageVersion<'_>) -> Result<u64
                 return Ok(());
             }
         }
+
         match step {
             Walk::Begin { name, sequence } => {
                 depth += 1;
@@ -69,6 +76,7 @@ fn copy(source: &Path, target: &Path, version: StorageVersion<'_>) -> Result<u64
             }
         }
     })?;
+
     let file_bytes = writer.finish(true)?;
     BoltFile::open(&RealFileSystem, target)?.walk(false, |_| Ok::<(), BoltError>(()))?;
     Ok(file_bytes)

@@ -1,5 +1,5 @@
-//! Builds a directory under a temporary name, so that nothing starts on a part of it. The only thing that is ever removed
-//! is a folder with that name, which says whose it is: operators use `.tmp` for their own data.
+//! Builds a data directory under a temporary name, so that no member starts on incomplete data. This module removes
+//! only folders with that name. The name contains "kvorum", because operators use `.tmp` for their own data.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,16 +8,20 @@ use super::MemberPaths;
 use crate::file::{RealFileSystem, create_durable_directories, sync_name};
 use crate::{DiskError, FileSystem};
 
-/// The end of the name of anything incomplete in a folder that belongs to the operator.
+/// The suffix that marks an incomplete file or folder which Kvorum creates in one of the operator's folders.
 pub const INCOMPLETE_SUFFIX: &str = ".kvorum-incomplete";
 
-/// Whether a directory is absent, or has nothing but what a new volume or an interrupted attempt leaves in it, and the way
-/// to `other`: the data directory may contain the log directory, or the reverse. That one needs a check of its own.
+/// Whether `path` is absent or counts as empty. It may contain `lost+found`, the remains of an interrupted attempt, and
+/// the folders that lead to `other`.
+///
+/// `other` is there because the data directory may contain the log directory, or the reverse. The contents of `other`
+/// are not examined, so the caller must check it separately.
 pub fn is_vacant(path: &Path, other: Option<&Path>) -> Result<bool, DiskError> {
     let names = match RealFileSystem.list(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
         names => names.map_err(DiskError::at("list", path))?,
     };
+
     let way = other.and_then(|other| path_within(path, other)).unwrap_or_default();
     let next = way.iter().next().map(|next| next.to_string_lossy());
     for name in names.iter().filter(|name| *name != "lost+found" && !name.ends_with(INCOMPLETE_SUFFIX)) {
@@ -28,7 +32,7 @@ pub fn is_vacant(path: &Path, other: Option<&Path>) -> Result<bool, DiskError> {
     Ok(true)
 }
 
-/// The way from a folder to `path`, if that is inside of it. Neither needs to exist.
+/// Returns `path` relative to `folder`, or `None` if it is not inside `folder`. Neither needs to exist.
 fn path_within(folder: &Path, path: &Path) -> Option<PathBuf> {
     let within = |folder: PathBuf, path: PathBuf| {
         let within = path.strip_prefix(folder).ok()?;
@@ -44,23 +48,27 @@ fn without_links(path: &Path) -> Option<PathBuf> {
     path.ancestors().find_map(|part| Some(part.canonicalize().ok()?.join(path.strip_prefix(part).ok()?)))
 }
 
-/// The incomplete data and log directories of a member. They are removed when this is dropped.
+/// A member's data and log directories while they are built under temporary names. Dropping this value removes whatever
+/// was not moved into place.
 pub struct StagedMember {
     paths: MemberPaths,
     data: Staging,
-    /// `None` if the log is moved together with the data.
+    /// The log's own temporary folder. `None` if the log is built inside `data`, and moved together with it.
     log: Option<Staging>,
 }
 
 impl StagedMember {
-    /// Both directories must be vacant: see [`is_vacant`].
+    /// Creates the temporary folders. The data directory and the log directory must both be vacant: see [`is_vacant`].
     pub fn begin(data_directory: &Path, log_directory: Option<&Path>) -> Result<Self, DiskError> {
         let target = MemberPaths::new(data_directory, log_directory);
-        // Folders that exist may be on other disks than their parents, and a rename stays on one disk.
+        // An existing folder may be a mount point, and a rename cannot cross file systems. So the data is built inside
+        // `member` if that exists, and the log is built together with the data only if no folder on its path below
+        // `root` exists yet.
         let has_member = target.member.exists();
         let root = if has_member { &target.member } else { data_directory };
         let is_new = |way: &PathBuf| way.iter().next().is_none_or(|name| root.join(name).symlink_metadata().is_err());
         let way_to_log = path_within(root, &target.wal).filter(is_new);
+
         let data = Staging::begin(root)?;
         let member = if has_member { data.path.clone() } else { data.path.join("member") };
         let (wal, log) = match way_to_log {
@@ -70,34 +78,38 @@ impl StagedMember {
         Ok(Self { paths: MemberPaths { member, wal }, data, log })
     }
 
-    /// Where to write the contents, and make them durable.
+    /// The temporary locations. The caller writes the member's files there, and makes them durable.
     pub fn paths(&self) -> &MemberPaths {
         &self.paths
     }
 
-    /// Moves the contents to their places, durably. The log comes last: a member refuses to start without it.
+    /// Moves the files to their final locations, durably. The log is moved last: a member refuses to start on a
+    /// database without a log, so it cannot start on a half-finished move.
     pub fn finish(self) -> Result<(), DiskError> {
         [self.data].into_iter().chain(self.log).try_for_each(Staging::finish)
     }
 }
 
-/// An incomplete directory. It is removed when it is dropped.
+/// A directory that is being built under a temporary name. Dropping this value removes the temporary folder.
 struct Staging {
     path: PathBuf,
     target: PathBuf,
-    /// A target that exists is kept and filled: it may be a mount point or a link, or have a parent that is not writable.
+    /// Whether `target` already exists, so that the temporary folder is inside it. An existing target is filled instead
+    /// of replaced, because it may be a mount point or a link, or have a parent that is not writable.
     is_inside: bool,
 }
 
 impl Staging {
-    /// Creates the folder for a target that [`is_vacant`], in place of the remains of an interrupted attempt.
+    /// Creates the temporary folder for `target`, which must be vacant (see [`is_vacant`]). Removes the remains of an
+    /// interrupted attempt first.
     fn begin(target: &Path) -> Result<Self, DiskError> {
         // `components` drops a trailing slash.
         let target = target.components().as_path().to_owned();
         if target.is_symlink() {
-            // Fails with the reason if the link leads nowhere.
+            // If the link is dangling, this call fails with an error that says so.
             create_durable_directories(&RealFileSystem, &target)?;
         }
+
         let is_inside = RealFileSystem.exists(&target).map_err(DiskError::at("look for", &target))?;
         let mut path = if is_inside { target.join("") } else { target.clone() };
         path.as_mut_os_string().push(INCOMPLETE_SUFFIX);
@@ -105,6 +117,7 @@ impl Staging {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             result => result.map_err(DiskError::at("remove", &path))?,
         }
+
         create_durable_directories(&RealFileSystem, &path)?;
         Ok(Self { path, target, is_inside })
     }
@@ -116,7 +129,8 @@ impl Staging {
         }
         let entries = std::fs::read_dir(&self.path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let mut entries = entries.map_err(DiskError::at("list", &self.path))?;
-        // The database comes first: a member refuses to start on it without its log.
+        // Move the database before the log. If the move is interrupted, a member refuses to start on a database without
+        // a log.
         entries.sort_by_key(|entry| {
             !matches!(entry.file_name().to_str(), Some("member" | "backend" | "snap" | crate::format::FILE))
         });

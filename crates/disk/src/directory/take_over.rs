@@ -1,9 +1,14 @@
-//! Takes over a directory of etcd: its database becomes the first environment of the backend.
+//! Takes over etcd's data directory: converts its bbolt database into the first LMDB environment of Kvorum's backend.
 //!
-//! Steps: check everything that can be checked by reading; build the environment under a temporary name; compare it
-//! with the database and make it durable, together with a marker file; rename it; remove etcd's database; remove the
-//! marker file. If a start is interrupted before the rename, the next one begins again; after the rename, the next one
-//! only removes what is left.
+//! The steps:
+//! 1. Check everything that can be checked by reading.
+//! 2. Build the environment under a temporary name.
+//! 3. Compare the environment with etcd's database, and make it durable, together with a marker file.
+//! 4. Rename the environment. From this switch on, the directory is Kvorum's.
+//! 5. Remove etcd's database, and then the marker file.
+//!
+//! If a start is interrupted before the rename, the next start begins again. After the rename, the next start only
+//! repeats the last step.
 
 use std::io;
 use std::sync::Arc;
@@ -31,11 +36,11 @@ const TAIL_BYTES: usize = 16 << 20;
 /// What a directory contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DirectoryContents {
-    /// Data of Kvorum, or nothing yet.
+    /// There is nothing to take over: the directory has Kvorum's data, or no data yet.
     Nothing,
     /// etcd's database and no backend: call [`take_over`].
     Etcd,
-    /// A take-over that was interrupted after the switch: call [`finish`].
+    /// A take-over was interrupted after Kvorum's database got its final name: call [`finish`].
     TakenOver,
 }
 
@@ -45,12 +50,12 @@ type CheckLog<'a> = dyn Fn(&dyn Backend) -> Result<(), Box<dyn std::error::Error
 pub struct TakeOver<'a> {
     pub places: &'a MemberPaths,
     pub options: LmdbOptions,
-    /// Checks that an entry in the log that the database does not include yet can be applied; returns the reason if
-    /// not.
+    /// Is called for each log entry that etcd's database does not include yet. Returns the reason if Kvorum cannot
+    /// apply the entry.
     pub check_entry: &'a dyn Fn(&raftpb::Entry) -> Result<(), String>,
     /// Checks that the log belongs to etcd's database and continues it.
     pub check_log: &'a CheckLog<'a>,
-    /// Encodes a configuration as the backend stores it.
+    /// Encodes raft's membership configuration as the JSON that the backend stores.
     pub conf_state_json: &'a dyn Fn(&raftpb::ConfState) -> Vec<u8>,
     /// Checks that the store can be opened on the new environment; returns the reason if not.
     pub check_store: &'a dyn Fn(&Generation) -> Result<(), String>,
@@ -60,25 +65,27 @@ pub struct TakeOver<'a> {
 /// The database of a directory that can be taken over.
 pub struct Source {
     pub database: CompletedDatabase,
-    /// The release of etcd that wrote it.
+    /// The release of etcd that wrote the database, as text for messages, such as "3.6" or "3.5 or later".
     pub release: &'static str,
 }
 
 /// Determines what a directory contains, or will contain after [`settle`](super::settle). Changes nothing.
 ///
 /// # Errors
-/// If there are two databases, since either could be the current one, or a database of etcd without a log.
+/// If both etcd's and Kvorum's database exist, since either could be the current one; or if etcd's database has no log.
 pub fn find(places: &MemberPaths) -> Result<DirectoryContents, DirectoryError> {
     let database = places.database();
     let has_backend = LmdbBackend::exists(&places.backend())?;
     let is_empty = has_backend && has_empty_database(&RealFileSystem, places)?;
     let has_backend = has_backend && (is_empty || !is_given_back(&RealFileSystem, places)?);
+
     if has_backend && LmdbBackend::has_taken_over_mark(&places.backend())? {
         return Ok(DirectoryContents::TakenOver);
     }
     if is_empty || !RealFileSystem.exists(&database).map_err(DiskError::at("look for", &database))? {
         return Ok(DirectoryContents::Nothing);
     }
+
     if has_backend {
         let reason = format!(
             "there is a database of etcd beside Kvorum's ({}*/data.mdb), and only one can be current: move the old one away. \
@@ -98,12 +105,13 @@ pub fn find(places: &MemberPaths) -> Result<DirectoryContents, DirectoryError> {
     Ok(DirectoryContents::Etcd)
 }
 
-/// Takes the lock that etcd holds on its database while it runs, until the result is dropped.
+/// Takes the lock that a running etcd holds on its database. The lock is held until the returned file is dropped.
 pub fn lock_out_etcd(places: &MemberPaths) -> Result<std::fs::File, DirectoryError> {
     lock(&places.database(), "etcd")
 }
 
-/// Takes a directory over. The caller must prevent other members from using it.
+/// Converts etcd's data directory to Kvorum's, in place. The caller must prevent other Kvorum members from using the
+/// directory meanwhile.
 pub fn take_over(request: TakeOver<'_>) -> Result<(), DirectoryError> {
     let TakeOver { places, options, check_entry, check_log, conf_state_json, check_store, progress } = request;
     let _lock = lock_out_etcd(places)?;
@@ -111,7 +119,9 @@ pub fn take_over(request: TakeOver<'_>) -> Result<(), DirectoryError> {
     check_log(&backend).map_err(|error| DirectoryError::refused(&places.wal, error.to_string()))?;
     let CompletedDatabase { file: FileBackend(file), old_restore } = backend;
     let missing = missing_configuration(places, &file)?;
+
     progress(TakeOverStep::Begun { database: file.path().to_owned(), bytes: file.size_bytes() });
+    // Before the copy gets its final name, add what older releases of etcd leave out of their database.
     let complete = |generation: &Generation| {
         if let Some(old_restore) = &old_restore {
             let operations = old_restore.changes(generation).map_err(|error| error.to_string())?;
@@ -126,6 +136,7 @@ pub fn take_over(request: TakeOver<'_>) -> Result<(), DirectoryError> {
         }
         check_store(generation)
     };
+
     LmdbBackend::adopt(&places.backend(), &file, options, &complete, &mut |step| progress(step)).map_err(|error| {
         match error {
             ExchangeError::Unstorable(reason) => DirectoryError::refused(file.path(), reason),
@@ -133,12 +144,13 @@ pub fn take_over(request: TakeOver<'_>) -> Result<(), DirectoryError> {
         }
     })?;
     progress(TakeOverStep::Switched);
+
     finish(places)?;
     progress(TakeOverStep::Removed);
     Ok(())
 }
 
-/// Removes the files that are no longer needed after a take-over. Can be repeated.
+/// Removes etcd's database files after a take-over, and then the take-over's marker file. Can safely be repeated.
 pub fn finish(places: &MemberPaths) -> Result<(), DirectoryError> {
     let folder = places.snapshots();
     let names = RealFileSystem.list(&folder).map_err(DiskError::at("list", &folder))?;
@@ -154,20 +166,24 @@ pub fn finish(places: &MemberPaths) -> Result<(), DirectoryError> {
     Ok(())
 }
 
-/// Checks that a supported release wrote the database, and that the entries of the log after its last one
-/// can be applied. Changes nothing and takes no lock. If etcd is running, `reads_max` keeps this from following its log
-/// without end: it limits how often a batch of entries is read.
+/// Checks that a supported release of etcd wrote the database, and that the log entries which the database does not
+/// include yet can be applied. Changes nothing and takes no lock.
+///
+/// At most `reads_max` batches of entries are read. This keeps the check from following the log of a running etcd
+/// forever.
 pub fn examine(
     places: &MemberPaths,
     check_entry: &dyn Fn(&raftpb::Entry) -> Result<(), String>,
     reads_max: u64,
 ) -> Result<Source, DirectoryError> {
-    // The log first: the database of a running etcd has all entries of a snapshot before the log records it.
+    // Read the log before the database. A running etcd commits a snapshot's entries to its database before the log
+    // records the snapshot, so in this order the database cannot appear to be too old.
     let snapshots = wal::valid_snapshot_entries(&RealFileSystem, &places.wal)?;
     let newest = snapshots.iter().map(|snapshot| snapshot.index).max().unwrap_or(LogIndex(0));
     let file = open_database(places, newest)?;
     let old_restore = OldRestore::find(places, &file)?;
     let release = release_of(&file, old_restore.is_some())?;
+
     let index = consistent_index(&file)?;
     let mut next = index + 1;
     for _ in 0..reads_max {
@@ -179,11 +195,15 @@ pub fn examine(
                 .map_err(|reason| DirectoryError::refused(&places.wal, format!("entry {}: {reason}", entry.index())))?;
         }
     }
+
     Ok(Source { database: CompletedDatabase { file: FileBackend(file), old_restore }, release })
 }
 
-/// Opens the database that etcd would start from: `db`, or the one received with the `newest` snapshot. etcd stops at an older
-/// `db` even if the log has the entries since; whether those belong to it is for the caller to decide.
+/// Opens the database that etcd would start from: `db`, or, if `db` ends before the `newest` snapshot, the
+/// `<index>.snap.db` that was received with that snapshot.
+///
+/// If no such file was received, an older `db` is accepted as long as the log has all entries since, although etcd
+/// would refuse to start. The caller must check that these entries belong to the database.
 fn open_database(places: &MemberPaths, newest: LogIndex) -> Result<BoltFile, DirectoryError> {
     let path = places.database();
     let file = BoltFile::open(&RealFileSystem, &path)?;
@@ -191,6 +211,7 @@ fn open_database(places: &MemberPaths, newest: LogIndex) -> Result<BoltFile, Dir
     if index >= newest {
         return Ok(file);
     }
+
     let received = database_path(&places.snapshots(), newest);
     if !RealFileSystem.exists(&received).map_err(DiskError::at("look for", &received))? {
         let (_, entries) = wal::read_since(&RealFileSystem, &places.wal, index)?;
@@ -204,6 +225,7 @@ fn open_database(places: &MemberPaths, newest: LogIndex) -> Result<BoltFile, Dir
         );
         return Err(DirectoryError::refused(&path, reason));
     }
+
     let file = BoltFile::open(&RealFileSystem, &received)?;
     let index = consistent_index(&file)?;
     if index < newest {
@@ -213,20 +235,22 @@ fn open_database(places: &MemberPaths, newest: LogIndex) -> Result<BoltFile, Dir
     Ok(file)
 }
 
-/// The release of etcd that wrote the database, if it is supported. Since 3.6 it contains a storage version; 3.5 is recognized by the
-/// term that it stores with the index.
+/// Names the release of etcd that wrote the database, or fails if that release is not supported. Since 3.6, the
+/// database contains a storage version. 3.5 is recognized by the term that it stores beside the consistent index.
 fn release_of(file: &BoltFile, is_just_restored: bool) -> Result<&'static str, DirectoryError> {
     let Some(version) = meta_value(file, meta::STORAGE_VERSION)? else {
         if consistent_index(file)? == LogIndex(0) || meta_value(file, meta::TERM)?.is_some() {
             return Ok("3.5 or later");
         }
-        // A restore leaves neither data of the v2 API nor entries to apply, which are what 3.5 must convert.
+        // Data of etcd 3.4 normally needs a run of 3.5, which converts data of the v2 API and unapplied entries. A
+        // freshly restored member has neither.
         if is_just_restored {
             return Ok("3.4 or older");
         }
         let reason = "it was written by etcd 3.4 or older. Start etcd 3.5 on it once, stop it, and try again";
         return Err(DirectoryError::refused(file.path(), reason));
     };
+
     let text = String::from_utf8_lossy(&version).into_owned();
     if let Some(release) = ["3.6", "3.7"].into_iter().find(|release| text.starts_with(&format!("{release}."))) {
         return Ok(release);
@@ -238,13 +262,15 @@ fn release_of(file: &BoltFile, is_just_restored: bool) -> Result<&'static str, D
     Err(DirectoryError::refused(file.path(), reason))
 }
 
-/// Returns the configuration if the database lacks it. etcd stores it there since 3.5, but only when the members next
-/// change. Until then, the newest snapshot has the current one.
+/// Returns raft's membership configuration if etcd's database lacks it. etcd stores the configuration in the database
+/// since 3.5, but only at the next membership change. Until then, the newest snapshot file has the current
+/// configuration.
 fn missing_configuration(places: &MemberPaths, file: &BoltFile) -> Result<Option<raftpb::ConfState>, DirectoryError> {
     let index = consistent_index(file)?;
     if index == LogIndex(0) || meta_value(file, meta::CONF_STATE)?.is_some() {
         return Ok(None);
     }
+
     let known = wal::valid_snapshot_entries(&RealFileSystem, &places.wal)?;
     let known: Vec<_> = known.into_iter().filter(|snapshot| snapshot.index <= index).collect();
     let newest = SnapDirectory::read_newest(Arc::new(RealFileSystem), &places.snapshots(), &known)?;
@@ -253,6 +279,8 @@ fn missing_configuration(places: &MemberPaths, file: &BoltFile) -> Result<Option
                       has saved a snapshot (--snapshot-count 1 and a few writes), stop it, and try again";
         return Err(DirectoryError::refused(file.path(), reason));
     };
+
+    // The snapshot's configuration is current only if the database has applied no membership change since.
     let mut next = newest.index + 1;
     while next <= index {
         let entries = wal::read_entries(&RealFileSystem, &places.wal, next, index + 1, TAIL_BYTES)?;

@@ -1,5 +1,6 @@
-//! Reads the log for members that catch up: in pieces, and from where the last read ended, so that a read costs what it
-//! returns. It takes no lock and verifies checksums.
+//! Reads old entries from the log for followers that catch up. Segments are read in pieces, and each read resumes where
+//! the previous read ended, so its cost is proportional to the entries it returns. The reader takes no lock and
+//! verifies checksums.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -12,19 +13,19 @@ use super::scan::{Scanner, Step};
 use super::{LogEntry, WalOpenError};
 use crate::{DiskError, File, FileSystem, OpenMode};
 
-/// Bytes that are read at a time, unless a record is longer.
+/// Bytes that are read from a segment at a time, unless a single record is longer.
 const PIECE_BYTES: usize = 1024 * 1024;
 
-/// Ends of earlier reads that are remembered: one for each member that may be catching up.
+/// How many end positions of earlier reads are remembered: one for each follower that may be catching up.
 const POSITIONS_MAX: usize = 8;
 
 #[derive(Default)]
 pub struct EntryReader {
-    /// Where recent reads ended, each with the entry that comes next.
+    /// Where recent reads ended, newest first, each with the index of the entry that comes next.
     positions: VecDeque<(LogIndex, Position)>,
 }
 
-/// The beginning of a record.
+/// Where a record begins in the log, with the running checksum (`chain`) that is needed to verify the record.
 #[derive(Clone, Copy)]
 struct Position {
     sequence: u64,
@@ -33,8 +34,9 @@ struct Position {
 }
 
 impl EntryReader {
-    /// Reads consecutive entries of the range, up to about `bytes_max`, but at least one. Returns none if the log does not
-    /// contain the first. `term_of` tells the entries of the log from those that were overwritten.
+    /// Reads consecutive entries from the start of `range`, up to about `bytes_max`, but at least one. Returns no
+    /// entries if the log does not contain the first. `term_of` gives the current term of each index, so that entries
+    /// which a later leader has overwritten are skipped.
     pub fn read(
         &mut self,
         file_system: &dyn FileSystem,
@@ -47,8 +49,10 @@ impl EntryReader {
         let Some(first) = segments.iter().rposition(|segment| segment.first_index <= range.start) else {
             return Ok(Vec::new());
         };
+
         let known = self.positions.iter().position(|(next, _)| *next == range.start);
         let known = known.and_then(|known| self.positions.remove(known)).map(|(_, position)| position);
+
         let mut entries = Vec::new();
         let mut bytes = 0;
         for segment in &segments[first..] {
@@ -63,6 +67,7 @@ impl EntryReader {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => break,
                 Err(error) => return Err(DiskError::at("open", &segment.path)(error).into()),
             };
+
             let scanned = scan(&*file, &mut position, |data| {
                 let next = range.start + entries.len() as u64;
                 let stored = decode_entry(data).filter(|entry| entry.index == next && entry.term == term_of(next));
@@ -83,7 +88,8 @@ impl EntryReader {
     }
 }
 
-/// Passes the entries from `position` on to `is_last`, and advances it. Returns false if the readable records ended first.
+/// Passes each entry record from `position` on to `is_last`, and advances `position` past the record. Returns true as
+/// soon as `is_last` does, and false if the readable records end first.
 fn scan(file: &dyn File, position: &mut Position, mut is_last: impl FnMut(&[u8]) -> bool) -> std::io::Result<bool> {
     let length = usize::try_from(file.length()?).unwrap_or(usize::MAX);
     let mut piece = vec![0; PIECE_BYTES.min(length)];
@@ -103,6 +109,7 @@ fn scan(file: &dyn File, position: &mut Position, mut is_last: impl FnMut(&[u8])
                 return Ok(true);
             }
         };
+
         if position.offset == began {
             if read < piece.len() || matches!(end, Step::End { .. }) {
                 return Ok(false);

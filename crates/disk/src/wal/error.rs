@@ -14,7 +14,7 @@ pub enum CorruptReason {
     LengthWord,
     /// The record is not a valid `walpb.Record`.
     Record,
-    /// The record's checksum does not continue the checksum chain.
+    /// The record's checksum does not match the running checksum of the log's data.
     Checksum,
     /// The record's content does not match its type.
     Content,
@@ -22,7 +22,7 @@ pub enum CorruptReason {
     Position,
     /// The segment's metadata differs from that of the previous segment.
     MetadataConflict,
-    /// An entry does not follow the entries before it.
+    /// An entry leaves a gap after the previous entry, or has a lower term.
     EntryOrder,
 }
 
@@ -40,7 +40,8 @@ impl fmt::Display for CorruptReason {
     }
 }
 
-/// Why a log could not be opened or created. None of these errors changes an existing log.
+/// Why a log could not be opened or created. An existing log is unchanged, unless a disk call failed during or after
+/// the repair of a torn tail.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum WalOpenError {
     #[error("wal: {0}")]
@@ -51,22 +52,22 @@ pub enum WalOpenError {
     /// A log cannot be created because there already is one.
     #[error("wal: {directory} holds a log already")]
     Exists { directory: PathBuf },
-    /// The segment is locked by another process, or by another [`Wal`](super::Wal) of this one.
+    /// The segment is locked by another process, or by another [`Wal`](super::Wal) in this process.
     #[error("wal: {path} is locked by another process")]
     Locked { path: PathBuf },
     /// Damage other than a torn tail. The damaged record begins at `offset`.
     #[error("wal: {reason} in file '{path}' at position: {offset}")]
     Corrupt { path: PathBuf, offset: u64, reason: CorruptReason },
-    /// All segments begin after this index.
+    /// All segments begin after `index`, so the log cannot be read from that index on.
     #[error("wal: file not found which matches the snapshot index '{index}' in {directory}")]
     NoSegmentFor { directory: PathBuf, index: LogIndex },
     /// The sequence numbers of the segments have a gap; `path` is the segment after it.
     #[error("wal: file sequence numbers do not increase continuously before {path}")]
     MissingSegment { path: PathBuf },
-    /// The log has no record of the snapshot that it should be read from.
+    /// The log has no record of the snapshot from which the caller wants to read.
     #[error("wal: snapshot not found: index {index}, term {term}")]
     SnapshotNotFound { index: LogIndex, term: Term },
-    /// The log records a snapshot of this index, but with another term.
+    /// The log records a snapshot at the requested index, but with `recorded_term` instead of the requested `term`.
     #[error("wal: snapshot mismatch: index {index} has term {recorded_term} in the log and {term} in the snapshot")]
     SnapshotMismatch { index: LogIndex, term: Term, recorded_term: Term },
 }

@@ -1,5 +1,5 @@
-//! Opens a log in two steps. [`Wal::examine`] selects the segments, and verifies and collects their records, without changing
-//! a byte. [`ExaminedWal::open`] repairs a torn tail.
+//! Opens a log in two steps. First, [`Wal::examine`] selects the segments, and verifies and collects their records,
+//! without changing a byte. Then [`ExaminedWal::open`] repairs a torn tail.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -30,8 +30,9 @@ pub struct Recovered {
     /// All entries after the snapshot that the log was opened at, with consecutive indexes; type, term and index are
     /// always set. Entries after `hard_state.commit` may still be replaced.
     pub entries: Vec<raftpb::Entry>,
-    /// The highest commit index in intact records behind the point where the log became unreadable; 0 without such records.
-    /// A torn write can leave them, but so can a block that the disk has lost.
+    /// The highest commit index in intact records that follow the point where the log became unreadable; 0 if there are
+    /// none. A torn write can leave such records, but they can also reveal that the disk has lost a block of synced
+    /// entries.
     pub commit_after_end: LogIndex,
     /// Set if a torn tail was removed.
     pub repair: Option<Repair>,
@@ -41,7 +42,7 @@ pub struct Recovered {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
     pub path: PathBuf,
-    /// Where the torn record began, and where the log continues.
+    /// Where the torn record began. The next record is written at this offset.
     pub offset: u64,
     /// A copy of the segment before the repair.
     pub broken_copy: PathBuf,
@@ -54,7 +55,7 @@ pub struct ExaminedWal {
 }
 
 impl ExaminedWal {
-    /// Removes a torn tail, and makes the rest durable.
+    /// Removes a torn tail, makes the remaining log durable, and returns the log, ready for appending.
     pub fn open(self) -> Result<(Wal, Option<Repair>), WalOpenError> {
         let Self { wal, tail } = self;
         let segment = wal.segments.back().expect("at least one segment was selected");
@@ -79,8 +80,8 @@ impl Wal {
         Ok((wal, Recovered { repair, ..recovered }))
     }
 
-    /// Locks the log, and reads the entries after the snapshot `from`. Its index and term must be recorded in the log; the
-    /// empty snapshot means the log's beginning. `conf_state` is ignored.
+    /// Locks the log, and reads the entries after the snapshot `from`. The log must record a snapshot with the index
+    /// and term of `from`; `from.conf_state` is ignored. Pass the empty snapshot to read from the log's beginning.
     pub fn examine(
         file_system: Arc<dyn FileSystem>,
         directory: &Path,
@@ -138,8 +139,8 @@ impl Wal {
 }
 
 /// Returns the snapshots recorded in the log up to the commit index of its last hard state, oldest first (etcd's
-/// `ValidSnapshotEntries`). A member must not start from a `.snap` file that is not among them. Takes no lock, and does
-/// not repair a torn tail.
+/// `ValidSnapshotEntries`). A member must not start from a `.snap` file whose snapshot is not in this list. Takes no
+/// lock, and does not repair a torn tail.
 pub fn valid_snapshot_entries(
     file_system: &dyn FileSystem,
     directory: &Path,
@@ -152,7 +153,7 @@ pub fn valid_snapshot_entries(
     Ok(reader.snapshots.into_iter().filter(|snapshot| snapshot.index <= commit).collect())
 }
 
-/// Reads what [`Wal::open`] would. Changes nothing and takes no lock.
+/// Returns the state that [`Wal::open`] would recover, but changes nothing and takes no lock.
 pub(crate) fn read_from(
     file_system: &dyn FileSystem,
     directory: &Path,
@@ -163,8 +164,11 @@ pub(crate) fn read_from(
     Ok(reader.into_recovered())
 }
 
-/// Reads the log for a database that is older than its newest snapshot: the positions of all snapshots, and the entries from
-/// the database's last one on, or after it if a snapshot records that one. No entries if some are missing in between.
+/// Reads what a database needs to catch up if it is older than the log's newest snapshot. `applied` is the index of the
+/// last entry in the database.
+///
+/// Returns the positions of all committed snapshots, and the entries from `applied` on. The entry `applied` itself is
+/// left out if a snapshot records its position. The list of entries is empty if the log lacks some of them.
 pub fn read_since(
     file_system: &dyn FileSystem,
     directory: &Path,
@@ -172,8 +176,10 @@ pub fn read_since(
 ) -> Result<(Vec<Position>, Vec<raftpb::Entry>), WalOpenError> {
     let snapshots = valid_snapshot_entries(file_system, directory)?.into_iter();
     let snapshots: Vec<Position> = snapshots.map(|at| Position { index: at.index, term: at.term }).collect();
+
     let is_recorded = snapshots.iter().any(|snapshot| snapshot.index == applied);
     let after = if is_recorded { applied } else { LogIndex(applied.0.saturating_sub(1)) };
+
     match read_after(file_system, directory, after + 1, after) {
         Ok(reader) => Ok((snapshots, reader.entries)),
         Err(WalOpenError::NoSegmentFor { .. } | WalOpenError::Corrupt { reason: CorruptReason::EntryOrder, .. }) => {
@@ -183,7 +189,7 @@ pub fn read_since(
     }
 }
 
-/// Reads the segments from the one with the entry `first` on, and collects the entries after `after`.
+/// Reads the segment that holds the entry `first` and all later segments, and collects the entries after `after`.
 fn read_after(
     file_system: &dyn FileSystem,
     directory: &Path,
@@ -245,16 +251,18 @@ fn check_sequence(segments: &[NamedSegment]) -> Result<(), WalOpenError> {
 struct Tail {
     end: u64,
     length: u64,
-    /// Whether everything after the end is zero.
+    /// Whether the file contains only zeros after `end`, the offset at which its readable records end.
     is_zero_after_end: bool,
 }
 
-/// Truncates the segment at the log's end unless the rest is zero. Otherwise leftovers could later look like the
-/// continuation of a torn record. A copy of the segment is kept, because a lost block looks the same as a torn write.
+/// Truncates the segment after its last readable record, unless only zeros follow. Leftover bytes could otherwise look
+/// like the continuation of a record that a later crash tears. A copy of the segment is kept, because a block that the
+/// disk has lost looks the same as a torn write.
 fn repair_tail(file_system: &dyn FileSystem, segment: &Segment, tail: &Tail) -> Result<Option<Repair>, WalOpenError> {
     if tail.is_zero_after_end {
         return Ok(None);
     }
+
     let mut broken = segment.path.as_os_str().to_owned();
     broken.push(".broken");
     let broken = PathBuf::from(broken);
@@ -265,8 +273,8 @@ fn repair_tail(file_system: &dyn FileSystem, segment: &Segment, tail: &Tail) -> 
     Ok(Some(Repair { path: segment.path.clone(), offset: tail.end, broken_copy: broken }))
 }
 
-/// Makes the recovered log durable. If the previous process was killed before it synced, some of the log is only in the
-/// page cache, but this member will act on it.
+/// Makes the recovered log durable. If the previous process was killed before it synced, some records are only in the
+/// page cache. The member will treat all recovered records as stored, so a power loss must not take them away.
 fn sync_recovered_log(file_system: &dyn FileSystem, directory: &Path, last: &Segment) -> Result<(), WalOpenError> {
     last.file.sync_data().map_err(DiskError::at("sync", &last.path))?;
     file_system.sync_directory(directory).map_err(DiskError::at("sync", directory))?;
@@ -329,6 +337,7 @@ impl Reader {
         let corrupt =
             |offset: usize, reason| WalOpenError::Corrupt { path: path.to_owned(), offset: offset as u64, reason };
         let mut scanner = Scanner::new(contents, self.chain, is_last);
+
         let mut records = 0u64;
         let (end, is_zero_after_end) = loop {
             match scanner.step() {
@@ -346,7 +355,9 @@ impl Reader {
                 Step::Corrupt { offset, reason } => return Err(corrupt(offset, reason)),
             }
         };
-        // The head was synced before the segment got its name, so it cannot be torn.
+
+        // The first two records (checksum and metadata) were synced before the segment got its name, so a crash cannot
+        // have torn them.
         if records < 2 {
             return Err(corrupt(end, CorruptReason::Position));
         }
@@ -356,13 +367,14 @@ impl Reader {
             let commits = states.filter_map(|record| Some(decode_state(record.data)?.commit));
             self.commit_after_end = commits.max().unwrap_or_default();
         }
+
         self.chain = scanner.chain;
         self.segments_read += 1;
         Ok(Tail { end: end as u64, length: contents.len() as u64, is_zero_after_end })
     }
 
-    /// Checks the first record, which repeats the checksum so far. In the first segment that is read, it starts the
-    /// chain.
+    /// Checks a segment's first record, which must repeat the running checksum at the end of the previous segment. If
+    /// no previous segment was read, the record's checksum is taken on trust.
     fn begin_segment(&mut self, scanner: &mut Scanner<'_>, record: &RawRecord<'_>) -> Result<(), CorruptReason> {
         if record.record_type != TYPE_CRC {
             return Err(CorruptReason::Position);
@@ -406,7 +418,7 @@ impl Reader {
         }
     }
 
-    /// Adds an entry. It replaces earlier entries with the same or a higher index.
+    /// Decodes and collects an entry. The entry replaces earlier entries with the same or a higher index.
     fn accept_entry(&mut self, data: &[u8]) -> Result<(), CorruptReason> {
         let entry = decode_entry(data).ok_or(CorruptReason::Content)?;
         self.last_index = entry.index;
@@ -414,6 +426,7 @@ impl Reader {
             self.entries.clear();
             return Ok(());
         }
+
         let position = entry.index - self.from_index - 1;
         if position > self.entries.len() as u64 {
             return Err(CorruptReason::EntryOrder);
@@ -439,8 +452,8 @@ impl Reader {
     }
 }
 
-/// Decodes a hard state. Parsing is strict because the checksum does not cover the record's type: no entry may decode
-/// as a hard state. Returns `None` also for a state without a term, which is never written.
+/// Decodes a hard state. Parsing is strict because the checksum does not cover the record's type: an entry with a
+/// damaged type must not pass as a hard state. Also returns `None` for a state without a term, which no member writes.
 fn decode_state(mut data: &[u8]) -> Option<HardState> {
     let mut state = HardState::default();
     while let [tag, rest @ ..] = data {
@@ -475,6 +488,7 @@ pub(super) fn decode_entry(mut data: &[u8]) -> Option<StoredEntry<'_>> {
             _ => return None,
         }
     }
+
     let entry_type = EntryType::try_from(i32::try_from(entry_type).ok()?).ok()?;
     let is_empty_change = entry_type != EntryType::EntryNormal && content.is_empty();
     (term > 0 && index > 0 && !is_empty_change).then_some(StoredEntry {

@@ -7,9 +7,11 @@ use kvorum_api::LogIndex;
 use super::parse_segment_name;
 use crate::{DiskError, FileSystem, OpenMode};
 
-/// Removes the oldest segments until `segments_max` remain, or until one is locked: a [`Wal`](super::Wal) holds the
-/// locks of the segments it needs, see [`Wal::release_to`](super::Wal::release_to). Zero keeps all, like etcd's
-/// `--max-wals`. Returns the removed files. Does not access the `Wal`, so it may run on any thread.
+/// Removes the oldest segments until `segments_max` remain, and returns the removed files. Zero keeps all segments, as
+/// with etcd's `--max-wals`.
+///
+/// The purge stops at the first locked segment: a [`Wal`](super::Wal) holds the locks of the segments it needs, see
+/// [`Wal::release_to`](super::Wal::release_to). The purge does not access the `Wal`, so it may run on any thread.
 pub fn purge(file_system: &dyn FileSystem, directory: &Path, segments_max: usize) -> Result<Vec<PathBuf>, DiskError> {
     purge_before(file_system, directory, segments_max, LogIndex::MAX)
 }
@@ -25,16 +27,19 @@ pub fn purge_before(
     if segments_max == 0 {
         return Ok(removed);
     }
+
     let (mut segments, unneeded) = segments_before(file_system, directory, index)?;
     segments.truncate(unneeded.min(segments.len().saturating_sub(segments_max)));
+
     for path in segments {
         let file = file_system.open(&path, OpenMode::ReadWrite).map_err(DiskError::at("open", &path))?;
         if !file.try_lock().map_err(DiskError::at("lock", &path))? {
             break;
         }
+
         file_system.remove_file(&path).map_err(DiskError::at("remove", &path))?;
-        // Each removal is made durable before the next: otherwise a crash could undo any of them, and a log with a gap
-        // is rejected.
+        // Each removal is made durable before the next. Otherwise a crash could undo only some removals, and leave a
+        // log with a gap, which the next start rejects.
         file_system.sync_directory(directory).map_err(DiskError::at("sync", directory))?;
         removed.push(path);
     }
@@ -48,7 +53,7 @@ pub fn bytes_from(file_system: &dyn FileSystem, directory: &Path, index: LogInde
     segments[unneeded..].iter().map(|path| length(path).map_err(DiskError::at("measure", path))).sum()
 }
 
-/// All segments, and how many of them come before the one with the entry `index`.
+/// Returns the paths of all segments, oldest first, and how many segments precede the one that holds the entry `index`.
 fn segments_before(
     file_system: &dyn FileSystem,
     directory: &Path,

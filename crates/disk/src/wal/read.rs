@@ -1,5 +1,5 @@
-//! Reads older entries from a log that may be being written, without knowing their terms. Takes no lock, verifies checksums,
-//! and stops at the first record it cannot read, since the tail may be in the middle of a write.
+//! Reads entries by index from a log that may be being written. The reader takes no lock and verifies checksums. It
+//! skips the rest of a segment from the first unreadable record on, since a write may be in progress there.
 
 use std::path::Path;
 
@@ -13,8 +13,10 @@ use crate::file::read_whole;
 use crate::{DiskError, FileSystem, OpenMode};
 
 /// Reads consecutive entries from `low` (included) to `high` (excluded), up to about `bytes_max` of data, but at least
-/// one. Returns no entries if the log does not contain `low`, or no longer does. If an entry was overwritten and the
-/// new version lies beyond the part that was read, the old version is returned, so callers must compare terms.
+/// one. Returns no entries if the log does not contain `low`, for example after a purge.
+///
+/// If a later leader overwrote an entry, and the read stops before it reaches the new version, the old version is
+/// returned. So callers must compare terms.
 pub fn read_entries(
     file_system: &dyn FileSystem,
     directory: &Path,
@@ -24,12 +26,14 @@ pub fn read_entries(
 ) -> Result<Vec<raftpb::Entry>, WalOpenError> {
     let segments = segment_files(file_system, directory)?;
     let Some(first) = segments.iter().rposition(|segment| segment.first_index <= low) else { return Ok(Vec::new()) };
+
     let mut entries: Vec<raftpb::Entry> = Vec::new();
     let mut bytes = 0;
     for segment in &segments[first..] {
         if segment.first_index > low + entries.len() as u64 {
             break;
         }
+
         let file = match file_system.open(&segment.path, OpenMode::Read) {
             Ok(file) => file,
             // The segment was purged in the meantime.
@@ -37,6 +41,7 @@ pub fn read_entries(
             Err(error) => return Err(DiskError::at("open", &segment.path)(error).into()),
         };
         let contents = read_whole(&*file).map_err(DiskError::at("read", &segment.path))?;
+
         let mut scanner = Scanner::new(&contents, 0, true);
         while let Step::Record { record, .. } = scanner.step() {
             if record.record_type == TYPE_CRC {
@@ -48,6 +53,8 @@ pub fn read_entries(
             if entry.index < low || entry.index >= high {
                 continue;
             }
+
+            // An entry replaces all earlier entries with the same or a higher index.
             let position = usize::try_from(entry.index - low).unwrap_or(usize::MAX);
             if position < entries.len() {
                 bytes -= entries.drain(position..).map(|entry| entry.data().len()).sum::<usize>();
@@ -56,6 +63,7 @@ pub fn read_entries(
                 bytes += entry.data.len();
                 entries.push(to_message(&entry));
             }
+
             if bytes >= bytes_max {
                 return Ok(entries);
             }

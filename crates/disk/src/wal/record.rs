@@ -18,7 +18,7 @@ pub(super) const TYPE_STATE: u8 = 3;
 pub(super) const TYPE_CRC: u8 = 4;
 pub(super) const TYPE_SNAPSHOT: u8 = 5;
 
-/// Size of a length word.
+/// Size of the length word, the header that precedes each record with its length and padding.
 pub(super) const LENGTH_WORD_BYTES: usize = 8;
 
 const PADDING_MARK: u8 = 0x80;
@@ -30,8 +30,8 @@ pub struct WalMetadata {
     pub cluster_id: u64,
 }
 
-/// Whether a batch must be durable before raft may continue: if it contains entries, or if term or vote changed (raft's
-/// `MustSync`). Losing a mere update of the commit index is harmless.
+/// Whether a batch must be durable before raft may continue (raft's `MustSync`). That is so if the batch contains
+/// entries, or changes the term or the vote. Losing a mere update of the commit index is harmless.
 pub(super) fn must_sync(state: &HardState, previous: &HardState, entries: usize) -> bool {
     entries != 0 || state.vote != previous.vote || state.term != previous.term
 }
@@ -54,17 +54,19 @@ pub struct WalSnapshot {
     pub conf_state: Option<ConfState>,
 }
 
-/// Appends a record with the data `head` followed by `body`, and updates the checksum `chain` with them.
+/// Appends a record whose data is `head` followed by `body`, and adds that data to `chain`, the log's running checksum.
 pub(super) fn push_record(buffer: &mut Vec<u8>, chain: &mut u32, record_type: u8, head: &[u8], body: &[u8]) {
     *chain = crc32c::crc32c_append(*chain, head);
     if !body.is_empty() {
         *chain = crc32c::crc32c_append(*chain, body);
     }
+
     let data_length = head.len() + body.len();
     let record_length = 3
         + encoded_len_varint(u64::from(*chain))
         + if data_length == 0 { 0 } else { 1 + encoded_len_varint(data_length as u64) + data_length };
     let padding = padding_of(record_length);
+
     buffer.reserve(LENGTH_WORD_BYTES + record_length + padding);
     buffer.extend_from_slice(&length_word(record_length).to_le_bytes());
     buffer.extend_from_slice(&[0x08, record_type, 0x10]);
@@ -78,7 +80,8 @@ pub(super) fn push_record(buffer: &mut Vec<u8>, chain: &mut u32, record_type: u8
     buffer.extend_from_slice(&[0; LENGTH_WORD_BYTES][..padding]);
 }
 
-/// Appends a checksum record. It has no data, and repeats the checksum chain at the beginning of a segment.
+/// Appends the checksum record that begins a segment. The record has no data; it repeats the log's running checksum, so
+/// that the segment can be verified without the earlier ones.
 pub(super) fn push_crc(buffer: &mut Vec<u8>, chain: &mut u32) {
     push_record(buffer, chain, TYPE_CRC, &[], &[]);
 }
@@ -175,7 +178,8 @@ pub(super) struct RawRecord<'a> {
 }
 
 /// Parses the record at the beginning of `bytes`, and returns it with its length. Accepts only the exact encoding that
-/// etcd's writers produce. That encoding shows where it ends, so no length word is needed.
+/// etcd's writers produce. A record in that encoding shows its own end, so it can be parsed even if its length word is
+/// damaged.
 pub(super) fn parse_record(bytes: &[u8]) -> Option<(RawRecord<'_>, usize)> {
     let mut rest = bytes;
     let record_type = match rest {
@@ -187,6 +191,7 @@ pub(super) fn parse_record(bytes: &[u8]) -> Option<(RawRecord<'_>, usize)> {
     if record_type == TYPE_CRC {
         return Some((RawRecord { record_type, crc, data: &[] }, bytes.len() - rest.len()));
     }
+
     if rest.first() != Some(&0x1a) {
         return None;
     }

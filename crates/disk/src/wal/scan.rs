@@ -1,12 +1,16 @@
 //! Reads the records of a segment, and distinguishes a torn tail from damage.
 //!
-//! etcd's rules: a zero length word or the end of the file ends the log. An unreadable record counts as torn, in the
+//! A tail is torn if a crash interrupted its write. It was never synced, so it can be dropped. Damage may hide entries
+//! that the member has acknowledged, so it is an error.
+//!
+//! By etcd's rules, a zero length word or the end of the file ends the log. An unreadable record counts as torn, in the
 //! last segment only, if its part in some sector is all zeros, or if it extends beyond the end of the file. With these
-//! rules alone, a flipped bit in a length word would discard everything after it. So three more rules apply here:
-//! - if a complete record with a correct checksum follows a damaged length word, it was not torn;
-//! - a zero length word ends the log only if the rest of its sector is zero too, since sectors are written atomically;
-//! - a record that extends beyond the end of the file is torn only if the bytes before the next readable records, if
-//!   there are any, contain a sector's worth of zeros.
+//! rules alone, one flipped bit could make a length word point beyond the end of the file, and all later records would
+//! be dropped as torn. So three more rules apply here:
+//! - A record is not torn if only its length word is damaged, and the record itself has the correct checksum.
+//! - A zero length word ends the log only if the rest of its sector is zero too, since sectors are written atomically.
+//! - A record that extends beyond the end of the file is torn only if no readable records follow, or if a sector of
+//!   zeros comes before them.
 
 use super::record::{LENGTH_WORD_BYTES, RawRecord, TYPE_CRC, length_word, padding_of, parse_record};
 use super::{CorruptReason, SECTOR_BYTES};
@@ -18,8 +22,8 @@ pub(super) enum Step<'a> {
         record: RawRecord<'a>,
         offset: usize,
     },
-    /// The log ends here. The rest of the file is empty or zero, or contains sectors of a batch whose first sector is
-    /// missing.
+    /// The log ends at `offset`. The rest of the file is empty or zero, or contains later sectors of a batch whose
+    /// first sector never reached the disk.
     End {
         offset: usize,
     },
@@ -37,7 +41,7 @@ pub(super) enum Step<'a> {
 pub(super) struct Scanner<'a> {
     bytes: &'a [u8],
     offset: usize,
-    /// The checksum over all data so far, including earlier segments.
+    /// The running checksum over the data of all records so far, including those of earlier segments.
     pub chain: u32,
     is_last_segment: bool,
 }
@@ -52,7 +56,7 @@ impl<'a> Scanner<'a> {
         self.offset
     }
 
-    /// Reads the next record. After any result other than a record, the same result is returned again.
+    /// Reads the next record. The scanner advances only past a valid record, so any other result repeats forever.
     pub(super) fn step(&mut self) -> Step<'a> {
         let offset = self.offset;
         let (record, end) = match parse_frame(self.bytes, offset) {
@@ -64,6 +68,7 @@ impl<'a> Scanner<'a> {
                 return self.classify_unreadable(offset, Some(end), CorruptReason::Record);
             }
         };
+
         if record.record_type != TYPE_CRC {
             let chain = crc32c::crc32c_append(self.chain, record.data);
             if chain != record.crc {
@@ -75,11 +80,14 @@ impl<'a> Scanner<'a> {
         Step::Record { record, offset }
     }
 
-    /// Classifies an unreadable record as torn or corrupt. `end` is where it ends, if its length word is plausible.
+    /// Classifies the unreadable record at `offset` as torn or corrupt. `end` is where the record ends, if its length
+    /// word is plausible.
     fn classify_unreadable(&self, offset: usize, end: Option<usize>, reason: CorruptReason) -> Step<'a> {
         if !self.is_last_segment {
             return Step::Corrupt { offset, reason };
         }
+
+        // If the record is intact but its length word disagrees, the length word is damaged.
         let data_offset = offset + LENGTH_WORD_BYTES;
         if let Some((record, length)) = self.bytes.get(data_offset..).and_then(parse_record)
             && end != Some(data_offset + length + padding_of(length))
@@ -87,6 +95,9 @@ impl<'a> Scanner<'a> {
         {
             return Step::Corrupt { offset, reason: CorruptReason::LengthWord };
         }
+
+        // Otherwise the record is torn if a sector of it never reached the disk. Without a usable length word, the
+        // record is taken to extend to the next readable records.
         let until = match end {
             Some(end) => end,
             None => match next_readable(self.bytes, data_offset) {
@@ -102,18 +113,22 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// The records behind an unreadable one at `offset` whose checksums continue those of the records before them.
+/// Returns the intact records that follow the unreadable record at `offset`. A record counts as intact if its checksum
+/// continues the checksum of the record directly before it.
 pub(super) fn intact_records(bytes: &[u8], offset: usize) -> impl Iterator<Item = RawRecord<'_>> {
-    // etcd's segments end in megabytes of zeros.
+    // Leave out trailing zeros from the search: etcd's segments end in megabytes of them.
     let used_sectors = bytes.chunks(SECTOR_BYTES).rposition(|sector| !is_zero(sector)).map_or(0, |last| last + 1);
     let bytes = &bytes[..bytes.len().min((used_sectors * SECTOR_BYTES).max(offset))];
+
     let mut scanner = Scanner { bytes, offset, chain: 0, is_last_segment: false };
     std::iter::from_fn(move || {
         loop {
             if let Step::Record { record, .. } = scanner.step() {
                 return Some(record);
             }
-            // The first readable record cannot be verified. It only gives the checksum for the next.
+
+            // Resume at the next readable record. That record cannot be verified and is not returned; it only supplies
+            // the running checksum for its successor.
             let first = next_readable(bytes, scanner.offset + LENGTH_WORD_BYTES)?;
             let (record, end) = parse_frame(bytes, first).ok()?;
             scanner.offset = end;
@@ -129,12 +144,13 @@ enum FrameFault {
     Record { end: usize },
 }
 
-/// Parses the record at `offset`, and returns it with the offset of the next one.
+/// Parses the length word and the record at `offset`, and returns the record with the offset of the next length word.
 fn parse_frame(bytes: &[u8], offset: usize) -> Result<(RawRecord<'_>, usize), FrameFault> {
     let rest = &bytes[offset..];
     if rest.is_empty() {
         return Err(FrameFault::End);
     }
+
     let Some(word) = rest.first_chunk::<LENGTH_WORD_BYTES>() else { return Err(FrameFault::LengthWord) };
     let word = u64::from_le_bytes(*word);
     if word == 0 {
@@ -142,11 +158,13 @@ fn parse_frame(bytes: &[u8], offset: usize) -> Result<(RawRecord<'_>, usize), Fr
         let is_rest_of_sector_zero = is_zero(&bytes[offset..sector_end]);
         return Err(if is_rest_of_sector_zero { FrameFault::End } else { FrameFault::ZeroWordInSector });
     }
+
     let length = usize::try_from(word & (u64::MAX >> 8)).map_err(|_| FrameFault::LengthWord)?;
     let padding = padding_of(length);
     if word != length_word(length) || rest.len() - LENGTH_WORD_BYTES < length + padding {
         return Err(FrameFault::LengthWord);
     }
+
     let end = offset + LENGTH_WORD_BYTES + length + padding;
     let body = &rest[LENGTH_WORD_BYTES..LENGTH_WORD_BYTES + length];
     match parse_record(body) {
@@ -155,7 +173,8 @@ fn parse_frame(bytes: &[u8], offset: usize) -> Result<(RawRecord<'_>, usize), Fr
     }
 }
 
-/// Finds the next offset with two consecutive records whose checksums fit together, which only intact log data has.
+/// Finds the first offset at or after `from` where two consecutive records have checksums that continue each other.
+/// Only intact log data has such a pair.
 fn next_readable(bytes: &[u8], from: usize) -> Option<usize> {
     let from = from.next_multiple_of(LENGTH_WORD_BYTES);
     (from..bytes.len()).step_by(LENGTH_WORD_BYTES).find(|&offset| {

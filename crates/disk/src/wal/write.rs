@@ -11,25 +11,26 @@ use crate::file::{create_durable_directories, sync_name};
 use crate::{DiskError, File, FileSystem, OpenMode};
 use kvorum_api::{HardState, LogEntry, LogIndex};
 
-/// Temporary name of a new segment while its head is written.
+/// Temporary name of a new segment until its first records are durable.
 const TEMPORARY_NAME: &str = "0.tmp";
 
-/// Zeroed space ends at a multiple of the file system's block size.
+/// The file system's block size. Each window of zeros ahead of the last record ends at a multiple of it.
 const BLOCK_BYTES: u64 = 4096;
 
-/// Zeros are written one block at a time. The kernel would cache a longer write as one unit, and count all of it as
-/// written again for each record that is later written into it.
+/// One block of zeros. Zeros are written block by block, because the kernel would cache a longer write as one unit, and
+/// count the whole unit as written again for each record that later goes into it.
 static ZEROS: [u8; BLOCK_BYTES as usize] = [0; BLOCK_BYTES as usize];
 
 #[derive(Clone, Copy, Debug)]
 pub struct WalOptions {
     pub segment_size_bytes: u64,
-    /// Never sync. A crash of the machine loses or tears whatever the system had not written yet.
+    /// Never sync. A crash of the machine then loses or tears whatever the kernel had not written to the disk yet.
     pub unsafe_no_fsync: bool,
-    /// A batch of at least this size that reaches the end of the zeroed space extends the file itself: its sync costs a
-    /// journal commit, but zeroing space ahead of it would double the bytes written. The same applies to later batches
-    /// until `small_batches_min` smaller ones in a row were written.
+    /// Batches of at least this size count as large, and no zeros are written ahead of them. A large batch extends the
+    /// file itself. Its sync then costs a commit of the file system's journal, but zeroing the space first would double
+    /// the bytes written.
     pub large_batch_bytes_min: usize,
+    /// After a large batch, zeros are written ahead again only once this many small batches have come in a row.
     pub small_batches_min: u32,
 }
 
@@ -58,9 +59,10 @@ pub struct Appended {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalStatistics {
     pub record_bytes: u64,
-    /// Zeros written ahead of the tail.
+    /// Bytes of zeros written ahead of the last record.
     pub zeroed_bytes: u64,
     pub syncs: u64,
+    /// How often a full segment was closed and a new segment started.
     pub cuts: u64,
 }
 
@@ -80,29 +82,30 @@ pub struct Wal {
     pub(super) metadata: WalMetadata,
     /// Locked segments, oldest first; the last one is being written. Never empty.
     pub(super) segments: VecDeque<Segment>,
-    /// The checksum over all data so far.
+    /// The running CRC-32C over the data of all records so far, across segments.
     pub(super) chain: u32,
     /// Offset of the next record in the last segment.
     pub(super) tail: u64,
     /// The last segment is durable up to this offset.
     pub(super) synced_tail: u64,
-    /// The last segment is zero from the tail up to this offset.
+    /// The last segment contains zeros from `tail` up to this offset.
     pub(super) zeroed_until: u64,
     pub(super) zero_window_bytes: u64,
-    /// Small batches since the last large one.
+    /// Number of small batches since the last large batch; see `WalOptions::large_batch_bytes_min`.
     pub(super) small_batches: u32,
     pub(super) hard_state: HardState,
     pub(super) last_index: LogIndex,
     pub(super) is_synced: bool,
     pub(super) buffer: Vec<u8>,
     pub(super) statistics: WalStatistics,
-    /// The first error; every later call returns it.
+    /// The first disk error. Every later append or sync returns it.
     pub(super) failure: Option<DiskError>,
 }
 
 impl Wal {
-    /// Creates a log: a folder with its first segment, which contains checksum, metadata and the empty snapshot. The
-    /// segment gets its name only when it is complete and durable. A folder that exists is kept, with all that is in it.
+    /// Creates a log: a folder with a first segment that contains checksum, metadata and the empty snapshot. The
+    /// segment gets its name only when it is complete and durable. If the folder exists, it is reused and keeps its
+    /// other files.
     pub fn create(
         file_system: Arc<dyn FileSystem>,
         directory: &Path,
@@ -112,6 +115,7 @@ impl Wal {
         if Self::exists(&*file_system, directory)? {
             return Err(WalOpenError::Exists { directory: directory.to_owned() });
         }
+
         create_durable_directories(&*file_system, directory)?;
         let path = directory.join(TEMPORARY_NAME);
         let file = create_locked(&*file_system, &path)?;
@@ -134,13 +138,16 @@ impl Wal {
             statistics: WalStatistics::default(),
             failure: None,
         };
+
         record::push_crc(&mut wal.buffer, &mut wal.chain);
         record::push_metadata(&mut wal.buffer, &mut wal.chain, &metadata);
         record::push_snapshot(&mut wal.buffer, &mut wal.chain, &WalSnapshot::default());
         wal.write_buffer()?;
         wal.sync()?;
+
         wal.name_segment(0, LogIndex(0))?;
-        // The folder may be from an attempt that was killed before it could do this.
+        // Make the folder's own name durable. An earlier attempt may have created the folder, and been killed before it
+        // synced the name.
         if !options.unsafe_no_fsync {
             sync_name(&*wal.file_system, directory)?;
         }
@@ -156,9 +163,10 @@ impl Wal {
         Ok(names.iter().any(|name| name.ends_with(".wal")))
     }
 
-    /// Appends entries, then the hard state unless it is empty, with a single write. Not durable until [`Self::sync`].
-    /// If the segment is full, starts a new one and syncs both. The entries' indexes must be consecutive, and either
-    /// continue the log or go back to replace earlier entries.
+    /// Appends entries, then the hard state unless it is empty, with a single write. The batch is not durable until
+    /// [`Self::sync`]. If the batch fills the segment, the segment is synced and a new segment begins.
+    ///
+    /// The entries' indexes must be consecutive, and either continue the log or go back to replace earlier entries.
     ///
     /// # Panics
     /// If the indexes leave a gap, since the next start would reject such a log.
@@ -169,6 +177,7 @@ impl Wal {
             return Ok(Appended { must_sync: false, bytes: 0 });
         }
         self.check_order(entries);
+
         self.buffer.clear();
         for entry in entries {
             record::push_entry(&mut self.buffer, &mut self.chain, entry);
@@ -182,6 +191,7 @@ impl Wal {
         if let Some(last) = entries.last() {
             self.last_index = last.index;
         }
+
         let bytes = self.buffer.len() as u64;
         self.poison_on_error(Self::write_buffer)?;
         if self.tail >= self.options.segment_size_bytes {
@@ -200,9 +210,9 @@ impl Wal {
 
     /// Records a snapshot durably. Its `.snap` file must already be durable.
     ///
-    /// The next start accepts the record only if the log's commit index covers it, but the commit index is written
-    /// lazily. If it lags behind, it is written together with the record. Otherwise a purge could remove segments that
-    /// the previous snapshot still needs.
+    /// The next start accepts the snapshot record only if the log's commit index covers it, but the commit index is
+    /// written lazily. So a commit index that lags behind is raised and written with the record. Otherwise the next
+    /// start would fall back to the previous snapshot, whose segments a purge may have removed.
     ///
     /// # Panics
     /// If `conf_state` is missing, except for the empty snapshot.
@@ -212,6 +222,7 @@ impl Wal {
             "a snapshot record needs the conf state"
         );
         self.check_not_failed()?;
+
         self.buffer.clear();
         record::push_snapshot(&mut self.buffer, &mut self.chain, snapshot);
         if self.hard_state != HardState::default() && self.hard_state.commit < snapshot.index {
@@ -219,6 +230,7 @@ impl Wal {
             record::push_state(&mut self.buffer, &mut self.chain, &self.hard_state);
         }
         self.last_index = self.last_index.max(snapshot.index);
+
         self.poison_on_error(Self::write_buffer)?;
         self.poison_on_error(Self::sync_tail)
     }
@@ -227,7 +239,7 @@ impl Wal {
     /// that begin before `index`, only the last stays locked. [`purge`](fn@super::purge) may then remove the others.
     pub fn release_to(&mut self, index: LogIndex) {
         let below = self.segments.iter().take_while(|segment| segment.first_index < index).count();
-        // If no segment begins after `index`, etcd keeps the last one, which gives the same count.
+        // If all segments begin before `index`, this keeps the last segment locked, as etcd does.
         self.segments.drain(..below.saturating_sub(1));
     }
 
@@ -283,7 +295,7 @@ impl Wal {
         }
     }
 
-    /// Runs a step that accesses the disk. If it fails, every later call fails with the same error.
+    /// Runs a step that accesses the disk. If the step fails, every later append or sync fails with the same error.
     fn poison_on_error<T>(&mut self, step: fn(&mut Self) -> Result<T, DiskError>) -> Result<T, DiskError> {
         step(self).inspect_err(|error| self.failure = Some(error.clone()))
     }
@@ -296,27 +308,31 @@ impl Wal {
         } else {
             self.small_batches = self.small_batches.saturating_add(1);
         }
+
         if end > self.zeroed_until && self.small_batches >= self.options.small_batches_min {
             self.zero_ahead(end)?;
         }
         self.zeroed_until = self.zeroed_until.max(end);
+
         let segment = self.last_segment();
         segment.file.write_at(self.tail, &self.buffer).map_err(|cause| self.remove_partial_batch(cause))?;
         self.tail = end;
         self.is_synced = false;
         self.statistics.record_bytes += self.buffer.len() as u64;
+
         if self.buffer.capacity() > KEPT_BUFFER_BYTES_MAX {
             self.buffer = Vec::new();
         }
         Ok(())
     }
 
-    /// Zeroes a window after `end`, so that the next batches overwrite blocks that the file system has already
-    /// allocated. Space beyond the segment's size is not zeroed, since no batch begins there.
+    /// Writes a window of zeros after the offset `end`, so that the next batches overwrite blocks that the file system
+    /// has already allocated. The window stops at the segment size, since no batch begins beyond it.
     fn zero_ahead(&mut self, end: u64) -> Result<(), DiskError> {
         let block_end = end.next_multiple_of(BLOCK_BYTES);
         let segment_end = self.options.segment_size_bytes.next_multiple_of(BLOCK_BYTES).max(block_end);
         let until = (block_end + self.zero_window_bytes).min(segment_end);
+
         let segment = self.last_segment();
         let mut offset = end;
         while offset < until {
@@ -325,21 +341,23 @@ impl Wal {
             segment.file.write_at(offset, zeros).map_err(|cause| self.remove_partial_batch(cause))?;
             offset += length;
         }
+
         self.statistics.zeroed_bytes += until - end;
         self.zeroed_until = until;
         self.zero_window_bytes = (self.zero_window_bytes * 2).min(ZERO_WINDOW_BYTES_MAX);
         Ok(())
     }
 
-    /// Removes a partially written batch. On a full disk, such a write may end anywhere, even where no crash would tear
-    /// it. This also frees its space.
+    /// Removes what a failed write left of a batch, and returns the error to report. On a full disk, a write may stop
+    /// at any byte, so the next start could take the remains for damage instead of a torn tail. The truncation also
+    /// frees their space.
     fn remove_partial_batch(&self, cause: std::io::Error) -> DiskError {
         self.truncate_after_failure(self.tail);
         DiskError::new("write", &self.last_segment().path, cause)
     }
 
-    /// Truncates the segment after a failure. If this fails too, the next open examines the file; the first error is
-    /// the one to report.
+    /// Truncates the last segment to `length` after a failed write or sync. An error of the truncation is ignored: the
+    /// caller reports the original failure, and the next start examines the file.
     fn truncate_after_failure(&self, length: u64) {
         if self.options.unsafe_no_fsync {
             return;
@@ -354,8 +372,8 @@ impl Wal {
         }
         let segment = self.last_segment();
         let took = segment.file.sync_data().map_err(|cause| {
-            // After a failed sync, the kernel may treat the unwritten pages as clean: the next process would read these
-            // records, but a crash would lose them.
+            // Remove the unsynced records. After a failed sync, the kernel may treat their unwritten pages as clean:
+            // the next process would read the records from the page cache, but a power loss would lose them.
             self.truncate_after_failure(self.synced_tail);
             DiskError::new("sync", &segment.path, cause)
         })?;
@@ -372,8 +390,9 @@ impl Wal {
         self.file_system.sync_directory(directory).map_err(DiskError::at("sync", directory))
     }
 
-    /// Truncates the full segment to its length, syncs it, and starts a new one that begins with the checksum so far,
-    /// the metadata and the hard state. The new segment gets its name when its head is durable.
+    /// Closes the full segment and starts the next. The full segment is truncated after its last record, and synced.
+    /// The new segment begins with the running checksum, the metadata and the hard state, and gets its name once these
+    /// records are durable.
     fn cut(&mut self) -> Result<(), DiskError> {
         let full = self.last_segment();
         full.file.set_length(self.tail).map_err(DiskError::at("truncate", &full.path))?;
@@ -388,6 +407,7 @@ impl Wal {
         self.tail = 0;
         self.synced_tail = 0;
         self.zeroed_until = 0;
+
         self.buffer.clear();
         record::push_crc(&mut self.buffer, &mut self.chain);
         record::push_metadata(&mut self.buffer, &mut self.chain, &self.metadata);
