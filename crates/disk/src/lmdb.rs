@@ -1,12 +1,19 @@
-//! The store's backend on LMDB: one database for each of etcd's buckets, with etcd's keys and values, and one for all
-//! unknown buckets.
+//! The store's backend on LMDB. Each of etcd's buckets is one LMDB database, with etcd's keys and values. One more
+//! database holds all buckets that etcd does not define.
 //!
-//! [`generations`] determines which folder is live, and replaces it; [`exchange`] imports and exports bbolt files,
-//! and [`record_stream`] what members of Kvorum send each other; [`shrink`] copies the live environment without its free pages while commits continue; [`read_only`] opens a file
-//! without changing it; [`map_size`] divides the address space; [`sizes`] counts what the quota limits.
+//! The backend's LMDB environment is replaced as a whole by a defragmentation, or by a snapshot from the leader. Each
+//! such environment is a generation, and the generation in use is called live.
+//! - [`generations`] determines which generation is live, and replaces it.
+//! - [`exchange`] imports and exports bbolt files.
+//! - [`record_stream`] is the format in which Kvorum members send each other a database.
+//! - [`shrink`] defragments the live generation while commits continue.
+//! - [`read_only`] opens a file without changing it.
+//! - [`map_size`] decides how much address space a file gets.
+//! - [`sizes`] computes the size that the quota limits.
 //!
-//! Commits are synchronous, on the caller's thread. A read transaction sees the last commit. It must be short: an old
-//! transaction prevents freed pages from being reused, so the file grows. Nothing here knows what a key means.
+//! Commits are synchronous, on the caller's thread. A read transaction sees the last commit. Read transactions must be
+//! short: an old transaction prevents freed pages from being reused, so the file grows. Nothing here knows what a key
+//! means.
 
 mod blocks;
 mod damage;
@@ -69,7 +76,7 @@ const PAGE_BYTES_MAX: usize = 64 * 1024;
 /// LMDB's name for the data file in an environment's folder.
 const DATA_FILE: &str = "data.mdb";
 
-/// The database for buckets that etcd does not define.
+/// The name of the LMDB database that holds all buckets that etcd does not define.
 const OTHER: &str = "other";
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -81,7 +88,7 @@ pub struct LmdbOptions {
 /// What [`LmdbBackend::examine`] finds as it reads the file.
 #[derive(Clone, Copy, Debug)]
 pub enum OpenStep<'f> {
-    /// A record of [`Bucket::Key`]. They come in any order.
+    /// A record of [`Bucket::Key`]. Records are reported in no particular order.
     Revision {
         key: &'f [u8],
         value: &'f [u8],
@@ -101,35 +108,38 @@ pub struct ExaminedBackend {
 }
 
 impl ExaminedBackend {
-    /// Opens the database without changing a byte, also not of its lock file. `None` if there is none.
+    /// Opens the database for reading, without changing its data file or its lock file. `None` if there is no database
+    /// yet.
     pub fn read_only(&self) -> Result<Option<Generation>, BackendError> {
         self.live.as_ref().map(|live| Generation::open_checked(&live.file)).transpose()
     }
 }
 
-/// The backend. It holds the live [`Generation`], which can be replaced while readers still use the old one.
+/// The store's backend. It holds the live [`Generation`], which can be replaced while readers still use the previous
+/// generation.
 pub struct LmdbBackend {
     current: RwLock<Arc<Generation>>,
-    /// The folder of the first generation; later ones are next to it.
+    /// The folder of the first generation. Later generations are beside it, with a number appended to the name.
     directory: PathBuf,
     options: LmdbOptions,
-    /// The number of the next folder to build. Numbers are never reused, since LMDB cannot open the same path twice.
+    /// The number in the name of the next temporary folder. Numbers are never reused, since LMDB cannot open the same
+    /// path twice.
     next_number: AtomicU64,
-    /// The copy in progress, to which commits are also applied.
+    /// The copy that a running defragmentation is making, if any. Commits are also applied to this copy.
     mirror: Mutex<Option<Arc<Mirror>>>,
     open_reads: Arc<Gauge>,
 }
 
 impl LmdbBackend {
-    /// Opens the newest environment of `directory` (see [`generations`]), or creates the first one. Removes the remains
-    /// of an interrupted switch to a new generation. Rejects a file that has a later format, or is truncated or damaged:
-    /// see [`crate::format`], [`find_truncation`] and [`find_damage`].
+    /// Opens the newest environment of `directory` (see [`generations`]), or creates the first environment. Removes the
+    /// remains of an interrupted switch to a new generation. Rejects a file that has a later format, or is truncated or
+    /// damaged: see [`crate::format`], [`find_truncation`] and [`find_damage`].
     pub fn open(directory: &Path, options: LmdbOptions) -> Result<Self, BackendError> {
         Self::open_examined(Self::examine(directory, &mut |_| {})?, options)
     }
 
-    /// Makes the checks of [`Self::open`], and changes nothing. It reads the whole file, and reports the revisions to a caller
-    /// who would otherwise read them again.
+    /// Makes the checks of [`Self::open`], and changes nothing. The checks read the whole file, so each revision is
+    /// passed to `report`, which saves the caller a second pass.
     pub fn examine(directory: &Path, report: &mut dyn FnMut(OpenStep<'_>)) -> Result<ExaminedBackend, BackendError> {
         let file = live_file(directory)?;
         if let Some(file) = &file {
@@ -142,7 +152,7 @@ impl LmdbBackend {
         Ok(ExaminedBackend { directory: directory.to_owned(), live: Self::find_live(directory)?, record_bytes })
     }
 
-    /// Opens the backend that was examined. The caller ensures that nobody has changed it since.
+    /// Opens the backend that was examined. The caller must ensure that its files have not changed since.
     pub fn open_examined(examined: ExaminedBackend, options: LmdbOptions) -> Result<Self, BackendError> {
         let ExaminedBackend { directory, record_bytes, .. } = examined;
         let directory = directory.as_path();
@@ -165,8 +175,8 @@ impl LmdbBackend {
         self.current.read().clone()
     }
 
-    /// Replaces the live environment and returns the old one, which closes when its last reader is done. Must not be
-    /// called during a commit.
+    /// Replaces the live environment in memory, and returns the old environment, which closes when its last reader is
+    /// done. Must not be called during a commit.
     pub fn replace(&self, generation: Generation) -> Arc<Generation> {
         self.replace_shared(Arc::new(generation))
     }
@@ -177,7 +187,7 @@ impl LmdbBackend {
     }
 
     fn replace_shared(&self, generation: Arc<Generation>) -> Arc<Generation> {
-        // This ends a copy in progress, since its source is no longer live.
+        // Stop applying commits to the copy of a running defragmentation, since its source is being replaced.
         *self.mirror.lock() = None;
         generation.open_reads.get_or_init(|| self.open_reads());
         std::mem::replace(&mut *self.current.write(), generation)
@@ -194,7 +204,8 @@ impl Backend for LmdbBackend {
 
     fn commit(&self, batch: &CommitBatch) -> Result<(), BackendError> {
         self.generation().commit(batch)?;
-        // Looked up after the commit: a copy that starts later reads this batch from the source.
+        // Look for a running defragmentation only after the commit. A defragmentation that starts later finds this
+        // batch in the live environment, so the batch cannot be missed.
         let mirror = self.mirror.lock().clone();
         if let Some(mirror) = mirror {
             mirror.apply_commit(batch);
@@ -234,27 +245,30 @@ impl Backend for Generation {
 
 type BucketDatabase = Database<Bytes, Bytes>;
 
-/// An LMDB environment on disk.
+/// One LMDB environment with the member's whole store. A defragmentation or a snapshot from the leader creates a new
+/// generation.
 pub struct Generation {
     environment: Env<WithoutTls>,
-    /// In the order of [`Bucket::ALL`].
+    /// One LMDB database for each bucket, in the order of [`Bucket::ALL`].
     databases: Vec<BucketDatabase>,
     other: BucketDatabase,
-    /// The folder in which it was opened.
+    /// The folder in which the environment was opened, which may be a temporary one.
     directory: PathBuf,
-    /// Its folder since it became live. LMDB does not need the path after opening.
+    /// The folder's new name, if it was renamed when this generation became live. LMDB does not need the path after
+    /// opening.
     moved_to: OnceLock<PathBuf>,
     file_id: OnceLock<FileId>,
     size_bytes: AtomicU64,
     map_bytes: u64,
-    /// See [`sizes`].
+    /// The size of all pages that are not free. See [`sizes`].
     page_bytes: AtomicU64,
     record_bytes: AtomicU64,
-    /// The error of the first failed commit. Afterwards LMDB's pages in memory may differ from those on disk.
+    /// The error of the first failed commit. Later commits fail too, since LMDB's pages in memory may then differ from
+    /// those on disk.
     failure: Mutex<Option<BackendError>>,
-    /// Pages that scans have mapped since the last release.
+    /// The part of the memory map that scans have read since its pages were last released.
     scanned: Mutex<ScannedPages>,
-    /// The backend's count, from the moment at which this generation becomes live.
+    /// The backend's gauge of open read transactions. Set when this generation becomes live.
     open_reads: OnceLock<Arc<Gauge>>,
 }
 
@@ -266,7 +280,8 @@ impl Generation {
         Ok(generation)
     }
 
-    /// Like [`Self::open`], for a caller who knows the size of all records.
+    /// Like [`Self::open`], but does not read the whole file: the caller has checked it, and passes the total size of
+    /// its records.
     fn open_counted(directory: &Path, options: LmdbOptions, record_bytes: u64) -> Result<Self, BackendError> {
         let disk_error = |error: DiskError| BackendError(error.to_string());
         let fail = |error| open_error(directory, error);
@@ -274,6 +289,7 @@ impl Generation {
         if !directory.join(DATA_FILE).exists() {
             create(directory, options)?;
         }
+
         let environment = open_environment(directory, options).map_err(fail)?;
         // Readers of a killed process stay registered, and would prevent freed pages from ever being reused.
         environment.clear_stale_readers().map_err(fail)?;
@@ -286,12 +302,13 @@ impl Generation {
                 .sync_directory(directory)
                 .map_err(|cause| disk_error(DiskError::new("sync", directory, cause)))?;
         }
+
         let generation = Self::from_parts(environment, databases, other, directory);
         generation.update_sizes(record_bytes)?;
         Ok(generation)
     }
 
-    /// Creates an environment in a new folder without syncing its commits. It is not durable until it is synced
+    /// Creates an environment in a new folder, with syncs turned off. The environment is not durable until it is synced
     /// explicitly.
     fn create_unsynced(directory: &Path) -> Result<Self, BackendError> {
         create_durable_directories(&RealFileSystem, directory).map_err(|error| BackendError(error.to_string()))?;
@@ -341,7 +358,7 @@ impl Generation {
         self.directory().join(DATA_FILE)
     }
 
-    /// The id of the open data file.
+    /// Identifies the data file that is open, even if its path has since been removed or given to another file.
     pub fn file_id(&self) -> Option<FileId> {
         if let Some(id) = self.file_id.get() {
             return Some(*id);
@@ -360,7 +377,8 @@ impl Generation {
 
     fn reader(&self) -> Result<Reader<'_>, BackendError> {
         let transaction = self.begin_read().map_err(|error| {
-            // LMDB refuses reads as soon as a commit has failed, without the reason. The lock waits for that commit's.
+            // After a failed commit, LMDB refuses reads without giving the reason. Report the commit's error instead;
+            // taking the lock waits until the commit has stored it.
             let is_consequence = matches!(error, heed::Error::Mdb(heed::MdbError::Panic));
             is_consequence.then(|| self.failure.lock().clone()).flatten().unwrap_or_else(|| self.error("read", error))
         })?;
@@ -373,9 +391,10 @@ impl Generation {
         if let Some(error) = &*failure {
             return Err(error.clone());
         }
+
         let (page_bytes, record_bytes) = self.write(batch).map_err(|error| {
             let mut error = self.error("write", error);
-            // LMDB reports a full disk as an input/output error, so the free space is added.
+            // LMDB reports a full disk as an input/output error, so the message also states the free space.
             if let Ok(available) = available_bytes(self.directory()) {
                 error.0 += &format!("; the disk has {available} bytes left");
             }
@@ -386,7 +405,7 @@ impl Generation {
         Ok(())
     }
 
-    /// Returns the bytes of all pages and of all records after the commit.
+    /// Commits `batch`. Returns the total size of the used pages, and the total size of the records, after the commit.
     fn write(&self, batch: &CommitBatch) -> Result<(u64, u64), heed::Error> {
         let mut transaction = self.environment.write_txn()?;
         let mut record_bytes = self.record_bytes.load(Ordering::Relaxed);
@@ -399,7 +418,8 @@ impl Generation {
         Ok((page_bytes, record_bytes))
     }
 
-    /// Returns the bytes of the record that was added, and of the one that was removed or replaced.
+    /// Applies one operation. Returns the size of the records that it added, and the size of those that it removed or
+    /// replaced.
     fn apply(&self, transaction: &mut RwTxn<'_>, operation: &Operation) -> Result<(u64, u64), heed::Error> {
         let revisions = self.database(Bucket::Key);
         match operation {
@@ -465,25 +485,29 @@ fn check_and_count(file: PathBuf, report: &mut dyn FnMut(OpenStep<'_>)) -> Resul
     damage.map_or(Ok(bytes), |damage| Err(BackendError(damage.to_string())))
 }
 
-/// Creates an empty environment, which appears only when it is complete and durable: LMDB cannot open one whose first
-/// pages were torn by a crash. Remains of an interrupted attempt are removed.
+/// Creates an empty environment in a temporary folder, and moves its file into `directory` when it is complete and
+/// durable. LMDB could not open a file whose first pages were torn by a crash. Remains of an interrupted attempt are
+/// removed.
 fn create(directory: &Path, options: LmdbOptions) -> Result<(), BackendError> {
     let disk_error = |error: DiskError| BackendError(error.to_string());
     let temporary = generations::temporary_directory(directory, 0);
     let remove = || generations::remove_if_present(&temporary);
     remove()?;
     RealFileSystem.create_directories(&temporary).map_err(DiskError::at("create", &temporary)).map_err(disk_error)?;
+
     let fail = |error| backend_error("create", &temporary, error);
     let environment = open_environment(&temporary, options).map_err(fail)?;
     initialize(&environment).map_err(fail)?;
     environment.prepare_for_closing().wait();
+
     let source = temporary.join(DATA_FILE);
     let target = directory.join(DATA_FILE);
     RealFileSystem.rename(&source, &target).map_err(DiskError::at("rename", &source)).map_err(disk_error)?;
     remove()
 }
 
-/// Says what to do if the file is damaged or not an LMDB file.
+/// Converts an error from opening an environment. Adds advice for the operator if the file is damaged or not an LMDB
+/// file.
 fn open_error(directory: &Path, error: heed::Error) -> BackendError {
     let is_damage =
         matches!(error, heed::Error::Mdb(MdbError::Invalid | MdbError::Corrupted | MdbError::VersionMismatch));
@@ -496,8 +520,8 @@ fn backend_error(operation: &str, directory: &Path, error: heed::Error) -> Backe
     BackendError(format!("cannot {operation} {}: {error}{advice}", directory.join(DATA_FILE).display()))
 }
 
-/// Puts a record whose key is normally the highest, so that LMDB can append it without a search. A replayed key is
-/// inserted at its proper place.
+/// Puts a record whose key is normally the highest, so that LMDB can append it without a search. Any other key, as in a
+/// replay, is put at its proper place. Returns the sizes of the added and of the replaced record.
 fn append(
     database: BucketDatabase,
     transaction: &mut RwTxn<'_>,
@@ -525,13 +549,14 @@ fn delete(database: BucketDatabase, transaction: &mut RwTxn<'_>, key: &[u8]) -> 
     database.delete(transaction, key).map(|_| (0, removed))
 }
 
-/// How long to wait for an earlier owner in this process to close the same database: longer than any request that it may still
-/// be working on.
+/// How long a member that restarts within one process waits for its predecessor to close the database. This is longer
+/// than any request that the predecessor may still be working on.
 const CLOSING_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Opens an LMDB environment. Read-ahead stays on, since hashes and copies need it; see [`mapped_pages::announce`].
+/// Opens an LMDB environment. The kernel's read-ahead stays on, since hashes and copies need it. Reads of single values
+/// avoid its cost with [`mapped_pages::announce`].
 fn open_environment(directory: &Path, options: LmdbOptions) -> Result<Env<WithoutTls>, heed::Error> {
-    // If a program restarts a member immediately, a thread of the old one may still be reading.
+    // If a program restarts an embedded member immediately, a thread of the previous member may still be reading.
     if let Some(closing) = heed::env_closing_event(directory) {
         closing.wait_timeout(CLOSING_TIME_MAX);
     }
@@ -540,8 +565,10 @@ fn open_environment(directory: &Path, options: LmdbOptions) -> Result<Env<Withou
     map_size::with_largest(file_bytes, |map_size| open_with_map_size(directory, options, map_size))
 }
 
-/// LMDB would map a file without blocks, and on a full disk the first write to it would end the process with SIGBUS. An existing
-/// file is not opened, because closing it would release this process's locks on it.
+/// Creates LMDB's lock file with its blocks allocated. LMDB would create and map a sparse file, and on a full disk the
+/// first write to the map would kill the process with SIGBUS.
+///
+/// An existing lock file is not opened, because closing it again would release this process's POSIX locks on it.
 fn create_lock_file(path: &Path) -> std::io::Result<()> {
     const READER_BYTES: usize = 64;
     match OpenOptions::new().write(true).create_new(true).mode(0o600).open(path) {
@@ -567,7 +594,7 @@ fn open_with_map_size(directory: &Path, options: LmdbOptions, map_size: usize) -
     unsafe { builder.open(directory) }
 }
 
-/// Creates the databases of a new environment, and the record of its format.
+/// Creates the databases of a new environment, and the record with the version number of its format.
 fn initialize(environment: &Env<WithoutTls>) -> Result<(Vec<BucketDatabase>, BucketDatabase), heed::Error> {
     let mut transaction = environment.write_txn()?;
     let databases = open_databases(environment, &mut transaction)?;
@@ -575,8 +602,8 @@ fn initialize(environment: &Env<WithoutTls>) -> Result<(Vec<BucketDatabase>, Buc
     transaction.commit().map(|()| databases)
 }
 
-/// Opens the databases of all buckets, in the order of [`Bucket::ALL`], and the one for other buckets. Creates missing
-/// ones.
+/// Opens the databases of all buckets, in the order of [`Bucket::ALL`], and the database for buckets that etcd does not
+/// define. Creates the databases that are missing.
 fn open_databases(
     environment: &Env<WithoutTls>,
     transaction: &mut RwTxn<'_>,
@@ -628,10 +655,12 @@ impl ReadTransaction for Reader<'_> {
         if until.is_some_and(|until| from >= until) {
             return Ok(());
         }
+
         let from = if from.is_empty() { Bound::Unbounded } else { Bound::Included(from) };
         let until = until.map_or(Bound::Unbounded, Bound::Excluded);
         let database = self.generation.database(bucket);
         let records = database.range(&self.transaction, &(from, until)).map_err(|error| self.error(error))?;
+
         let mut scanned = ScannedPages::default();
         for record in InKeyOrder::of(records) {
             let (key, value) = record.map_err(|error| self.error(error))?;

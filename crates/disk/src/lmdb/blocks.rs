@@ -1,19 +1,20 @@
-//! A stream of bytes in blocks, each with a checksum, and compressed where that pays. LZ4 is slower than a fast network, and its
-//! own frames cannot pause it for values that are encrypted or compressed already.
+//! Splits a stream of bytes into blocks, each with a checksum, and compressed with LZ4 where that saves enough. LZ4 is
+//! slower than a fast network, so compression pauses for data that is already encrypted or compressed. LZ4's own frame
+//! format cannot pause like that.
 //!
-//! A block has three little-endian numbers of four bytes: the length of its content, the length of what follows them, and the CRC-32C
-//! of all content so far. If the lengths differ, a bare LZ4 block without a dictionary follows, otherwise the content. The last block
-//! is empty.
+//! A block's header has three little-endian numbers of four bytes: the length of the block's content, the length of its
+//! payload, and the CRC-32C of all content so far. The payload follows the header. It is the content itself if the two
+//! lengths are equal, and otherwise a bare LZ4 block without a dictionary. The stream ends with an empty block.
 
 use std::fmt::Display;
 use std::io::{self, BufRead, Read, Write};
 
 const CONTENT_BYTES_MAX: usize = 256 * 1024;
 
-/// Compression pays if it saves one part in this many.
+/// A block is sent compressed only if that saves more than `1 / SAVED_SHARE` of its size.
 const SAVED_SHARE: usize = 8;
 
-/// After a block for which it did not pay, it is not tried for this many.
+/// After a block that did not compress well enough, this many blocks are sent without trying.
 const PAUSE_BLOCKS: u32 = 15;
 
 pub(super) struct BlockWriter<'s> {
@@ -59,6 +60,7 @@ impl<'s> BlockWriter<'s> {
                 self.pause_blocks = PAUSE_BLOCKS;
             }
         }
+
         self.crc = crc32c::crc32c_append(self.crc, &self.content);
         let header = [self.content.len() as u32, stored.len() as u32, self.crc].map(u32::to_le_bytes);
         self.stream.write_all(header.as_flattened())?;
@@ -68,7 +70,8 @@ impl<'s> BlockWriter<'s> {
     }
 }
 
-/// Returns only bytes whose checksum is right. It must not be used after an error.
+/// Reads a stream of blocks, and returns a block's content only after it has verified the checksum. The reader must not
+/// be used after an error.
 pub(super) struct BlockReader<'s> {
     stream: &'s mut dyn Read,
     content: Vec<u8>,
@@ -90,6 +93,7 @@ impl<'s> BlockReader<'s> {
         if content_bytes as usize > CONTENT_BYTES_MAX || stored_bytes > content_bytes {
             return Err(damaged("invalid length"));
         }
+
         self.content.resize(content_bytes as usize, 0);
         let mut length = self.content.len();
         if stored_bytes == content_bytes {
@@ -99,6 +103,7 @@ impl<'s> BlockReader<'s> {
             self.stream.read_exact(&mut self.compressed)?;
             length = lz4_flex::block::decompress_into(&self.compressed, &mut self.content).map_err(damaged)?;
         }
+
         self.crc = crc32c::crc32c_append(self.crc, &self.content);
         if length != self.content.len() || crc != self.crc {
             return Err(damaged("wrong checksum"));

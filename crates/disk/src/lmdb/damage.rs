@@ -2,12 +2,14 @@
 //! the process, or make LMDB overwrite a page that is in use. So before a database is opened, every page that belongs
 //! to a tree is checked, without mapping the file and without changing it. Values are not checked.
 //!
-//! The check reads each level of a tree, and then its long values, in the order of the file. It passes on the records
-//! that it finds, so that a start reads the file only once.
+//! The check reads each level of a tree, and then the tree's long values, in the order of their offsets in the file. It
+//! passes the records that it finds to the caller, so that a start reads the file only once.
 //!
-//! Properties of an intact file (`lmdb.h`; `mdb.c`, "Each non-metapage up to mm_last_pg is reachable exactly once"):
-//! each page contains its own number and type; its nodes lie within the page; keys ascend within the page and stay
-//! between the keys of its parent; all leaves have the same depth; no page is used twice, or both used and free.
+//! An intact file has these properties (see `lmdb.h` and `mdb.c`):
+//! - Each page contains its own number and type, and its nodes lie within the page.
+//! - Keys ascend within a page, and stay between the keys that the parent page has for it.
+//! - All leaves of a tree have the same depth.
+//! - No page is used twice, or is both used and free.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -29,22 +31,25 @@ use crate::DiskError;
 use crate::error::REPLACE;
 use kvorum_store::backend::BackendError;
 
-/// Mask of the page types: branch, leaf, overflow, meta, and two for several values of one key, which we do not use.
+/// Mask of the page type flags: branch, leaf, overflow, meta, and two types for keys with several values, which Kvorum
+/// does not use.
 const PAGE_KINDS: u16 = 0x6f;
 const IS_OVERFLOW: u16 = 0x04;
 
-/// Offsets of the position where a page's nodes begin, and of the number of an overflow value's pages.
+/// Offsets in a page's header. `NODES_BEGIN_AT` holds where the page's nodes begin. In an overflow page,
+/// `OVERFLOW_PAGES_AT` holds how many pages the value has.
 const NODES_BEGIN_AT: usize = 14;
 const OVERFLOW_PAGES_AT: usize = 12;
 
-/// Flag of a node in the tree of names that contains the record of another tree.
+/// Node flag in the tree of names (LMDB's unnamed database): the node's value is the tree record of a named database.
 const IS_TREE: u16 = 0x02;
 
-/// A meta page begins with magic and version. The map size after them may differ between the two meta pages.
+/// The offset at which magic and version end in a meta page. Both meta pages must agree up to here; the map size that
+/// follows may differ.
 const VERSION_END_AT: usize = 24;
 
-/// The tree records in a meta page (`MDB_db`): flags, depth, three page counts, the number of entries, and the root.
-/// The first record is that of the free pages.
+/// Offsets of the two tree records (`MDB_db`) in a meta page: for the tree of free pages, and for the tree of names. A
+/// tree record has flags, depth, three page counts, the number of entries, and the root page.
 const FREE_TREE_AT: usize = 40;
 pub(super) const NAMES_TREE_AT: usize = 88;
 const TREE_BYTES: usize = 48;
@@ -53,7 +58,7 @@ const TREE_DEPTH_AT: usize = 6;
 const TREE_COUNTS_AT: [usize; 4] = [8, 16, 24, 32];
 pub(super) const TREE_ROOT_AT: usize = 40;
 
-/// Mask of the flags for the comparison of keys and values, and for a map at a fixed address.
+/// Mask of the tree flags that change how keys and values are compared, or that request a map at a fixed address.
 const TREE_FLAGS: u16 = 0x7f;
 const HAS_NUMBERS_AS_KEYS: u16 = 0x08;
 
@@ -73,8 +78,8 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Checks the live environment's file, which nobody may write to meanwhile. Call [`super::find_truncation`] first: this
-/// function assumes an LMDB file with all its pages.
+/// Checks the live environment's file for damage. Nobody may write to the file meanwhile. Call
+/// [`super::find_truncation`] first: this function assumes an LMDB file with all its pages.
 ///
 /// # Errors
 /// If the file cannot be read.
@@ -82,11 +87,11 @@ pub fn find_damage(directory: &Path) -> Result<Option<Damage>, BackendError> {
     live_file(directory)?.map_or(Ok(None), |path| damage_of(path, &mut |_| {}))
 }
 
-/// What a check passes on. Damage may still be found afterwards.
+/// What the check for damage reports while it reads. The check may still find damage after any of these reports.
 pub(super) enum Found<'f> {
-    /// A record as LMDB stores it, with the name of its tree. They come in any order.
+    /// A record as LMDB stores it, with the name of its tree. Records are reported in no particular order.
     Record { tree: &'f [u8], key: &'f [u8], value: &'f [u8] },
-    /// Of the pages that are in use.
+    /// How many bytes of the used pages have been checked, and how many there are in total.
     Progress { done_bytes: u64, total_bytes: u64 },
 }
 
@@ -133,17 +138,21 @@ fn check_file(file: &File, found: &mut dyn FnMut(Found<'_>)) -> CheckResult {
     {
         return damaged(1, "differs from page 0");
     }
+
+    // LMDB uses the meta page with the higher commit number. Commits alternate between the two pages.
     let commits = [u64_at(&first, TRANSACTION_AT), u64_at(&second, TRANSACTION_AT)].map(Option::unwrap_or_default);
     let number = u64::from(commits[0] < commits[1]);
     if commits[0].abs_diff(commits[1]) > 1 {
         return damaged(number, "has a commit number that does not follow the other meta page's");
     }
+
     let meta = last_committed_meta(first, second);
     let pages = u64_at(&meta, LAST_PAGE_AT).unwrap_or_default().saturating_add(1);
     let words = usize::try_from(pages / 64 + 1).ok().filter(|words| *words <= WORDS_MAX);
     let Some(words) = words.filter(|_| pages >= META_PAGES) else {
         return damaged(number, "has an invalid number of pages");
     };
+
     let seen = vec![0; words];
     let mut checker =
         FileChecker { file, page_bytes, pages, seen, used: 0, free: META_PAGES, named: Vec::new(), found };
@@ -158,14 +167,15 @@ fn check_file(file: &File, found: &mut dyn FnMut(Found<'_>)) -> CheckResult {
 /// Pages between two reports of the progress.
 const PROGRESS_PAGES: u64 = 1024;
 
-/// Enough bits for all pages in the reserved address space.
+/// Maximum number of 64-bit words in the bitmap of seen pages: enough for the largest memory map with the smallest
+/// pages.
 const WORDS_MAX: usize = super::map_size::MAP_SIZE_BYTES_MAX / 512 / 64;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TreeKind<'n> {
     Free,
     Names,
-    /// With the name of the tree.
+    /// The tree of one named database, such as a bucket, with that name.
     Records(&'n [u8]),
 }
 
@@ -178,7 +188,7 @@ impl TreeKind<'_> {
     }
 }
 
-/// Copies of keys, each after its length in two bytes.
+/// An arena of copied keys. Each key is preceded by its length in two bytes.
 #[derive(Default)]
 struct Keys(Vec<u8>);
 
@@ -200,7 +210,8 @@ impl Keys {
     }
 }
 
-/// A page of a tree that is still to be read. Its keys must lie between `low` (included) and `high` (excluded).
+/// A page of a tree that is still to be read. The page's keys must lie between `low` (included) and `high` (excluded);
+/// `None` means no bound.
 #[derive(Clone, Copy)]
 struct Child {
     number: u64,
@@ -208,12 +219,12 @@ struct Child {
     high: Option<KeyAt>,
 }
 
-/// A value with pages of its own that is still to be read.
+/// A value that LMDB stores in overflow pages, beginning at the page `first`, and that is still to be read.
 struct LongValue {
     first: u64,
     length: u32,
     key: KeyAt,
-    /// The leaf.
+    /// The leaf page that refers to the value.
     referrer: u64,
 }
 
@@ -226,12 +237,12 @@ struct NamedTree {
 /// What is known of a tree while it is checked.
 struct Tree<'n> {
     kind: TreeKind<'n>,
-    /// Of the level that is being read; leaves have 1.
+    /// The height of the level that is being read. Leaves have height 1.
     depth: u16,
     keys: Keys,
     next_level: Vec<Child>,
     long_values: Vec<LongValue>,
-    /// The numbers of branch, leaf and overflow pages, and of entries.
+    /// How many branch pages, leaf pages, overflow pages and entries have been found, in this order.
     counts: [u64; 4],
 }
 
@@ -245,7 +256,7 @@ pub(super) struct Node<'p> {
 }
 
 impl Node<'_> {
-    /// In a branch: the page below.
+    /// The page number of the child that this node points to. Only meaningful in a branch page.
     pub(super) fn child(&self) -> u64 {
         u64::from(self.low) | u64::from(self.flags) << 32
     }
@@ -255,11 +266,12 @@ struct FileChecker<'f> {
     file: &'f File,
     page_bytes: usize,
     pages: u64,
-    /// One bit for each page that belongs to a tree or is free, and how many there are of both kinds.
+    /// One bit for each page, set once the page was found in a tree or in a free list. `used` and `free` count the
+    /// pages of each kind.
     seen: Vec<u64>,
     used: u64,
     free: u64,
-    /// The trees in the tree of names.
+    /// The named databases that were found in the tree of names, and are still to be checked.
     named: Vec<NamedTree>,
     found: &'f mut dyn FnMut(Found<'_>),
 }
@@ -273,11 +285,13 @@ impl FileChecker<'_> {
         if flags & TREE_FLAGS != expected || usize::from(depth) > TREE_DEPTH_MAX || (root == NO_PAGE) != (depth == 0) {
             return damaged(referrer, "has an invalid tree record");
         }
+
         let next_level = vec![Child { number: root, low: None, high: None }];
         let mut tree = Tree { kind, depth, keys: Keys::default(), next_level, long_values: Vec::new(), counts: [0; 4] };
         if root != NO_PAGE {
             self.check_exists(root, referrer)?;
         }
+
         let page_bytes = self.page_bytes as u64;
         while tree.depth > 0 {
             let mut level = std::mem::take(&mut tree.next_level);
@@ -286,11 +300,13 @@ impl FileChecker<'_> {
             sweep(self.file, &level, piece, |child, page| self.check_page(&mut tree, child, page))?;
             tree.depth -= 1;
         }
+
         let mut values = std::mem::take(&mut tree.long_values);
         values.sort_unstable_by_key(|value| value.first);
         let piece = |value: &LongValue| piece_at(value.first, page_bytes, value.bytes().min(READ_BYTES_MAX));
         sweep(self.file, &values, piece, |value, bytes| self.check_long_value(&mut tree, value, bytes))?;
-        // LMDB would later decrement a count that is too small below zero.
+
+        // Wrong counts are damage too: LMDB would later decrement a count that is too small below zero.
         if tree.counts.iter().zip(TREE_COUNTS_AT).any(|(count, at)| u64_at(record, at) != Some(*count)) {
             return damaged(referrer, "has a tree record with wrong counts");
         }
@@ -303,6 +319,7 @@ impl FileChecker<'_> {
         if page.len() < self.page_bytes {
             return damaged(number, "is missing from the file");
         }
+
         let is_leaf = tree.depth == 1;
         let [flags, end, begin] =
             [PAGE_FLAGS_AT, NODES_END_AT, NODES_BEGIN_AT].map(|at| u16_at(page, at).unwrap_or_default());
@@ -314,10 +331,12 @@ impl FileChecker<'_> {
         if end <= PAGE_HEADER_BYTES || end > begin || begin > self.page_bytes || !end.is_multiple_of(2) {
             return damaged(number, "has an invalid number of nodes");
         }
+
         let count = (end - PAGE_HEADER_BYTES) / 2;
         let [branches, leaves, _, entries] = &mut tree.counts;
         *if is_leaf { leaves } else { branches } += 1;
         *entries += if is_leaf { count as u64 } else { 0 };
+
         let mut previous = None;
         for index in 0..count {
             let offset = usize::from(u16_at(page, PAGE_HEADER_BYTES + index * 2).unwrap_or_default());
@@ -328,6 +347,7 @@ impl FileChecker<'_> {
             if (is_leaf || index > 0) && !tree.is_in_place(node.key, previous.replace(node.key), child) {
                 return damaged(number, "has a key in the wrong place");
             }
+
             if is_leaf {
                 self.check_leaf_node(tree, number, &node)?;
             } else {
@@ -351,20 +371,24 @@ impl FileChecker<'_> {
             });
             return Ok(());
         }
+
         if node.flags != 0 && !is_tree {
             return damaged(number, "has a node of an unknown kind");
         }
         let Some(value) = node.rest.get(..node.low as usize) else {
             return damaged(number, "has a node outside the page");
         };
+
         if is_tree {
             self.named.push(NamedTree { referrer: number, name: node.key.to_vec(), record: value.to_vec() });
         }
         self.check_record(tree.kind, number, node.key, value)
     }
 
-    /// `bytes` begin with the value's first page. It may have more pages than necessary: a value that was written twice
-    /// within a commit keeps the pages of the longer version.
+    /// Checks a value in overflow pages. `bytes` starts at the value's first page, and may end before the value does.
+    ///
+    /// The value may have more pages than it needs: a value that was written twice within a commit keeps the pages of
+    /// the longer version.
     fn check_long_value(&mut self, tree: &mut Tree<'_>, value: &LongValue, bytes: &[u8]) -> CheckResult {
         let LongValue { first, referrer, .. } = *value;
         let is_overflow_page = u64_at(bytes, 0) == Some(first)
@@ -373,8 +397,10 @@ impl FileChecker<'_> {
         if !is_overflow_page || count < value.bytes().div_ceil(self.page_bytes as u64) {
             return damaged(first, "is not the expected page");
         }
+
         self.mark_used(first, count, referrer)?;
         tree.counts[2] += count;
+
         let mut whole = Vec::new();
         if (bytes.len() as u64) < value.bytes() {
             whole.resize(value.bytes() as usize, 0);
@@ -398,7 +424,8 @@ impl FileChecker<'_> {
         Ok(())
     }
 
-    /// Checks the list of pages that a commit freed: their count, then their numbers in descending order.
+    /// Checks a list of pages that a commit freed, found in the leaf `number`. The list has a count, and then that many
+    /// page numbers in descending order.
     fn check_free_list(&mut self, number: u64, list: &[u8]) -> CheckResult {
         let count = u64_at(list, 0);
         let numbers = list.get(PAGE_NUMBER_BYTES..).unwrap_or_default();
@@ -408,6 +435,7 @@ impl FileChecker<'_> {
         let Some(count) = count else {
             return damaged(number, "has a free list longer than its node");
         };
+
         let mut newest = u64::MAX;
         for free in numbers.chunks_exact(PAGE_NUMBER_BYTES).take(count).filter_map(|number| u64_at(number, 0)) {
             if free >= newest {
@@ -436,7 +464,7 @@ impl FileChecker<'_> {
         Ok(())
     }
 
-    /// Marks a page as used or free, and reports an error if it already was. `referrer` is the page that refers to it.
+    /// Marks `page` as seen, and reports damage if it was seen before. `referrer` is the page that refers to `page`.
     fn mark_page(&mut self, page: u64, referrer: u64) -> CheckResult {
         self.check_exists(page, referrer)?;
         let word = &mut self.seen[(page / 64) as usize];
@@ -455,7 +483,8 @@ impl FileChecker<'_> {
 }
 
 impl Tree<'_> {
-    /// Whether a key follows the previous one of its page, and lies between the keys of the page's parent.
+    /// Whether `key` is greater than the previous key of its page, and lies within the bounds that the parent sets for
+    /// `page`.
     fn is_in_place(&self, key: &[u8], previous: Option<&[u8]>, page: &Child) -> bool {
         let rises = match previous {
             Some(previous) => self.kind.compare(previous, key).is_lt(),
@@ -465,7 +494,8 @@ impl Tree<'_> {
         rises && is_below && (self.kind != TreeKind::Free || key.len() == PAGE_NUMBER_BYTES)
     }
 
-    /// Adds the next child of a branch. Its key, which the first child lacks, is where the previous child ends.
+    /// Queues the next child of `branch` for the next level. `key` is the child's lower bound, and the previous child's
+    /// upper bound. The first child has no key.
     fn add_child(&mut self, number: u64, key: Option<&[u8]>, branch: &Child) {
         let key = key.map(|key| self.keys.add(key));
         if let Some(previous) = self.next_level.last_mut().filter(|_| key.is_some()) {
@@ -476,7 +506,7 @@ impl Tree<'_> {
 }
 
 impl LongValue {
-    /// With the header of its first page.
+    /// The value's length, plus the header of its first page.
     fn bytes(&self) -> u64 {
         PAGE_HEADER_BYTES as u64 + u64::from(self.length)
     }

@@ -2,7 +2,7 @@
 //!
 //! Both directions stream records in key order and need only a few MiB of memory, whatever the size of the store.
 //! Buckets that etcd does not define are kept in the database `other` and exported unchanged. Pages that LMDB maps
-//! during a copy are soon released, so that the process does not appear to be as large as the store.
+//! during a copy are soon released, so that the process's resident memory does not grow to the size of the store.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -26,10 +26,12 @@ const IMPORT_TRANSACTION_BYTES: usize = 4 << 20;
 /// Bytes of keys and values between two progress reports.
 const PROGRESS_BYTES: u64 = 32 << 20;
 
-/// Import transactions between two releases of the memory map. Each maps the pages that lead to the end of the tree.
+/// An import releases its mapped pages after this many transactions. Each transaction maps the pages on the path to the
+/// last leaf of the tree.
 const IMPORT_TRANSACTIONS_MAPPED_MAX: usize = 32;
 
-/// The first byte of a record in `other`.
+/// The database `other` stores unknown buckets as a sequence of records. A record's first byte says whether it begins a
+/// bucket, is an entry, or ends a bucket.
 const BEGIN: u8 = 1;
 const ENTRY: u8 = 2;
 const END: u8 = 3;
@@ -65,9 +67,9 @@ pub struct Exported {
     /// The file contains the effects of all entries up to this index.
     pub consistent_index: LogIndex,
     pub term: Term,
-    /// JSON, as stored in the database.
+    /// Raft's membership configuration, as the JSON that the database stores.
     pub conf_state: Option<Vec<u8>>,
-    /// Empty if none is stored.
+    /// etcd's storage version; empty if the database has none.
     pub storage_version: String,
     pub membership: Membership,
 }
@@ -80,8 +82,8 @@ impl Generation {
         self.write_into(&self.reader()?, writer, sync, &mut |_| Ok(())).map(|(_, exported)| exported)
     }
 
-    /// Like [`Self::write_bolt`], but durable, and then compared with the environment. Calls `progress` now and then
-    /// with the percentage done.
+    /// Like [`Self::write_bolt`], but always syncs the file, and then reads it back and compares it with the
+    /// environment. Calls `progress` now and then with the percentage done.
     pub fn write_verified_bolt(
         &self,
         file_system: &dyn FileSystem,
@@ -93,18 +95,22 @@ impl Generation {
         let mut written = Digest::default();
         let mut read_back = Digest::default();
         let mut meter = Meter { total_bytes: in_use_bytes.saturating_mul(2), ..Meter::default() };
+
         let (_, exported) = self.write_into(&self.reader()?, writer, true, &mut |step| {
             written.add(step);
             meter.add(step, progress);
             Ok(())
         })?;
-        // Keys and values are smaller than the pages that hold them; the second half begins here anyway.
+
+        // Writing is the first half of the progress. The meter has not reached the half yet, because keys and values
+        // are smaller than the pages that hold them.
         meter.done_bytes = meter.done_bytes.max(in_use_bytes);
         BoltFile::open(file_system, target)?.walk(true, |step| {
             read_back.add(step);
             meter.add(step, progress);
             Ok::<(), ExchangeError>(())
         })?;
+
         if written != read_back {
             let reason = format!("the copy {} differs from {}", target.display(), self.directory().display());
             return Err(BackendError(reason).into());
@@ -112,10 +118,11 @@ impl Generation {
         Ok(exported)
     }
 
-    /// Like [`Self::write_bolt`], but to a stream, so it needs no disk space. `begin` gets the description before the first
-    /// byte is written. Checks `cancelled` frequently.
+    /// Like [`Self::write_bolt`], but writes to a stream, so it needs no disk space. `begin` is called with the file's
+    /// size and log position before the first byte is written. Checks `cancelled` frequently.
     ///
-    /// Until the stream has taken the last byte, commits cannot reuse the pages that they free, and the file grows.
+    /// The read transaction stays open until the stream has taken the last byte. Meanwhile, commits cannot reuse the
+    /// pages that they free, so the LMDB file grows.
     pub fn stream_bolt(
         &self,
         cancelled: &dyn Fn() -> bool,
@@ -125,8 +132,11 @@ impl Generation {
         let reader = self.reader()?;
         let name = Path::new("the snapshot");
         let check = &mut |_: Walk<'_>| if cancelled() { Err(ExchangeError::Cancelled) } else { Ok(()) };
+
+        // A bbolt file begins with its size and its root page, so a first pass computes the layout without writing.
         let (layout, exported) = self.write_into(&reader, BoltWriter::measure(name), false, check)?;
         begin(exported);
+
         let (written, _) = self.write_into(&reader, BoltWriter::stream(stream, &layout, name)?, false, check)?;
         assert!(written == layout, "one transaction has the same records each time");
         Ok(())
@@ -162,6 +172,7 @@ impl Generation {
             let name = String::from_utf8_lossy(key);
             meta::parse_number(&value).map_err(|reason| BackendError(format!("meta {name}: {reason}")).into())
         };
+
         let version = fetch(meta::STORAGE_VERSION)?.unwrap_or_default();
         Ok(Exported {
             file_bytes: 0,
@@ -185,7 +196,9 @@ impl Generation {
         let mut others = self.other.iter(transaction).map_err(fail)?;
         let mut next_other = others.next().transpose().map_err(fail)?;
         let mut depth = 0_usize;
+
         for bucket in Bucket::ALL.into_iter().map(Some).chain([None]) {
+            // First visit the unknown buckets that sort before `bucket`, or all remaining ones after the last bucket.
             while let Some((_, record)) = next_other {
                 let step = self.parse_other_record(record)?;
                 if depth == 0
@@ -203,6 +216,7 @@ impl Generation {
                 mapped.add(record);
                 next_other = others.next().transpose().map_err(fail)?;
             }
+
             let Some(bucket) = bucket else { break };
             visit(Walk::Begin { name: bucket.name().as_bytes(), sequence: 0 })?;
             for record in InKeyOrder::of(self.database(bucket).iter(transaction).map_err(fail)?) {
@@ -244,28 +258,28 @@ impl Meter {
     }
 }
 
-/// Imports a database into an environment in a new folder, compares the result with the file, and makes it durable.
-/// The file is checked while it is read. After an error the folder's contents are undefined, and the caller should
-/// remove it.
+/// Imports a database into an environment in a new folder, makes the environment durable, and compares it with the
+/// source. The source is checked while it is read. After an error the folder's contents are undefined, and the caller
+/// should remove the folder.
 pub fn import(file: &dyn Records, directory: &Path, options: LmdbOptions) -> Result<Generation, ExchangeError> {
     import_with_progress(file, directory, options, &mut |_| {})
 }
 
-/// What an import has done.
+/// A progress report of an import.
 #[derive(Clone, Copy, Debug)]
 pub enum ImportStep<'r> {
-    /// It has written records of this size so far. Reported after each transaction.
+    /// The import has written records of this total size so far. Reported after each transaction.
     Copied { bytes: u64 },
-    /// It has written everything, and now reads this record of [`Bucket::Key`] back.
+    /// The import has written everything, and has read this record of [`Bucket::Key`] back for the comparison.
     Revision { key: &'r [u8], value: &'r [u8] },
 }
 
-/// A database in any format.
+/// The source of an import: a bbolt file, an LMDB environment, or a stream from another member.
 pub trait Records {
     /// The file, for error messages.
     fn file(&self) -> PathBuf;
 
-    /// Visits everything, in the order of a bbolt file. Stops at the first error.
+    /// Visits all buckets and their entries, in the order of a bbolt file. Stops at the first error.
     fn visit(&self, visit: &mut dyn FnMut(Walk<'_>) -> Result<(), ExchangeError>) -> Result<(), ExchangeError>;
 }
 
@@ -289,7 +303,7 @@ impl Records for Generation {
     }
 }
 
-/// Like [`import`], and reports its steps.
+/// Like [`import`], and reports each step to `progress`.
 pub(super) fn import_with_progress(
     file: &dyn Records,
     directory: &Path,
@@ -298,7 +312,7 @@ pub(super) fn import_with_progress(
 ) -> Result<Generation, ExchangeError> {
     create_durable_directories(&RealFileSystem, directory)?;
     let fail = |error| ExchangeError::from(backend_error("write", directory, error));
-    // No syncs during the import, since an incomplete environment is never used.
+    // The import's commits are not synced, since an incomplete environment is never used.
     let environment = open_environment(directory, LmdbOptions { unsafe_no_fsync: true }).map_err(fail)?;
     let (databases, other) = initialize(&environment).map_err(fail)?;
     let copy = environment.try_clone_inner_file().map_err(fail)?;
@@ -321,7 +335,8 @@ pub(super) fn import_with_progress(
         import.import_step(step)?;
         if matches!(step, Walk::Entry { .. }) && import.transaction.is_none() {
             if !options.unsafe_no_fsync {
-                // Otherwise the final sync writes gigabytes at once, and all other syncs of the disk wait for it.
+                // Start writing the last commit to the disk. Otherwise the final sync writes gigabytes at once, and all
+                // other syncs on that disk wait for it.
                 begin_write_out(&copy).map_err(|error| fail(error.into()))?;
             }
             progress(ImportStep::Copied { bytes: import.record_bytes });
@@ -330,11 +345,15 @@ pub(super) fn import_with_progress(
     })?;
     let record_bytes = import.record_bytes;
     let digest = import.finish()?;
+
+    // Make the copy durable, and reopen it with the caller's options.
     if !options.unsafe_no_fsync {
         environment.force_sync().map_err(fail)?;
     }
     environment.prepare_for_closing().wait();
     let generation = Generation::open_counted(directory, options, record_bytes)?;
+
+    // Read the copy back, and compare its checksum with that of the source.
     let transaction = generation.environment.read_txn().map_err(fail)?;
     let mut stored = Digest::default();
     generation.visit_all(&transaction, &mut |step| {
@@ -361,7 +380,7 @@ struct Import<'e> {
     transaction: Option<RwTxn<'e>>,
     transaction_bytes: usize,
     transactions_mapped: usize,
-    /// The open bucket, if it is one of etcd's.
+    /// The bucket that is being imported, if it is one of the buckets that etcd defines.
     bucket: Option<Bucket>,
     depth: usize,
     other_records_written: u64,
@@ -426,12 +445,14 @@ impl Import<'_> {
             Some(transaction) => transaction,
             none => none.insert(self.environment.write_txn().map_err(fail)?),
         };
+
         let (added, replaced) = append(database, transaction, key, value).map_err(fail)?;
         self.record_bytes = self.record_bytes + added - replaced;
         self.transaction_bytes += key.len() + value.len();
         if self.transaction_bytes < IMPORT_TRANSACTION_BYTES {
             return Ok(());
         }
+
         self.commit()?;
         self.transactions_mapped += 1;
         if self.transactions_mapped < IMPORT_TRANSACTIONS_MAPPED_MAX {
@@ -478,7 +499,8 @@ fn decode_other_record(record: &[u8]) -> Option<Walk<'_>> {
     }
 }
 
-/// A checksum of all records in order. Ignores etcd's buckets if they are empty, since those always exist in LMDB.
+/// A checksum of all records in order, to compare a copy with its source. A bucket that etcd defines is ignored if it
+/// is empty, since LMDB always has these buckets while a bbolt file may lack them.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Digest {
     crc: u32,

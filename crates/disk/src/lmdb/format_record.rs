@@ -1,5 +1,5 @@
-//! The record with the number of the data format. It is in LMDB's unnamed database, beside the names of the buckets, so no
-//! hash, snapshot or export contains it.
+//! The record with the version number of the data format. The record is in LMDB's unnamed database, beside the names of
+//! the buckets, so no hash, snapshot or export contains it.
 
 use std::fs::File;
 use std::path::Path;
@@ -21,20 +21,24 @@ pub(super) fn write(environment: &Env<WithoutTls>, transaction: &mut RwTxn<'_>) 
     names.put(transaction, KEY, FORMAT.to_string().as_bytes())
 }
 
-/// Checks a database. Call this before looking for damage, which is what a later format may look like.
+/// Checks that this release can read the format of the database `file`. Call this before the check for damage, because
+/// a later format may look like damage.
 pub(crate) fn check(file: &Path) -> Result<(), FormatError> {
     read(file).map_or(Ok(()), |text| format::check(file, &text))
 }
 
-/// Reads the value without LMDB, which would create a lock file and trust the pages. `None` also if the file is unreadable
-/// or damaged on the way to the record: opening it reports that.
+/// Reads the format number without LMDB, which would create a lock file and trust the pages. Returns `None` if the file
+/// has no such record. Also returns `None` if the file is unreadable or damaged on the way to the record, since opening
+/// the file reports that.
 pub(crate) fn read(path: &Path) -> Option<Vec<u8>> {
-    // Opening a pipe would block.
+    // Open only regular files, since opening a pipe would block.
     let file = path.is_file().then(|| File::open(path))?.ok()?;
     let read = |offset, length| truncation::read(&file, offset, length).ok().flatten();
+
     let first = read(0, META_BYTES).filter(|head| is_lmdb(head))?;
     let page_bytes = u32_at(&first, PAGE_SIZE_AT).filter(|bytes| u64::from(*bytes) <= PAGE_BYTES_MAX)?;
     let meta = last_committed_meta(first, read(page_bytes.into(), META_BYTES)?);
+
     let mut number = u64_at(&meta, NAMES_TREE_AT + TREE_ROOT_AT)?;
     for _ in 0..TREE_DEPTH_MAX {
         let page = read(number.checked_mul(page_bytes.into())?, page_bytes as usize)?;

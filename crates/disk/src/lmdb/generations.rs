@@ -1,13 +1,16 @@
 //! Selects the folder that holds the live environment, and switches to a new one.
 //!
-//! The first environment is in `<backend>`, its successors in `<backend>.1`, `<backend>.2` and so on. The one with the
-//! highest number is live. A new one is built in `<backend>.<n>.kvorum.tmp`, made durable, and then renamed. That
-//! rename is the switch, so a crash leaves either the old environment or the new one, never a mixture. All others are
-//! removed right after the switch, or by the next start. Files that an operator has put into their folders are kept.
+//! The first environment is in `<backend>`, its successors in `<backend>.1`, `<backend>.2` and so on. The environment
+//! with the highest number is live. A new environment is built in `<backend>.<n>.kvorum.tmp`, made durable, and then
+//! renamed. That rename is the switch, so a crash leaves either the old or the new environment live, never a mixture.
+//! Older environments are removed right after the switch, or by the next start. Files that an operator has put into
+//! their folders are kept.
 //!
-//! A member installs a received database in these steps: [`LmdbBackend::prepare`], on any thread, while everything else
-//! continues; then, with no commit running, [`kvorum_store::Writer::restore`] with [`PreparedGeneration::received`] and
-//! a callback that calls [`LmdbBackend::switch`]; then, without holding a lock, [`RetiredGeneration::remove`].
+//! A member installs a database that it has received from the leader in three steps:
+//! 1. [`LmdbBackend::prepare`], on any thread, while everything else continues.
+//! 2. With no commit running: [`LmdbBackend::switch`], which makes the database live on disk, and
+//!    [`kvorum_store::Writer::restore`] with [`PreparedGeneration::received`], which loads it into the store.
+//! 3. Without holding a lock: [`RetiredGeneration::remove`].
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,22 +28,26 @@ use crate::file::{RealFileSystem, read_whole};
 use crate::take_over_step::TakeOverStep;
 use crate::{DiskError, File, FileSystem, OpenMode};
 
-/// Says whose folder it is: operators use `.tmp` for data that they move aside.
+/// The suffix of an environment's folder while it is incomplete. It contains "kvorum" because a start removes such
+/// folders, and operators use plain `.tmp` for data that they move aside.
 const TEMPORARY_SUFFIX: &str = ".kvorum.tmp";
 
-/// Marker file in an environment that was created from etcd's database, while that database may still exist.
+/// Marker file in an environment that was created from etcd's database. It exists until etcd's database has been
+/// removed.
 const TAKEN_OVER_MARK: &str = "taken-over";
 
-/// Marker file in an environment that was received from another member, while the log may not know about it yet.
+/// Marker file in an environment that was received from another member. It exists until the log has recorded the
+/// environment's position as a snapshot.
 const RECEIVED_MARK: &str = "received";
 
-/// Marker file in an environment that was written as etcd's database, with the consistent index of that moment. Once
-/// that database has its final name, the environment is obsolete.
+/// Marker file in an environment that was converted to a database for etcd. It contains the consistent index at the
+/// conversion. Once etcd's database has its final name, the environment is obsolete.
 const GIVEN_BACK_MARK: &str = "given-back";
 
 pub(super) const LOCK_FILE: &str = "lock.mdb";
 
-/// All files of an environment. Without the first, a folder is no environment.
+/// All files that Kvorum puts into an environment's folder, in the order of their removal. A folder without `DATA_FILE`
+/// is not an environment.
 const OWN_FILES: [&str; 5] = [DATA_FILE, LOCK_FILE, TAKEN_OVER_MARK, RECEIVED_MARK, GIVEN_BACK_MARK];
 
 /// The files of a live environment.
@@ -54,7 +61,7 @@ pub struct LiveDatabase {
 /// A new environment, complete and durable, but not live yet. If dropped without [`LmdbBackend::switch`], it is
 /// removed.
 pub struct PreparedGeneration {
-    /// `None` once it is live.
+    /// `None` once a switch has made the environment live.
     generation: Option<Arc<Generation>>,
     pub(super) temporary: PathBuf,
 }
@@ -64,14 +71,14 @@ impl PreparedGeneration {
         Self { generation: Some(generation), temporary }
     }
 
-    /// The new environment, for [`kvorum_store::Writer::restore`], which reads it before it becomes live.
+    /// The new environment, so that [`kvorum_store::Writer::restore`] can read it before it becomes live.
     pub fn received(&self) -> Arc<Generation> {
         Arc::clone(self.generation.as_ref().expect("only `switch` takes it, and that consumes the whole value"))
     }
 }
 
 impl PreparedGeneration {
-    /// Marks the environment as received from another member. The mark stays when it becomes live, until
+    /// Marks the environment as received from another member. The marker file survives the switch, and stays until
     /// [`LmdbBackend::clear_received_mark`].
     pub fn mark_received(&self) -> Result<(), BackendError> {
         write_mark(&self.temporary, RECEIVED_MARK)
@@ -100,7 +107,7 @@ impl RetiredGeneration {
     }
 
     /// Removes the environment's folder; current readers can continue. [`RemovedGeneration::free`] then frees the
-    /// space. If this fails, the next start removes the folder.
+    /// space. If the removal fails, the next start removes the folder.
     pub fn remove(self) -> Result<RemovedGeneration, BackendError> {
         let directory = self.generation.directory();
         let path = directory.join(DATA_FILE);
@@ -111,11 +118,13 @@ impl RetiredGeneration {
     }
 }
 
-/// A removed environment that still takes up space. Dropping it frees all its space at once, or when the last reader is
-/// done. On a file system that discards freed blocks, a sync of the log then waits for all of it (measured: 40 ms for
-/// 400 MB).
+/// An environment whose folder is removed, but whose open file still takes up disk space.
+///
+/// Use `free` to release the space in small steps. Dropping this value frees all the space at once, as soon as the last
+/// reader is done. On a file system that discards freed blocks, a sync of the log then waits for the whole discard
+/// (measured: 40 ms for 400 MB).
 pub struct RemovedGeneration {
-    /// `None` once there are no more readers.
+    /// `None` once the last reader is done and the environment is closed.
     generation: Option<Arc<Generation>>,
     data: Box<dyn File>,
 }
@@ -134,7 +143,7 @@ impl RemovedGeneration {
     /// Frees up to `bytes` of the environment's space, once it has no more readers.
     ///
     /// # Errors
-    /// If the file cannot be truncated. Its space is then freed when this value is dropped.
+    /// If the file cannot be truncated. The file's space is then freed when this value is dropped.
     pub fn free(&mut self, bytes: u64) -> io::Result<ReclaimStatus> {
         if let Some(generation) = self.generation.take() {
             match Arc::try_unwrap(generation) {
@@ -152,8 +161,8 @@ impl RemovedGeneration {
 }
 
 impl LmdbBackend {
-    /// Imports a database into a new environment next to the live one, which is not affected. This takes a while: it is
-    /// read, written and compared.
+    /// Imports a database into a new environment next to the live environment, which is not affected. This is slow: the
+    /// whole database is read, written, and read back for comparison.
     pub fn prepare(
         &self,
         records: &dyn Records,
@@ -164,7 +173,8 @@ impl LmdbBackend {
         Ok(PreparedGeneration::new(Arc::new(generation), temporary))
     }
 
-    /// Builds an environment in a new folder next to the live one. Removes the folder after an error.
+    /// Calls `build` to create an environment in a new temporary folder next to the live environment. Removes that
+    /// folder after an error.
     pub(super) fn build_generation<Error: From<BackendError>>(
         &self,
         build: impl FnOnce(&Path) -> Result<Generation, Error>,
@@ -175,7 +185,8 @@ impl LmdbBackend {
         match build(&temporary) {
             Ok(generation) => Ok((temporary, generation)),
             Err(error) => {
-                // If this fails too, the next start removes the folder; the first error is more useful.
+                // If the removal fails too, the next start removes the folder. The build's error is the more useful one
+                // to report.
                 drop(remove_if_present(&temporary));
                 Err(error)
             }
@@ -189,13 +200,14 @@ impl LmdbBackend {
         self.switch_on_disk(prepared).map(|activate| activate())
     }
 
-    /// The part of [`Self::switch`] that waits for the disk. The result does the rest, and must be called before the next
-    /// commit.
+    /// The part of [`Self::switch`] that waits for the disk. The returned function makes the environment live in
+    /// memory, and must be called before the next commit.
     pub fn switch_on_disk(
         &self,
         mut prepared: PreparedGeneration,
     ) -> Result<impl FnOnce() -> RetiredGeneration, BackendError> {
-        // Two environments may be built at the same time: the one that becomes live last must get the highest number.
+        // The number of the temporary folder is not reused. Two environments may be built at the same time, and
+        // whichever becomes live last must get the highest number.
         let number = number_of(&self.directory, self.generation().directory()).unwrap_or_default() + 1;
         let target = generation_directory(&self.directory, number);
         RealFileSystem
@@ -222,21 +234,22 @@ impl LmdbBackend {
         Ok(file.exists().then(|| LiveDatabase { file, lock_file: folder.join(LOCK_FILE), is_received }))
     }
 
-    /// Whether another process has the live environment open, also one in another container. Takes no lock.
+    /// Whether another process has the live environment open, even a process in another container. Takes no lock.
     pub fn is_in_use(directory: &Path) -> bool {
         let file = newest(directory).ok().flatten().and_then(|folder| std::fs::File::open(folder.join(LOCK_FILE)).ok());
         file.is_some_and(|file| fcntl_getlk(file, &FlockType::WriteLock.into()).is_ok_and(|lock| lock.is_some()))
     }
 
-    /// The folders `<directory>.<n>.tmp`. The releases f1c0894 and 966bc37 build environments under these names, but an
-    /// operator's copy can have the same name and the same files, so they are never removed.
+    /// Lists the folders named `<directory>.<n>.tmp`. The releases f1c0894 and 966bc37 build environments under these
+    /// names, and can leave them behind after a crash. They are never removed, because an operator's copy can have the
+    /// same name and the same files.
     pub fn unused_folders(directory: &Path) -> Result<Vec<PathBuf>, BackendError> {
         let paths = siblings(&RealFileSystem, directory)?.into_iter();
         Ok(paths.filter(|path| has_number_and(".tmp", directory, path) && path.is_dir()).collect())
     }
 
     /// Creates the first environment of `directory` from etcd's database, and marks it as taken over. There must not be
-    /// an environment yet. `check` examines the new one before it gets its final name.
+    /// an environment yet. `check` may complete or reject the new environment before it gets its final name.
     pub fn adopt(
         directory: &Path,
         file: &BoltFile,
@@ -247,6 +260,7 @@ impl LmdbBackend {
         let target = generation_directory(directory, 1);
         let temporary = temporary_directory(directory, 1);
         remove_if_present(&temporary)?;
+
         let report = &mut |step: ImportStep<'_>| {
             if let ImportStep::Copied { bytes } = step {
                 progress(TakeOverStep::Copied { bytes });
@@ -259,10 +273,12 @@ impl LmdbBackend {
             Ok(write_mark(&temporary, TAKEN_OVER_MARK)?)
         });
         if let Err(error) = built {
-            // If this fails too, the next attempt removes the folder; the first error is more useful.
+            // If the removal fails too, the next attempt removes the folder. The build's error is the more useful one
+            // to report.
             drop(remove_if_present(&temporary));
             return Err(error);
         }
+
         progress(TakeOverStep::Prepared);
         RealFileSystem.rename(&temporary, &target).map_err(|cause| failed("rename", &temporary, cause))?;
         Ok(sync_parent(&target, options)?)
@@ -274,7 +290,7 @@ impl LmdbBackend {
         Ok(newest(directory)?.is_some_and(|folder| folder.join(TAKEN_OVER_MARK).exists()))
     }
 
-    /// To be called once the database that the environment was taken over from is removed.
+    /// Removes the marker file of a take-over. Call this once etcd's database has been removed.
     pub fn clear_taken_over_mark(directory: &Path) -> Result<(), BackendError> {
         newest(directory)?.map_or(Ok(()), |folder| remove_mark(&folder, TAKEN_OVER_MARK))
     }
@@ -285,7 +301,8 @@ impl LmdbBackend {
         self.generation().directory().join(RECEIVED_MARK).exists()
     }
 
-    /// To be called once the log contains the snapshot that the live environment belongs to.
+    /// Removes the marker file of a received database. Call this once the log records the snapshot that the database
+    /// came with.
     pub fn clear_received_mark(&self) -> Result<(), BackendError> {
         remove_mark(self.generation().directory(), RECEIVED_MARK)
     }
@@ -303,7 +320,7 @@ impl Obsolete<'_> {
         Ok(newest_in(self.file_system, self.first)?.is_some())
     }
 
-    /// Marks the live environment as written to etcd's database.
+    /// Marks the live environment as converted to a database for etcd, which ends at `consistent_index`.
     pub fn mark(&self, consistent_index: u64) -> Result<(), BackendError> {
         let Some(live) = newest_in(self.file_system, self.first)? else { return Ok(()) };
         let path = live.join(GIVEN_BACK_MARK);
@@ -314,8 +331,8 @@ impl Obsolete<'_> {
         self.file_system.sync_directory(&live).map_err(|cause| failed("sync", &live, cause))
     }
 
-    /// The consistent index in the mark, if the live environment has one. A mark that was not written completely counts
-    /// as the highest index, which no database has.
+    /// The consistent index in the live environment's `given-back` file, if that file exists. A file that a crash left
+    /// unreadable gives the highest possible index, so that no database of etcd passes as the converted one.
     pub fn marked_index(&self) -> Result<Option<LogIndex>, BackendError> {
         let Some(live) = newest_in(self.file_system, self.first)? else { return Ok(None) };
         let path = live.join(GIVEN_BACK_MARK);
@@ -327,7 +344,7 @@ impl Obsolete<'_> {
         Ok(Some(String::from_utf8_lossy(&text).parse().map_or(LogIndex::MAX, LogIndex)))
     }
 
-    /// Removes the mark: the environment remains the member's store.
+    /// Removes the `given-back` file, so that the environment remains the member's store.
     pub fn unmark(&self) -> Result<(), BackendError> {
         let Some(live) = newest_in(self.file_system, self.first)? else { return Ok(()) };
         let path = live.join(GIVEN_BACK_MARK);
@@ -338,8 +355,8 @@ impl Obsolete<'_> {
         self.file_system.sync_directory(&live).map_err(|cause| failed("sync", &live, cause))
     }
 
-    /// Removes all environments. The live one, which has the mark, is the last to lose its name, and its contents are
-    /// removed only after that is durable.
+    /// Removes all environments, oldest first. Each folder is durably renamed to a temporary name before its files are
+    /// removed. So after a crash, the live environment is either complete, with its `given-back` file, or gone.
     pub fn remove(&self) -> Result<(), BackendError> {
         let paths = siblings(self.file_system, self.first)?;
         let mut numbers: Vec<u64> = paths.iter().filter_map(|path| number_of(self.first, path)).collect();
@@ -372,7 +389,7 @@ fn remove_mark(folder: &Path, name: &str) -> Result<(), BackendError> {
     }
 }
 
-/// Finds the live folder, if there is one. Changes nothing.
+/// Finds the live environment's folder, which has the highest number. `None` if there is no folder. Changes nothing.
 pub(super) fn newest(first: &Path) -> Result<Option<PathBuf>, BackendError> {
     newest_in(&RealFileSystem, first)
 }
@@ -382,7 +399,8 @@ fn newest_in(file_system: &dyn FileSystem, first: &Path) -> Result<Option<PathBu
     Ok(numbers.max().map(|number| generation_directory(first, number)))
 }
 
-/// All paths in the parent of the first folder, including that folder.
+/// Lists the folder that contains `first`, the folder of the first environment. The list includes `first`, if it
+/// exists.
 fn siblings(file_system: &dyn FileSystem, first: &Path) -> Result<Vec<PathBuf>, BackendError> {
     let parent = first.parent().unwrap_or(Path::new(""));
     match file_system.list(if parent.as_os_str().is_empty() { Path::new(".") } else { parent }) {
@@ -393,7 +411,7 @@ fn siblings(file_system: &dyn FileSystem, first: &Path) -> Result<Vec<PathBuf>, 
     }
 }
 
-/// Finds the live folder, and removes older and unfinished ones.
+/// Returns the live environment's folder, and removes older and unfinished environments.
 pub(super) fn clean_up(first: &Path) -> Result<PathBuf, BackendError> {
     let live = checked_live_folder(first)?;
     for path in siblings(&RealFileSystem, first)? {
@@ -409,21 +427,23 @@ fn checked_live_folder(first: &Path) -> Result<PathBuf, BackendError> {
         siblings(&RealFileSystem, first)?.iter().filter_map(|path| number_of(first, path)).collect();
     let newest = numbers.iter().copied().max().unwrap_or(0);
     if newest > 0 && !generation_directory(first, newest).join(DATA_FILE).exists() {
-        // A folder gets its name only when it is complete, so somebody has removed the file.
+        // A numbered folder gets its name only when it is complete, so somebody must have removed the data file.
         return Err(BackendError(format!("{} has no {DATA_FILE}", generation_directory(first, newest).display())));
     }
     check_succession(first, &numbers, newest)?;
     Ok(generation_directory(first, newest))
 }
 
-/// Checks that older environments are what an interrupted switch leaves: the newest one has more entries, or the
-/// same ones and the next number exists. Otherwise the newest is an operator's copy, such as `backend.20250131`, and the
-/// older one is live.
+/// Checks that the environment with the highest number is not an operator's copy, such as `backend.20250131`. A start
+/// would otherwise run on the copy, and remove the real environment.
+///
+/// An older environment is accepted only if an interrupted switch could have left it: either the newest environment has
+/// a higher consistent index, or the indexes are equal and the older number's successor exists.
 fn check_succession(first: &Path, numbers: &[u64], newest: u64) -> Result<(), BackendError> {
     let file = |number| generation_directory(first, number).join(DATA_FILE);
     let index = |number| Generation::open_read_only(&file(number)).and_then(|generation| generation.consistent_index());
     for &older in numbers.iter().filter(|number| **number != newest && file(**number).exists()) {
-        // An older one that cannot be read holds nothing to lose.
+        // An older environment that cannot be read has no data to lose, so it counts as empty.
         let older_index = index(older).unwrap_or(LogIndex(0));
         let newest_index = index(newest)?;
         if older_index > newest_index || (older_index == newest_index && !numbers.contains(&(older + 1))) {
@@ -438,7 +458,7 @@ fn check_succession(first: &Path, numbers: &[u64], newest: u64) -> Result<(), Ba
     Ok(())
 }
 
-/// Where the environment with this number is while it is incomplete.
+/// The folder of the environment with this number while the environment is incomplete.
 pub(super) fn temporary_directory(first: &Path, number: u64) -> PathBuf {
     let mut name = first.as_os_str().to_owned();
     name.push(format!(".{number}{TEMPORARY_SUFFIX}"));
@@ -462,13 +482,13 @@ pub(super) fn number_of(first: &Path, path: &Path) -> Option<u64> {
     (generation_directory(first, number) == path).then_some(number)
 }
 
-/// Whether the name is `<first>.<n><ending>`.
+/// Whether `path` has the form `<first>.<n><ending>`, where `<n>` is a number.
 fn has_number_and(ending: &str, first: &Path, path: &Path) -> bool {
     let number = suffix(first, path).and_then(|suffix| suffix.strip_suffix(ending));
     number.is_some_and(|number| number.parse::<u64>().is_ok())
 }
 
-/// The part of the name after `<first>.`.
+/// The part of `path` after `<first>.`, or `None` if `path` does not begin with that.
 fn suffix<'p>(first: &Path, path: &'p Path) -> Option<&'p str> {
     path.to_str()?.strip_prefix(first.to_str()?)?.strip_prefix('.')
 }
@@ -477,16 +497,19 @@ pub(super) fn remove_if_present(directory: &Path) -> Result<(), BackendError> {
     remove_from(&RealFileSystem, directory)
 }
 
-/// Removes the files of an environment, and its folder unless that has other files, or is a link or a mount point.
+/// Removes the files of an environment. Also removes their folder, unless it contains other files, or is a link or a
+/// mount point.
 fn remove_from(file_system: &dyn FileSystem, directory: &Path) -> Result<(), BackendError> {
     let names = match file_system.list(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         names => names.map_err(|cause| failed("list", directory, cause))?,
     };
+
     let own: Vec<&str> = OWN_FILES.into_iter().filter(|own| names.iter().any(|name| name == own)).collect();
     for path in own.iter().map(|name| directory.join(name)) {
         file_system.remove_file(&path).map_err(|cause| failed("remove", &path, cause))?;
     }
+
     if own.len() < names.len() || directory.is_symlink() {
         return Ok(());
     }

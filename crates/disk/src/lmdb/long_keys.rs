@@ -7,11 +7,12 @@ use std::vec::IntoIter;
 
 use sha2::{Digest, Sha256};
 
-/// Longer keys are stored in the long form. This is LMDB's limit with pages of 4 KiB; larger pages allow more.
+/// The longest key that is stored unchanged; a longer key is stored as a prefix and a hash. This is LMDB's limit with
+/// pages of 4 KiB; larger pages allow more.
 pub(super) const PLAIN_KEY_BYTES_MAX: usize = 1982;
 
-/// Separates a key's prefix from the hash. Names are UTF-8 and never contain this byte, so no plain key is mistaken for
-/// a long one.
+/// Separates a long key's prefix from its hash. User and role names are UTF-8 and never contain this byte, so no plain
+/// key is mistaken for a long key.
 const MARK: u8 = 0xff;
 
 const HASH_BYTES: usize = 32;
@@ -58,8 +59,8 @@ fn long_record<'a>(stored_key: &[u8], stored_value: &'a [u8]) -> Option<(&'a [u8
 
 type Record<'a> = (&'a [u8], &'a [u8]);
 
-/// Iterates over records in the order of their original keys. LMDB's order differs from that only among records that
-/// share the prefix of a long key, since long keys are sorted by their hashes.
+/// Iterates over records in the order of their original keys. LMDB sorts long keys with the same prefix by their
+/// hashes, so each group of records with that prefix is sorted again.
 pub(super) struct InKeyOrder<'a, I> {
     records: I,
     /// A record that was read but not returned yet.
@@ -82,7 +83,8 @@ impl<'a, I: Iterator<Item = Result<Record<'a>, heed::Error>>> InKeyOrder<'a, I> 
         }
     }
 
-    /// Reads all records that share this one's prefix, sorts them, and returns the first.
+    /// Reads all records whose keys share the prefix of `first`, sorts them by their original keys, and returns the
+    /// lowest.
     #[cold]
     fn sort_same_prefix(&mut self, first: Record<'a>) -> Result<Option<Record<'a>>, heed::Error> {
         let prefix = &first.0[..PREFIX_BYTES];

@@ -1,5 +1,5 @@
-//! How much address space to reserve for a file. A reservation allocates nothing, but the file cannot outgrow it while it
-//! is open, and it counts towards the process's limit of address space (`ulimit -v`).
+//! Decides how much address space to reserve for an LMDB file. A reservation allocates no memory, but it counts towards
+//! the process's limit of address space (`ulimit -v`). The file cannot outgrow its reservation while it is open.
 
 use std::io;
 
@@ -14,10 +14,12 @@ pub(super) const MAP_SIZE_BYTES_MAX: usize = 1 << 40;
 /// The smallest reservation, and the least room for a file to grow.
 const MAP_SIZE_BYTES_MIN: usize = 64 << 20;
 
-/// Limited address space is divided between the live file, the one that replaces it, and the heap.
+/// If address space is limited, it is divided into this many equal shares: for the live LMDB file, for the file that
+/// replaces it, and for the heap.
 pub const ADDRESS_SPACE_SHARES: u64 = 3;
 
-/// Calls `open` with the preferred size, and with smaller ones while the system has no room for it.
+/// Calls `open` with the preferred map size. While `open` fails for lack of address space, retries with half the size,
+/// down to the file's size plus a minimum of room to grow.
 pub(super) fn with_largest<T>(file_bytes: u64, open: impl Fn(usize) -> heed::Result<T>) -> heed::Result<T> {
     let mut map_size = preferred(getrlimit(Resource::As).current, file_bytes);
     let smallest = usize::try_from(file_bytes).unwrap_or(usize::MAX).saturating_add(MAP_SIZE_BYTES_MIN);
@@ -29,14 +31,15 @@ pub(super) fn with_largest<T>(file_bytes: u64, open: impl Fn(usize) -> heed::Res
     }
 }
 
-/// A file that has outgrown its share gets room for another quarter.
+/// The map size to try first: the file's share of the address space. A file that fills or exceeds its share still gets
+/// room to grow by a quarter.
 fn preferred(address_space_bytes: Option<u64>, file_bytes: u64) -> usize {
     let share = address_space_bytes.map_or(u64::MAX, |bytes| bytes / ADDRESS_SPACE_SHARES);
     let bytes = share.max(file_bytes + (file_bytes / 4).max(MAP_SIZE_BYTES_MIN as u64));
     usize::try_from(bytes).unwrap_or(usize::MAX).min(MAP_SIZE_BYTES_MAX)
 }
 
-/// What to add to the text of an error.
+/// Advice to append to the error's message if a limit on the address space may have caused the error; otherwise empty.
 pub(super) fn advice(error: &heed::Error) -> String {
     match getrlimit(Resource::As).current {
         Some(limit) if is_out_of_memory(error) || matches!(error, heed::Error::Mdb(MdbError::MapFull)) => format!(

@@ -1,4 +1,4 @@
-//! Tells the system which pages of the mapped file to load, and which to release.
+//! Tells the kernel which pages of LMDB's memory map to load, and which to release.
 
 use std::ops::Range;
 
@@ -9,12 +9,13 @@ use super::BucketDatabase;
 /// Scans release the mapped pages each time they have read this many bytes of values.
 const RELEASED_BYTES_MIN: usize = 16 * 1024 * 1024;
 
-/// Bytes of keys and values that are read from the memory map before it is released. The system maps up to 16 pages
-/// around each one.
+/// A copy releases its mapped pages each time it has read this many bytes of keys and values. The limit is low because
+/// the kernel maps up to 16 pages around each page that is touched.
 const MAPPED_BYTES_MAX: usize = 2 << 20;
 
-/// Begins to load a value that has pages of its own, and does not wait for them. If they were touched first, the system
-/// would read all of its read-ahead around them: 40 times the bytes of a pod, with a read-ahead of 512 KiB.
+/// Asks the kernel to prefetch exactly the overflow pages of a large value, and does not wait for them. Without this,
+/// the first page fault would load the whole read-ahead window around the value. With a read-ahead of 512 KiB, that is
+/// 40 times the size of a Kubernetes pod.
 #[allow(unsafe_code)]
 pub(super) fn announce(value: &[u8]) {
     let page_bytes = rustix::param::page_size();
@@ -26,9 +27,10 @@ pub(super) fn announce(value: &[u8]) {
     }
 }
 
-/// The range of the memory map that scans have read. Mapped pages count as the process's memory until the system needs
-/// it, and a scan of all revisions maps the whole file, so scans regularly release what they have read. The pages stay
-/// in the system's cache.
+/// The range of the memory map that scans have read.
+///
+/// Mapped pages count as the process's resident memory until the kernel reclaims them, and a scan of all revisions maps
+/// the whole file. So scans regularly release what they have read. Released pages stay in the page cache.
 #[derive(Default)]
 pub(super) struct ScannedPages {
     /// Empty if nothing was read.
@@ -37,7 +39,7 @@ pub(super) struct ScannedPages {
 }
 
 impl ScannedPages {
-    /// Adds `bytes`, which must lie in the memory map.
+    /// Extends the range to include `bytes`, which must lie in the memory map.
     pub(super) fn add(&mut self, bytes: &[u8]) {
         let begin = bytes.as_ptr().addr();
         self.merge(&Self { addresses: begin..begin + bytes.len(), bytes: bytes.len() });
@@ -60,21 +62,22 @@ impl ScannedPages {
         let Range { start, end } = std::mem::take(self).addresses;
         let begin = start - start % rustix::param::page_size();
         if begin < end {
-            // SAFETY: all values of a generation lie in its only mapping, so everything between two of them does too, and
-            // the mapping lives as long as the generation. It is a shared mapping of a file and nobody writes through it:
-            // released pages are loaded again, unchanged, when any thread touches them. An error is ignored, since the
-            // process then only appears larger.
+            // SAFETY: all values of a generation lie in its only mapping, so everything between two values does too,
+            // and the mapping lives as long as the generation. It is a shared mapping of a file and nobody writes
+            // through it: released pages are loaded again, unchanged, when any thread touches them. An error is
+            // ignored, since the process then only appears larger.
             unsafe { libc::madvise(std::ptr::without_provenance_mut(begin), end - begin, libc::MADV_DONTNEED) };
         }
     }
 }
 
-/// The pages that one copy has read. It releases them by itself, so it must be dropped before their generation.
+/// The mapped pages that one copy or export has read. They are released at intervals and on drop, so this value must be
+/// dropped before the generation that owns the memory map.
 #[derive(Default)]
 pub(super) struct MappedRange(ScannedPages);
 
 impl MappedRange {
-    /// Adds `bytes`, which must lie in the memory map.
+    /// Records that `bytes`, which must lie in the memory map, were read. Releases the pages if enough has been read.
     pub(super) fn add(&mut self, bytes: &[u8]) {
         self.0.add(bytes);
         if self.0.bytes >= MAPPED_BYTES_MAX {
@@ -89,7 +92,8 @@ impl Drop for MappedRange {
     }
 }
 
-/// Releases the pages that were mapped while records were appended to a new database: those between its first and last key.
+/// Releases the pages that were mapped while records were appended to a new database: all pages between its first and
+/// its last key.
 pub(super) fn release_appended(environment: &Env<WithoutTls>, database: BucketDatabase) -> heed::Result<()> {
     let transaction = environment.read_txn()?;
     let mut mapped = MappedRange::default();

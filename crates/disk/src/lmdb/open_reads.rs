@@ -1,4 +1,4 @@
-//! Counts the read transactions that are open on a member's database, also on a generation that has been replaced.
+//! Counts the open read transactions on a member's database, including those on generations that have been replaced.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ impl LmdbBackend {
 }
 
 impl Generation {
-    /// Begins a read transaction. It is counted if this generation is or was live.
+    /// Begins a read transaction. The transaction counts in the backend's gauge if this generation is or was live.
     pub(super) fn begin_read(&self) -> Result<OpenRead<'_>, heed::Error> {
         let transaction = self.environment.read_txn()?;
         let count = self.open_reads.get().map(|count| &**count).inspect(|count| count.add(1));

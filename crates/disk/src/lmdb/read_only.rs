@@ -1,5 +1,5 @@
-//! Opens a data file that nobody writes to, under any name. It changes nothing and creates no lock file, so the file may be
-//! on a read-only volume.
+//! Opens an LMDB data file that nobody writes to, whatever its name. Opening changes nothing and creates no lock file,
+//! so the data file may be on a read-only volume.
 
 use std::path::Path;
 
@@ -13,7 +13,8 @@ use super::truncation::truncation_of;
 use super::{Generation, OTHER, PAGE_BYTES_MAX, map_size};
 
 impl Generation {
-    /// Checks the file and opens it. Commits fail. The caller ensures that no member runs on it.
+    /// Checks the file for truncation and damage, and opens it for reading; commits fail. The caller must ensure that
+    /// no member runs on the file.
     pub fn open_read_only(file: &Path) -> Result<Self, BackendError> {
         let path = file.display();
         if let Some(truncation) = truncation_of(file.to_owned())? {
@@ -34,13 +35,15 @@ impl Generation {
     pub(super) fn open_checked(file: &Path) -> Result<Self, BackendError> {
         let path = file.display();
         let fail = |error| BackendError(format!("cannot open {path}: {error}{}", map_size::advice(&error)));
+
         let mut builder = EnvOpenOptions::new().read_txn_without_tls();
-        // LMDB raises the size to that of the file.
+        // The smallest map size is enough, since LMDB raises it to the size of the file.
         builder.map_size(PAGE_BYTES_MAX).max_dbs(Bucket::ALL.len() as u32 + 1);
         // SAFETY: the pages were checked, and nobody writes to the file, so it needs no lock.
         let opened =
             unsafe { builder.flags(EnvFlags::READ_ONLY | EnvFlags::NO_LOCK | EnvFlags::NO_SUB_DIR).open(file) };
         let environment = opened.map_err(fail)?;
+
         let transaction = environment.read_txn().map_err(fail)?;
         let open = |name| {
             let database = environment.open_database(&transaction, Some(name)).map_err(fail)?;
@@ -49,12 +52,12 @@ impl Generation {
         };
         let databases = Bucket::ALL.into_iter().map(|bucket| open(bucket.name())).collect::<Result<_, _>>()?;
         let other = open(OTHER)?;
-        // This keeps the databases open.
+        // LMDB keeps database handles open only if the transaction that opened them commits.
         transaction.commit().map_err(fail)?;
         Ok(Self::from_parts(environment, databases, other, file.parent().unwrap_or(file)))
     }
 
-    /// The last entry of the log whose effects are stored.
+    /// The index of the last log entry whose effects the database contains.
     pub(super) fn consistent_index(&self) -> Result<LogIndex, BackendError> {
         let mut index = Ok(0);
         self.reader()?.fetch(Bucket::Meta, meta::CONSISTENT_INDEX, &mut |value| index = meta::parse_number(value))?;

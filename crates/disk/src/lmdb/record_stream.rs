@@ -1,8 +1,9 @@
-//! A database as a stream of records, for a transfer between members of Kvorum. Unlike a bbolt file it can be written in one
-//! pass, and imported while it arrives.
+//! A database as a stream of records, for a snapshot transfer between Kvorum members. Unlike a bbolt file, the stream
+//! can be written in one pass, and imported while it arrives.
 //!
-//! The stream consists of [`super::blocks`]. Their content is the steps of a [`Walk`], each a kind and its
-//! fields, and then [`FINISHED`]. Numbers are little-endian, and each byte string follows its length in four bytes.
+//! The stream consists of [`super::blocks`]. The blocks contain the steps of a [`Walk`], and then [`FINISHED`]. Each
+//! step is one byte for its kind, followed by its fields. Numbers are little-endian, and each byte string is preceded
+//! by its length in four bytes.
 
 use std::cell::RefCell;
 use std::io::{self, BufRead, Read, Write};
@@ -14,15 +15,16 @@ use super::blocks::{BlockReader, BlockWriter};
 use super::{ExchangeError, Exported, Generation, Records};
 use crate::bolt::{BUCKET_DEPTH_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, Walk};
 
-/// With a name and a sequence number of eight bytes.
+/// Begins a bucket. The bucket's name and its sequence number of eight bytes follow.
 const BEGIN: u8 = 1;
-/// With a key and a value.
+/// An entry of the open bucket. The entry's key and value follow.
 const ENTRY: u8 = 2;
 const END: u8 = 3;
 const FINISHED: u8 = 4;
 
 impl Generation {
-    /// Like [`Self::stream_bolt`], as a stream of records. [`Exported::file_bytes`] is the size in use.
+    /// Like [`Self::stream_bolt`], but writes a stream of records. The stream's length is not known in advance, so
+    /// [`Exported::file_bytes`] is the database's size in use.
     pub fn stream_records(&self, begin: &mut dyn FnMut(Exported), stream: &mut dyn Write) -> Result<(), ExchangeError> {
         let reader = self.reader()?;
         begin(Exported { file_bytes: self.size_in_use_bytes(), ..self.log_position(&reader)? });
@@ -59,7 +61,8 @@ fn broken(error: io::Error) -> ExchangeError {
     ExchangeError::Stream(error.to_string())
 }
 
-/// The receiving end. It can be visited once, and accepts only what a bbolt file could hold.
+/// Reads a stream of records from another member. The stream can be visited only once, and is rejected if it contains
+/// anything that a bbolt file could not hold.
 pub struct RecordStream<'s>(RefCell<BlockReader<'s>>);
 
 impl<'s> RecordStream<'s> {
@@ -85,14 +88,15 @@ impl Records for RecordStream<'_> {
 
 struct Steps<'s> {
     stream: &'s mut dyn BufRead,
-    /// The last key or name among the buckets, and in each bucket that is open.
+    /// A stack to check that keys ascend: the last bucket name at the top level, and then the last key in each open
+    /// bucket.
     last_keys: Vec<Vec<u8>>,
     key: Vec<u8>,
     value: Vec<u8>,
 }
 
 impl Steps<'_> {
-    /// `None` after the last step.
+    /// Reads the next step. Returns `None` at the regular end of the stream.
     fn read(&mut self) -> io::Result<Option<Walk<'_>>> {
         let depth = self.last_keys.len() - 1;
         match read_array(self.stream)? {
@@ -131,7 +135,8 @@ fn read_array<const LENGTH: usize>(stream: &mut dyn BufRead) -> io::Result<[u8; 
     stream.read_exact(&mut bytes).map(|()| bytes)
 }
 
-/// Takes memory only for bytes that have arrived.
+/// Reads a length and that many bytes into `bytes`. The buffer grows only as data arrives, so a false length allocates
+/// no memory.
 fn read_string(stream: &mut dyn BufRead, bytes: &mut Vec<u8>, length_max: usize) -> io::Result<()> {
     let length = u32::from_le_bytes(read_array(stream)?) as usize;
     if length > length_max {

@@ -1,15 +1,18 @@
 //! Online defragmentation: copies the live environment without its free pages while commits continue.
 //!
-//! The copy advances in slices, each with a short read transaction of its own, since a long one would prevent freed
-//! pages from being reused. All records have one order: database after database, each in key order. If a commit changes
-//! a record before the current position of the copy, the same change is applied to the copy right after the commit;
-//! changes after that position are read by a later slice. So after the last slice the copy equals the source, and stays
-//! equal, without a queue of changes that could grow.
+//! The copy advances in slices. Each slice has a short read transaction of its own, since a long transaction would
+//! prevent freed pages from being reused. Records are copied in a fixed order: database after database, each in key
+//! order.
 //!
-//! The caller decides on the timing. It calls [`Shrink::step`] until it is done, with pauses and an occasional
-//! [`Shrink::write_out`], then [`Shrink::sync`], and finally, with no commit running, [`Shrink::seal`] and
-//! [`LmdbBackend::switch`]. Until then the copy has no effect: after a crash, the next start removes its folder.
-//! Nothing here starts a thread or waits.
+//! Suppose that the copy has reached revision 1000. If a compaction then removes revision 400, the removal is also
+//! applied to the copy, right after the commit. If a put adds revision 5000, nothing is done, because a later slice
+//! will read that revision. So after the last slice the copy equals the source, and stays equal, without a queue of
+//! changes that could grow.
+//!
+//! The caller decides on the timing. It calls [`Shrink::step`] until everything is copied, with pauses and an
+//! occasional [`Shrink::write_out`], then [`Shrink::sync`], and finally, with no commit running, [`Shrink::seal`] and
+//! [`LmdbBackend::switch`]. Until the switch the copy has no effect: after a crash, the next start removes its folder.
+//! Nothing here starts a thread or sleeps.
 
 use std::fs::File;
 use std::ops::Bound;
@@ -27,16 +30,19 @@ use super::{BucketDatabase, DATA_FILE, Generation, LmdbBackend, LmdbOptions};
 use crate::file::{RealFileSystem, available_bytes, write_out};
 use crate::{DiskError, FileSystem};
 
-/// Disk space that a copy must leave free, so that the log can always continue.
+/// Disk space that a defragmentation must leave free, so that the write-ahead log can always continue.
 pub const SHRINK_SPARE_BYTES: u64 = 64 << 20;
 
-/// Slices between two releases of the copy's mapped pages. Each slice maps those that lead to the end of the tree.
+/// The copy's mapped pages are released after this many slices. Each slice maps the pages on the path to the last leaf
+/// of the tree.
 const SLICES_MAPPED_MAX: u32 = 256;
 
-/// The bucket that is copied first: the history, which is nearly all of the data and only grows at its end.
+/// The bucket that is copied first. It holds the revisions, which are nearly all of the data, and it grows only at its
+/// end.
 const FIRST_BUCKET: Bucket = Bucket::Key;
 
-/// A copy in progress. If dropped before the switch, the copy is removed and the backend stays as it was.
+/// A running defragmentation, which copies the live environment. If it is dropped before the switch to the copy, the
+/// copy is removed and the backend stays as it was.
 pub struct Shrink {
     backend: Arc<LmdbBackend>,
     mirror: Arc<Mirror>,
@@ -46,13 +52,14 @@ pub struct Shrink {
     slices_mapped: u32,
 }
 
-/// How far a copy has come. It contains all databases before `database`, and of that one all records up to and
-/// including `last`.
+/// How far a copy has come. The copy contains all databases before `database` in the copy order, and the records of
+/// `database` up to and including the key `last`.
 #[derive(Default)]
 struct CopyPosition {
-    /// Index in the copy order; the number of databases once everything is copied.
+    /// The position in the copy order of the database that is being copied. Equals the number of databases once
+    /// everything is copied.
     database: usize,
-    /// `None` if no record of this database has been copied yet.
+    /// The last key that was copied from `database`; `None` if none of its records has been copied yet.
     last: Option<Vec<u8>>,
 }
 
@@ -62,10 +69,10 @@ impl CopyPosition {
     }
 }
 
-/// The part of a copy in progress that commits access.
+/// The state that a defragmentation shares with the backend's commits, so that they can be applied to the copy too.
 pub(super) struct Mirror {
-    /// Locked while a slice is copied and while a commit is applied. Must be dropped before the source, whose memory
-    /// map it releases.
+    /// Locked while a slice is copied and while a commit is applied. This field must be declared before `source`:
+    /// dropping it releases pages of the source's memory map, which must still exist then.
     progress: Mutex<Progress>,
     source: Arc<Generation>,
     target: Arc<Generation>,
@@ -75,9 +82,10 @@ pub(super) struct Mirror {
 struct Progress {
     position: CopyPosition,
     copied_bytes: u64,
-    /// Of the values that commits have added to the history since the copy began.
+    /// Total size of the revisions' values that commits have added since the copy began.
     appended_bytes: u64,
-    /// The part of the source's memory map that was read. Others read there too, so it is released only now and then.
+    /// The part of the source's memory map that the copy has read. Requests read the same pages, so they are released
+    /// only now and then.
     mapped: MappedRange,
     /// Set if the copy no longer matches the source. The copy is then discarded; the member is not affected.
     failure: Option<BackendError>,
@@ -102,7 +110,8 @@ impl Mirror {
         databases
     }
 
-    /// Applies a commit to the part of the copy that is already complete.
+    /// Applies a commit's changes to the copy, as far as they affect records that were already copied. A failure is
+    /// stored, and ends the defragmentation at its next step.
     pub(super) fn apply_commit(&self, batch: &CommitBatch) {
         let mut progress = self.progress.lock();
         for operation in &batch.operations {
@@ -129,6 +138,7 @@ impl Mirror {
                 position.has_copied(copy_order(*bucket), &stored_key(key))
             }
         };
+
         let mut transaction: Option<RwTxn<'_>> = None;
         for operation in batch.operations.iter().flat_map(Operation::expand).filter(is_copied) {
             let transaction = match &mut transaction {
@@ -159,6 +169,7 @@ impl Mirror {
         let targets = Self::databases(&self.target);
         let reading = self.source.begin_read()?;
         let mut writing = self.target.environment.write_txn()?;
+
         let mut copied = 0;
         let CopyPosition { mut database, mut last } = std::mem::take(&mut progress.position);
         while database < sources.len() && copied < bytes {
@@ -175,6 +186,7 @@ impl Mirror {
                 }
                 progress.mapped.add(value);
             }
+
             let newest = newest.map(<[u8]>::to_vec);
             if copied < bytes {
                 database += 1;
@@ -183,6 +195,7 @@ impl Mirror {
                 last = newest;
             }
         }
+
         writing.commit()?;
         progress.position = CopyPosition { database, last };
         progress.copied_bytes += copied as u64;
@@ -205,6 +218,7 @@ impl Mirror {
                 )));
             }
         }
+
         let meta = (self.source.database(Bucket::Meta), self.target.database(Bucket::Meta));
         let key = kvorum_store::keyspace::meta::CONSISTENT_INDEX;
         if meta.0.get(&reading, key).map_err(fail)? != meta.1.get(&copied, key).map_err(fail)? {
@@ -221,15 +235,17 @@ impl Shrink {
     /// Starts a copy of the live environment of `backend`. Only one can run at a time.
     ///
     /// # Errors
-    /// If another copy is running, or the disk lacks space for this one.
+    /// If another defragmentation is running, or the disk lacks space for the copy.
     pub fn begin(backend: &Arc<LmdbBackend>) -> Result<Self, BackendError> {
         let source = backend.generation();
         let needed = source.page_bytes() + SHRINK_SPARE_BYTES;
         check_available_space(&source, needed)?;
+
         let mut mirror = backend.mirror.lock();
         if mirror.is_some() {
             return Err(BackendError(format!("{} is being defragmented already", source.directory().display())));
         }
+
         let (temporary, target) = backend.build_generation(|directory| {
             // The copy's commits are not synced before it is complete. The folder is synced here, because a later sync
             // of the file does not make its name durable.
@@ -240,8 +256,10 @@ impl Shrink {
             }
             Ok::<_, BackendError>(created)
         })?;
+
         let path = target.directory().join(DATA_FILE);
         let file = File::open(&path).map_err(|error| BackendError(format!("open {}: {error}", path.display())))?;
+
         let target = Arc::new(target);
         let new_mirror = Arc::new(Mirror { source, target: Arc::clone(&target), progress: Mutex::default() });
         *mirror = Some(Arc::clone(&new_mirror));
@@ -269,19 +287,21 @@ impl Shrink {
         self.mirror.progress.lock().copied_bytes
     }
 
-    /// Whether the copy has been at least twice as fast as the writes. A caller who pauses otherwise may never finish.
+    /// Whether the copy has advanced at least twice as fast as commits have added revisions. If not, the caller should
+    /// not pause between steps, or the copy may never finish.
     pub fn outruns_writes(&self) -> bool {
         let progress = self.mirror.progress.lock();
         progress.copied_bytes >= 2 * progress.appended_bytes
     }
 
-    /// Whether another environment has replaced the source in the meantime, so that there is nothing left to shrink.
+    /// Whether another environment, such as a snapshot from the leader, has replaced the one that is being copied. The
+    /// copy is useless then.
     pub fn is_overtaken(&self) -> bool {
         !Arc::ptr_eq(&self.backend.generation(), &self.mirror.source)
     }
 
-    /// Writes the copied data to the disk without making it durable. The more often this is called, the less a sync of
-    /// the log has to wait for.
+    /// Writes the copied data to the disk without making it durable. Frequent calls keep the amount of unwritten data
+    /// small, so that syncs of the log are not delayed by it.
     pub fn write_out(&self) -> Result<(), BackendError> {
         check_available_space(&self.mirror.target, SHRINK_SPARE_BYTES)?;
         write_out(&self.file).map_err(|error| self.mirror.target.error("write", error.into()))
@@ -294,9 +314,9 @@ impl Shrink {
         environment.force_sync().map_err(|error| self.mirror.target.error("sync", error))
     }
 
-    /// Prepares the copy to replace the live environment: compares it with the source, makes it durable, and enables
-    /// syncs for its own commits. Call this when everything is copied, with no commit running until the switch that
-    /// follows.
+    /// Prepares the copy to replace the live environment: compares the copy with the source, makes it durable, and
+    /// enables syncs for its future commits. Call this when everything is copied. No commit may run from this call
+    /// until the switch.
     pub fn seal(mut self, options: LmdbOptions) -> Result<PreparedGeneration, BackendError> {
         let mirror = &self.mirror;
         {
@@ -309,11 +329,13 @@ impl Shrink {
         if self.is_overtaken() {
             return Err(BackendError("the database was replaced while it was copied".to_owned()));
         }
+
         mirror.compare()?;
         if !options.unsafe_no_fsync {
             enable_sync(&mirror.target)?;
             self.sync()?;
         }
+
         mirror.target.update_sizes(mirror.source.record_bytes.load(std::sync::atomic::Ordering::Relaxed))?;
         Ok(self.prepared.take().expect("only `seal` takes it"))
     }
@@ -321,7 +343,8 @@ impl Shrink {
 
 impl Drop for Shrink {
     fn drop(&mut self) {
-        // Commits continue. One that is being applied to the copy right now ends in a folder that is discarded.
+        // Unless the copy was sealed, stop applying commits to it. A commit that is being applied right now does no
+        // harm: it goes into a folder that is discarded.
         let mut mirror = self.backend.mirror.lock();
         if mirror.as_ref().is_some_and(|mirror| Arc::ptr_eq(mirror, &self.mirror)) && self.prepared.is_some() {
             *mirror = None;

@@ -1,8 +1,9 @@
 //! The sizes of an environment: of its file, of the pages that are not free, and of its records.
 //!
-//! The size in use, which the quota limits, counts records and not pages. LMDB gives each value of more than half a page
-//! whole pages of its own, up to twice as much as bbolt needs. A record counts as much as it takes in a page of bbolt, so
-//! etcd's file is larger than the size in use of the same data, and what fits etcd's quota fits ours.
+//! The size in use, which the quota limits, counts records and not pages. Counting pages would be unfair: LMDB gives
+//! each value of more than half a page whole pages of its own, up to twice as much space as bbolt needs. Instead, a
+//! record counts with the space that it takes in a bbolt page. So the size in use is below the size of etcd's file for
+//! the same data, and data that fits etcd's quota also fits Kvorum's.
 
 use std::sync::atomic::Ordering;
 
@@ -23,18 +24,20 @@ const EMPTY_BYTES: u64 = 2 * 4096;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sizes {
     pub file_bytes: u64,
-    /// The records, which the quota limits.
+    /// The size of the records, which the quota limits.
     pub in_use_bytes: u64,
-    /// etcd's `dbSize`. Alerts and controllers take its part beyond `in_use_bytes` for what a defragmentation frees,
-    /// so it counts free pages, but not the room that is left in the others.
+    /// The size reported as etcd's `dbSize`. Alerts and controllers expect a defragmentation to free the difference
+    /// between this size and `in_use_bytes`. So this size includes free pages, but not the unused room inside pages
+    /// that hold records.
     pub total_bytes: u64,
 }
 
 impl Sizes {
     fn new(file_bytes: u64, page_bytes: u64, in_use_bytes: u64) -> Self {
         let free_bytes = file_bytes.saturating_sub(page_bytes);
-        // Scaled like the records, free pages have the same share of the total as of the file. Records fill at least
-        // half of their pages, unless there are hardly any.
+        // Scale the free bytes by the ratio of records to used pages, so that they have the same share of `total_bytes`
+        // as of the file. The ratio is taken to be at least a half: records fill half of their pages, unless the
+        // database is nearly empty.
         let scaled = u128::from(free_bytes) * u128::from(in_use_bytes) / u128::from(page_bytes.max(1));
         let scaled = u64::try_from(scaled).unwrap_or(free_bytes).max(free_bytes / 2);
         Self { file_bytes, in_use_bytes, total_bytes: in_use_bytes + scaled }
@@ -46,17 +49,17 @@ impl Generation {
         Sizes::new(self.size_bytes(), self.page_bytes(), self.size_in_use_bytes())
     }
 
-    /// Size of the pages that are not free. A copy needs at most this much disk space.
+    /// Size of the pages that are not free. A copy of the environment needs at most this much disk space.
     pub fn page_bytes(&self) -> u64 {
         self.page_bytes.load(Ordering::Relaxed)
     }
 
-    /// The address space of the file, beyond which it cannot grow while it is open.
+    /// The address space reserved for the file. The file cannot grow beyond this size while it is open.
     pub fn map_bytes(&self) -> u64 {
         self.map_bytes
     }
 
-    /// Sets the size of the records, and reads the others.
+    /// Sets the total size of the records to `record_bytes`, and measures the used pages and the file again.
     pub(super) fn update_sizes(&self, record_bytes: u64) -> Result<(), BackendError> {
         let fail = |error| self.error("read", error);
         let transaction = self.begin_read().map_err(fail)?;
@@ -71,12 +74,14 @@ impl Generation {
     }
 }
 
-/// The size in use, which is never larger than the file.
+/// The size in use: the records plus bbolt's meta pages, but at most `page_bytes`, so that it never exceeds the file's
+/// size.
 pub(super) fn in_use(record_bytes: u64, page_bytes: u64) -> u64 {
     (EMPTY_BYTES + record_bytes).min(page_bytes)
 }
 
-/// The size of a record, from its key and value: the original ones, or those that LMDB stores.
+/// How much a record adds to the size in use. For a record with a long key, both the original and the stored form give
+/// the same result.
 pub fn record_bytes(key: &[u8], value: &[u8]) -> u64 {
     let (key, value) = original_record(key, value);
     (ELEMENT_BYTES + key.len() + value.len()) as u64

@@ -1,5 +1,5 @@
-//! Reads many pieces of a file in the order of their offsets. Neighbours share one read, and the system is told what comes
-//! next, so pieces that are not in the page cache arrive at about the speed of a sequential read.
+//! Reads many pieces of a file in the order of their offsets. Nearby pieces share one read, and the kernel is asked to
+//! prefetch the next reads. So pieces that are not in the page cache arrive at about the speed of a sequential read.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -7,17 +7,18 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-/// The longest read, and so the longest piece.
+/// Maximum length of one read. No piece may be longer.
 pub(super) const READ_BYTES_MAX: u64 = 256 * 1024;
 
-/// Reading this much between two pieces is cheaper than another request to the disk.
+/// Two pieces share a read if the gap between them is at most this long. Reading the gap is then cheaper than another
+/// request to the disk.
 const GAP_BYTES_MAX: u64 = 32 * 1024;
 
-/// How many reads the system knows in advance.
+/// How many reads the kernel is asked to prefetch.
 const READS_AHEAD: usize = 128;
 
-/// Passes each item to `visit`, with its `piece` of the file, which is cut short at the end of the file. The items must be
-/// sorted by the start of their pieces, which may overlap.
+/// Calls `visit` with each item and its bytes of the file. `piece` gives an item's byte range; a range beyond the end
+/// of the file is cut short. The items must be sorted by the start of their ranges, which may overlap.
 pub(super) fn sweep<T, E: From<io::Error>>(
     file: &File,
     items: &[T],
@@ -35,6 +36,7 @@ pub(super) fn sweep<T, E: From<io::Error>>(
             planned.push_back((read, covered));
             unplanned = rest;
         }
+
         let Some((read, covered)) = planned.pop_front() else { return Ok(()) };
         let bytes = read_up_to_end(file, &read, &mut buffer)?;
         let position = |offset: u64| bytes.len().min((offset - read.start) as usize);
@@ -45,7 +47,8 @@ pub(super) fn sweep<T, E: From<io::Error>>(
     }
 }
 
-/// The read that begins with the first piece, and how many pieces it covers.
+/// Merges the first piece and its near successors into one read. Returns the read's range, and the number of pieces
+/// that it covers.
 fn next_read(mut pieces: impl Iterator<Item = Range<u64>>) -> (Range<u64>, usize) {
     let mut read = pieces.next().expect("a piece is left");
     let mut count = 1;
@@ -77,7 +80,7 @@ fn read_up_to_end<'b>(file: &File, read: &Range<u64>, buffer: &'b mut Vec<u8>) -
 #[cfg(target_os = "linux")]
 fn announce(file: &File, read: &Range<u64>) {
     let length = std::num::NonZero::new(read.end - read.start);
-    // Without the advice, the read is only slower.
+    // An error is ignored: without prefetching, the read is only slower.
     rustix::fs::fadvise(file, read.start, length, rustix::fs::Advice::WillNeed).ok();
 }
 

@@ -1,9 +1,9 @@
-//! Detects truncated databases. LMDB maps the file, and the system kills a process that reads a mapped page beyond the
-//! file's end. So this check runs first, reads the file without mapping it, and changes nothing.
+//! Detects truncated databases. LMDB maps the file, and the kernel kills a process that reads a mapped page beyond the
+//! file's end. So this check runs before LMDB opens the file, reads the file without mapping it, and changes nothing.
 //!
 //! A file may be shorter than its page count and still be complete: LMDB does not write pages at the end that a commit
-//! allocated and freed again (`lmdb.h`, `mm_last_pg`). Those are in its list of free pages. A page that is neither in
-//! that list nor in the file was lost.
+//! allocated and freed again (`lmdb.h`, `mm_last_pg`). Such pages are in LMDB's list of free pages. A page that is
+//! neither in that list nor in the file was lost.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -31,8 +31,8 @@ pub(super) const META_BYTES: usize = 152;
 /// Number of meta pages. Commits alternate between them.
 pub(super) const META_PAGES: u64 = 2;
 
-/// Header of all other pages: type flags, then the end of the table of node offsets, or the number of an overflow
-/// value's pages.
+/// The header of a branch, leaf or overflow page. After the page number, it has the type flags, and then either the end
+/// of the table of node offsets or, in an overflow page, the number of the value's pages.
 pub(super) const PAGE_HEADER_BYTES: usize = 16;
 pub(super) const PAGE_FLAGS_AT: usize = 10;
 pub(super) const NODES_END_AT: usize = 12;
@@ -51,7 +51,7 @@ pub(super) const PAGE_NUMBER_BYTES: usize = 8;
 /// Root page number of an empty tree.
 pub(super) const NO_PAGE: u64 = u64::MAX;
 
-/// LMDB's own limit.
+/// LMDB's own limit on the depth of a tree.
 pub(super) const TREE_DEPTH_MAX: usize = 32;
 
 pub(super) const PAGE_BYTES_MIN: u64 = 512;
@@ -82,8 +82,8 @@ pub(crate) fn live_file(directory: &Path) -> Result<Option<PathBuf>, BackendErro
     Ok(newest(directory)?.map(|folder| folder.join(DATA_FILE)).filter(|path| path.exists()))
 }
 
-/// Checks whether the live environment's file is truncated. If it is not an LMDB file at all, opening it will report
-/// that.
+/// Checks whether the live environment's file is truncated. A file that is not in LMDB's format passes, since opening
+/// it reports that problem.
 ///
 /// # Errors
 /// If the file cannot be read.
@@ -91,7 +91,7 @@ pub fn find_truncation(directory: &Path) -> Result<Option<Truncation>, BackendEr
     live_file(directory)?.map_or(Ok(None), truncation_of)
 }
 
-/// Whether a file that begins with these bytes is one of LMDB.
+/// Whether `head`, the beginning of a file, has LMDB's magic number.
 pub(crate) fn is_lmdb(head: &[u8]) -> bool {
     u32_at(head, MAGIC_AT) == Some(MAGIC)
 }
@@ -105,7 +105,7 @@ pub(super) fn truncation_of(path: PathBuf) -> Result<Option<Truncation>, Backend
     Ok(expected_bytes.map(|pages_bytes| Truncation { path, file_bytes, pages_bytes }))
 }
 
-/// Returns the size that the file should have if pages are missing.
+/// If pages are missing from the file, returns the size that the file should have. Otherwise returns `None`.
 fn expected_bytes_if_truncated(file: &File, file_bytes: u64) -> io::Result<Option<u64>> {
     let mut first = vec![0; META_BYTES.min(usize::try_from(file_bytes).unwrap_or(META_BYTES))];
     file.read_exact_at(&mut first, 0)?;
@@ -113,15 +113,17 @@ fn expected_bytes_if_truncated(file: &File, file_bytes: u64) -> io::Result<Optio
         return Ok(None);
     }
     if first.len() < META_BYTES {
-        // LMDB would create a new environment in an empty file.
+        // A file this short counts as truncated. LMDB would silently create a new environment in an empty file.
         return Ok(Some(META_PAGES * PAGE_BYTES_MIN));
     }
+
     let page_bytes = u64::from(u32_at(&first, PAGE_SIZE_AT).unwrap_or_default());
     if !(PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes) {
         return Ok(None);
     }
     let second = read(file, page_bytes, META_BYTES)?.filter(|_| file_bytes >= META_PAGES * page_bytes);
     let Some(second) = second else { return Ok(Some(META_PAGES * page_bytes)) };
+
     let newest = last_committed_meta(first, second);
     let last_page = u64_at(&newest, LAST_PAGE_AT).unwrap_or_default();
     let pages = last_page.saturating_add(1);
@@ -129,6 +131,8 @@ fn expected_bytes_if_truncated(file: &File, file_bytes: u64) -> io::Result<Optio
     if pages <= pages_there {
         return Ok(None);
     }
+
+    // The file is shorter than its page count. It is complete only if all the absent pages are free.
     let free_root = u64_at(&newest, FREE_ROOT_AT).unwrap_or(NO_PAGE);
     let mut walk = FreePages { file, page_bytes, wanted: pages_there..pages, found: BTreeSet::new() };
     let is_whole = walk.visit(free_root, TREE_DEPTH_MAX)?.is_some() && walk.found.len() as u64 == pages - pages_there;
@@ -141,12 +145,13 @@ pub(super) fn last_committed_meta(first: Vec<u8>, second: Vec<u8>) -> Vec<u8> {
     if transaction(&first) < transaction(&second) { second } else { first }
 }
 
-/// Reads the tree of free pages. Its values are lists of page numbers, each preceded by its length.
+/// Searches LMDB's tree of free pages for the page numbers in `wanted`. Each value in that tree is a count, followed by
+/// that many page numbers.
 struct FreePages<'f> {
     file: &'f File,
     page_bytes: u64,
     wanted: std::ops::Range<u64>,
-    /// Pages in `wanted` that are free. The file lists each of them, which limits their number.
+    /// The pages in `wanted` that are free. Each is listed in the file, so the file's size bounds this set.
     found: BTreeSet<u64>,
 }
 
@@ -164,6 +169,7 @@ impl FreePages<'_> {
         if depth_max == 0 || flags & (IS_BRANCH | IS_LEAF) == 0 {
             return Ok(None);
         }
+
         for offset_at in (PAGE_HEADER_BYTES..usize::from(nodes_end)).step_by(2) {
             let node = u16_at(&page, offset_at).and_then(|offset| page.get(usize::from(offset)..));
             let Some(node) = node else { return Ok(None) };
@@ -187,6 +193,7 @@ impl FreePages<'_> {
         let Some(((length, flags), key_length)) = head else { return Ok(None) };
         let length = length as usize;
         let Some(data) = node.get(NODE_HEADER_BYTES + usize::from(key_length)..) else { return Ok(None) };
+
         let long;
         let list = if flags & HAS_OVERFLOW_VALUE != 0 {
             let Some(number) = u64_at(data, 0) else { return Ok(None) };
@@ -197,6 +204,7 @@ impl FreePages<'_> {
             let Some(list) = data.get(..length) else { return Ok(None) };
             list
         };
+
         let Some(count) = u64_at(list, 0).and_then(|count| usize::try_from(count).ok()) else { return Ok(None) };
         let numbers = list[PAGE_NUMBER_BYTES..].chunks_exact(PAGE_NUMBER_BYTES).take(count);
         let numbers = numbers.filter_map(|number| u64_at(number, 0));
@@ -210,8 +218,8 @@ impl FreePages<'_> {
     }
 }
 
-/// Reads `length` bytes, or returns `None` if the file is too short. Checks that first, so that a wrong length
-/// allocates no memory.
+/// Reads `length` bytes at `offset`, or returns `None` if the file is too short. The file's size is checked first, so
+/// that a damaged length allocates no memory.
 pub(super) fn read(file: &File, offset: u64, length: usize) -> io::Result<Option<Vec<u8>>> {
     if offset.saturating_add(length as u64) > file.metadata()?.len() {
         return Ok(None);

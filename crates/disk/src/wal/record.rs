@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! length word, 8 bytes LE: low 56 bits length of the record, top byte 0x80 | padding, or 0 without padding
-//! record: 08 <type> 10 <crc> 1a <length of data> <data>     (walpb.Record; crc continues over all data since the first)
+//! record: 08 <type> 10 <crc> 1a <length of data> <data>   (walpb.Record; crc covers all data in the log so far)
 //! padding: zeros up to a multiple of 8
 //! ```
 
