@@ -21,14 +21,14 @@ pub use writer::{BoltWriter, Layout};
 /// Maximum length of a key in bbolt.
 pub const KEY_BYTES_MAX: usize = 32_768;
 
-/// Maximum length of a value that is read. No server accepts a longer request, and the memory for a value is allocated
-/// at once.
+/// Maximum length of a value that is read or written. The limit exists because the memory for a value is allocated at
+/// once. No server accepts a longer request.
 pub const VALUE_BYTES_MAX: usize = 512 << 20;
 
-/// Maximum depth of a page tree. With two children per page, no file can contain a deeper one.
+/// Maximum depth of a page tree. Even with only two children per page, no file is large enough for a deeper tree.
 pub const TREE_DEPTH_MAX: usize = 48;
 
-/// Maximum depth of nested buckets. etcd has none.
+/// Maximum depth of nested buckets. etcd itself does not nest buckets.
 pub const BUCKET_DEPTH_MAX: usize = 16;
 
 #[cfg(test)]

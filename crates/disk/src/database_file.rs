@@ -1,5 +1,5 @@
-//! A file that an operator gives to a tool: a backup, etcd's database, or the database of a stopped member of Kvorum. Its
-//! first bytes tell which, not its name. The file is never changed.
+//! Opens a database file that an operator gives to a tool: a backup, etcd's database, or the database of a stopped
+//! Kvorum member. The format is recognized by the file's first bytes, not by its name. The file is never changed.
 
 use std::fs::File;
 use std::io::Read;
@@ -15,10 +15,11 @@ use crate::format::FormatError;
 use crate::lmdb::{LiveDatabase, LmdbBackend, Records, format_record, is_lmdb};
 use crate::{DiskError, ExchangeError, Generation, RealFileSystem};
 
-/// Enough to recognize each format.
+/// How many bytes are read from the beginning of a file to recognize its format.
 const HEAD_BYTES: u64 = 512;
 
-/// Formats in which backups are stored: what the file is, offset and bytes of its signature, and the command that unpacks it.
+/// Compression and archive formats in which operators store backups. Each row has a description for the error message,
+/// the offset and bytes of the format's signature, and the command that unpacks the file.
 const PACKED: [(&str, usize, &[u8], &str); 9] = [
     ("compressed with gzip", 0, b"\x1f\x8b", "gzip -dc FILE > backup.db"),
     ("compressed with zstd", 0, b"\x28\xb5\x2f\xfd", "zstd -dc FILE > backup.db"),
@@ -33,9 +34,9 @@ const PACKED: [(&str, usize, &[u8], &str); 9] = [
 
 pub struct DatabaseFile {
     pub format: Format,
-    /// Set if this is the database that a member of Kvorum would start from, and not a copy.
+    /// Set if the file is the database that a Kvorum member would start from, and not a copy.
     pub member: Option<(MemberPaths, LiveDatabase)>,
-    /// Keeps the member that the file belongs to from starting.
+    /// A lock on the data directory, which keeps the file's member from starting while the file is open.
     _lock: Option<File>,
 }
 
@@ -51,30 +52,32 @@ pub enum DatabaseFileError {
     Disk(DiskError),
     #[error("{path} is {what}: unpack it first, with `{command}`")]
     Packed { path: PathBuf, what: &'static str, command: &'static str },
-    /// A member runs on the file.
+    /// A running member has the file open.
     #[error("{path} is in use: stop its member first, or use `kvorumctl snapshot save`, which needs no quorum")]
     InUse { path: PathBuf },
-    /// The file is damaged, or no database.
+    /// The file is damaged, or is not a database.
     #[error(transparent)]
     Invalid(ExchangeError),
 }
 
-/// Why a path stands for no file that may be opened.
+/// Why `locate` could not resolve a path to a database file that may be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum LocateError {
     /// The file, or the data directory whose database it is, has a format that this release does not know.
     #[error(transparent)]
     Format(#[from] FormatError),
-    /// The data directory has several databases, or an incomplete one.
+    /// The data directory has several of Kvorum's databases and it is unclear which is current, or the newest is
+    /// incomplete.
     #[error(transparent)]
     Unclear(#[from] BackendError),
-    /// It has a database of etcd beside Kvorum's.
+    /// The data directory has a database of etcd beside Kvorum's database.
     #[error(transparent)]
     Ambiguous(#[from] DirectoryError),
 }
 
-/// The file that a path stands for. Instructions written for etcd name `member/snap/db`; in a data directory of Kvorum, that
-/// means the live database.
+/// Resolves a path that an operator gave to the database file to open. Instructions written for etcd name
+/// `member/snap/db`; in Kvorum's data directory, that path resolves to the live LMDB file. Any other path is returned
+/// unchanged.
 pub fn locate(path: &Path) -> Result<PathBuf, LocateError> {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let is_as_in_etcd = absolute.ends_with("snap/db");
@@ -83,9 +86,11 @@ pub fn locate(path: &Path) -> Result<PathBuf, LocateError> {
         crate::directory::check_format(member)?;
     }
     format_record::check(path)?;
+
     let Some(member) = member.filter(|_| is_as_in_etcd) else { return Ok(path.to_owned()) };
     let places = MemberPaths { member: member.to_owned(), wal: member.join("wal") };
-    // As at a start: etcd leaves an empty database when somebody runs it on Kvorum's data.
+    // Decide as a start would which database counts. An existing `snap/db` may be only the empty database that etcd
+    // leaves when somebody runs it on Kvorum's data.
     let is_etcds = path.exists()
         && (!LmdbBackend::exists(&places.backend())?
             || !matches!(directory::find(&places)?, DirectoryContents::Nothing | DirectoryContents::TakenOver));
@@ -99,15 +104,16 @@ pub fn refuse_packed(path: &Path) -> Result<(), DatabaseFileError> {
 }
 
 impl DatabaseFile {
-    /// `path` is the result of [`locate`].
+    /// Opens a database in bbolt's or LMDB's format for reading. `path` must be the result of [`locate`].
     pub fn open(path: &Path) -> Result<Self, DatabaseFileError> {
         if !is_lmdb(&read_head(path)?) {
             let file =
                 BoltFile::open(&RealFileSystem, path).map_err(|error| DatabaseFileError::Invalid(error.into()))?;
             return Ok(Self { format: Format::Bolt(file), member: None, _lock: None });
         }
+
         let lock = lock_data_directory(path)?;
-        // First, because it may open the file, and LMDB opens none twice.
+        // Call `member_of` before opening the file: it may open the file itself, and LMDB cannot open a file twice.
         let member = member_of(path);
         let generation = Generation::open_read_only(path).map_err(|error| DatabaseFileError::Invalid(error.into()))?;
         Ok(Self { format: Format::Lmdb(generation), member, _lock: lock })
@@ -126,6 +132,7 @@ impl DatabaseFile {
             Format::Bolt(file) => return Ok(snapshot::status(file)?),
             Format::Lmdb(generation) => generation,
         };
+
         let mut counter = StatusCounter::default();
         let damaged = |reason| BoltError::malformed(&generation.path(), 0, reason).into();
         generation.visit(&mut |step| counter.add(step).map_err(damaged))?;
@@ -133,7 +140,7 @@ impl DatabaseFile {
     }
 }
 
-/// The first bytes of a file that is not packed.
+/// Returns the first bytes of a file. Fails if they show that the file is compressed, or an archive.
 fn read_head(path: &Path) -> Result<Vec<u8>, DatabaseFileError> {
     let mut head = Vec::new();
     let read = File::open(path).and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut head));
@@ -145,7 +152,7 @@ fn read_head(path: &Path) -> Result<Vec<u8>, DatabaseFileError> {
     }
 }
 
-/// The member whose live database the file is, by its path or by where its links lead.
+/// Finds the member whose live database is at `path`. Tries the path as written, and with its symbolic links resolved.
 fn member_of(path: &Path) -> Option<(MemberPaths, LiveDatabase)> {
     [std::path::absolute(path), path.canonicalize()].into_iter().flatten().find_map(|path| {
         let member = path.ancestors().nth(2)?;
@@ -155,8 +162,8 @@ fn member_of(path: &Path) -> Option<(MemberPaths, LiveDatabase)> {
     })
 }
 
-/// Takes a shared lock on the data directory, if the file is `<data-dir>/member/backend*/data.mdb`, by its path or by where
-/// its links lead.
+/// Takes a shared lock on the data directory, if the file is `<data-dir>/member/backend*/data.mdb`. Tries the path as
+/// written, and with its symbolic links resolved. Fails if a member is running on the directory.
 fn lock_data_directory(path: &Path) -> Result<Option<File>, DatabaseFileError> {
     let data_directory = |path: PathBuf| {
         let member =
@@ -167,7 +174,7 @@ fn lock_data_directory(path: &Path) -> Result<Option<File>, DatabaseFileError> {
     let Some(directory) = paths.into_iter().flatten().find_map(data_directory) else { return Ok(None) };
     match flock(&directory, FlockOperation::NonBlockingLockShared) {
         Err(rustix::io::Errno::WOULDBLOCK) => Err(DatabaseFileError::InUse { path: path.to_owned() }),
-        // No member runs on a file system without locks.
+        // Other errors are ignored: on a file system without locks, no member can be running.
         _ => Ok(Some(directory)),
     }
 }

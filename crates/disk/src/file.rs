@@ -1,6 +1,8 @@
-//! The file system interface of the log and the snapshots: a small trait with the real implementation and, in
-//! [`simulated`], one in memory that loses unsynced data at a crash. Paths are complete paths. Errors are the system's
-//! own; callers add the file's name. Nothing here retries a call or writes in the background.
+//! The file system interface of the log and the snapshot files. Besides the real implementation, [`simulated`] has an
+//! in-memory disk that loses unsynced data at a crash.
+//!
+//! Paths are used as given; there is no base folder. Errors are the operating system's own, and callers add the file's
+//! name. Nothing here retries a failed call or writes in the background.
 
 mod id;
 mod real;
@@ -21,15 +23,15 @@ pub use simulated::SimulatedFileSystem;
 /// How to open a file. Files are created with mode 0600, folders with 0700, as in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
-    /// The file must exist.
+    /// For reading only. The file must exist.
     Read,
-    /// The file must exist.
+    /// For reading and writing. The file must exist.
     ReadWrite,
     /// Truncates an existing file, or creates a new one.
     CreateEmpty,
 }
 
-/// A file system.
+/// The operations on paths that the log and the snapshot files need.
 pub trait FileSystem: Send + Sync {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>>;
 
@@ -41,8 +43,8 @@ pub trait FileSystem: Send + Sync {
     /// Creates a folder and its missing parents.
     fn create_directories(&self, path: &Path) -> io::Result<()>;
 
-    /// Renames a file or folder, atomically replacing an existing file. Durable after [`Self::sync_directory`] of the
-    /// parent.
+    /// Renames a file or folder, atomically replacing an existing file. The rename is durable after
+    /// [`Self::sync_directory`] of the parent folder.
     fn rename(&self, source: &Path, target: &Path) -> io::Result<()>;
 
     fn remove_file(&self, path: &Path) -> io::Result<()>;
@@ -59,8 +61,8 @@ pub trait File: Send + Sync {
     /// Writes all of `bytes`. After an error, any part of them may have been written.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Reads into `buffer` and returns the number of bytes read, which is less than its length only at the end of the
-    /// file.
+    /// Reads into `buffer` and returns the number of bytes read. The buffer is filled completely unless the file ends
+    /// first.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
 
     fn length(&self) -> io::Result<u64>;
@@ -68,18 +70,18 @@ pub trait File: Send + Sync {
     /// Truncates the file, or extends it with zeros that take no space.
     fn set_length(&self, length: u64) -> io::Result<()>;
 
-    /// Makes contents and length durable (fdatasync). Returns how long it took: callers base their batching on it, and
-    /// a simulated disk has no clock.
+    /// Makes contents and length durable (fdatasync), and returns how long the sync took. Callers base their batching
+    /// on that duration, and cannot measure it themselves on a simulated disk.
     fn sync_data(&self) -> io::Result<Duration>;
 
     /// Makes contents and all metadata durable (fsync).
     fn sync_all(&self) -> io::Result<Duration>;
 
     /// Takes the write lock that etcd takes on its log segments, without waiting. Returns false if the lock is held
-    /// through another open handle, even one of this process. The lock is released when the file is dropped.
+    /// through another open handle, even a handle of this process. The lock is released when the file is dropped.
     fn try_lock(&self) -> io::Result<bool>;
 
-    /// Only files of the real file system have an id.
+    /// The file's device and inode. Fails on a simulated file system.
     fn id(&self) -> io::Result<FileId> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -105,6 +107,7 @@ pub fn create_durable_directories(file_system: &dyn FileSystem, path: &Path) -> 
         }
         missing.push(ancestor);
     }
+
     for directory in missing.into_iter().rev() {
         file_system.create_directories(directory).map_err(DiskError::at("create", directory))?;
         sync_name(file_system, directory)?;
@@ -112,8 +115,10 @@ pub fn create_durable_directories(file_system: &dyn FileSystem, path: &Path) -> 
     Ok(())
 }
 
-/// Makes the name of a directory or a backup durable. Its parent belongs to the operator: it may be closed to this user,
-/// or on a read-only file system without syncs, such as the image of a container.
+/// Makes the name of a folder or a backup file durable, by syncing its parent folder.
+///
+/// The parent belongs to the operator. So it is no error if this user may not open the parent, or if the parent is on a
+/// read-only file system without syncs, such as a container's image.
 pub fn sync_name(file_system: &dyn FileSystem, directory: &Path) -> Result<(), DiskError> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
     let Some(parent) = directory.parent() else { return Ok(()) };

@@ -1,9 +1,10 @@
-//! The number of the data format, by which a release recognizes data that it must not touch.
+//! The version number of the data format, by which a release recognizes data of a later release that it must not touch.
 //!
-//! The number is in a file of the data directory, and in the database, which operators also copy alone. Data without a
-//! number have format 1. Files in etcd's formats never contain it. Every later format must keep both places as they are.
+//! The number is stored twice: in a file of the data directory, and in the database, because operators also copy the
+//! database alone. Data without a number has format 1. Files in etcd's formats never contain the number. Every later
+//! format must keep the number in both places, in the same form.
 //!
-//! The checks change nothing and take no lock, so a member may be running.
+//! The checks change nothing and take no lock, so they are safe while a member is running.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,11 +14,11 @@ use crate::{DiskError, FileSystem, OpenMode, RealFileSystem};
 /// The format that this release writes, and the highest that it reads. `docs/formats.md` says when to raise it.
 pub const FORMAT: u32 = 1;
 
-/// The file with the number, in the folder `member`.
+/// The name of the file with the format number, in the folder `member`.
 pub(crate) const FILE: &str = "data-format";
 const INCOMPLETE_FILE: &str = "data-format.kvorum.tmp";
 
-/// A longer text is no number.
+/// At most this many bytes of a stored format number are read. A text of this length or more is rejected.
 pub(crate) const TEXT_BYTES_MAX: usize = 32;
 
 /// Why this release must not open some data.
@@ -42,7 +43,8 @@ pub enum FormatError {
     Disk(DiskError),
 }
 
-/// Checks the file in the folder `member`, if there is one. [`crate::directory::check_format`] checks the database too.
+/// Checks that this release can read the format that the file in the folder `member` names; a missing file passes.
+/// [`crate::directory::check_format`] checks the database too.
 pub(crate) fn check_file(member: &Path) -> Result<(), FormatError> {
     let path = member.join(FILE);
     let text = read(&path).map_err(|cause| FormatError::Disk(DiskError::new("read", &path, cause)))?;
@@ -63,24 +65,28 @@ pub(crate) fn check(path: &Path, text: &[u8]) -> Result<(), FormatError> {
 fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
     match path.symlink_metadata() {
-        // A folder that cannot be entered hides the data too, and opening them reports it.
+        // A folder that cannot be entered counts as having no number. Its data cannot be opened either, and that
+        // attempt reports the error.
         Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied) => return Ok(None),
-        // Opening a pipe would block.
+        // Open only regular files, since opening a pipe would block.
         _ if !path.metadata()?.is_file() => return Err(io::Error::other("not a regular file")),
         _ => {}
     }
+
     let mut text = [0; TEXT_BYTES_MAX];
     let length = RealFileSystem.open(path, OpenMode::Read)?.read_at(0, &mut text)?;
     Ok(Some(text[..length].to_vec()))
 }
 
-/// Writes the number into the folder `member`, unless it has one. A crash leaves the whole file or none.
+/// Writes the file with the format number into the folder `member`, unless the file exists. A crash leaves either the
+/// whole file or no file.
 pub fn write_if_missing(file_system: &dyn FileSystem, member: &Path) -> Result<(), DiskError> {
     let path = member.join(FILE);
     let incomplete = member.join(INCOMPLETE_FILE);
     if file_system.exists(&path).map_err(DiskError::at("look for", &path))? {
         return Ok(());
     }
+
     let file = file_system.open(&incomplete, OpenMode::CreateEmpty).map_err(DiskError::at("create", &incomplete))?;
     file.write_at(0, format!("{FORMAT}\n").as_bytes()).map_err(DiskError::at("write", &incomplete))?;
     file.sync_all().map_err(DiskError::at("sync", &incomplete))?;
@@ -88,7 +94,7 @@ pub fn write_if_missing(file_system: &dyn FileSystem, member: &Path) -> Result<(
     file_system.sync_directory(member).map_err(DiskError::at("sync", member))
 }
 
-/// Removes the number from a folder that belongs to etcd.
+/// Removes the file with the format number from the folder `member`, when the data directory is given back to etcd.
 pub(crate) fn remove(file_system: &dyn FileSystem, member: &Path) -> Result<(), DiskError> {
     let path = member.join(FILE);
     match file_system.remove_file(&path) {

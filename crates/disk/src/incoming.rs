@@ -1,5 +1,5 @@
-//! A database being received from another member. It is written under a temporary name, and renamed only when it is
-//! complete and durable. Like etcd's `snap.SaveDBFrom`.
+//! Stores a bbolt database that is being received from another member, like etcd's `snap.SaveDBFrom`. The file is
+//! written under a temporary name, and renamed only when it is complete and durable.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub fn database_path(folder: &Path, index: LogIndex) -> PathBuf {
     folder.join(format!("{:016x}.snap.db", index.0))
 }
 
-/// Whether this is the name of a [`database_path`].
+/// Whether `name` has the form `<index>.snap.db`, as in a [`database_path`].
 pub(crate) fn is_database_name(name: &str) -> bool {
     name.strip_suffix(".snap.db").is_some_and(crate::snap::is_number)
 }
@@ -40,7 +40,7 @@ pub fn remove_incomplete(file_system: &dyn FileSystem, folder: &Path) -> Result<
     Ok(())
 }
 
-/// A database being received. If dropped before [`Self::finish`], it removes its file.
+/// A database that is being received from another member. Dropping it before [`Self::finish`] removes its file.
 pub struct IncomingDatabase {
     file_system: Arc<dyn FileSystem>,
     folder: PathBuf,
@@ -84,7 +84,7 @@ impl IncomingDatabase {
 impl Drop for IncomingDatabase {
     fn drop(&mut self) {
         if !self.finished {
-            // If this fails, the next start removes the file.
+            // If the removal fails, the next start removes the file.
             drop(self.file_system.remove_file(&self.temporary));
         }
     }

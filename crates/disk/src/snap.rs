@@ -1,5 +1,6 @@
-//! Snapshot files in etcd's format, `<term>-<index>.snap`: index, term and membership of the log at a snapshot, plus
-//! opaque data of the caller. A corrupt file is renamed, never trusted and never deleted.
+//! Raft's snapshot files in etcd's format, `<term>-<index>.snap`. A file holds the index, term and membership at a
+//! snapshot, plus opaque data of the caller; the store's keys are not in it. A corrupt file is renamed, never trusted
+//! and never deleted.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -31,7 +32,7 @@ pub struct SnapshotFile {
 pub enum SnapError {
     #[error("snap: {0}")]
     Disk(DiskError),
-    /// Raft's empty snapshot, which has no file.
+    /// The snapshot is raft's empty snapshot, with index 0, which never has a file.
     #[error("snap: empty snapshot")]
     Empty,
 }
@@ -72,27 +73,30 @@ impl SnapDirectory {
         &self.directory
     }
 
-    /// Saves a snapshot durably. It is written under a temporary name first, so that no incomplete file ever has the
-    /// final name.
+    /// Saves a snapshot durably, and returns the file's path. The file is written under a temporary name first, so that
+    /// no incomplete file ever has the final name.
     pub fn save(&self, snapshot: &SnapshotFile) -> Result<PathBuf, SnapError> {
         if snapshot.index == LogIndex(0) {
             return Err(SnapError::Empty);
         }
+
         let path = self.directory.join(format!("{:016x}-{:016x}{SUFFIX}", snapshot.term.0, snapshot.index.0));
         let mut temporary = path.clone().into_os_string();
         temporary.push(TEMPORARY_SUFFIX);
         let temporary = PathBuf::from(temporary);
+
         let file = self.file_system.open(&temporary, OpenMode::CreateEmpty);
         let file = file.map_err(DiskError::at("create", &temporary))?;
         file.write_at(0, &encode(snapshot)).map_err(DiskError::at("write", &temporary))?;
         file.sync_all().map_err(DiskError::at("sync", &temporary))?;
+
         self.file_system.rename(&temporary, &path).map_err(DiskError::at("rename", &temporary))?;
         self.file_system.sync_directory(&self.directory).map_err(DiskError::at("sync", &self.directory))?;
         Ok(path)
     }
 
-    /// Loads the newest readable snapshot that is recorded in the log (see
-    /// [`valid_snapshot_entries`](crate::wal::valid_snapshot_entries)). Renames corrupt files.
+    /// Loads the newest readable snapshot file that matches one of `known`, the snapshots recorded in the log (see
+    /// [`valid_snapshot_entries`](crate::wal::valid_snapshot_entries)). Renames the corrupt files that it encounters.
     pub fn load_newest(&self, known: &[WalSnapshot]) -> Result<Loaded, DiskError> {
         let mut loaded = Loaded::default();
         for name in self.names()?.iter().rev() {
@@ -162,13 +166,13 @@ impl SnapDirectory {
     }
 }
 
-/// Whether this is the name of a snapshot file, `<term>-<index>.snap`. An operator's `backup.snap` is none.
+/// Whether `name` has the form of a snapshot file's name, `<term>-<index>.snap`. An operator's `backup.snap` does not.
 pub fn is_snapshot_name(name: &str) -> bool {
     let numbers = name.strip_suffix(SUFFIX).and_then(|name| name.split_once('-'));
     numbers.is_some_and(|(term, index)| is_number(term) && is_number(index))
 }
 
-/// Whether this is a term or an index as file names have it.
+/// Whether `text` is 16 hexadecimal digits, the form of a term or an index in a file name.
 pub(crate) fn is_number(text: &str) -> bool {
     text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
@@ -196,6 +200,7 @@ fn decode(contents: &[u8]) -> Result<SnapshotFile, String> {
     if crc32c::crc32c(inner) != crc {
         return Err("crc mismatch".to_owned());
     }
+
     let snapshot = raftpb::Snapshot::decode(inner).map_err(|error| error.to_string())?;
     let metadata = snapshot.metadata.unwrap_or_default();
     Ok(SnapshotFile {

@@ -4,7 +4,7 @@
 pub(super) const MAGIC: u32 = 0xED0C_DAED;
 pub(super) const VERSION: u32 = 2;
 
-/// Page size of the files we write. Other sizes can be read.
+/// Page size of the files that Kvorum writes. Files with other page sizes can be read.
 pub(super) const PAGE_BYTES: usize = 4096;
 pub(super) const PAGE_BYTES_MIN: usize = 1 << 10;
 pub(super) const PAGE_BYTES_MAX: usize = 16 << 20;
@@ -25,7 +25,7 @@ pub(super) const BUCKET_FLAG: u32 = 0x01;
 /// Stored instead of the freelist's page number if there is no freelist. Free pages must then be found by a walk.
 pub(super) const NO_FREELIST: u64 = u64::MAX;
 
-/// A freelist's count that means: the actual count is the first of the numbers.
+/// If a freelist's header has this count, the real count is stored in front of the page numbers.
 pub(super) const FREELIST_LONG: u16 = 0xFFFF;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub(super) struct Header {
     pub id: u64,
     pub flags: u16,
     pub count: u16,
-    /// Number of following pages that belong to this one.
+    /// Number of following pages that are part of this page.
     pub overflow: u32,
 }
 
@@ -83,7 +83,7 @@ impl Meta {
         })
     }
 
-    /// The complete page. The transaction number determines which of the two meta pages it is.
+    /// Encodes the complete meta page. The transaction number's parity determines whether it is page 0 or page 1.
     pub fn page(&self) -> Vec<u8> {
         let mut page = Vec::with_capacity(PAGE_BYTES);
         Header { id: self.transaction % 2, flags: META, count: 0, overflow: 0 }.write(&mut page);
@@ -112,7 +112,7 @@ pub(super) struct Element {
 }
 
 impl Element {
-    /// Parses the element at `position`. `table` is the beginning of a page, including all its elements.
+    /// Parses the element with the index `position`. `table` is the beginning of a page, including all its elements.
     pub fn parse(table: &[u8], position: usize, leaf: bool) -> Self {
         let begin = HEADER_BYTES + position * ELEMENT_BYTES;
         let place = |relative: u32| begin + relative as usize;
@@ -140,7 +140,8 @@ impl Element {
     }
 }
 
-/// The value of a bucket's element: the root page of its tree (0 if the tree follows this header), and bbolt's counter.
+/// Encodes the value of a bucket's element: the root page of the bucket's tree (0 if the tree follows this header), and
+/// the bucket's sequence counter.
 pub(super) fn bucket_header(root: u64, sequence: u64) -> [u8; BUCKET_HEADER_BYTES] {
     let mut bytes = [0; BUCKET_HEADER_BYTES];
     bytes[..8].copy_from_slice(&root.to_le_bytes());

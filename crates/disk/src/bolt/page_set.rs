@@ -1,4 +1,4 @@
-//! A set of pages, with one bit for each: 32 KiB per GiB of file.
+//! A set of page numbers, with one bit for each page: 32 KiB per GiB of file.
 
 #[derive(Debug)]
 pub(super) struct PageSet {

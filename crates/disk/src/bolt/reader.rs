@@ -1,9 +1,9 @@
 //! Reads files in bbolt's format with positioned reads.
 //!
-//! Each page of a tree is checked when it is loaded: its own number, its bounds, and that its keys ascend and lie
-//! within the range given by its parent. So a cursor returns strictly ascending keys, keeps at most [`TREE_DEPTH_MAX`]
-//! pages in memory, and always terminates, whatever the file contains. [`BoltFile::walk`] also detects pages that are
-//! used twice, or both used and free.
+//! Each page of a tree is checked when it is loaded: it must contain its own number, its elements must lie within it,
+//! and its keys must ascend within the range given by its parent. So a cursor returns strictly ascending keys, keeps at
+//! most [`TREE_DEPTH_MAX`] pages in memory, and always terminates, whatever the file contains. [`BoltFile::walk`] also
+//! detects pages that are used twice, or both used and free.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -14,13 +14,15 @@ use super::page_set::PageSet;
 use super::{BUCKET_DEPTH_MAX, BoltError, KEY_BYTES_MAX, TREE_DEPTH_MAX, VALUE_BYTES_MAX};
 use crate::{DiskError, File, FileSystem, OpenMode};
 
-/// Maximum part of a long node that stays in memory. The rest is read on demand.
+/// How many bytes of a node (a page with its overflow pages) stay in memory, unless its element table is longer. The
+/// rest is read on demand.
 const NODE_BYTES_KEPT: usize = 64 << 10;
 
 /// Bytes of the freelist that are read at once.
 const FREELIST_STEP_BYTES: usize = 64 << 10;
 
-/// An open file. It may be longer than its pages: bbolt grows files in advance, and a snapshot has its checksum there.
+/// An open bbolt file. The file may be longer than its pages: bbolt grows files in advance, and a snapshot has its
+/// checksum after the last page.
 pub struct BoltFile {
     file: Box<dyn File>,
     path: PathBuf,
@@ -28,11 +30,11 @@ pub struct BoltFile {
     meta: Meta,
 }
 
-/// A bucket, found through its parent.
+/// A handle to a bucket of a bbolt file, from which a cursor can be created.
 #[derive(Clone, Debug)]
 pub struct BoltBucket {
     root: Root,
-    /// bbolt's counter, which etcd does not use.
+    /// The sequence counter that bbolt keeps for each bucket. etcd does not use it.
     pub sequence: u64,
     depth: usize,
 }
@@ -55,7 +57,7 @@ pub struct BoltEntry<'c> {
     pub is_bucket: bool,
 }
 
-/// A step of [`BoltFile::walk`], which visits everything in the order of the file.
+/// A step of [`BoltFile::walk`], which visits all buckets and their entries, depth first and in key order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Walk<'c> {
     /// Begins a bucket, which contains everything up to its [`Walk::End`].
@@ -84,7 +86,7 @@ impl BoltFile {
         &self.path
     }
 
-    /// Total size of all pages. Anything after them does not belong to the database.
+    /// Total size of all pages. Bytes after the last page do not belong to the database.
     pub fn size_bytes(&self) -> u64 {
         self.meta.page_count * u64::from(self.meta.page_bytes)
     }
@@ -98,7 +100,7 @@ impl BoltFile {
         self.meta.page_bytes
     }
 
-    /// The root bucket, which contains all others.
+    /// The root bucket, which contains all other buckets.
     pub fn root(&self) -> BoltBucket {
         BoltBucket { root: Root::Page(self.meta.root), sequence: self.meta.sequence, depth: 0 }
     }
@@ -117,8 +119,10 @@ impl BoltFile {
         self.marking_cursor(bucket, None)
     }
 
-    /// Visits everything in the file. If `values` is false, values are not read. Stops at the first error. In addition
-    /// to what a cursor checks, it finds pages that are used twice, both used and free, or neither.
+    /// Visits all buckets and entries in the file. If `values` is false, values are not read. Stops at the first error.
+    ///
+    /// In addition to what a cursor checks, the walk finds pages that are used twice, both used and free, or neither
+    /// used nor free.
     pub fn walk<E: From<BoltError>>(
         &self,
         values: bool,
@@ -145,7 +149,9 @@ impl BoltFile {
                 visit(Walk::Entry { key: cursor.key()?, value: &[] })?;
             }
         }
+
         drop(cursors);
+        // Every page must be used or free. That can be checked only if the file stores its freelist.
         let marks = marks.into_inner();
         if self.meta.freelist == format::NO_FREELIST {
             return Ok(());
@@ -165,6 +171,7 @@ impl BoltFile {
         let mut marks = Marks { used: PageSet::new(page_count), free: PageSet::new(page_count) };
         marks.used.insert(0);
         marks.used.insert(1);
+
         let page = self.meta.freelist;
         if page == format::NO_FREELIST {
             return Ok(marks);
@@ -174,6 +181,7 @@ impl BoltFile {
             return Err(self.malformed(page, "not a freelist"));
         }
         self.mark(&mut marks, page, header.overflow)?;
+
         let mut begin = format::HEADER_BYTES as u64;
         let mut count = u64::from(header.count);
         if header.count == format::FREELIST_LONG {
@@ -183,6 +191,7 @@ impl BoltFile {
         if count > (size - begin) / 8 {
             return Err(self.malformed(page, "more free pages than fit into it"));
         }
+
         let mut done = 0;
         while done < count {
             let step = (count - done).min(FREELIST_STEP_BYTES as u64 / 8);
@@ -221,6 +230,7 @@ impl BoltFile {
         let page_bytes = u64::from(self.meta.page_bytes);
         let offset = page * page_bytes;
         let header = Header::parse(&self.read(offset, format::HEADER_BYTES)?);
+
         if header.id != page {
             return Err(self.malformed(page, format!("its header names page {}", header.id)));
         }
@@ -281,6 +291,7 @@ impl BoltFile {
             format::BRANCH => false,
             flags => return Err(self.malformed(page, format!("neither leaf nor branch: {flags:#x}"))),
         };
+
         let count = usize::from(header.count);
         if table_end(header.count) > size {
             return Err(self.malformed(page, format!("it is too small for {count} elements")));
@@ -296,6 +307,7 @@ impl BoltFile {
         let fail = |reason: &str, position: usize| self.malformed(node.page, format!("element {position} {reason}"));
         let mut data_end = table_end(u16::try_from(node.count).expect("the count was read from two bytes"));
         let mut previous: Option<Cow<'_, [u8]>> = lower.map(Cow::Borrowed);
+
         for position in 0..node.count {
             let element = node.element(position);
             if element.key_begin < data_end || element.end() > node.size {
@@ -311,10 +323,11 @@ impl BoltFile {
             if element.flags & !format::BUCKET_FLAG != 0 {
                 return Err(fail("has unknown flags", position));
             }
+
             let key = self.key(node, &element)?;
             let in_order = match &previous {
                 None => true,
-                // A node's first key may equal the key that its parent has for it.
+                // A node's first key may equal the lower bound that its parent gives.
                 Some(lower) if position == 0 => **lower <= *key,
                 Some(previous) => **previous < *key,
             };
@@ -344,8 +357,8 @@ fn table_end(count: u16) -> usize {
     format::HEADER_BYTES + usize::from(count) * format::ELEMENT_BYTES
 }
 
-/// Reads the newer valid meta page. The second one is at an offset that depends on the page size, so if the first one
-/// is damaged, all page sizes are tried.
+/// Reads the newer of the valid meta pages. The offset of the second meta page depends on the page size, so if the
+/// first meta page is damaged, all page sizes are tried.
 fn read_meta(file: &dyn File, path: &Path, length: u64) -> Result<Meta, BoltError> {
     let meta_at = |offset: u64| -> Result<Result<Meta, &'static str>, BoltError> {
         let mut bytes = [0; format::HEADER_BYTES + format::META_BYTES];
@@ -358,6 +371,7 @@ fn read_meta(file: &dyn File, path: &Path, length: u64) -> Result<Meta, BoltErro
         }
         Ok(Meta::parse(&bytes[format::HEADER_BYTES..]))
     };
+
     let first = meta_at(0)?;
     let mut best = first.ok();
     let mut page_bytes = format::PAGE_BYTES_MIN;
@@ -371,16 +385,18 @@ fn read_meta(file: &dyn File, path: &Path, length: u64) -> Result<Meta, BoltErro
         }
         page_bytes *= 2;
     }
+
     let Some(meta) = best else {
         let reason = first.err().unwrap_or("not a bbolt file");
         return Err(BoltError::malformed(path, 0, reason));
     };
+
     let page = meta.transaction % 2;
     let page_bytes = meta.page_bytes as usize;
     if !page_bytes.is_power_of_two() || !(format::PAGE_BYTES_MIN..=format::PAGE_BYTES_MAX).contains(&page_bytes) {
         return Err(BoltError::malformed(path, page, format!("pages of {page_bytes} bytes")));
     }
-    // Two meta pages, and at least one page for the root bucket.
+    // A file needs two meta pages, and at least one page for the root bucket.
     if meta.page_count < 3 {
         return Err(BoltError::malformed(path, page, format!("{} pages", meta.page_count)));
     }
@@ -391,7 +407,7 @@ fn read_meta(file: &dyn File, path: &Path, length: u64) -> Result<Meta, BoltErro
     Ok(meta)
 }
 
-/// Pages found so far, to detect conflicts.
+/// The pages that a walk has found to be used or free so far, to detect a page that is claimed twice.
 struct Marks {
     used: PageSet,
     free: PageSet,
@@ -399,17 +415,18 @@ struct Marks {
 
 /// A loaded page, including its overflow pages.
 struct Node {
-    /// The page's number, or that of the page that contains it; for errors.
+    /// The page number for error messages. For an inline bucket, this is the page that contains the bucket.
     page: u64,
     leaf: bool,
-    /// The offset in the file. `None` if the node is stored in a value; `head` is then complete.
+    /// The node's offset in the file. `None` for an inline bucket, which is stored in a value; `head` then holds the
+    /// whole node.
     offset: Option<u64>,
     size: usize,
     count: usize,
     /// The beginning of the page, with at least the whole element table.
     head: Vec<u8>,
     position: usize,
-    /// All keys must be less than this.
+    /// The exclusive upper bound that the parent sets for this node's keys, if any.
     upper: Option<Vec<u8>>,
 }
 
@@ -424,15 +441,16 @@ pub struct BoltCursor<'f> {
     file: &'f BoltFile,
     bucket: BoltBucket,
     marks: Option<&'f RefCell<Marks>>,
-    /// The path from the root to a leaf. Each node is positioned at the element that leads to the next.
+    /// The path from the root to a leaf. Each branch is positioned at the element that leads to the next node, and the
+    /// leaf at the current entry.
     stack: Vec<Node>,
-    /// The current key, or key and value, if they are not in memory with their node.
+    /// A buffer for the current key, or key and value, if they lie beyond the part of their node that is in memory.
     item: Vec<u8>,
     started: bool,
 }
 
 impl BoltCursor<'_> {
-    /// Moves to the next entry; the first call moves to the first one. Returns false at the end.
+    /// Moves to the next entry; the first call moves to the first entry. Returns false at the end.
     pub fn advance(&mut self) -> Result<bool, BoltError> {
         if !self.started {
             self.started = true;
@@ -440,6 +458,7 @@ impl BoltCursor<'_> {
             self.push_root()?;
             return self.descend(None);
         }
+
         while let Some(node) = self.stack.last_mut() {
             node.position += 1;
             if node.position < node.count {
@@ -458,7 +477,7 @@ impl BoltCursor<'_> {
         if self.descend(Some(key))? {
             return Ok(true);
         }
-        // All keys in this leaf are lower; those in the next leaf are not.
+        // All keys in this leaf are lower than `key`, so the entry is the first of the next leaf.
         self.advance()
     }
 
@@ -487,12 +506,12 @@ impl BoltCursor<'_> {
         let element = node.element(node.position);
         match node.head.get(element.key_begin..element.key_begin + element.key_bytes) {
             Some(key) => Ok(key),
-            // `item` contains the key since the cursor moved to this entry.
+            // The key lies beyond the node's `head`, so `descend` has copied it to `item`.
             None => Ok(&self.item[..element.key_bytes]),
         }
     }
 
-    /// The current entry as a bucket, if it is one.
+    /// Opens the current entry as a nested bucket. Returns `None` if the entry is not a bucket.
     pub fn bucket(&mut self) -> Result<Option<BoltBucket>, BoltError> {
         let file = self.file;
         let depth = self.bucket.depth + 1;
@@ -502,6 +521,7 @@ impl BoltCursor<'_> {
         if node.element(node.position).flags & format::BUCKET_FLAG == 0 {
             return Ok(None);
         }
+
         let Some(BoltEntry { value, .. }) = self.entry()? else { return Ok(None) };
         if inline || depth > BUCKET_DEPTH_MAX {
             return Err(file.malformed(within, "too many levels of nested buckets"));
@@ -509,6 +529,7 @@ impl BoltCursor<'_> {
         if value.len() < format::BUCKET_HEADER_BYTES {
             return Err(file.malformed(within, "a bucket's header is cut off"));
         }
+
         let root = format::u64_at(value, 0);
         let sequence = format::u64_at(value, 8);
         let root = match root {
@@ -531,8 +552,8 @@ impl BoltCursor<'_> {
         Ok(())
     }
 
-    /// Moves from the page on top of the stack down to a leaf: to its first entry, or to the first entry not below
-    /// `target`. Returns false if that leaf has none.
+    /// Moves from the node on top of the stack down to a leaf: to the leaf's first entry, or to its first entry not
+    /// below `target`. Returns false if the leaf has no such entry.
     fn descend(&mut self, target: Option<&[u8]>) -> Result<bool, BoltError> {
         loop {
             let file = self.file;
@@ -541,9 +562,10 @@ impl BoltCursor<'_> {
             if let Some(target) = target {
                 let not_below = lower_bound(file, node, target)?;
                 let exact = not_below < node.count && *file.key(node, &node.element(not_below))? == *target;
-                // A branch's element covers the keys up to that of the next element.
+                // A branch's element covers the keys from its own key up to the next element's key.
                 node.position = if node.leaf || exact { not_below } else { not_below.saturating_sub(1) };
             }
+
             if node.leaf {
                 if node.position >= node.count {
                     return Ok(false);
@@ -555,6 +577,7 @@ impl BoltCursor<'_> {
                 }
                 return Ok(true);
             }
+
             if depth >= TREE_DEPTH_MAX {
                 return Err(file.malformed(node.page, "the tree is too deep"));
             }
@@ -564,6 +587,7 @@ impl BoltCursor<'_> {
                 true => Some(file.key(node, &node.element(node.position + 1))?.into_owned()),
                 false => node.upper.clone(),
             };
+
             let mut child = file.load(element.child, self.marks)?;
             if child.count == 0 {
                 return Err(file.malformed(element.child, "a leaf without elements below a branch"));

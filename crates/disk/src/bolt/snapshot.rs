@@ -1,4 +1,5 @@
-//! Snapshots: a bbolt file followed by the SHA-256 of its pages. Also computes the output of `snapshot status`.
+//! Backup files as `snapshot save` writes them: a bbolt file followed by the SHA-256 of its pages, called the digest.
+//! Also computes the output of `snapshot status`.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -13,7 +14,8 @@ use crate::{DiskError, File, FileSystem, OpenMode};
 
 pub const DIGEST_BYTES: usize = 32;
 
-/// A file that ends with a digest has a length of [`DIGEST_BYTES`] modulo this, since page sizes are multiples of it.
+/// Every page size is a multiple of this size. So a file ends with a digest if dividing its length by this size leaves
+/// [`DIGEST_BYTES`].
 const SECTOR_BYTES: u64 = 512;
 
 const STEP_BYTES: usize = 256 << 10;
@@ -54,7 +56,7 @@ pub fn digest(file: &dyn File, path: &Path, count: u64) -> Result<[u8; DIGEST_BY
     Ok(hash.finalize().into())
 }
 
-/// Appends the digest to a database, which turns it into a snapshot like those of `etcdctl snapshot save`.
+/// Appends the digest to a bbolt file, which turns the file into a snapshot as `etcdctl snapshot save` writes it.
 pub fn append_digest(file_system: &dyn FileSystem, path: &Path) -> Result<(), BoltError> {
     let file = file_system.open(path, OpenMode::ReadWrite).map_err(DiskError::at("open", path))?;
     let length = file.length().map_err(DiskError::at("read", path))?;
@@ -72,12 +74,13 @@ pub fn verify_digest(file_system: &dyn FileSystem, path: &Path) -> Result<(), Bo
     if !has_digest(length) {
         return Err(fail("snapshot missing hash".to_owned()));
     }
+
     let count = length - DIGEST_BYTES as u64;
     let mut stored = [0; DIGEST_BYTES];
     let read = file.read_at(count, &mut stored).map_err(DiskError::at("read", path))?;
     let computed = digest(&*file, path, count)?;
     if read < DIGEST_BYTES || computed != stored {
-        // As Go prints bytes.
+        // Print the digests as Go prints a byte slice, such as `[1 2 3]`.
         let text = |bytes: &[u8]| format!("{bytes:?}").replace(',', "");
         return Err(fail(format!("expected sha256 {}, got {}", text(&stored), text(&computed))));
     }
@@ -90,7 +93,7 @@ pub struct SnapshotStatus {
     /// CRC-32C of the names, keys and values of all buckets.
     pub hash: u32,
     pub revision: i64,
-    /// Keys that exist at the last revision.
+    /// The number of keys that exist at the last revision.
     pub total_keys: u64,
     /// Total size of all pages.
     pub total_bytes: u64,
@@ -113,7 +116,7 @@ pub fn status(file: &BoltFile) -> Result<SnapshotStatus, BoltError> {
 pub(crate) struct StatusCounter {
     status: SnapshotStatus,
     keys: HashSet<Vec<u8>>,
-    /// Number of open buckets; from the second on, they are nested.
+    /// Number of open buckets: 1 inside a top-level bucket, more inside a nested bucket.
     depth: usize,
     bucket: Vec<u8>,
 }
@@ -161,6 +164,7 @@ fn canonical_version(text: &str) -> Option<String> {
     let major = numbers.next()??;
     let minor = numbers.next()??;
     let patch = numbers.next()??;
+
     let mut version = format!("{major}.{minor}.{patch}");
     for (sign, part) in [('-', release), ('+', metadata)] {
         let Some(part) = part.filter(|part| !part.is_empty()) else { continue };

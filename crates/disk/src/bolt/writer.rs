@@ -4,8 +4,8 @@
 //! written in sequence, the two meta pages last, so an unfinished file is not a valid bbolt file. The caller must pass
 //! everything in key order. The file is synced only on request.
 //!
-//! A stream needs the meta pages first. So the same records are passed twice: [`BoltWriter::measure`] only computes the
-//! [`Layout`], and [`BoltWriter::stream`] writes the file.
+//! A stream cannot seek back, so it needs the meta pages first. For a stream, the caller therefore passes the same
+//! records twice: [`BoltWriter::measure`] only computes the [`Layout`], and [`BoltWriter::stream`] writes the file.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -17,14 +17,15 @@ use crate::{DiskError, File, FileSystem, OpenMode};
 /// Size of the write buffer.
 const WRITE_BYTES: usize = 256 << 10;
 
-/// Minimum number of children of a branch. bbolt considers a branch with fewer broken when it deletes from it.
+/// Minimum number of children of a branch page. When bbolt deletes a key, it treats a branch with fewer children as
+/// corrupt.
 const CHILDREN_MIN: usize = 2;
 
-/// A leaf extends over further pages while more than one in this many of its bytes would be unused. etcd's quota counts
-/// the whole file.
+/// A leaf is closed only if at most `1 / UNUSED_DIVISOR` of its bytes stay unused; otherwise it grows into further
+/// pages. Dense leaves matter because etcd's quota counts the whole file.
 const UNUSED_DIVISOR: usize = 8;
 
-/// An entry of this size fills its pages well enough alone.
+/// An entry of at least this size gets a leaf of its own, since it fills its pages well enough alone.
 const LONG_ENTRY_BYTES: usize = UNUSED_DIVISOR * PAGE_BYTES;
 
 const META_PAGES: u64 = 2;
@@ -35,7 +36,7 @@ pub struct BoltWriter<'s> {
     trees: Vec<Tree>,
 }
 
-/// What is known about a file only after its last record.
+/// A file's size and meta pages, which are known only after its last record.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Layout {
     pub file_bytes: u64,
@@ -43,18 +44,20 @@ pub struct Layout {
 }
 
 impl<'s> BoltWriter<'s> {
-    /// Creates the file, or truncates an existing one.
+    /// Creates a writer for the file at `path`. An existing file is truncated.
     pub fn create(file_system: &dyn FileSystem, path: &Path) -> Result<Self, BoltError> {
         let file = file_system.open(path, OpenMode::CreateEmpty).map_err(DiskError::at("create", path))?;
         Ok(Self::new(Target::File(file), path))
     }
 
-    /// Writes nothing, and does not read values. `path` is for error messages.
+    /// Creates a writer that only computes the file's layout: it writes nothing, and does not read values. `path` is
+    /// only for error messages.
     pub fn measure(path: &Path) -> Self {
         Self::new(Target::Nowhere, path)
     }
 
-    /// Writes the file with this layout from its first byte to its last. `path` is for error messages.
+    /// Creates a writer that sends the file to `stream`, from its first byte to its last. `layout` must come from a
+    /// measuring pass over the same records. `path` is only for error messages.
     pub fn stream(stream: &'s mut dyn Write, layout: &Layout, path: &Path) -> Result<Self, BoltError> {
         stream.write_all(&layout.meta_pages).map_err(DiskError::at("write", path))?;
         Ok(Self::new(Target::Stream(stream), path))
@@ -110,18 +113,21 @@ impl<'s> BoltWriter<'s> {
             self.end_bucket()?;
         }
         let root = self.trees.pop().expect("the root bucket stays open").finish(&mut self.output)?;
+
         let freelist = self.output.next_page();
         let mut page = Vec::with_capacity(PAGE_BYTES);
         Header { id: freelist, flags: format::FREELIST, count: 0, overflow: 0 }.write(&mut page);
         page.resize(PAGE_BYTES, 0);
         self.output.write(&page)?;
         self.output.flush()?;
+
         let page_count = self.output.next_page();
         let page_bytes = u32::try_from(PAGE_BYTES).expect("a page is small");
         let mut metas = Vec::with_capacity(2 * PAGE_BYTES);
         for transaction in 0..META_PAGES {
             metas.extend(Meta { page_bytes, root, sequence: 0, freelist, page_count, transaction }.page());
         }
+
         let Output { target, path, offset, .. } = self.output;
         if let Target::File(file) = target {
             file.write_at(0, &metas).map_err(DiskError::at("write", &path))?;
@@ -140,7 +146,8 @@ enum Target<'s> {
 }
 
 impl Target<'_> {
-    /// Each call continues where the last one ended.
+    /// Writes `bytes` at `offset`. A stream ignores the offset, so each call must continue where the previous call
+    /// ended.
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         match self {
             Self::File(file) => file.write_at(offset, bytes),
@@ -154,7 +161,7 @@ impl Target<'_> {
 struct Output<'s> {
     target: Target<'s>,
     path: PathBuf,
-    /// Offset of the next byte, including the buffered ones.
+    /// The file offset of the next byte, counting the bytes that are still in `buffer`.
     offset: u64,
     buffer: Vec<u8>,
 }
@@ -242,12 +249,12 @@ impl Tree {
         Self { name, sequence, last_key: Vec::new(), leaf: Level::default(), branches: Vec::new() }
     }
 
-    /// Checks that `key` is valid and higher than the last one, and remembers it.
+    /// Checks that `key` has a valid length and is higher than the bucket's previous key, and remembers it.
     fn check_order(&mut self, path: &Path, key: &[u8]) -> Result<(), BoltError> {
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
             return Err(BoltError::unwritable(path, format!("a key of {} bytes", key.len())));
         }
-        // Keys are never empty, so the first one is always higher than the initial `last_key`.
+        // Keys are never empty, so a bucket's first key is always higher than the initial `last_key`.
         if key <= self.last_key.as_slice() {
             return Err(BoltError::unwritable(path, "keys out of order"));
         }
@@ -260,6 +267,7 @@ impl Tree {
         if value.len() > VALUE_BYTES_MAX {
             return Err(BoltError::unwritable(&output.path, format!("a value of {} bytes", value.len())));
         }
+
         let bytes = ELEMENT_BYTES + key.len() + value.len();
         let used = HEADER_BYTES + self.leaf.bytes;
         let unused = used.next_multiple_of(PAGE_BYTES) - used;
@@ -267,8 +275,9 @@ impl Tree {
         if !self.leaf.pending.is_empty() && (is_full || bytes >= LONG_ENTRY_BYTES) {
             self.write_leaf(output)?;
         }
+
         if bytes >= LONG_ENTRY_BYTES {
-            // Written directly from the caller's memory, since it may be long.
+            // A long entry is written directly from the caller's memory, to avoid a copy.
             let id = output.begin_page(format::LEAF, 1, HEADER_BYTES + bytes)?;
             output.write(&leaf_element(flags, ELEMENT_BYTES, key.len(), value.len()))?;
             output.write(key)?;
@@ -277,6 +286,7 @@ impl Tree {
             self.leaf.written += 1;
             return self.add_child(output, 0, key.to_owned(), id);
         }
+
         let value = if matches!(output.target, Target::Nowhere) { vec![0; value.len()] } else { value.to_owned() };
         self.leaf.pending.push(Pending { flags, child: 0, key: key.to_owned(), value });
         self.leaf.bytes += bytes;
@@ -294,8 +304,8 @@ impl Tree {
         }
     }
 
-    /// Adds a page to its parent branch. When the branch is full, it is written, except for its last two children,
-    /// which begin the next branch.
+    /// Adds the page `child` to the open branch of `level`. A full branch is written without its last two children.
+    /// They begin the next branch, so that even the last branch has `CHILDREN_MIN` children.
     fn add_child(&mut self, output: &mut Output<'_>, level: usize, key: Vec<u8>, child: u64) -> Result<(), BoltError> {
         if self.branches.len() == level {
             self.branches.push(Level::default());
@@ -307,6 +317,7 @@ impl Tree {
         if HEADER_BYTES + branch.bytes <= PAGE_BYTES || branch.pending.len() < 2 * CHILDREN_MIN {
             return Ok(());
         }
+
         let kept = branch.pending.split_off(branch.pending.len() - CHILDREN_MIN);
         let full = std::mem::replace(&mut branch.pending, kept);
         branch.bytes = branch.pending.iter().map(Pending::bytes).sum();
@@ -324,12 +335,14 @@ impl Tree {
         if !self.leaf.pending.is_empty() {
             self.write_leaf(output)?;
         }
+
         let mut level = 0;
         loop {
             let branch = &mut self.branches[level];
             let pending = std::mem::take(&mut branch.pending);
             if branch.written == 0 {
-                // The highest level: a single page, or its only child.
+                // This is the highest level, so its branch is the root. If the branch has only one child, that child is
+                // the root instead.
                 return match &pending[..] {
                     [only] => Ok(only.child),
                     _ => write_page(output, format::BRANCH, &pending),
@@ -346,10 +359,11 @@ impl Tree {
 fn write_page(output: &mut Output<'_>, flags: u16, elements: &[Pending]) -> Result<u64, BoltError> {
     let size = HEADER_BYTES + elements.iter().map(Pending::bytes).sum::<usize>();
     let id = output.begin_page(flags, elements.len(), size)?;
+
     let mut page = Vec::with_capacity(size);
     let mut data_begin = elements.len() * ELEMENT_BYTES;
     for (position, element) in elements.iter().enumerate() {
-        // Positions are relative to the element itself.
+        // bbolt stores the offset of a key relative to the key's own element.
         let place = data_begin - position * ELEMENT_BYTES;
         if flags == format::LEAF {
             page.extend(leaf_element(element.flags, place, element.key.len(), element.value.len()));
@@ -360,6 +374,7 @@ fn write_page(output: &mut Output<'_>, flags: u16, elements: &[Pending]) -> Resu
         }
         data_begin += element.key.len() + element.value.len();
     }
+
     for element in elements {
         page.extend(&element.key);
         page.extend(&element.value);

@@ -4,7 +4,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::{fs, io};
 
-/// Identifies a file or folder while it is open. Afterwards the system may give the same numbers to another one.
+/// Identifies a file or folder by device and inode, for as long as it is open. Afterwards the file system may give the
+/// same numbers to another file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileId {
     device: u64,
@@ -15,11 +16,11 @@ pub struct FileId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PathState {
     Intact,
-    /// To nothing: the file, or a folder above it, was deleted, renamed or unmounted.
+    /// The path leads nowhere: the file, or a folder above it, was deleted, renamed or unmounted.
     Missing,
-    /// To another file, such as a copy.
+    /// The path leads to another file, such as a copy.
     Replaced,
-    /// The system cannot tell, for example because the disk fails.
+    /// The path could not be looked up, for example because the disk is failing.
     Unknown,
 }
 
@@ -28,7 +29,7 @@ impl FileId {
         file.metadata().map(|metadata| Self::from_metadata(&metadata))
     }
 
-    /// Follows links, as a start does.
+    /// Checks whether `path` still leads to the file with this id. Follows symbolic links, as a member's start does.
     pub fn look_up(self, path: &Path) -> PathState {
         use io::ErrorKind::{NotADirectory, NotFound, StaleNetworkFileHandle};
         match fs::metadata(path) {

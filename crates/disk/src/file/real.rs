@@ -82,7 +82,7 @@ pub fn available_bytes(path: &Path) -> io::Result<u64> {
 }
 
 /// Writes a file's dirty pages to the disk and waits, without making them durable. Unlike fsync, this commits nothing
-/// to the file system's journal, so other files' syncs do not have to wait for it.
+/// to the file system's journal, so syncs of other files do not have to wait for it.
 pub(crate) fn write_out(file: &fs::File) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     return write_dirty_pages(file, libc::SYNC_FILE_RANGE_WAIT_AFTER);
@@ -90,7 +90,8 @@ pub(crate) fn write_out(file: &fs::File) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Like [`write_out`], but waits only for the pages of the previous call, so the disk works while the caller does.
+/// Like [`write_out`], but only starts the writes, after waiting for those of the previous call. So the disk writes
+/// while the caller produces more data.
 #[cfg(target_os = "linux")]
 pub(crate) fn begin_write_out(file: &fs::File) -> io::Result<()> {
     write_dirty_pages(file, 0)
@@ -111,7 +112,7 @@ fn write_dirty_pages(file: &fs::File, further_flags: libc::c_uint) -> io::Result
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Makes what was written to a file durable: for files that are written in other ways than through [`File`].
+/// Makes a file's contents durable (fdatasync). For files that are not written through the [`File`] trait.
 pub fn sync_written(file: &fs::File) -> io::Result<()> {
     file.sync_data()
 }
@@ -160,7 +161,7 @@ impl File for RealFile {
         Ok(begin.elapsed())
     }
 
-    /// Takes the lock that etcd takes on these systems, so that neither server opens the other's live log.
+    /// Takes an `flock`, as etcd does on systems other than Linux, so that neither server opens the other's live log.
     #[cfg(not(target_os = "linux"))]
     fn try_lock(&self) -> io::Result<bool> {
         match rustix::fs::flock(&self.0, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
@@ -170,7 +171,7 @@ impl File for RealFile {
     }
 
     /// Takes an open-file-description lock on the whole file, as etcd does, so that neither server opens the other's
-    /// live log. `flock` would not see that lock.
+    /// live log. An `flock` would not conflict with etcd's lock.
     #[cfg(target_os = "linux")]
     #[allow(unsafe_code)]
     fn try_lock(&self) -> io::Result<bool> {

@@ -1,8 +1,8 @@
-//! An in-memory disk with the failures of real ones: a crash loses unsynced writes, wholly or sector by sector, and
+//! An in-memory disk with the failures of real disks: a crash loses unsynced writes, wholly or sector by sector, and
 //! unsynced file names; any call can be made to fail; space can run out.
 //!
-//! It has no clock, and no randomness except the seed of [`SimulatedFileSystem::crash`]. It counts calls that change
-//! something, so that a test can make each of them fail in turn.
+//! The disk has no clock, and no randomness except the seed of [`SimulatedFileSystem::crash`]. It counts the calls that
+//! change something, so that a test can make each of them fail in turn.
 
 use std::collections::BTreeMap;
 use std::io::{Error, ErrorKind, Result};
@@ -57,14 +57,14 @@ impl SimulatedFileSystem {
         self.state.lock().calls
     }
 
-    /// Makes one call fail: the `after`-th changing call from now, counted from zero. A failing write still writes
-    /// about half of its bytes, up to a page boundary. A failing sync makes nothing durable.
+    /// Lets the next `after` calls that change the disk succeed, and makes the following one fail with `kind`. A
+    /// failing write still writes about half of its bytes, up to a page boundary. A failing sync makes nothing durable.
     pub fn fail_call(&self, after: u64, kind: ErrorKind) {
         let mut state = self.state.lock();
         state.fault = Some(Fault { call: state.calls + after, kind });
     }
 
-    /// Simulates a power failure: the `after`-th changing call from now and all later ones fail.
+    /// Simulates a power failure: the next `after` calls that change the disk succeed, and all later ones fail.
     pub fn power_off_at(&self, after: u64) {
         self.fail_call(after, ErrorKind::BrokenPipe);
         self.state.lock().fault_lasts = true;
@@ -82,8 +82,8 @@ impl SimulatedFileSystem {
         self.state.lock().capacity_bytes = bytes;
     }
 
-    /// Returns the disk as it is after a power failure: everything that was synced, and the part of the rest that
-    /// `seed` selects.
+    /// Returns a new disk with the contents after a power failure: everything that was synced, and those unsynced
+    /// changes that `seed` selects.
     pub fn crash(&self, seed: u64) -> Self {
         let mut random = Random::new(seed);
         let state = self.state.lock();
@@ -111,11 +111,11 @@ struct Fault {
 }
 
 struct DiskState {
-    /// Never shrinks, since an open file outlives its name.
+    /// All files and folders. A node is never removed, since an open file outlives its name.
     nodes: Vec<Node>,
     calls: u64,
     fault: Option<Fault>,
-    /// Whether all calls after the faulty one fail as well.
+    /// Whether all calls after the first failed call fail as well, as after a power failure.
     fault_lasts: bool,
     capacity_bytes: Option<u64>,
 }
@@ -129,7 +129,7 @@ enum Node {
 struct FileNode {
     current: Vec<u8>,
     durable: Vec<u8>,
-    /// Changes since `durable`, in order.
+    /// The changes that lead from `durable` to `current`, in order.
     pending: Vec<Change>,
     is_locked: bool,
 }
@@ -143,7 +143,8 @@ enum Change {
 struct DirectoryNode {
     current: BTreeMap<String, usize>,
     durable: BTreeMap<String, usize>,
-    /// The states between `durable` and `current`, in order, since a journal preserves the order of changes to names.
+    /// The states between `durable` and `current`, in order. A crash leaves one of these states, since a file system's
+    /// journal preserves the order of changes to names.
     history: Vec<BTreeMap<String, usize>>,
 }
 
@@ -169,16 +170,16 @@ impl FileNode {
         match random.below(4) {
             // No unsynced change reached the disk.
             0 => {}
-            // All of them did.
+            // All unsynced changes reached the disk.
             1 => contents = self.current.clone(),
-            // The first few did, the last of these only in part.
+            // The first few unsynced changes reached the disk, the last of them only in part.
             2 => {
                 let kept = random.below(self.pending.len() as u64 + 1) as usize;
                 for (position, change) in self.pending[..kept].iter().enumerate() {
                     change.apply(&mut contents, |_| position + 1 < kept || random.below(2) == 0);
                 }
             }
-            // Each sector was written at some moment, with the changes made up to then.
+            // Each sector reached the disk at a random moment of its own, with the changes made up to then.
             _ => {
                 let mut moments = BTreeMap::new();
                 for (position, change) in self.pending.iter().enumerate() {
@@ -235,7 +236,7 @@ impl DirectoryNode {
 }
 
 impl DiskState {
-    /// Counts a changing call, and fails it if a fault is due.
+    /// Counts a call that changes the disk, and fails it if an injected fault is due.
     fn count_call(&mut self) -> Result<()> {
         let call = self.calls;
         self.calls += 1;
@@ -291,7 +292,7 @@ impl DiskState {
         Ok(id)
     }
 
-    /// The offset up to which a write to this file, ending at `end`, fits on the disk.
+    /// How far a write to the file `node` gets before the disk is full: `end`, or a lower offset.
     fn writable_end(&mut self, node: usize, end: u64) -> Result<u64> {
         let Some(capacity) = self.capacity_bytes else { return Ok(end) };
         let mut used = 0;
@@ -421,8 +422,10 @@ impl File for SimulatedFile {
         let call_result = state.count_call();
         let end = offset + bytes.len() as u64;
         let writable_bytes = state.writable_end(self.node, end)?.saturating_sub(offset) as usize;
+
         let (written, result) = match call_result {
-            // After a power failure nothing is written; a write that fails on its own is written in part.
+            // After a power failure nothing is written. A write that fails by a single injected fault is written in
+            // part.
             Err(error) if state.fault_lasts => return Err(error),
             Err(error) => (bytes_up_to_page_boundary(offset, bytes.len() / 2), Err(error)),
             Ok(()) if writable_bytes < bytes.len() => {
@@ -430,6 +433,7 @@ impl File for SimulatedFile {
             }
             Ok(()) => (bytes.len(), Ok(())),
         };
+
         if written > 0 {
             state.file(self.node)?.change(Change::Write { offset, bytes: bytes[..written].to_vec() });
         }
