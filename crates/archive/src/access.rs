@@ -1,4 +1,4 @@
-//! What a process may use to get into a bucket. Most of it is secret, so nothing here prints a value.
+//! The sources of credentials for a bucket. Most values are secret, so this module never prints one.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,12 +8,12 @@ use std::fmt;
 pub struct Access {
     /// Whether the role of the instance, container or pod may be used if the variables and files have no credentials.
     pub instance_credentials: bool,
-    /// Environment variables, with `HOME` for the usual files.
+    /// Environment variables. `HOME` is among them, to locate the providers' default credential files.
     pub variables: BTreeMap<String, String>,
 }
 
 impl Access {
-    /// With the variables of this process.
+    /// Takes the environment variables of this process.
     #[must_use]
     pub fn from_environment(instance_credentials: bool) -> Self {
         let variables = std::env::vars_os()

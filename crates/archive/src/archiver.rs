@@ -1,9 +1,11 @@
-//! Writes the archive while the member leads. Nothing relies on there being only one: segments are created only if their
-//! number is free, and hold only committed entries, so two that believe they lead write one chain.
+//! Writes the archive while the member leads.
 //!
-//! In each term, [`attach`] finds the timeline to continue or begins one. Then [`segments`] extends its chain, while
-//! [`upkeep`] writes full copies and hashes, merges and prunes; they share a [`session`]. [`follow`] is what the other
-//! members do.
+//! Two members may both believe that they lead, and both write. That is safe: a segment is created only if its sequence
+//! number is free, and holds only committed entries, so the two writers extend one chain.
+//!
+//! In each term, [`attach`] finds the timeline to continue, or begins a new timeline. Then [`segments`] extends the
+//! chain, while [`upkeep`] writes full copies and hashes, merges and prunes. These tasks share a [`session`]. Members
+//! that do not lead run [`follow`].
 
 mod attach;
 mod context;
@@ -41,36 +43,44 @@ impl Archiver {
         Self(Context::new(config, tail, member, objects, cipher))
     }
 
-    /// Never returns, and may be dropped at any moment. It compresses and reads the backend between its awaits, so it
-    /// needs a thread of its own.
+    /// Archives while the member leads, and monitors the archive while the member follows.
+    ///
+    /// The future never completes, and may be dropped at any moment. It needs a thread of its own, because it blocks
+    /// between awaits to compress data and to read the backend.
     pub async fn run(&self) {
         let context = &self.0;
         loop {
             let term = context.member.leading_term();
+
             let role = async {
                 match term {
                     Some(term) => self.lead(term).await,
                     None => follow::run(context).await,
                 }
             };
+
             let change = async {
                 while context.member.leading_term() == term {
                     context.trim_tail(term.is_some());
                     context.member.sleep(context.config.interval / 2).await;
                 }
-                // The member may be about to stop, and its successor too.
+
+                // The member's role has changed. A former leader keeps writing for up to one interval, to archive what
+                // it has applied: this member may be about to stop, and the next leader too.
                 if context.status().timeline.is_some() {
                     let drained = pin!(self.wait_until_archived(|_| true));
                     select(drained, context.member.sleep(context.config.interval)).await;
                 }
             };
+
             select(pin!(change), pin!(role)).await;
             context.end_role();
         }
     }
 
-    /// Returns when all that was applied before the call can be restored, or the member does not lead. [`Self::run`] must
-    /// be running. It waits as long as the store fails.
+    /// Waits until every change applied before the call can be restored, or until the member stops leading.
+    ///
+    /// [`Self::run`] must be running. There is no timeout: the wait lasts as long as the object store fails.
     pub async fn flush(&self) {
         self.wait_until_archived(|status| status.last_copy.is_some()).await;
     }
@@ -113,7 +123,8 @@ impl Archiver {
         let context = &self.0;
         let (mut writer, first_view) = attach::attach(context, term).await?;
         let session = writer.session();
-        // Before the writer runs, which moves the link beyond the view.
+        // Read the link before the writer runs. The writer advances the link, and the anchor of the first full copy
+        // must not be newer than the view.
         let first = first_view.zip(session.exchange.lock().link.clone());
         match select(pin!(writer.run()), pin!(upkeep::run(context, &session, first))).await {
             Either::Left((stop, _)) => stop,

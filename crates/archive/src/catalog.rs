@@ -1,4 +1,5 @@
-//! What an archive holds, from names, manifests and the last segment of each timeline. It needs no key.
+//! Describes what an archive holds, using only object names, manifests and the last segment of each timeline. No
+//! decryption key is needed.
 
 use crate::chain::Segments;
 use crate::clock::Jump;
@@ -9,37 +10,37 @@ use crate::names::{self, Listing};
 use crate::objects::{Objects, StoreError};
 use crate::point::{Beginning, Gap, Point};
 
-/// How many objects at the end of a timeline are tried in search of a sound segment.
+/// The most objects at the end of a timeline that are read in search of an undamaged last segment.
 const HEADS_TRIED_MAX: usize = 8;
 
-/// One history without holes.
+/// The description of a timeline: one history of a cluster, archived as an unbroken chain of segments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timeline {
     pub number: u32,
     pub cluster_id: u64,
     pub beginning: Beginning,
-    /// `None` without a full copy: nothing can be restored.
+    /// The oldest point that can be restored. `None` if the timeline has no full copy, so that nothing can be restored.
     pub first: Option<Point>,
     pub last: Option<Point>,
     /// The first point of each full copy.
     pub copies: Vec<Point>,
-    /// The gap with which it began.
+    /// The gap between an earlier timeline and this timeline, if it began with a gap.
     pub gap: Option<Gap>,
-    /// A later timeline continues it after a gap.
+    /// Whether a later timeline continues this timeline after a gap.
     pub is_continued: bool,
     pub is_encrypted: bool,
     pub objects: usize,
     pub bytes: u64,
-    /// Those that show without reading every object.
+    /// The missing, damaged or foreign objects that were found without reading every object.
     pub problems: Vec<ObjectError>,
 }
 
 /// The full copies of a timeline.
 pub(crate) struct Copies {
     pub(crate) listing: Listing,
-    /// Oldest first.
+    /// The usable manifests, oldest first.
     pub(crate) manifests: Vec<Manifest>,
-    /// The manifests that cannot be used.
+    /// The errors of the manifests that are missing or unusable.
     pub(crate) problems: Vec<ObjectError>,
 }
 
@@ -47,13 +48,15 @@ impl Copies {
     pub(crate) async fn read(objects: &dyn Objects, listing: Listing) -> Result<Self, StoreError> {
         let mut manifests = Vec::new();
         let mut problems = Vec::new();
+
         for (copy, folder) in &listing.copies {
             if folder.manifest.is_none() {
                 continue;
             }
             let name = names::manifest(copy);
             match Unreadable::split(Frame::<Manifest>::read(objects, &name).await)?.map(|frame| frame.header) {
-                // A restore reads on after the anchor, and would lack the entries between.
+                // A restore replays only the entries after the anchor. Those between the copy's index and the anchor
+                // would be lost.
                 Ok(manifest) if manifest.index < manifest.anchor.end.index => {
                     problems.push(Fault::damaged("its copy ends before its anchor").of(&name));
                 }
@@ -62,17 +65,20 @@ impl Copies {
                 Err(error) => problems.push(error),
             }
         }
-        // Other folders without a manifest are copies that are being written, were given up, or are being removed.
+
+        // A missing manifest is a problem only if a later manifest names the copy, or if there is no usable copy at
+        // all. Otherwise the copy is being written, was abandoned, or is being removed.
         let is_known = |copy: &String| manifests.iter().any(|later| later.previous.as_ref() == Some(copy));
         for (copy, folder) in &listing.copies {
             if folder.manifest.is_none() && !folder.is_pruned && (manifests.is_empty() || is_known(copy)) {
                 problems.push(Fault::Missing.of(&names::manifest(copy)));
             }
         }
+
         Ok(Self { listing, manifests, problems })
     }
 
-    /// The objects that the listing lacks for restoring the segments up to `last` with this copy.
+    /// Finds the first object that is missing for a restore from this copy up to segment `last`: a part or a segment.
     pub(crate) fn first_missing(&self, manifest: &Manifest, last: u64) -> Option<ObjectError> {
         let listed = &self.listing.copies[&manifest.copy].parts;
         let mut parts = (0..manifest.parts.len()).map(|number| names::part(&manifest.copy, number));
@@ -96,21 +102,22 @@ pub(crate) async fn read_segment(
     Segments::read(objects, span, sequence).await?.take(listing.timeline)
 }
 
-/// A timeline with what is needed to read it.
+/// A timeline's description, with the identity, copies and clock jumps that are needed to read the timeline.
 pub(crate) struct Described {
     pub(crate) timeline: Timeline,
     pub(crate) identity: Option<Identity>,
     pub(crate) copies: Copies,
-    /// Those among the points that can be restored, oldest first.
+    /// The clock jumps since the first restorable point, oldest first.
     pub(crate) jumps: Vec<Jump>,
 }
 
-/// All timelines, in the order of their numbers.
+/// Describes all timelines, in the order of their numbers.
 pub(crate) async fn describe_all(objects: &dyn Objects) -> Result<Vec<Described>, StoreError> {
     let mut all: Vec<Described> = Vec::new();
     for listing in Listing::of_all(objects).await? {
         let mut described = describe(objects, listing).await?;
-        // One that was written to after its successor began is a branch of its own.
+        // Link this timeline to the timeline at whose end its gap begins. An earlier timeline that grew after this
+        // timeline began does not match, and counts as a separate branch.
         for earlier in &mut all {
             if let Some((gap, last)) = described.timeline.gap.as_mut().zip(earlier.timeline.last)
                 && gap.after == last.as_stored()
@@ -129,6 +136,8 @@ pub(crate) async fn describe(objects: &dyn Objects, listing: Listing) -> Result<
     let listing = &copies.listing;
     let mut problems = copies.problems.clone();
     let mut identity = copies.manifests.last().map(|manifest| manifest.timeline.clone());
+
+    // Find the last readable segment that belongs to this timeline.
     let mut spans: Vec<_> = listing.spans().collect();
     spans.sort_by_key(|span| span.last);
     let mut head = None;
@@ -142,10 +151,12 @@ pub(crate) async fn describe(objects: &dyn Objects, listing: Listing) -> Result<
             Err(error) => problems.push(error),
         }
     }
+
     for manifest in &copies.manifests {
         let missing = copies.first_missing(manifest, listing.last_sequence().unwrap_or(0));
         problems.extend(missing.filter(|missing| !problems.contains(missing)));
     }
+
     let points: Vec<Point> = copies.manifests.iter().map(|manifest| manifest.first).collect();
     let first = points.iter().copied().min_by_key(Point::rank);
     let gap = identity.as_ref().and_then(|identity| match identity.beginning {
@@ -154,6 +165,7 @@ pub(crate) async fn describe(objects: &dyn Objects, listing: Listing) -> Result<
     });
     let mut jumps = head.as_ref().map(|head| head.jumps.clone()).unwrap_or_default();
     jumps.retain(|jump| first.is_some_and(|first| jump.rank() >= first.rank()));
+
     let timeline = Timeline {
         number: listing.timeline,
         cluster_id: identity.as_ref().map_or(0, |identity| identity.cluster_id),

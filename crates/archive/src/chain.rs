@@ -1,5 +1,5 @@
-//! Reads the segments of a timeline in order, and the entries in them. Each segment is checked as a whole before any of
-//! its entries is handed out.
+//! Reads the segments of a timeline in order, and decodes their entries. Each segment is checked completely before any
+//! of its entries is returned.
 
 use std::collections::VecDeque;
 
@@ -16,24 +16,27 @@ use crate::objects::Objects;
 use crate::point::Point;
 use crate::records::{End, Record, take_record};
 
-/// An entry is held in memory until its end is read. This bounds it by the size of the largest database.
+/// The size limit of one archived entry, which a reader holds in memory until the entry's end. The limit equals the
+/// size of the largest database.
 const ENTRY_BYTES_MAX: u64 = 16 << 30;
 
-/// How often the timeline is listed again when an object has vanished, because it may have been merged.
+/// How often a reader lists the timeline again when a segment is missing. The segment may have been merged since the
+/// previous listing.
 const RELISTINGS_MAX: usize = 3;
 
-/// What one entry wrote.
+/// The changes that one archived entry made.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub point: Point,
     pub operations: Vec<Operation>,
-    /// The end of a catch-up: the puts are the whole content of all buckets but `Key`.
+    /// True for the last entry of a catch-up. Its puts replace the whole content of all buckets except `Key`.
     pub replaces_buckets: bool,
-    /// It may have been committed at any time since the entry before it.
+    /// True if the entry's time is only an upper bound: it may have been committed at any time since the previous
+    /// entry.
     pub is_late: bool,
 }
 
-/// The segments in one object.
+/// A cursor over the segments in one object, which is a single segment or a merged object.
 pub(crate) struct Segments {
     pub(crate) span: Span,
     next: u64,
@@ -41,7 +44,7 @@ pub(crate) struct Segments {
 }
 
 impl Segments {
-    /// Damage inside the segments before `from` is not noticed.
+    /// Reads the object and skips to segment `from`. The checksums of the skipped segments are not verified.
     pub(crate) async fn read(objects: &dyn Objects, span: &Span, from: u64) -> Result<Self, Unreadable> {
         let name = &span.object.name;
         let mut rest = objects.read(name).await?.ok_or_else(|| Fault::Missing.of(name))?;
@@ -82,7 +85,7 @@ impl Segments {
     }
 }
 
-/// The entries after the anchor of a full copy.
+/// A cursor over the entries that follow the anchor segment of a full copy.
 pub(crate) struct Chain<'a> {
     objects: &'a dyn Objects,
     cipher: Option<&'a dyn Cipher>,
@@ -90,14 +93,14 @@ pub(crate) struct Chain<'a> {
     copy: &'a Manifest,
     /// The last segment that was read.
     pub(crate) link: Link,
-    /// No later segment is read.
+    /// The sequence number of the last segment to read.
     pub(crate) last_sequence: u64,
     current: Option<Segments>,
     entries: VecDeque<Entry>,
     /// The beginning of an entry that continues in the next segment.
     unfinished: Vec<Operation>,
     unfinished_bytes: u64,
-    /// The last hashes that were seen, and the object that holds them.
+    /// The most recent hashes found in a segment's header, and the name of the object that holds them.
     pub(crate) hashes: Option<(Hashes, String)>,
     pub(crate) read_bytes: u64,
 }
@@ -125,13 +128,15 @@ impl<'a> Chain<'a> {
         }
     }
 
-    /// Not to be called again after an error.
+    /// Returns the next entry, or `None` at the end of the chain. Do not call this again after an error.
     pub(crate) async fn next(&mut self) -> Result<Option<Entry>, Unreadable> {
         while self.entries.is_empty() {
-            // The manifest shows that the chain reached its first point, even if the listing ends earlier.
+            // The manifest proves that the chain once reached the copy's first point. If the listing ends earlier, keep
+            // reading, so that the missing segment is reported.
             if self.link.sequence >= self.last_sequence && self.link.end.rank() >= self.copy.first.rank() {
                 return Ok(None);
             }
+
             let mut segments = match self.current.take().filter(|segments| !segments.is_finished()) {
                 Some(segments) => segments,
                 None => self.open(self.link.sequence + 1).await?,
@@ -139,6 +144,7 @@ impl<'a> Chain<'a> {
             let frame = segments.take(self.listing.timeline)?;
             let name = &segments.span.object.name;
             self.decode(&frame).map_err(|fault| fault.of(name))?;
+
             let Segment { sequence, end, total_bytes, hashes, .. } = frame.header;
             self.link = Link { sequence, hash: frame.hash, end, total_bytes };
             if let Some(hashes) = hashes {
@@ -171,17 +177,20 @@ impl<'a> Chain<'a> {
         if header.timeline != self.copy.timeline || header.previous != self.link.hash {
             return Err(Fault::Foreign);
         }
+
         if !header.resumes {
             self.unfinished = Vec::new();
             self.unfinished_bytes = 0;
         } else if self.unfinished.is_empty() {
             return Err(Fault::damaged("it continues an entry that did not begin"));
         }
+
         let body = frame.unpack(header.is_sealed, self.cipher)?;
         self.unfinished_bytes += body.len() as u64;
         if self.unfinished_bytes > ENTRY_BYTES_MAX {
             return Err(Fault::damaged("it continues an entry that is too large"));
         }
+
         let mut rest = &body[..];
         let mut last = self.link.end;
         let mut position = 0;
@@ -202,6 +211,7 @@ impl<'a> Chain<'a> {
                 }
             }
         }
+
         if last.as_stored() != header.end.as_stored() {
             return Err(Fault::damaged("its header and its body end at different points"));
         }
@@ -209,7 +219,7 @@ impl<'a> Chain<'a> {
     }
 }
 
-/// Whether nothing can be missing between the point and the entry.
+/// Whether `entry` directly follows the point `before`, with no index, revision or sub-revision missing in between.
 fn follows(entry: &Entry, before: &Point) -> bool {
     let point = &entry.point;
     let mut writes = 0;
@@ -221,6 +231,9 @@ fn follows(entry: &Entry, before: &Point) -> bool {
             writes += 1;
         }
     }
+
+    // The index normally advances by one. It may jump at the end of a catch-up, and stays the same inside a catch-up or
+    // when an idle leader repeats the last point.
     let is_next_index = match point.index.0.checked_sub(before.index.0) {
         None => false,
         Some(_) if entry.replaces_buckets => point.is_exact,
@@ -228,6 +241,7 @@ fn follows(entry: &Entry, before: &Point) -> bool {
         Some(0) => true,
         Some(step) => step == 1 && before.is_exact && point.is_exact,
     };
+
     is_next_index
         && point.stored_microseconds >= before.stored_microseconds
         && before.revision.checked_add(writes.min(1)) == Some(point.revision)

@@ -4,9 +4,10 @@ pub trait Cipher: Send + Sync {
     /// Encrypts a body into one complete file of the cipher's format.
     fn seal(&self, plain: &[u8]) -> Result<Vec<u8>, String>;
 
-    /// The error is printed after the name of the object: "is encrypted for another key".
+    /// Decrypts a body. The error text must fit after the object's name, as in "is encrypted for another key".
     fn open(&self, sealed: &[u8]) -> Result<Vec<u8>, String>;
 
-    /// Names who can open what is sealed, without a secret. When it changes, the archiver writes a full copy.
+    /// Identifies the keys that can decrypt what `seal` writes, without revealing a secret. When this text changes, the
+    /// archiver writes a new full copy.
     fn recipients(&self) -> String;
 }

@@ -1,5 +1,7 @@
-//! What a segment says about the clocks that dated its entries. Stored times never go backwards, because the first
-//! release of the format refuses that; what a clock really showed is in the header.
+//! What a segment records about the clocks that gave its entries their timestamps.
+//!
+//! Stored times never go backwards, because the first release that reads this format refuses them otherwise. When a
+//! clock was set back, the segment's header holds the times that the clock really showed.
 
 use std::time::{Duration, SystemTime};
 
@@ -8,16 +10,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::point::{Point, as_microseconds, from_microseconds, to_microseconds};
 
-/// Clocks that differ by no more than this agree.
+/// A difference between two clocks counts as a jump only if it exceeds this tolerance.
 pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(2);
 
-/// A leader writes a segment at least every five minutes. After a longer silence, there was none or a clock is wrong.
+/// The longest normal interval between archived entries; a leader writes a segment at least every five minutes. A
+/// longer interval means that no leader was archiving, or that a clock was wrong.
 pub const SILENCE_MAX: Duration = Duration::from_secs(11 * 60);
 
 /// The most jumps that a segment lists.
 pub(crate) const JUMPS_MAX: usize = 16;
 
-/// The leader's clock was set, or a leader with another time took over. The times on one side are wrong.
+/// A jump in the archive's timestamps: the leader's clock was set, or a new leader's clock differs. The timestamps
+/// either before or after the jump are wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Jump {
     /// The last entry before the jump was noticed.
@@ -35,8 +39,10 @@ impl Jump {
     }
 }
 
-/// A time that advances only by what the monotonic clocks of leaders have measured, in microseconds. No wrong clock
-/// makes an object older by it. In objects without one, it is their time.
+/// A timeline's own clock, in microseconds, which advances only by what the leaders' monotonic clocks measure.
+///
+/// Retention uses this clock, so a wrong wall clock cannot make an object look old. For objects that record no steady
+/// time, their stored time stands in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct SteadyTime(u64);
 
@@ -54,8 +60,10 @@ impl SteadyTime {
     }
 }
 
-/// From each of these entries of a segment on, counted from 0, the clock showed this time instead of a later stored
-/// one.
+/// The real clock readings for those entries of a segment whose stored time is later than the clock showed.
+///
+/// Each pair holds an entry's position in the segment, counted from 0, and a time in microseconds. The time applies to
+/// that entry and to the following entries, up to the next pair.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Readings(Vec<(usize, u64)>);
 

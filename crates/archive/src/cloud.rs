@@ -1,11 +1,11 @@
 //! An archive in S3, Google Cloud Storage or Azure Blob Storage, through the crate `object_store`.
 //!
-//! In reading order: the URL (`address`), variables and files (`settings`), what each provider makes of them (`s3`,
-//! `google`, `azure`), requests (`transport`) over connections (`dial`), keys of others (`foreign`), and the texts of
-//! failures (`error`, `failure`).
+//! In reading order: `address` parses the URL, and `settings` reads variables and files. From these, `s3`, `google` and
+//! `azure` configure their provider. `transport` sends requests over the connections of `dial`, `foreign` filters
+//! listings, and `error` and `failure` word the errors.
 //!
-//! It contacts only the store and the service that its chosen credentials need, follows no redirect, and puts no secret
-//! into an error.
+//! This module contacts only the object store and the service that issues the chosen credentials. It follows no
+//! redirect, and puts no secret into an error.
 
 mod address;
 mod azure;
@@ -40,7 +40,8 @@ trait Store: ObjectStore + PaginatedListStore {}
 
 impl<T: ObjectStore + PaginatedListStore> Store for T {}
 
-/// The objects below a prefix. Not `Debug`: the library's types would print their credentials.
+/// The objects below a prefix in a bucket. Does not implement `Debug`, because the types of `object_store` would print
+/// their credentials.
 pub struct Bucket {
     store: Box<dyn Store>,
     prefix: Path,
@@ -99,9 +100,11 @@ impl Objects for Bucket {
                 max_keys: Some(count_max),
                 ..PaginatedListOptions::default()
             };
+
             let what = if folder.is_empty() { "the archive" } else { folder };
             let answer = self.store.list_paginated(prefix.as_deref(), options).await;
             let answer = answer.map_err(|error| failed("list", what, &error))?;
+
             let mut objects = Vec::new();
             for object in answer.result.objects {
                 let name: Path = object.location.prefix_match(&self.prefix).into_iter().flatten().collect();

@@ -1,5 +1,7 @@
-//! Encryption in the format of [age](https://age-encryption.org/v1). Writers have public keys, readers private ones. No
-//! error repeats a line of a key file, or a private key that was given in the wrong place.
+//! Encryption in the format of [age](https://age-encryption.org/v1). Writers need public keys (recipients), and readers
+//! need private keys (identities).
+//!
+//! No error quotes a line of a key file, or a private key that was given in the wrong place.
 
 #[cfg_attr(not(feature = "encryption"), path = "encryption/absent.rs")]
 mod library;
@@ -11,7 +13,7 @@ use std::sync::Arc;
 
 use crate::cipher::Cipher;
 
-/// Longest file of keys. A post-quantum public key has 2 kB.
+/// The size limit of a key file. A post-quantum public key takes 2 kB.
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 
 const PUBLIC_PREFIX: &str = "age1";
@@ -20,27 +22,27 @@ const PRIVATE_PREFIX: &str = "AGE-SECRET-KEY-";
 const NOT_BUILT: &str = "this program was built without encryption; build it with the feature archive-encryption of \
                          kvorum-server";
 
-/// Public keys, each of whose owners can read what is encrypted. The default is none.
+/// The public keys to encrypt for. Any one of the matching private keys can decrypt. The default has no keys.
 #[derive(Clone, Default)]
 pub struct Recipients {
     keys: Vec<String>,
     parsed: Arc<[library::Recipient]>,
 }
 
-/// Private keys. The default is none.
+/// The private keys to decrypt with. The default has no keys.
 #[derive(Clone, Default)]
 pub struct Identities {
-    /// The names of their files, for errors.
+    /// The names of the key files, for error messages.
     files: String,
     parsed: Arc<[library::Identity]>,
 }
 
-/// A key or its file is unusable. The text says what to do.
+/// A key or its file is unusable. The message tells the user what to do.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct KeyError(pub String);
 
-/// Why an object cannot be decrypted. The text follows the object's name.
+/// Why an object cannot be decrypted. Each message is worded to follow the object's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecryptError {
     #[error("is encrypted, and no private key was given")]
@@ -53,7 +55,7 @@ pub enum DecryptError {
     NotBuilt,
 }
 
-/// The keys as the archive uses them; `None` if there are none.
+/// Combines public and private keys into the archive's cipher. Returns `None` if there is no key of either kind.
 #[must_use]
 pub fn cipher(recipients: Recipients, identities: Identities) -> Option<Arc<dyn Cipher>> {
     (!recipients.is_empty() || !identities.is_empty()).then(|| Arc::new(Keys { recipients, identities }) as _)
@@ -82,10 +84,10 @@ impl Cipher for Keys {
 }
 
 impl Recipients {
-    /// Each item is a public key, or the path of a file with one in each line.
+    /// Loads public keys. Each item is a key, or the path of a file with one key per line.
     ///
     /// # Errors
-    /// If a key is malformed or private, a file has none, or the keys cannot be used together.
+    /// If a key is malformed or private, if a file holds no key, or if the keys cannot be used together.
     pub fn load(keys_or_files: &[impl AsRef<str>]) -> Result<Self, KeyError> {
         let mut found = Vec::new();
         for (index, item) in keys_or_files.iter().map(|item| item.as_ref().trim()).enumerate() {
@@ -96,6 +98,7 @@ impl Recipients {
                 found.extend(key_lines(Path::new(item))?);
             }
         }
+
         found.sort_by(|a, b| a.1.cmp(&b.1));
         found.dedup_by(|a, b| a.1 == b.1);
         let parsed = found.iter().map(|(place, key)| parse_recipient(place, key)).collect::<Result<Arc<[_]>, _>>()?;
@@ -116,7 +119,7 @@ impl Recipients {
         &self.keys
     }
 
-    /// One whole file that `age --decrypt` opens. Its bytes differ each time.
+    /// Encrypts `plain` into a complete file that `age --decrypt` can open. The output differs on every call.
     ///
     /// # Panics
     /// If there is no recipient.
@@ -127,10 +130,10 @@ impl Recipients {
 }
 
 impl Identities {
-    /// Reads files as `age-keygen` writes them.
+    /// Loads private keys from files in the format that `age-keygen` writes.
     ///
     /// # Errors
-    /// If a file has no private key, or anything else besides comments.
+    /// If a file holds no private key, or holds a line that is neither a private key nor a comment.
     pub fn load(files: &[impl AsRef<Path>]) -> Result<Self, KeyError> {
         let mut parsed = Vec::new();
         for file in files {
@@ -152,7 +155,7 @@ impl Identities {
         self.parsed.is_empty()
     }
 
-    /// The content of a whole age file.
+    /// Decrypts a complete age file.
     ///
     /// # Errors
     /// If no key fits, or a byte of the file was changed, added or removed.
@@ -189,7 +192,8 @@ fn unusable(place: &str, problem: &str) -> KeyError {
     KeyError(if cfg!(feature = "encryption") { format!("{place} {problem}") } else { NOT_BUILT.to_owned() })
 }
 
-/// The lines of a file that are no comments, each after the words that name it.
+/// Reads the lines of a key file, except comments and blank lines. Each line comes after a label for error messages,
+/// such as "line 3 of FILE".
 fn key_lines(file: &Path) -> Result<Vec<(String, String)>, KeyError> {
     let name = file.display().to_string();
     if is_private(&name) {
@@ -197,6 +201,7 @@ fn key_lines(file: &Path) -> Result<Vec<(String, String)>, KeyError> {
             "a private key was given instead of the path of its file: save it in a file, and give that".to_owned(),
         ));
     }
+
     let mut content = Vec::new();
     std::fs::File::open(file)
         .and_then(|opened| opened.take(KEY_FILE_BYTES_MAX + 1).read_to_end(&mut content))
@@ -204,6 +209,7 @@ fn key_lines(file: &Path) -> Result<Vec<(String, String)>, KeyError> {
     if content.len() as u64 > KEY_FILE_BYTES_MAX {
         return Err(KeyError(format!("{name} is too long for a file of keys")));
     }
+
     let lines: Vec<_> = (1..)
         .zip(String::from_utf8_lossy(&content).lines().map(str::trim))
         .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))

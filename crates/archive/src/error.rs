@@ -1,4 +1,4 @@
-//! Why an archive cannot give what was asked for.
+//! The errors of reading an archive.
 
 use crate::catalog::Timeline;
 use crate::fault::ObjectError;
@@ -9,14 +9,15 @@ use crate::point::{Gap, Point};
 pub enum Error {
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// `last_good` is the last point before the wanted one that can be restored without the object.
+    /// A needed object is missing or unusable. `last_good` is the last point before the wanted point that can be
+    /// restored without the object.
     #[error("{error}; {}", restorable(.last_good.as_ref()))]
     Object { error: ObjectError, last_good: Option<Point> },
     #[error("there is no archive at this location")]
     Empty,
     #[error("the archive has no timeline {0}")]
     NoSuchTimeline(u32),
-    /// The caller must name one of them.
+    /// Several timelines fit the wanted point, so the caller must name a timeline.
     #[error("the archive has several timelines that could be meant: {}", numbers(.0))]
     SeveralTimelines(Vec<Timeline>),
     #[error("the archive does not have this point{}", reach(.first.as_ref().zip(.last.as_ref())))]

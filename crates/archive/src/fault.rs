@@ -2,21 +2,21 @@
 
 use crate::objects::StoreError;
 
-/// The text follows the object's name.
+/// What is wrong with an object. Each message is worded to follow the object's name: "object NAME is missing".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     #[error("is missing")]
     Missing,
     #[error("is damaged: {}", .0.escape_debug())]
     Damaged(String),
-    /// It is sound, but belongs to another archive, timeline or name.
+    /// The object's checksum is right, but the object belongs to another archive, timeline or name.
     #[error("is foreign: it belongs to another archive, timeline or name")]
     Foreign,
     #[error("has the newer format {format}: use a later release")]
     Newer { format: u32 },
     #[error("is encrypted, and no key was given")]
     KeyNeeded,
-    /// The cipher's reason.
+    /// Decryption failed. The text is the cipher's reason.
     #[error("{0}")]
     WrongKey(String),
     /// The restored keys, leases or users do not have the hash that the object records.
@@ -41,7 +41,8 @@ pub struct ObjectError {
     pub fault: Fault,
 }
 
-/// Why an object could not be read. Only a fault of the object says something about the archive.
+/// Why an object could not be read. `Object` means that the archive is damaged; `Store` is a failed request, and says
+/// nothing about the archive.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unreadable {
     #[error(transparent)]
@@ -51,7 +52,8 @@ pub(crate) enum Unreadable {
 }
 
 impl Unreadable {
-    /// Passes a failure of the store on with `?`, and keeps a fault of the object.
+    /// Separates the two kinds of failure. A failed request becomes the outer error, which the caller passes on with
+    /// `?`. A faulty object becomes the inner error, which the caller handles.
     pub(crate) fn split<T>(result: Result<T, Self>) -> Result<Result<T, ObjectError>, StoreError> {
         match result {
             Ok(value) => Ok(Ok(value)),

@@ -1,8 +1,8 @@
-//! An archive in a folder. An object is written and synced under a temporary name, and then linked to its own, which
-//! fails if that is taken. Every call blocks the thread that polls it.
+//! An object store in a folder. An object is written and synced under a temporary name, and then hard-linked to its
+//! final name; the link fails if that name is taken. Every call blocks the thread that polls it.
 //!
-//! Files and folders are private, unless the folder in which they are made lets its group write: members may have
-//! different user ids.
+//! New files and folders are private to their owner, unless their parent folder is writable by its group. Sharing
+//! through a group lets members with different user ids use one archive.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -19,20 +19,20 @@ use kvorum_disk::{DiskError, FileSystem, RealFileSystem, create_durable_director
 use crate::names::{self, Name};
 use crate::objects::{Creation, ListRequest, Listed, OBJECT_BYTES_MAX, Objects, Page, StoreError, Trouble};
 
-/// The folder of the files that are being written.
+/// The subfolder that holds objects under temporary names while they are written.
 const INCOMING: &str = ".incoming";
 
-/// An incoming file of this age was left by a writer that crashed.
+/// A temporary file older than this was left by a writer that crashed, and is removed.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
 
-/// The permissions of a group to list and to change a folder.
+/// The mode bits that let a folder's group list, enter and change the folder.
 const GROUP_ALL: u32 = 0o070;
 const GROUP_READ: u32 = 0o040;
 
-/// The mode of a folder like `/tmp`, whose group means nothing.
+/// The mode bits of a public folder like `/tmp`: sticky and writable by all. Files there are not shared with the group.
 const PUBLIC: u32 = 0o1002;
 
-/// The error of a network file system that gives up, beside those that have an [`ErrorKind`].
+/// The error number with which a network file system gives up on its server. It has no [`ErrorKind`] of its own.
 const EIO: i32 = 5;
 
 pub struct Folder {
@@ -42,7 +42,7 @@ pub struct Folder {
 }
 
 impl Folder {
-    /// The first write creates the folder.
+    /// Does no I/O. The first write creates the folder `root`.
     pub fn new(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into(), next_incoming: AtomicU64::new(0), swept: Once::new() }
     }
@@ -51,6 +51,7 @@ impl Folder {
         let parent = path.parent().expect("the path is below the root");
         let (incoming, mut file) = self.open_incoming()?;
         share(&incoming, GROUP_READ);
+
         let written = file.write_all(content).and_then(|()| file.sync_all()).map_err(DiskError::at("write", path));
         let linked =
             written.and_then(|()| create_folders(parent)).and_then(|()| match fs::hard_link(&incoming, path) {
@@ -58,9 +59,10 @@ impl Folder {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(Creation::Exists),
                 Err(error) => Err(DiskError::new("create the hard link", path, error)),
             });
+
         let removed = fs::remove_file(&incoming).map_err(DiskError::at("remove", &incoming));
         let creation = linked?;
-        // Also if the name exists: its writer may have failed before this step.
+        // Sync the folder even if the name already existed: the object's writer may have failed before its own sync.
         RealFileSystem.sync_directory(parent).map_err(DiskError::at("sync", parent))?;
         removed.map(|()| creation)
     }
@@ -73,14 +75,15 @@ impl Folder {
             let number = self.next_incoming.fetch_add(1, Ordering::Relaxed);
             let path = folder.join(format!("{}-{number}", std::process::id()));
             match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path) {
-                // A process on another machine has the same id.
+                // A process with the same id, on another machine, has taken this name. Try the next number.
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
                 opened => return opened.map_err(DiskError::at("create", &path)).map(|file| (path, file)),
             }
         }
     }
 
-    /// It touches nothing that has another name than a timeline gives.
+    /// Appends the objects below `folder` that sort after `after` to `found`, until `found` has `count_max` objects.
+    /// Files and folders whose names no timeline uses are never opened.
     fn list_below(
         &self,
         folder: &str,
@@ -92,7 +95,7 @@ impl Folder {
         let failed = |error| DiskError::new("list", &path, error);
         let mut names = Vec::new();
         let entries = match unless_absent(fs::read_dir(&path)) {
-            // A file of somebody else has the name of a timeline.
+            // An unrelated file has the name of a timeline's folder. Treat the folder as empty.
             Err(error) if error.kind() == ErrorKind::NotADirectory && self.root.is_dir() => None,
             entries => entries.map_err(failed)?,
         };
@@ -101,6 +104,7 @@ impl Folder {
             names.push(if folder.is_empty() { name } else { format!("{folder}/{name}") });
         }
         names.sort();
+
         for name in names {
             if found.len() >= count_max {
                 break;
@@ -140,7 +144,7 @@ impl Objects for Folder {
         Box::pin(async move {
             let path = self.root.join(name);
             unless_absent(fs::remove_file(&path)).map_err(DiskError::at("remove", &path)).map_err(to_store_error)?;
-            // Only empty folders can be removed.
+            // Remove the parent folders that have become empty. `remove_dir` fails for a folder that still has content.
             let mut parents = path.ancestors().skip(1).take(name.matches('/').count());
             parents.all(|parent| fs::remove_dir(parent).is_ok());
             Ok(())
@@ -155,13 +159,13 @@ fn create_folders(path: &Path) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// Gives something new to the group of its folder, if that may write there. It stays private if this process is not in
-/// the group, or the file system has no owners.
+/// Shares a new file or folder with the group of its parent folder, if that group may write to the parent. The path
+/// stays private if this process is not in the group, or if the file system has no owners.
 fn share(path: &Path, group_mode: u32) {
     let (Ok(own), Ok(folder)) = (fs::metadata(path), fs::metadata(path.with_file_name("."))) else { return };
     let is_shared = folder.mode() & GROUP_ALL == GROUP_ALL && folder.mode() & PUBLIC != PUBLIC;
     if is_shared && (own.gid() == folder.gid() || chown(path, None, Some(folder.gid())).is_ok()) {
-        // Without the set-group-ID bit, which systemd forbids a hardened service to set.
+        // Leave out the set-group-ID bit, because systemd forbids a hardened service to set it.
         fs::set_permissions(path, Permissions::from_mode(own.mode() & 0o700 | group_mode)).ok();
     }
 }
@@ -176,7 +180,7 @@ fn read_file(path: &Path) -> io::Result<Bytes> {
     Ok(content.into())
 }
 
-/// A file that cannot be removed only takes space.
+/// Removes the temporary files of crashed writers. Errors are ignored, because a leftover file only wastes space.
 fn remove_abandoned(folder: &Path) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let age = entry.metadata().and_then(|metadata| metadata.modified()).ok().and_then(|time| time.elapsed().ok());
@@ -198,7 +202,7 @@ fn to_store_error(error: DiskError) -> StoreError {
         HostUnreachable, NetworkUnreachable, NotConnected, PermissionDenied, StaleNetworkFileHandle, TimedOut,
     };
     let (trouble, remedy) = match error.cause.kind() {
-        // On NFS, also when another machine removes a file while it is read.
+        // NFS also reports a stale handle when another machine removes a file during a read, so a retry may succeed.
         StaleNetworkFileHandle => (Trouble::Busy, ""),
         HostUnreachable | NetworkUnreachable | NotConnected | TimedOut => (Trouble::Unreachable, ""),
         _ if error.cause.raw_os_error() == Some(EIO) => (Trouble::Unreachable, ""),

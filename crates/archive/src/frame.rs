@@ -1,5 +1,5 @@
-//! The envelope of everything in an archive: a line with format, length and checksum, a line of JSON, and a body that is
-//! compressed and perhaps encrypted.
+//! The frame that wraps every segment, part and manifest: a line with format, length and checksum, a line of JSON as
+//! the header, and a body. The body is compressed, and optionally encrypted.
 
 use std::io::{Read, Write};
 
@@ -18,7 +18,7 @@ const SIGNATURE: &str = "kvorum-archive";
 const FORMAT: u32 = 1;
 const FIRST_LINE_BYTES_MAX: usize = 256;
 
-/// A frame whose checksum is right.
+/// A frame whose checksum has been verified.
 pub(crate) struct Frame<H> {
     pub(crate) header: H,
     /// SHA-256 of header and body, in hexadecimal.
@@ -33,7 +33,8 @@ impl<H: DeserializeOwned> Frame<H> {
         Ok(Self::take(&mut bytes, true).map_err(|fault| fault.of(name))?)
     }
 
-    /// Takes the first frame of `bytes`; nothing may follow the last.
+    /// Removes the first frame from `bytes`, and verifies its checksum. If `is_last` is set, no bytes may follow the
+    /// frame.
     pub(crate) fn take(bytes: &mut Bytes, is_last: bool) -> Result<Self, Fault> {
         let (hash, content) = split(bytes)?;
         if sha256(&content) != hash {
@@ -65,18 +66,21 @@ impl<H: DeserializeOwned> Frame<H> {
     }
 }
 
-/// Takes the checksum and the content of the first frame, without comparing them.
+/// Removes the first frame from `bytes`, and returns its declared checksum and its content. Does not verify the
+/// checksum.
 pub(crate) fn split(bytes: &mut Bytes) -> Result<(String, Bytes), Fault> {
     let malformed = || Fault::damaged("it does not begin like an object of an archive");
     let end = bytes.iter().take(FIRST_LINE_BYTES_MAX).position(|byte| *byte == b'\n').ok_or_else(malformed)?;
     let line = bytes.split_to(end + 1);
     let words: Vec<&str> = str::from_utf8(&line[..end]).map_err(|_| malformed())?.split(' ').collect();
+
     let [SIGNATURE, format, rest @ ..] = &words[..] else { return Err(malformed()) };
     let (length, hash) = match (format.parse(), rest) {
         (Ok(FORMAT), [length, hash]) => (length.parse::<usize>().map_err(|_| malformed())?, hash),
         (Ok(format), _) if format > FORMAT => return Err(Fault::Newer { format }),
         _ => return Err(malformed()),
     };
+
     if length > bytes.len() {
         return Err(Fault::damaged("it is cut off"));
     }
@@ -85,7 +89,7 @@ pub(crate) fn split(bytes: &mut Bytes) -> Result<(String, Bytes), Fault> {
 
 /// Compresses a body, and encrypts it if there is a cipher.
 pub(crate) fn pack(body: &[u8], cipher: Option<&dyn Cipher>) -> Result<Vec<u8>, String> {
-    // The margin is for headers, and for what compression and encryption add.
+    // Leave a sixteenth of the limit for the header, and for the overhead of compression and encryption.
     if body.len() as u64 > OBJECT_BYTES_MAX / 16 * 15 {
         return Err(format!("a record of about {} bytes is too large for the archive", body.len()));
     }
@@ -99,7 +103,7 @@ pub(crate) fn pack(body: &[u8], cipher: Option<&dyn Cipher>) -> Result<Vec<u8>, 
     }
 }
 
-/// The frame and its hash.
+/// Builds a frame from a header and a packed body. Returns the frame's bytes and its hash.
 pub(crate) fn encode(header: &impl Serialize, packed: &[u8]) -> (Bytes, String) {
     let mut content = serde_json::to_vec(header).expect("headers consist of numbers and texts");
     content.push(b'\n');

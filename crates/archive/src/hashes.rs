@@ -1,5 +1,5 @@
-//! Hashes of a member's keys, leases and users, with which a restored state is compared. They depend neither on
-//! compaction nor on the archive's own records.
+//! Hashes of a member's keys, leases and users, against which verification compares a restored store. The hashes depend
+//! neither on how far a compaction has come nor on how the archive encodes records.
 
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
@@ -22,7 +22,8 @@ pub(crate) struct Hashes {
 }
 
 impl Hashes {
-    /// `records` are the small buckets in order.
+    /// Combines the hash of the keys with hashes of the leases and users in `records`, the sorted content of all
+    /// buckets except `Key`.
     pub(crate) fn new(index: LogIndex, revision: i64, keys: String, records: &[Operation]) -> Self {
         let leases = hash_buckets(records, &[Bucket::Lease]);
         let users = hash_buckets(records, &[Bucket::Auth, Bucket::AuthRoles, Bucket::AuthUsers]);
@@ -37,7 +38,7 @@ impl Hashes {
     }
 }
 
-/// Hashes the keys that exist at a revision, as a range over all of them encodes them.
+/// Hashes the keys that exist at a revision, in the encoding of a range response over all keys.
 pub(crate) struct KeyHasher {
     cursor: RangeCursor,
     context: Context,
@@ -50,7 +51,7 @@ impl KeyHasher {
         Ok(Self { cursor: reader.range(&request)?, context: Context::new(&SHA256) })
     }
 
-    /// True while keys are left.
+    /// Hashes the next slice of keys. Returns true while keys are left.
     pub(crate) fn step(&mut self) -> Result<bool, ReadError> {
         let progress = self.cursor.advance_slice_with_backend(STEP_BYTES)?;
         self.context.update(&self.cursor.take_encoded());

@@ -1,9 +1,20 @@
-//! Continuous backup: what entries changed, as a chain of objects in a folder or a bucket. `docs/archive-format.md`
-//! describes the objects.
+//! Continuous backup for point-in-time recovery: stores what each log entry changed, as a chain of objects in a folder
+//! or a bucket. `docs/archive-format.md` describes the objects.
 //!
 //! Every member feeds a [`Tail`] and runs an [`Archiver`], which writes while the member leads. An [`Archive`] reads.
-//! Both are plain futures over [`Objects`]: time, timers and randomness come from the [`Member`].
-//! [`location`] turns a path or URL into objects, and [`encryption`] turns keys into a [`Cipher`].
+//! Archiver and archive are plain futures over an object store, [`Objects`]; the archiver gets time, timers and
+//! randomness from the [`Member`]. [`location`] turns a path or URL into an object store, and [`encryption`] turns keys
+//! into a [`Cipher`].
+//!
+//! Terms of this crate:
+//! - A *timeline* is one history of a cluster, stored as a hash chain of numbered *segments*. A segment holds the
+//!   changes of consecutive log entries, and the newest segment is the *head*.
+//! - A *full copy* is the whole database, stored as *parts* and a *manifest*. A restore loads a full copy, and then
+//!   replays the segments after the copy's *anchor* segment.
+//! - A *point* is the state after one entry of a timeline.
+//! - In a *catch-up*, the leader archives changes from its database, because it lacks the entries in memory.
+//! - A *gap* lies between two timelines if a compaction removed revisions before they were archived.
+//! - The *small buckets* are all buckets of etcd's database except `key`: leases, users, members and so on.
 
 pub mod objects;
 

@@ -1,20 +1,24 @@
-//! Lists an archive, page by page. A versioned bucket keeps a delete marker for every segment that was merged, and a
-//! list must pass each one in its range. So lists begin where the single segments do.
+//! Lists the objects of an archive, page by page.
+//!
+//! A versioned bucket keeps a delete marker for every segment that was merged, and a list request must scan every
+//! marker in its range. So listings skip the merged range, and begin where the single (unmerged) segments begin.
 
 use std::ops::Range;
 
 use crate::names::{self, Listing, Name};
 use crate::objects::{ListRequest, Objects, PAGE_OBJECTS_MAX, StoreError};
 
-/// Most pages of one list. That is over three months of segments that were never merged.
+/// The most pages that one listing reads. The limit allows for over three months of segments that were never merged.
 const PAGES_MAX: usize = 10_000;
 
-/// The numbers of all timelines, in ascending order. It takes one name from each, and skips the others.
+/// Returns the numbers of all timelines, in ascending order. It lists one object of each timeline, and then skips ahead
+/// to the next timeline.
 pub(crate) async fn timelines(objects: &dyn Objects) -> Result<Vec<u32>, StoreError> {
     let mut timelines = Vec::new();
     let mut after = names::timeline_folder(0);
     let mut token = None;
     let mut count_max = 1;
+
     for _ in 0..PAGES_MAX {
         let page = objects.list(ListRequest { folder: "", after: &after, token: token.as_deref(), count_max }).await?;
         let found = page.objects.iter().filter(|object| object.name > after);
@@ -22,6 +26,7 @@ pub(crate) async fn timelines(objects: &dyn Objects) -> Result<Vec<u32>, StoreEr
         let is_beyond = page.objects.last().is_some_and(|last| last.name > names::after_timeline(names::TIMELINE_MAX));
         timelines.extend(&found);
         timelines.dedup();
+
         match found.last() {
             _ if page.token.is_none() || is_beyond => return Ok(timelines),
             Some(last) => {
@@ -48,7 +53,8 @@ impl Listing {
         Ok(listings)
     }
 
-    /// All that a restore may need. Single segments that an earlier merge has left behind are not among it.
+    /// Lists all objects of a timeline that a restore may need. Single segments that an earlier merge failed to remove
+    /// may be left out.
     pub(crate) async fn of(objects: &dyn Objects, timeline: u32) -> Result<Self, StoreError> {
         let mut listing = Self::new(timeline);
         listing.add_range(objects, &names::copies_folder(timeline), "", None).await?;
@@ -56,7 +62,8 @@ impl Listing {
         Ok(listing)
     }
 
-    /// Enough to find the last segment. `known` is a sequence number that the timeline once had.
+    /// Lists just enough of a timeline to find its last segment. `known` is the sequence number of a segment that the
+    /// timeline had earlier; the listing starts there.
     pub(crate) async fn of_end(objects: &dyn Objects, timeline: u32, known: Option<u64>) -> Result<Self, StoreError> {
         let mut listing = Self::new(timeline);
         if let Some(known) = known {
@@ -69,20 +76,21 @@ impl Listing {
         Ok(listing)
     }
 
-    /// Adds the merged objects, and the single segments from the last of them on, or from an earlier hole or `from`.
+    /// Lists the merged objects, and then the single segments. The singles are listed from the start of the last merged
+    /// object, from the first hole between merged objects, or from `from`, whichever comes first.
     pub(crate) async fn add_segments(&mut self, objects: &dyn Objects, from: u64) -> Result<(), StoreError> {
         self.add_merged(objects).await?;
         let hole = self.merged.windows(2).find(|pair| pair[1].first > pair[0].last + 1).map(|pair| pair[0].last);
         let first = hole.or(self.merged.last().map(|span| span.first)).unwrap_or(0);
         self.add_singles(objects, first.min(from)..u64::MAX).await?;
-        // What was merged meanwhile is in neither list.
+        // Segments that were merged between the two listings appear in neither, so list the merged objects again.
         if self.first_hole(first, self.last_sequence().unwrap_or(0)).is_some() || self.span_of(first).is_none() {
             self.add_merged(objects).await?;
         }
         Ok(())
     }
 
-    /// Adds those after the last one that is known.
+    /// Lists the merged objects that follow the last merged object in this listing.
     pub(crate) async fn add_merged(&mut self, objects: &dyn Objects) -> Result<(), StoreError> {
         let after = self.merged.last().map(|span| span.object.name.clone()).unwrap_or_default();
         self.add_range(objects, &names::merged_folder(self.timeline), &after, None).await

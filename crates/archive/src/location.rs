@@ -1,5 +1,5 @@
-//! Where an archive is, as a user writes it: a folder, or the URL of a bucket. A location holds no secret. A text that
-//! is refused may hold one, so errors do not repeat it.
+//! Parses the location of an archive: the path of a folder, or the URL of a bucket. A valid location holds no secret. A
+//! rejected text may hold a secret, so errors never quote the text.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use crate::objects::Objects;
 
 const FORMS: &str = "give a folder, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
 
-/// A checked location. Its text is safe to log, and can be parsed again.
+/// A valid location of an archive. Its text is safe to log, and can be parsed again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Location {
     text: String,
@@ -30,7 +30,7 @@ enum Place {
     Bucket(cloud::Address),
 }
 
-/// A location is malformed, or its credentials are missing or unusable. The text says what to do.
+/// A location is malformed, or its credentials are missing or unusable. The message tells the user what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum LocationError {
     #[error("the location is empty, or has control characters or spaces at its ends; {FORMS}")]
@@ -58,15 +58,15 @@ pub enum LocationError {
 }
 
 impl Location {
-    /// Reads a path or URL, without any I/O.
+    /// Parses a path or URL, without any I/O.
     ///
     /// # Errors
-    /// If it is malformed, holds credentials, or names a bucket in a build without the feature `cloud`.
+    /// If the text is malformed, holds credentials, or names a bucket in a build without the feature `cloud`.
     pub fn parse(text: &str) -> Result<Self, LocationError> {
         Ok(Self { text: text.to_owned(), place: place(text)? })
     }
 
-    /// The path, unless this is a bucket.
+    /// The path of the archive's folder, or `None` if the archive is in a bucket.
     #[must_use]
     pub fn folder(&self) -> Option<&Path> {
         match &self.place {
@@ -76,8 +76,8 @@ impl Location {
         }
     }
 
-    /// Reads the credentials. It opens no socket and writes nothing. Calls to a bucket need a Tokio runtime with I/O and
-    /// timers.
+    /// Returns the object store at this location. For a bucket, this reads the credentials, but opens no socket and
+    /// writes nothing. Later calls to a bucket need a Tokio runtime with I/O and timers.
     ///
     /// # Errors
     /// If credentials are missing, or a variable or file is unusable.
@@ -94,7 +94,8 @@ fn place(text: &str) -> Result<Place, LocationError> {
     if text.is_empty() || text.trim() != text || text.contains(char::is_control) {
         return Err(LocationError::Blank);
     }
-    // `s3:/bucket` must not become a folder on the member's own disk.
+
+    // Refuse a scheme without `//`, so that the typo `s3:/bucket` does not become a folder on the member's disk.
     let is_scheme = |(scheme, _): &(&str, _)| scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-".contains(c));
     let Some((scheme, rest)) = text.split_once(':').filter(is_scheme) else {
         return Ok(Place::Folder(text.into()));
@@ -102,6 +103,7 @@ fn place(text: &str) -> Result<Place, LocationError> {
     let Some(rest) = rest.strip_prefix("//") else {
         return Err(LocationError::NoSlashes);
     };
+
     match scheme.to_ascii_lowercase().as_str() {
         "file" => match rest.strip_prefix("localhost").unwrap_or(rest) {
             path if path.starts_with('/') && !path.contains(['?', '#']) => {

@@ -1,4 +1,4 @@
-//! What an archiver needs from its member, and what it tells it.
+//! The interface between an archiver and its member: the services that the archiver needs, and the events it reports.
 
 use std::fmt;
 use std::path::Path;
@@ -16,12 +16,13 @@ use crate::point::Beginning;
 use crate::tail::fingerprint;
 
 pub trait Member: Send + Sync {
-    /// The term in which the member believes that it leads. It may be wrong.
+    /// The term in which the member believes that it leads, or `None`. A deposed leader may still return its old term.
     fn leading_term(&self) -> Option<Term>;
 
     fn history_name(&self) -> Option<HistoryName>;
 
-    /// The index of a linearizable read that begins after this call, or a later applied one; `None` if the read fails.
+    /// Makes a linearizable read that begins after this call. Returns its read index or a later applied index, or
+    /// `None` if the read fails.
     fn read_index(&self) -> BoxFuture<'_, Option<LogIndex>>;
 
     /// The term and [`fingerprint`] of an applied entry, if the log on disk still has it. See [`read_logged`].
@@ -29,15 +30,15 @@ pub trait Member: Send + Sync {
 
     fn backend(&self) -> &dyn Backend;
 
-    /// Asks that the applied entries are committed to the backend soon. It does not wait.
+    /// Asks the member to commit its applied entries to the backend soon. Returns without waiting for the commit.
     fn request_commit(&self);
 
     fn reader(&self) -> Reader;
 
-    /// The clock that dates entries. It may be wrong, and may jump.
+    /// The wall clock, which gives entries their timestamps. This clock may be wrong, and may jump.
     fn now(&self) -> SystemTime;
 
-    /// The clock that measures pauses and ages.
+    /// The monotonic clock, which measures intervals and ages.
     fn uptime(&self) -> MemberTime;
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()>;
@@ -47,8 +48,10 @@ pub trait Member: Send + Sync {
     fn report(&self, event: Event);
 }
 
-/// [`Member::logged`] from the folder of a write-ahead log. Entries of term 1 do not count: they only list the first
-/// members, and are the same after every restore.
+/// Implements [`Member::logged`] by reading the write-ahead log in `folder`.
+///
+/// Returns `None` for entries of term 1. They only list the first members and are the same after every restore, so they
+/// cannot identify a history.
 pub fn read_logged(file_system: &dyn FileSystem, folder: &Path, index: LogIndex) -> Option<(Term, u32)> {
     let entry = wal::read_entries(file_system, folder, index, index + 1, usize::MAX).ok()?.pop()?;
     (entry.term() > 1).then(|| (Term(entry.term()), fingerprint(entry.data())))
@@ -64,7 +67,7 @@ pub enum Event {
         timeline: u32,
         revision: i64,
     },
-    /// Changes that the tail did not have were read from the backend.
+    /// The archiver read changes from the backend, because their entries were not in the in-memory tail.
     CaughtUp {
         from_revision: i64,
         to_revision: i64,
@@ -78,7 +81,7 @@ pub enum Event {
         bytes: u64,
     },
     ClockJumped(Jump),
-    /// Reported again only if the reason changes.
+    /// Archiving failed and is retried. A repeated failure is reported again only if its reason changes.
     Failed {
         reason: String,
     },

@@ -1,5 +1,8 @@
-//! Joins single segments into larger objects, byte for byte, so it needs no key and changes no hash. The newest segment
-//! always stays single: a writer that finds a higher number than its own knows that it was overtaken.
+//! Merges single segments into larger objects. Segments are concatenated byte for byte, so merging needs no key and
+//! changes no hash.
+//!
+//! The newest segment always stays single. A writer lists the single segments, and knows that another writer has
+//! overtaken it if it finds a higher sequence number than its own.
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -11,13 +14,14 @@ use crate::headers::{Identity, Segment};
 use crate::names::{self, Listing, Span};
 use crate::objects::{Listed, Objects, StoreError};
 
-/// The size of a merged object, unless it holds only one segment.
+/// The size limit of a merged object. An object with only one segment may be larger.
 const MERGED_BYTES_MAX: u64 = 16 << 20;
 
-/// Segments arrive once a second, so a store with slower answers must get several requests at once.
+/// The most concurrent requests of a merge. A segment arrives every second, so sequential requests could not keep up
+/// with a slow object store.
 const REQUESTS_MAX: usize = 8;
 
-/// A segment that could not be merged. It stays as it is.
+/// A segment that could not be merged because it is missing, damaged or foreign. The merger leaves its object alone.
 pub(crate) struct Unsound {
     pub(crate) sequence: u64,
     pub(crate) error: ObjectError,
@@ -27,9 +31,10 @@ pub(crate) struct Merger<'a> {
     identity: &'a Identity,
     /// The number of segments in a merged object.
     count: usize,
-    /// Single segments from here on may be merged, and not yet removed.
+    /// The lowest sequence number at which an interrupted merge may have left single segments that are already merged.
+    /// `u64::MAX` if there are no leftovers.
     leftover_sequence: u64,
-    /// The last one that was found.
+    /// The most recent segment that could not be merged.
     pub(crate) unsound: Option<Unsound>,
 }
 
@@ -38,23 +43,27 @@ impl<'a> Merger<'a> {
         Self { identity, count, leftover_sequence: u64::MAX, unsound: None }
     }
 
-    /// Merges each full run of segments, and removes those that are merged.
+    /// Merges each complete run of single segments into one object, and then removes the merged singles.
     pub(crate) async fn merge(&mut self, objects: &dyn Objects) -> Result<(), StoreError> {
         let timeline = self.identity.began.timeline;
         let mut listing = Listing::new(timeline);
         listing.add_segments(objects, self.leftover_sequence).await?;
         self.leftover_sequence = listing.singles.first().map_or(u64::MAX, |span| span.first);
+
         let mut from = 0;
         while let Some(run) = next_run(&listing, from, self.count) {
             let first = run[0].first;
             let (content, sound) = self.join(objects, run).await?;
             from = first + sound + u64::from(sound < run.len() as u64);
-            // If another writer has merged these segments, what was read may be the work of a paused one.
+
+            // Stop if another writer has merged these segments meanwhile. Their names were then free, so the bytes just
+            // read may come from a paused writer that used the names again.
             listing.add_merged(objects).await?;
             if listing.merged.iter().any(|span| span.last >= first) {
                 self.unsound = None;
                 return Ok(());
             }
+
             if sound > 0 {
                 let name = names::merged(timeline, first, first + sound - 1);
                 let size_bytes = content.len() as u64;
@@ -62,6 +71,7 @@ impl<'a> Merger<'a> {
                 listing.add(Listed { name, size_bytes });
             }
         }
+
         for merged in &listing.merged {
             self.remove_singles(objects, merged, &listing.singles).await?;
         }
@@ -69,7 +79,8 @@ impl<'a> Merger<'a> {
         Ok(())
     }
 
-    /// The segments before the first unsound one, and their number.
+    /// Reads and concatenates the segments of `run`, up to the first segment that fails its check. Returns the bytes
+    /// and the number of segments in them.
     async fn join(&mut self, objects: &dyn Objects, run: &[Span]) -> Result<(Vec<u8>, u64), StoreError> {
         let mut content = Vec::new();
         let mut previous = None;
@@ -94,10 +105,13 @@ impl<'a> Merger<'a> {
         if singles.is_empty() {
             return Ok(());
         }
+
+        // Read the merged object back before removing the single segments that it replaces.
         if let Err(error) = Unreadable::split(Segments::check(objects, merged, self.identity).await)? {
             self.unsound = Some(Unsound { sequence: merged.last, error });
             return Ok(());
         }
+
         for spans in singles.chunks(REQUESTS_MAX) {
             let removals: Vec<_> = spans.iter().map(|span| objects.remove(&span.object.name)).collect();
             try_join_all(removals).await?;
@@ -106,7 +120,8 @@ impl<'a> Merger<'a> {
     }
 }
 
-/// The next segments from `from` on that fill a merged object, or that a hole follows.
+/// Finds the next run of single segments to merge, at or after `from`. A run ends when it fills a merged object, or at
+/// a missing segment. The newest segment is never part of a run.
 fn next_run(listing: &Listing, from: u64, count: usize) -> Option<&[Span]> {
     let from = listing.merged.iter().map(|span| span.last + 1).fold(from, u64::max);
     let singles = &listing.singles[listing.singles.partition_point(|span| span.first < from)..];

@@ -1,4 +1,5 @@
-//! The names of objects, and what a listing of them tells about a timeline. Other names are ignored, and never removed.
+//! Builds and parses the names of objects, and derives a timeline's layout from a listing of names. Objects with other
+//! names are ignored, and never removed.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +43,7 @@ pub(crate) fn merged(timeline: u32, first: u64, last: u64) -> String {
     format!("{}/{first:0SEQUENCE_DIGITS$}-{last:0SEQUENCE_DIGITS$}", merged_folder(timeline))
 }
 
-/// The random number keeps the parts of two attempts apart.
+/// The folder of a full copy. The random number separates the parts of two attempts with the same anchor.
 pub(crate) fn copy_folder(timeline: u32, anchor: u64, random: u64) -> String {
     format!("{}/{anchor:0SEQUENCE_DIGITS$}-{random:016x}", copies_folder(timeline))
 }
@@ -55,12 +56,13 @@ pub(crate) fn manifest(copy: &str) -> String {
     format!("{copy}/{MANIFEST}")
 }
 
-/// Exists while a copy is being removed, whose manifest is then not lost.
+/// The name of a marker object that exists while a copy is being removed. The marker tells readers that the copy's
+/// manifest was removed on purpose.
 pub(crate) fn pruned_mark(copy: &str) -> String {
     format!("{copy}/{PRUNED}")
 }
 
-/// Whether a timeline may have objects below this folder.
+/// Whether `folder` is a path below which a timeline may have objects.
 pub(crate) fn is_own_folder(folder: &str) -> bool {
     match folder.split('/').collect::<Vec<_>>()[..] {
         [timeline] | [timeline, "segments" | "merged" | "copies"] => number(timeline, TIMELINE_DIGITS).is_some(),
@@ -68,7 +70,7 @@ pub(crate) fn is_own_folder(folder: &str) -> bool {
     }
 }
 
-/// What an object is by its name.
+/// The kind of an object, as parsed from its name.
 pub(crate) enum Name<'a> {
     Single(u64),
     Merged { first: u64, last: u64 },
@@ -76,7 +78,7 @@ pub(crate) enum Name<'a> {
 }
 
 impl<'a> Name<'a> {
-    /// With its timeline; `None` for any other name.
+    /// Parses an object's name into its timeline number and its kind. Returns `None` if no timeline uses such a name.
     pub(crate) fn parse(name: &'a str) -> Option<(u32, Self)> {
         let path: Vec<&str> = name.split('/').collect();
         let timeline = number(path[0], TIMELINE_DIGITS)? as u32;
@@ -116,7 +118,8 @@ pub(crate) struct CopyFolder {
     pub(crate) is_pruned: bool,
 }
 
-/// The objects of one timeline, each kind in ascending order. The module `listing` fills it.
+/// The listed objects of one timeline, each kind in ascending order. The methods that fill a listing are in the module
+/// `listing`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Listing {
     pub(crate) timeline: u32,
@@ -130,7 +133,8 @@ impl Listing {
         Self { timeline, ..Self::default() }
     }
 
-    /// A merged object comes first: a writer that was paused may have used the freed name of a single one.
+    /// Finds the object that holds a segment. A merged object takes precedence over a single segment, because a paused
+    /// writer may have used the single's name again after the merge freed it.
     pub(crate) fn span_of(&self, sequence: u64) -> Option<&Span> {
         let single = || self.singles.binary_search_by_key(&sequence, |span| span.first).ok();
         self.merged_of(sequence).or_else(|| single().map(|position| &self.singles[position]))
@@ -148,7 +152,7 @@ impl Listing {
         self.spans().map(|span| span.last).max()
     }
 
-    /// The first of the segments after `after`, up to `last`, that no object holds.
+    /// The first sequence number above `after`, up to and including `last`, that no listed object holds.
     pub(crate) fn first_hole(&self, mut after: u64, last: u64) -> Option<u64> {
         while after < last {
             match self.span_of(after + 1) {
@@ -159,7 +163,7 @@ impl Listing {
         None
     }
 
-    /// The likeliest name of the object that held a missing segment.
+    /// Guesses the name of the object, single or merged, that held a missing segment. The name is for error messages.
     pub(crate) fn missing_name(&self, sequence: u64) -> String {
         let next = self.spans().map(|span| span.first).filter(|first| *first > sequence).min();
         let first = self.spans().map(|span| span.last + 1).filter(|first| *first <= sequence).max().unwrap_or(0);
@@ -175,14 +179,14 @@ impl Listing {
         self.copies.is_empty() && self.spans().next().is_none()
     }
 
-    /// Manifests come first, so that removing in this order never leaves a manifest without its parts.
+    /// All listed objects, manifests first. Removing objects in this order never leaves a manifest without its parts.
     pub(crate) fn objects(&self) -> impl Iterator<Item = &Listed> {
         let manifests = self.copies.values().flat_map(|copy| &copy.manifest);
         let parts = self.copies.values().flat_map(|copy| &copy.parts);
         manifests.chain(parts).chain(self.spans().map(|span| &span.object))
     }
 
-    /// To be followed by [`Self::sort`].
+    /// Adds an object, unless its name is not of this timeline. Call [`Self::sort`] after the last addition.
     pub(crate) fn add(&mut self, object: Listed) {
         match Name::parse(&object.name).filter(|(timeline, _)| *timeline == self.timeline).map(|(_, name)| name) {
             Some(Name::Single(sequence)) => self.singles.push(Span { first: sequence, last: sequence, object }),

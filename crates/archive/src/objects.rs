@@ -1,25 +1,25 @@
-//! Where an archive is kept: named objects that are created once and never changed.
+//! The interface to the object store that holds an archive: named objects that are created once and never changed.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-/// No larger object is written or read, and no body unpacks to more.
+/// The size limit of an object that is written or read, and of a body after decompression.
 pub const OBJECT_BYTES_MAX: u64 = 256 << 20;
 
 /// The most names that S3 returns at once.
 pub(crate) const PAGE_OBJECTS_MAX: usize = 1_000;
 
-/// The slowest transfer that is waited for.
+/// The slowest transfer rate that request timeouts allow for.
 const BYTES_PER_SECOND_MIN: u64 = 100_000;
 
-/// What a request's time limit allows for its bytes.
+/// The time that is added to a request's timeout for transferring `bytes`.
 pub(crate) fn transfer_time(bytes: u64) -> Duration {
     Duration::from_millis(bytes.min(OBJECT_BYTES_MAX) * 1000 / BYTES_PER_SECOND_MIN)
 }
 
-/// A request to the store failed or was not answered in time. It may have taken effect, or take effect later.
+/// A request to the object store failed or timed out. The request may still have taken effect, or take effect later.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct StoreError {
@@ -33,14 +33,14 @@ impl StoreError {
     }
 }
 
-/// Whether waiting may help.
+/// The kind of a failed request, which tells whether a retry may help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// The same request will fail again, until somebody changes something.
+    /// The same request will fail again until an operator fixes the cause.
     Refused,
-    /// There was no answer: an outage, or a wrong address.
+    /// The object store did not answer: it is down, or its address is wrong.
     Unreachable,
-    /// The store throttles, or has an error of its own.
+    /// The object store throttles requests, or reports an internal error.
     Busy,
 }
 
@@ -57,46 +57,47 @@ pub struct Listed {
     pub size_bytes: u64,
 }
 
-/// Asks for the first objects below a folder, at any depth.
+/// A request for one page of the objects below a folder, at any depth.
 #[derive(Clone, Copy, Debug)]
 pub struct ListRequest<'a> {
     /// Empty for the whole archive.
     pub folder: &'a str,
     /// Only names that sort after this one are wanted.
     pub after: &'a str,
-    /// That of the page before, whose request had the same folder and `after`.
+    /// The continuation token of the previous page, whose request must have had the same `folder` and `after`.
     pub token: Option<&'a str>,
     pub count_max: usize,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// Ordered by name. There may be none, although a page follows.
+    /// The objects, ordered by name. A page may be empty even if more pages follow.
     pub objects: Vec<Listed>,
-    /// `None` on the last page.
+    /// The continuation token for the next page. `None` on the last page.
     pub token: Option<String>,
 }
 
 impl Page {
-    /// For a store whose tokens are names.
+    /// Builds a page whose continuation token is the name of its last object. Only a full page gets a token.
     pub(crate) fn ending_with_name(objects: Vec<Listed>, count_max: usize) -> Self {
         let token = objects.last().filter(|_| objects.len() >= count_max).map(|last| last.name.clone());
         Self { objects, token }
     }
 }
 
-/// A folder or a bucket. Names are relative to the archive, with `/` between their parts. An object is seen whole or
-/// not at all, and fits in memory.
+/// An object store: a folder or a bucket. Names are relative to the archive, with `/` between their parts. A reader
+/// sees an object completely or not at all, and every object fits in memory.
 pub trait Objects: Send + Sync {
     /// Stores the object durably unless the name is taken.
     fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<Creation, StoreError>>;
 
-    /// `None` if there is no such object.
+    /// Returns the content of an object, or `None` if the object does not exist.
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>>;
 
-    /// It may leave out names that no timeline has, and never fails because of one.
+    /// Lists one page of objects. An implementation may omit names that cannot belong to a timeline, and must not fail
+    /// because of such a name.
     fn list<'a>(&'a self, request: ListRequest<'a>) -> BoxFuture<'a, Result<Page, StoreError>>;
 
-    /// An absent object is no error.
+    /// Removes an object. Succeeds also if the object does not exist.
     fn remove<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), StoreError>>;
 }

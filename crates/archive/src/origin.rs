@@ -1,5 +1,7 @@
-//! The mark that a restore or a forced new cluster leaves in a data directory. The cluster id does not identify a
-//! history: a restore derives it from the members, and a forced new cluster keeps it.
+//! The origin mark: a file that a restore or a forced new cluster leaves in a data directory.
+//!
+//! The mark is needed because the cluster id does not identify a history. A restore derives the id from the members, so
+//! it can repeat, and a forced new cluster keeps its id.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -10,13 +12,16 @@ use serde::{Deserialize, Serialize};
 
 const FILE: &str = "archive-origin";
 
-/// A member with a mark continues no timeline that began without it. Members that are restored together get equal marks.
+/// How a member's history began. Members that are restored together get equal marks.
+///
+/// Where history names are missing, a leader compares its mark with a timeline's mark to decide whether it may continue
+/// the timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Origin {
-    /// Without a timeline, from a snapshot file.
+    /// The member was restored from this timeline of an archive, or from a snapshot file if `timeline` is `None`.
     Restored { timeline: Option<u32>, revision: i64 },
-    /// The last entry of the log when the new cluster was forced.
+    /// The member was forced into a new cluster. Index and term are those of its last log entry at that time.
     Forced { index: LogIndex, term: Term },
 }
 

@@ -1,4 +1,4 @@
-//! Moments in the history of a cluster.
+//! Points in a cluster's history, the ways to ask for a point, and the reasons why a timeline begins.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -7,10 +7,10 @@ use kvorum_api::{LogIndex, Term};
 use kvorum_base::calendar::utc_text;
 use serde::{Deserialize, Serialize};
 
-/// The end of the year 9999, the last that can be printed.
+/// The end of the year 9999. Later times cannot be printed.
 const MICROSECONDS_MAX: u64 = 253_402_300_799_999_999;
 
-/// The state after an entry.
+/// The cluster's state after one archived entry. A restore produces the database at a point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredPoint", into = "StoredPoint")]
 pub struct Point {
@@ -18,21 +18,24 @@ pub struct Point {
     pub index: LogIndex,
     pub term: Term,
     pub revision: i64,
-    /// By the leader's clock, the entry was committed no later than this. Times go backwards only at a jump.
+    /// The latest time at which the entry can have been committed, by the leader's wall clock. Along a timeline, this
+    /// time goes backwards only where a clock jumped.
     pub time: SystemTime,
-    /// The latest time of the timeline so far.
+    /// The highest time of the timeline up to this point. The format stores this value, which never goes backwards.
     pub(crate) stored_microseconds: u64,
-    /// False inside a catch-up: the keys are those of `revision`, but index, leases and users are those from before it.
+    /// False for a point inside a catch-up, where the leader archived revisions from its database. The keys are then
+    /// correct for `revision`, but index, leases and users date from before the catch-up.
     pub is_exact: bool,
 }
 
 impl Point {
-    /// Orders the states of a timeline.
+    /// The sort key of the points in a timeline. The index alone does not suffice: points inside a catch-up share it.
     pub(crate) fn rank(&self) -> (LogIndex, i64) {
         (self.index, self.revision)
     }
 
-    /// As it is after a release that knows only stored times has copied it.
+    /// This point with `time` replaced by the stored time. An older release that knows only stored times makes the same
+    /// change when it copies a point.
     pub(crate) fn as_stored(&self) -> Self {
         Self { time: from_microseconds(self.stored_microseconds), ..*self }
     }
@@ -46,7 +49,7 @@ struct StoredPoint {
     revision: i64,
     time: u64,
     is_exact: bool,
-    /// What the clock showed, if that was earlier.
+    /// What the wall clock really showed, if that was earlier than the stored `time`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     reading: Option<u64>,
 }
@@ -72,11 +75,11 @@ impl fmt::Display for Point {
     }
 }
 
-/// Which point is wanted.
+/// The point that a caller wants to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum At {
     Latest,
-    /// The last point that is certainly not later.
+    /// The last point that was certainly committed at or before this time.
     Time(SystemTime),
     /// The last point with this revision.
     Revision(i64),
@@ -95,7 +98,8 @@ impl At {
         }
     }
 
-    /// Whether the point is a complete answer, whatever follows it.
+    /// Whether `point` has exactly the wanted revision or index, so that a search succeeds even if later segments are
+    /// unreadable. Always false for `Latest` and `Time`.
     pub(crate) fn is_met_by(self, point: &Point) -> bool {
         match self {
             Self::Latest | Self::Time(_) => false,
@@ -105,7 +109,7 @@ impl At {
     }
 }
 
-/// Nothing between these two points can be restored.
+/// A period that the archive lacks: no state between `after` and `before` can be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
     pub after: Point,
@@ -129,11 +133,12 @@ pub enum Beginning {
         revision: i64,
     },
     Forced,
-    /// The changes after the end of another timeline were compacted before they could be archived.
+    /// This timeline follows another timeline that ends at `after`. The changes in between were compacted before they
+    /// were archived, or the member could not prove that it had all of them.
     Gap {
         after: Point,
     },
-    /// No timeline could be shown to hold this cluster's history.
+    /// The leader could not prove that any existing timeline holds this cluster's history.
     Unproven,
 }
 

@@ -1,5 +1,5 @@
-//! Checks that a store refuses to overwrite an object. Some servers ignore the condition, and two writers would then
-//! replace each other's segments.
+//! Checks that an object store refuses to overwrite an object. Some servers ignore the create-if-absent condition, and
+//! two writers would then replace each other's segments.
 
 use bytes::Bytes;
 
@@ -7,7 +7,8 @@ use crate::objects::{Creation, Objects, StoreError};
 
 const NAME: &str = "probe";
 
-/// Leaves a small object, so that members that probe at the same time do not disturb each other.
+/// Creates the same small object up to twice, and fails unless the store answers that the object exists. The object is
+/// never removed, so that members that probe at the same time do not disturb each other.
 pub async fn probe(objects: &dyn Objects) -> Result<(), StoreError> {
     let content = Bytes::from_static(b"Kvorum checks with this object that the store overwrites nothing.\n");
     for _ in 0..2 {

@@ -1,4 +1,4 @@
-//! Removes what no kept point needs. It touches one timeline, and needs no key.
+//! Removes the full copies and segments of one timeline that no retained point needs. Pruning needs no key.
 
 use std::ops::Range;
 
@@ -12,17 +12,19 @@ use crate::names::{self, Listing};
 use crate::objects::{Objects, StoreError};
 use crate::point::Point;
 
-/// What was removed, or would be in a dry run.
+/// What pruning removed, or would remove in a dry run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pruned {
     pub objects: usize,
     pub bytes: u64,
-    /// The oldest point that stays.
+    /// The oldest point that can still be restored.
     pub first: Option<Point>,
 }
 
-/// Keeps the newest sound copy that is old, and all that follows it. A copy is old only if all before it are,
-/// because its time may come from a clock that was behind.
+/// Keeps the newest old copy whose parts are intact, and removes the copies and segments before that copy.
+///
+/// A copy counts as old only if `is_old` also holds for all earlier copies, because a copy's time may come from a clock
+/// that was behind.
 pub(crate) async fn prune(
     objects: &dyn Objects,
     copies: &Copies,
@@ -40,17 +42,21 @@ pub(crate) async fn prune(
             break;
         }
     }
+
+    // Also remove abandoned copies: those without a manifest that began before the newest complete copy.
     let newest = manifests.last().map_or(0, |manifest| manifest.anchor.sequence);
     let mut unneeded = listing.clone();
     unneeded.copies.retain(|_, copy| copy.anchor < floor || (copy.manifest.is_none() && copy.anchor < newest));
     unneeded.singles.retain(|span| span.last < floor);
     unneeded.merged.retain(|span| span.last < floor);
+
     let first = oldest.map(|manifest| manifest.first);
     let from = listing.spans().map(|span| span.first).min().unwrap_or(floor);
     Ok(Pruned { first, ..remove(objects, &unneeded, from..floor, is_dry_run).await? })
 }
 
-/// Removes what is listed, and then the single segments in `sequences` that a merge has left behind.
+/// Removes the objects in `listing`. Then removes any other single segments in `sequences`, which a merge has left
+/// behind.
 pub(crate) async fn remove(
     objects: &dyn Objects,
     listing: &Listing,
@@ -78,11 +84,13 @@ async fn remove_listed(
     for (copy, folder) in &listing.copies {
         if !is_dry_run && (folder.manifest.is_some() || folder.is_pruned) {
             let mark = names::pruned_mark(copy);
-            // A full store refuses it. Readers then report the manifest as missing until the parts are gone too.
+            // Ignore a failure, because a full object store refuses the mark. Without the mark, readers report the
+            // copy's manifest as missing until the parts are gone too.
             objects.create(&mark, Bytes::from_static(b"This copy is being removed.\n")).await.ok();
             marks.push(mark);
         }
     }
+
     let listed: Vec<_> = listing.objects().collect();
     for object in listed {
         if !is_dry_run {
@@ -91,6 +99,7 @@ async fn remove_listed(
         pruned.objects += 1;
         pruned.bytes = pruned.bytes.saturating_add(object.size_bytes);
     }
+
     for mark in marks {
         objects.remove(&mark).await?;
     }

@@ -1,5 +1,5 @@
-//! Reads an archive, which may be written, merged and pruned meanwhile. It trusts no byte of an object, and answers with
-//! the exact state or an error.
+//! Reads an archive, which a leader may be writing, merging and pruning at the same time. Every object is checked
+//! before use, and the result is either the exact archived state or an error.
 
 mod choose;
 mod compacted;
@@ -35,20 +35,22 @@ impl Archive {
         Self { objects, cipher }
     }
 
-    /// In the order of their numbers; none if there is no archive.
+    /// Describes all timelines, in the order of their numbers. The list is empty if the location holds no archive.
     pub async fn timelines(&self) -> Result<Vec<Timeline>, Error> {
         let all = catalog::describe_all(&*self.objects).await?;
         Ok(all.into_iter().map(|described| described.timeline).collect())
     }
 
-    /// The highest revision that any timeline is known to have reached. Clients may have seen later ones.
+    /// The highest revision that any timeline is known to have reached. Clients may have seen later revisions that were
+    /// never archived.
     pub async fn highest_revision(&self) -> Result<i64, Error> {
         let timelines = self.timelines().await?;
         let points = timelines.iter().flat_map(|timeline| timeline.copies.iter().chain(&timeline.last));
         points.map(|point| point.revision).max().ok_or(Error::Empty)
     }
 
-    /// Removes what no point from `keep_from` on needs. The newest sound copy and all that follows it always stay.
+    /// Removes the objects of a timeline that are not needed to restore points from `keep_from` on. The newest intact
+    /// full copy and everything after that copy always stay.
     pub async fn prune(&self, timeline: u32, keep_from: SystemTime, is_dry_run: bool) -> Result<Pruned, Error> {
         let copies = Copies::read(&*self.objects, self.listing(timeline).await?).await?;
         Ok(prune::prune(&*self.objects, &copies, |copy| copy.first.time < keep_from, is_dry_run).await?)
@@ -72,7 +74,8 @@ impl Archive {
     }
 }
 
-/// The error for a point that no sound full copy leads to. One whose manifest is unusable may have.
+/// The error for a point that no usable full copy reaches. If a manifest is unusable, the error names that manifest,
+/// because its copy might have reached the point.
 fn unreachable_point(described: &Described) -> Error {
     match described.copies.problems.first() {
         Some(error) => Error::Object { error: error.clone(), last_good: None },

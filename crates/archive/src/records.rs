@@ -1,5 +1,5 @@
-//! The content of a body: operations, and in segments a record that ends each entry. A record is a tag followed by
-//! varints and byte strings with their lengths.
+//! Encodes and decodes the records in a body: database operations and, in segments, a record that ends each entry. A
+//! record is a tag byte followed by varints and length-prefixed byte strings.
 
 use kvorum_api::{LogIndex, Term};
 use kvorum_store::{Bucket, Operation, Revision};
@@ -17,16 +17,17 @@ const IS_EXACT: u64 = 1;
 const IS_LATE: u64 = 2;
 const REPLACES_BUCKETS: u64 = 4;
 
-/// Far above any revision that a cluster reaches, and far enough below the end of the type to count on.
+/// The highest revision that a record may hold. No cluster reaches it, and adding one to it does not overflow.
 const REVISION_MAX: u64 = i64::MAX as u64 - 1;
 
-/// The end of an entry.
+/// The record that ends an entry. The entry's operations count only once this record is read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct End {
     pub(crate) point: Point,
-    /// The entry may have been committed at any time since the one before it.
+    /// True if the entry's time is only an upper bound: it may have been committed at any time since the previous
+    /// entry.
     pub(crate) is_late: bool,
-    /// The entry's puts are the whole content of the small buckets.
+    /// True for the last entry of a catch-up. Its puts replace the whole content of all buckets except `Key`.
     pub(crate) replaces_buckets: bool,
 }
 
@@ -42,7 +43,8 @@ pub(crate) fn put_revision(revision: Revision, tombstone: bool, value: &[u8], bo
     put_bytes(value, body);
 }
 
-/// Operations that only a member's own compaction makes are left out.
+/// Appends the record of an operation to `body`. Skips the operations of the member's own compaction, which are not
+/// archived.
 pub(crate) fn put_operation(operation: &Operation, body: &mut Vec<u8>) {
     if let Operation::AppendRevision { revision, tombstone, value } = operation {
         put_revision(*revision, *tombstone, value, body);
@@ -65,7 +67,7 @@ pub(crate) fn put_end(End { point, is_late, replaces_buckets }: &End, body: &mut
     }
 }
 
-/// Takes the first record of a body; `None` if it is malformed.
+/// Removes the first record from `body` and decodes it. Returns `None` if the record is malformed.
 pub(crate) fn take_record(body: &mut &[u8], timeline: u32) -> Option<Record> {
     let tag = *body.split_off_first()?;
     Some(Record::Operation(match tag {

@@ -1,4 +1,4 @@
-//! Reads a member's backend in short transactions, between which it commits and compacts.
+//! Reads a member's backend for the archive. Transactions are short, and the member commits and compacts between them.
 
 use std::ops::ControlFlow;
 
@@ -6,19 +6,21 @@ use kvorum_api::{LogIndex, Term};
 use kvorum_store::keyspace::meta;
 use kvorum_store::{Backend, BackendError, Bucket, Operation, ReadTransaction, Revision};
 
-/// Records of `Meta` that differ between members, or that a point itself holds.
+/// The records of the `Meta` bucket that are not archived: they differ between members, or a point already holds their
+/// values.
 const LOCAL: [&[u8]; 3] = [meta::CONSISTENT_INDEX, meta::TERM, meta::FINISHED_COMPACTION];
 
-/// What a record counts beside its value, so that the number of records in a transaction is bounded too.
+/// The size that a scan counts for each record in addition to its value. This bounds the number of records in one
+/// transaction even if the values are tiny.
 const RECORD_BYTES: usize = 16;
 
-/// All of a backend but its revisions, from one transaction.
+/// A consistent view of a backend, read in one transaction: its position and everything except its revisions.
 pub(crate) struct View {
     pub(crate) index: LogIndex,
     pub(crate) term: Term,
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
-    /// The small buckets in order, as puts.
+    /// The content of all buckets except `Key`, as puts in the order of bucket and key.
     pub(crate) records: Vec<Operation>,
 }
 
@@ -45,7 +47,7 @@ impl View {
 #[derive(Clone, Copy)]
 pub(crate) struct Position {
     pub(crate) index: LogIndex,
-    /// The last scheduled compaction; 0 if there was none. All later revisions are stored.
+    /// The revision of the last scheduled compaction, or 0 if there was none. The backend has all later revisions.
     pub(crate) compacted: i64,
 }
 
@@ -62,12 +64,13 @@ impl Position {
 }
 
 pub(crate) struct Scanned {
-    /// The first record that was not visited.
+    /// The revision at which the next scan continues. `None` if the scan reached the end of its range.
     pub(crate) next: Option<Revision>,
     pub(crate) compacted: i64,
 }
 
-/// Visits about `bytes_max` of the records in `from..until`, and at least one if there is any, in one transaction.
+/// Visits the revisions in `from..until` in one transaction, and stops after about `bytes_max`. At least one record is
+/// visited if the range has any.
 pub(crate) fn scan(
     backend: &dyn Backend,
     from: Revision,
@@ -93,6 +96,7 @@ pub(crate) fn scan(
                 ControlFlow::Break(())
             })?;
         }
+
         if is_malformed {
             return Err(BackendError("bucket key holds a key that is not a revision".to_owned()));
         }

@@ -1,5 +1,7 @@
-//! The last entries that a member applied, with what they wrote. Every member keeps them, so that a new leader can
-//! continue where the archive ends. Recording never waits for the archive: the oldest entries make room.
+//! The tail: an in-memory buffer of the last entries that a member applied, with the changes that they made.
+//!
+//! Followers keep a tail too, so that a new leader can continue where the archive ends. Recording an entry never waits
+//! for the archive: a full tail drops its oldest entries.
 
 use std::collections::VecDeque;
 use std::time::SystemTime;
@@ -10,13 +12,15 @@ use parking_lot::Mutex;
 
 pub const TAIL_BYTES_DEFAULT: usize = 64 << 20;
 
-/// This much stays however old it is, because its fingerprints prove the history of an idle cluster.
+/// Trimming leaves this much in the tail, however old the entries are. A new leader of an idle cluster needs their
+/// fingerprints to prove that a timeline is its own history.
 const KEPT_BYTES_MIN: usize = 1 << 20;
 
-/// Entries that are copied or removed while the lock is held once.
+/// The most entries that are copied or removed each time the tail's lock is taken.
 const SLICE_ENTRIES: usize = 64;
 
-/// Identifies a log entry by its data, which contain a unique request id. 0 for an entry without data.
+/// A checksum that identifies a log entry, because the entry's data contain a unique request id. An entry without data
+/// has the fingerprint 0.
 pub fn fingerprint(entry_data: &[u8]) -> u32 {
     crc32c::crc32c(entry_data)
 }
@@ -27,7 +31,7 @@ pub(crate) struct Applied {
     pub(crate) revision: i64,
     pub(crate) fingerprint: u32,
     pub(crate) time: SystemTime,
-    /// `None` if they were too large to keep.
+    /// What the entry wrote. `None` if the changes were too large to keep in the tail.
     pub(crate) changes: Option<EntryChanges>,
     bytes: usize,
 }
@@ -45,7 +49,7 @@ pub struct Tail {
 
 #[derive(Default)]
 struct Inner {
-    /// Their indexes are consecutive.
+    /// Applied entries with consecutive indexes, oldest first.
     entries: VecDeque<Applied>,
     bytes: usize,
     summary: Summary,
@@ -66,24 +70,30 @@ impl Tail {
         Self { bytes_max, inner: Mutex::default() }
     }
 
-    /// To be called for every applied entry, in order. `time` must not be before the entry was committed.
+    /// Adds an applied entry to the tail. Call this for every entry, in log order. `time` must not be earlier than the
+    /// entry's commit.
     pub fn record(&self, changes: EntryChanges, fingerprint: u32, time: SystemTime) {
         let position = changes.position;
         let revision = changes.revision;
         let bytes = changes.bytes() + changes.len() * size_of::<Operation>();
-        // A huge entry must not push out those before it: they hold the last state before a large deletion.
+        // Drop the changes of a huge entry, so that they do not evict the earlier entries. Those entries may hold the
+        // last state before a large deletion.
         let (changes, bytes) = if bytes <= self.bytes_max / 2 { (Some(changes), bytes) } else { (None, 0) };
         let applied = Applied { position, revision, fingerprint, time, changes, bytes: bytes + size_of::<Applied>() };
+
+        // The tail's indexes must be consecutive, so the tail starts over if an index was skipped.
         let mut inner = self.inner.lock();
         if position.index != inner.summary.last_index + 1 {
             inner.entries.clear();
             inner.bytes = 0;
         }
+
         inner.summary.last_index = position.index;
         if applied.has_changes() {
             inner.summary.last_change = position;
             inner.summary.unarchived_since.get_or_insert(time);
         }
+
         inner.bytes += applied.bytes;
         inner.entries.push_back(applied);
         while inner.bytes > self.bytes_max && inner.pop().is_some() {}
@@ -94,7 +104,7 @@ impl Tail {
         Summary { bytes: inner.bytes, ..inner.summary }
     }
 
-    /// Some of the entries from this index on; none if that entry is not here.
+    /// Returns up to `SLICE_ENTRIES` entries, beginning at `index`. The result is empty if the tail lacks that index.
     pub(crate) fn slice(&self, index: LogIndex) -> Vec<Applied> {
         self.inner.lock().from(index).take(SLICE_ENTRIES).cloned().collect()
     }
@@ -109,7 +119,8 @@ impl Tail {
         }
     }
 
-    /// Removes the oldest entries while they are not needed, and frees them without the lock.
+    /// Removes entries from the old end of the tail until `is_needed` accepts an entry or only `KEPT_BYTES_MIN` remain.
+    /// The entries are freed outside the lock.
     pub(crate) fn trim(&self, is_needed: impl Fn(&Applied) -> bool) {
         let mut removed = Vec::with_capacity(SLICE_ENTRIES);
         loop {

@@ -1,5 +1,9 @@
-//! Finds the timeline that a new leader continues. It continues one only if it can prove that its own history passes
-//! through the end of it; otherwise it begins a new one, and leaves the others as they are.
+//! Finds the timeline that a new leader continues. The leader continues a timeline only if it can prove that the
+//! timeline's end belongs to its own history. Otherwise it begins a new timeline, and leaves the others unchanged.
+//!
+//! For example, a timeline ends at index 900, and the cluster is restored to index 500 with the same cluster id. When
+//! the restored cluster passes index 900, its entries differ from the archived entries. Appending to the old timeline
+//! would mix two histories, so the leader compares the fingerprint of an entry first.
 
 use std::cmp::Reverse;
 
@@ -16,16 +20,21 @@ use crate::origin::Origin;
 use crate::point::{Beginning, Gap, Point, to_microseconds};
 use crate::source::View;
 
+/// How a timeline's end relates to this member's history.
 enum Verdict {
     Same,
-    /// It may be this history, but the member lacks the entry that proves it, or the revisions after its end.
+    /// The timeline may hold this member's history, but cannot be continued. The member lacks the entry that would
+    /// prove it, or lacks the revisions after the timeline's end.
     Gap,
     Different,
 }
 
-/// For a new timeline, also returns the backend at its first point.
+/// Returns a writer for the timeline that this leader continues or begins. For a new timeline, also returns a view of
+/// the backend at the timeline's first point.
 pub(super) async fn attach(context: &Context, term: Term) -> Result<(SegmentWriter<'_>, Option<View>), Stop> {
     let config = &context.config;
+
+    // Read the head (the last segment) of each timeline of this cluster.
     let timelines = listing::timelines(context).await?;
     let mut heads = Vec::new();
     let mut is_any_unsound = false;
@@ -37,15 +46,18 @@ pub(super) async fn attach(context: &Context, term: Term) -> Result<(SegmentWrit
                 heads.push((head.header, head.hash, listing.merged_of(sequence).is_none()));
             }
             Ok(_) => {}
-            // Another writer has merged it, so it was not the last.
+            // The segment vanished after the listing: another writer has merged it, so it was not the last segment.
             Err(error) if error.fault == Fault::Missing => return Err(Stop::Outdated),
             Err(_) => is_any_unsound = true,
         }
     }
-    // After the heads were read: a deposed leader must not take a head that is ahead of it for another history.
+
+    // Make the linearizable read after reading the heads. Otherwise a deposed leader could find a head that is ahead of
+    // its own log, and mistake that head for another history.
     let index = context.confirm().await?;
 
-    // A history also passes through the end of the timeline that it was restored from, so the furthest comes first.
+    // Try the furthest timeline first. The member's history may also include the end of the older timeline that the
+    // cluster was restored from.
     heads.sort_by_key(|(head, ..)| Reverse((head.end.revision, head.end.index)));
     let mut before_gap: Option<&Segment> = None;
     for (head, hash, is_single) in &heads {
@@ -60,6 +72,7 @@ pub(super) async fn attach(context: &Context, term: Term) -> Result<(SegmentWrit
         }
     }
 
+    // No timeline can be continued. Determine why, for the identity of the new timeline.
     let is_origin_new = heads.iter().all(|(head, ..)| head.timeline.origin != config.origin);
     let was_archived = context.status().archived.is_some();
     let beginning = match (before_gap, config.origin.filter(|_| is_origin_new)) {
@@ -69,6 +82,7 @@ pub(super) async fn attach(context: &Context, term: Term) -> Result<(SegmentWrit
         (None, None) if heads.is_empty() && !is_any_unsound && !was_archived => Beginning::First,
         (None, None) => Beginning::Unproven,
     };
+
     let view = context.view(index).await?;
     let timeline = timelines.last().map_or(1, |last| last + 1);
     let time = context.now();
@@ -77,6 +91,7 @@ pub(super) async fn attach(context: &Context, term: Term) -> Result<(SegmentWrit
     let began = Point { timeline, index, term: view.term, revision, time, stored_microseconds, is_exact: true };
     let origin = before_gap.map_or(config.origin, |head| head.timeline.origin);
     let identity = Identity { id: context.member.random(), cluster_id: config.cluster_id, origin, beginning, began };
+
     let writer = SegmentWriter::begin(context, term, identity.clone(), context.witness(view.index)).await?;
     announce(context, &identity, began);
     context.member.report(Event::Began { timeline, beginning });
@@ -94,16 +109,18 @@ fn announce(context: &Context, identity: &Identity, end: Point) {
     });
 }
 
-/// What names and marks say about the history of a segment. Only entries can prove that it is the member's.
+/// What history names and origin marks say about a segment and this member. Names and marks can only rule a segment
+/// out; proving that it is the member's history takes a log entry.
 #[derive(PartialEq, Eq)]
 pub(super) enum Relation {
     MayBeSame,
-    /// The member has the mark of a restore, and the timeline has none or another.
+    /// The member has the origin mark of a restore, and the timeline has a different mark or no mark.
     OtherRestore,
     Other,
 }
 
-/// Marks count only without a name on both sides: a member that joined later has none.
+/// Compares the history names of the member and the segment. Origin marks decide only if a name is missing, because a
+/// member that joined after the restore has no mark.
 pub(super) fn relation(context: &Context, head: &Segment) -> Relation {
     match context.member.history_name().zip(head.history) {
         Some((own, archived)) if own == archived => Relation::MayBeSame,
@@ -111,33 +128,40 @@ pub(super) fn relation(context: &Context, head: &Segment) -> Relation {
         None => match context.config.origin.filter(|own| Some(*own) != head.timeline.origin) {
             None => Relation::MayBeSame,
             Some(Origin::Restored { .. }) => Relation::OtherRestore,
-            // A forced new cluster keeps its log, so entries prove nothing against its mark.
+            // A forced new cluster keeps its old log, so matching entries must not override its mark.
             Some(Origin::Forced { .. }) => Relation::Other,
         },
     }
 }
 
-/// The member has applied `index`, which the cluster reached after the head was written.
+/// Decides whether this member can continue the timeline that ends with `head`. `index` is an applied index that the
+/// member got from a linearizable read after `head` was written.
 async fn judge(context: &Context, head: &Segment, index: LogIndex) -> Result<Verdict, Stop> {
     let end = &head.end;
     let relation = relation(context, head);
     if end.index > index || relation == Relation::Other {
         return Ok(Verdict::Different);
     }
-    // An entry with the same request id, index and term is the same entry, and raft's logs agree up to it. Equal
-    // records would prove nothing about those that a compaction has removed, nor about leases and users.
+
+    // Compare log entries: if request id, index and term match, the entry is the same, and raft guarantees that the
+    // logs agree up to it. Comparing database records instead would prove nothing about compacted revisions, leases or
+    // users.
     let term = context.entry(end.index).map(|(term, _)| term);
     let witness = context.witness(end.index).entry;
     let is_same = term.zip(witness).zip(head.witness.entry).map(|(own, archived)| own == (end.term, archived));
     if is_same == Some(false) || (is_same.is_none() && relation == Relation::OtherRestore) {
         return Ok(Verdict::Different);
     }
-    // Inside a catch-up, the revisions are ahead of the index.
+
+    // A timeline that ends inside a catch-up cannot be proven: its revisions are ahead of its index.
     let is_proven = is_same.is_some() && end.is_exact;
     let next = context.tail.slice(end.index + 1);
     if is_proven && next.first().is_some_and(|applied| applied.changes.is_some()) {
         return Ok(Verdict::Same);
     }
+
+    // The tail cannot supply the next entry. A catch-up from the backend works unless a compaction has passed the
+    // timeline's end.
     let view = context.view(index).await?;
     Ok(match is_proven {
         _ if view.term < end.term || view.revision < end.revision => Verdict::Different,

@@ -1,4 +1,4 @@
-//! What all tasks of an archiver share: settings, status, the member, and the store behind a timeout.
+//! What all tasks of an archiver share: settings, status, the member, and the object store with request timeouts.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -26,37 +26,43 @@ use crate::probe::probe;
 use crate::source::{Position, View};
 use crate::tail::Tail;
 
-/// Lets the other task run between two pieces of work.
+/// A short sleep between two pieces of work, which lets the archiver's other tasks run on the same thread.
 pub(super) const PAUSE: Duration = Duration::from_millis(1);
 
-/// How long a follower keeps entries. It covers an election, and what the last leader had not archived.
+/// How long a follower keeps entries in its tail. The time covers an election, plus the entries that the previous
+/// leader had not yet archived.
 const FOLLOWER_KEEPS: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
 pub struct Config {
     pub cluster_id: u64,
     pub origin: Option<Origin>,
-    /// How long points stay restorable; `None` keeps all.
+    /// How long points stay restorable. `None` keeps every point forever.
     pub retention: Option<Duration>,
     /// The pause between two segments while the cluster changes.
     pub interval: Duration,
-    /// After this long without a change, an empty segment records that there was none.
+    /// After this long without a change, the leader writes a segment without changes. That segment distinguishes an
+    /// idle cluster from an archive that ends early.
     pub idle_interval: Duration,
     pub copy_interval: Duration,
-    /// A full copy is also written when the changes since the last one exceed both its size and this.
+    /// A full copy is written before `copy_interval` ends if the changes since the last copy exceed both this value and
+    /// the size of that copy.
     pub copy_after_bytes: u64,
-    /// How often keys, leases and users are hashed if they changed, beside after each copy.
+    /// How often the leader records hashes of keys, leases and users, if entries were archived meanwhile. Hashes are
+    /// also recorded with each full copy.
     pub hash_interval: Duration,
     /// How often the leader merges and prunes.
     pub upkeep_interval: Duration,
-    /// How often a follower checks that the leader archives, and the leader that it was not overtaken.
+    /// How often a follower checks that its changes reach the archive, and how often the leader checks that no other
+    /// writer is ahead of it.
     pub look_interval: Duration,
-    /// After this long, the leader reads its last segment again before it writes, to be sure that it has the same
-    /// store.
+    /// If the last check is older than this, the leader reads back its last segment before it writes. The check detects
+    /// that the location leads to a different object store, as after a mount.
     pub check_interval: Duration,
-    /// How long a request, or one page of a list, may take apart from the time for its bytes.
+    /// The timeout of a request to the object store, or of one page of a listing. Time for the transferred bytes is
+    /// added.
     pub store_timeout: Duration,
-    /// The size of a segment or a part of a copy before compression; exceeded by at most one record.
+    /// The size limit of a segment or of a part of a full copy, before compression. One record may exceed the limit.
     pub object_bytes: usize,
     /// The number of segments that are merged into one object.
     pub merged_segments: usize,
@@ -86,13 +92,14 @@ impl Config {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     pub is_leading: bool,
-    /// The one that this member writes.
+    /// The number of the timeline that this member is writing, if any.
     pub timeline: Option<u32>,
-    /// The end of the archive when this member last wrote or looked.
+    /// The end of the archive, as of this member's last write or check.
     pub archived: Option<Point>,
-    /// The age of the oldest change that is not archived. A follower has a lag only after it looked for a change in vain.
+    /// The age of the oldest change that is not archived. On a follower, the lag is zero until a periodic check fails
+    /// to find a change in the archive.
     pub lag: Duration,
-    /// `None` at the leader: its timeline cannot be restored yet.
+    /// The time of the newest usable full copy. If this is `None` on the leader, its timeline cannot be restored yet.
     pub last_copy: Option<SystemTime>,
     pub failure: Option<String>,
     /// The gap with which the timeline began.
@@ -104,7 +111,7 @@ pub struct Status {
     pub failed_requests: u64,
 }
 
-/// Why a writer must look at the archive again.
+/// Why a writer gave up its current work. After a `Stop`, the segment writer attaches to the archive again.
 #[derive(Debug)]
 pub(super) enum Stop {
     /// Another writer was faster, the member may not lead, or the timeline cannot be continued.
@@ -124,7 +131,7 @@ impl From<BackendError> for Stop {
     }
 }
 
-/// The success of one task must not hide the failure of another.
+/// The archiver's tasks. Each task has its own failure slot, so that one task's success cannot hide another's failure.
 #[derive(Clone, Copy)]
 pub(super) enum Task {
     Segments,
@@ -142,7 +149,8 @@ pub(super) struct Context {
     pub(super) cipher: Option<Arc<dyn Cipher>>,
     is_probed: AtomicBool,
     objects: Arc<dyn Objects>,
-    /// The largest object that was listed or sent. A read, which does not know its size, gets the time for this one.
+    /// The size of the largest object that was listed or written. A read does not know its object's size in advance, so
+    /// its timeout allows for this many bytes.
     largest_bytes: AtomicU64,
     observed: Mutex<Observed>,
     is_nudged: AtomicBool,
@@ -153,9 +161,9 @@ pub(super) struct Context {
 struct Observed {
     status: Status,
     failures: [Option<String>; 6],
-    /// For each timeline, the last segment that this member has written or listed.
+    /// For each timeline, the sequence number of the last segment that this member has written or listed.
     sequences: BTreeMap<u32, u64>,
-    /// A change from this time was not in the archive when a follower looked.
+    /// Set while a follower's check has failed to find a change in the archive. The change was applied by this time.
     missed_since: Option<SystemTime>,
 }
 
@@ -211,6 +219,7 @@ impl Context {
         self.observed.lock().missed_since.get_or_insert(since);
     }
 
+    /// Records or clears the failure of a task. Reports each new reason, and a recovery once no task fails.
     pub(super) fn set_failure(&self, task: Task, failure: Option<String>) {
         let mut observed = self.observed.lock();
         let before = std::mem::replace(&mut observed.failures[task as usize], failure.clone());
@@ -232,6 +241,8 @@ impl Context {
         observed.failures = Default::default();
     }
 
+    /// Frees tail entries. A leader keeps the entries from the end of the archive on. A follower keeps the last
+    /// `FOLLOWER_KEEPS`, and trims nothing while it misses a change in the archive.
     pub(super) fn trim_tail(&self, is_leading: bool) {
         let observed = self.observed.lock();
         let archived = observed.status.archived;
@@ -246,7 +257,7 @@ impl Context {
         }
     }
 
-    /// The time as the format stores it.
+    /// The wall clock's time, truncated to the microseconds that the format stores.
     pub(super) fn now(&self) -> SystemTime {
         from_microseconds(to_microseconds(self.member.now()))
     }
@@ -255,13 +266,13 @@ impl Context {
         self.member.uptime() - since >= duration
     }
 
-    /// Ends the current or next [`Self::rest`].
+    /// Wakes the segment writer from its current or next [`Self::rest`].
     pub(super) fn nudge(&self) {
         self.is_nudged.store(true, Ordering::SeqCst);
         self.waker.wake();
     }
 
-    /// The pause between two segments.
+    /// Sleeps for the interval between two segments, or until `nudge` is called.
     pub(super) async fn rest(&self) {
         let nudged = poll_fn(|task| {
             self.waker.register(task.waker());
@@ -270,7 +281,7 @@ impl Context {
         select(pin!(nudged), self.member.sleep(self.config.interval)).await;
     }
 
-    /// Waits until the member has applied all that the cluster had committed at the call, and returns that index.
+    /// Makes a linearizable read, waits until the member has applied the read index, and returns that index.
     pub(super) async fn confirm(&self) -> Result<LogIndex, Stop> {
         let index = self.member.read_index().await.ok_or(Stop::Outdated)?;
         while self.tail.summary().last_index < index {
@@ -279,7 +290,7 @@ impl Context {
         Ok(index)
     }
 
-    /// The backend at this index or a later one.
+    /// Waits until the backend has committed `index`, and returns a view of the backend at that index or a later index.
     pub(super) async fn view(&self, index: LogIndex) -> Result<View, BackendError> {
         while Position::read(self.member.backend())?.index < index {
             self.member.request_commit();
@@ -294,7 +305,8 @@ impl Context {
         applied.map(|applied| (applied.position.term, applied.fingerprint)).or_else(|| self.member.logged(index))
     }
 
-    /// What identifies this member's history up to an applied entry.
+    /// Finds the last entry with data at or before the applied `index`. Its fingerprint identifies this member's
+    /// history up to `index`.
     pub(super) fn witness(&self, index: LogIndex) -> Witness {
         for index in (1..=index.0).rev().map(LogIndex) {
             match self.entry(index) {
@@ -305,7 +317,8 @@ impl Context {
         Witness { entry: Some((LogIndex::default(), 0)) }
     }
 
-    /// Must have succeeded before anything of a timeline is written.
+    /// Checks, once, that the object store refuses to overwrite objects. The check must succeed before any object of a
+    /// timeline is written.
     pub(super) async fn probe(&self) -> Result<(), StoreError> {
         if !self.is_probed.load(Ordering::Relaxed) {
             probe(self).await?;
@@ -314,7 +327,7 @@ impl Context {
         Ok(())
     }
 
-    /// Lists the last segments of a timeline: with one short request, if this member has seen them before.
+    /// Lists the last segments of a timeline. One short request suffices if this member has seen the timeline before.
     pub(super) async fn list_end(&self, timeline: u32) -> Result<Listing, StoreError> {
         let known = self.observed.lock().sequences.get(&timeline).copied();
         let listing = Listing::of_end(self, timeline, known).await?;
@@ -328,7 +341,7 @@ impl Context {
 
     async fn request<T>(&self, bytes: u64, request: BoxFuture<'_, Result<T, StoreError>>) -> Result<T, StoreError> {
         self.update(|status| status.requests += 1);
-        // Whole seconds, so that a failure that repeats has the same text and is reported once.
+        // Round to whole seconds, so that a repeated timeout has the same error text and is reported only once.
         let timeout = self.config.store_timeout + Duration::from_secs(transfer_time(bytes).as_secs());
         let result = match select(request, self.member.sleep(timeout)).await {
             Either::Left((result, _)) => result,

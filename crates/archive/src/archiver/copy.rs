@@ -1,8 +1,13 @@
-//! Writes a full copy in parts, each read in a transaction of its own, while the member commits and compacts.
+//! Writes a full copy of the backend in parts. Each part is read in its own transaction, while the member keeps
+//! committing and compacting.
 //!
-//! Commits only add later revisions. A compaction removes revisions in ascending order, so the parts are read in
-//! descending order: if a tombstone is gone when its part is read, the values that it deleted are gone when theirs are.
-//! What else the compaction removes is not needed by the points after it.
+//! Commits do no harm, because they only add later revisions. A compaction could: suppose a key is put at revision 5
+//! and deleted at revision 90. If the copy read revision 5 before the compaction and revision 90 after it, the copy
+//! would have the value without its tombstone, and a restore would bring the key back.
+//!
+//! A compaction removes revisions in ascending order, so the parts are read in descending order. If the tombstone is
+//! gone when its part is read, the value is gone too when its part is read later. The other revisions that a compaction
+//! removes are not needed to restore points after that compaction.
 
 use kvorum_api::LogIndex;
 use kvorum_store::Revision;
@@ -17,7 +22,7 @@ use crate::names;
 use crate::records::{put_operation, put_revision};
 use crate::source::{self, Position, View};
 
-/// The view must not be older than the anchor.
+/// Writes the parts and the manifest of a full copy of `view`. The view must not be older than `anchor`.
 pub(super) async fn write_copy(
     context: &Context,
     session: &Session,
@@ -28,6 +33,8 @@ pub(super) async fn write_copy(
     let backend = context.member.backend();
     let copy = names::copy_folder(anchor.end.timeline, anchor.sequence, context.member.random());
     let mut parts = Parts { context, session, copy, body_bytes: 0, stored_bytes: 0 };
+
+    // The first parts hold the small buckets.
     let mut hashes = Vec::new();
     let mut body = Vec::new();
     for (position, record) in view.records.iter().enumerate() {
@@ -37,12 +44,15 @@ pub(super) async fn write_copy(
         }
     }
 
+    // Find the boundaries between the parts that hold revisions.
     let end = Revision::after(view.revision);
     let mut bounds = vec![Revision::default()];
     while let Some(&from) = bounds.last().filter(|from| **from < end) {
         bounds.push(source::scan(backend, from, end, context.config.object_bytes, |_, _, _| {})?.next.unwrap_or(end));
         context.member.sleep(PAUSE).await;
     }
+
+    // Read and write these parts from the newest revisions to the oldest; the module's comment explains why.
     let first_number = hashes.len();
     hashes.resize(first_number + bounds.len() - 1, String::new());
     for position in (0..bounds.len() - 1).rev() {
@@ -51,8 +61,10 @@ pub(super) async fn write_copy(
         source::scan(backend, bounds[position], bounds[position + 1], usize::MAX, put)?;
         hashes[first_number + position] = parts.write(first_number + position, body).await?;
     }
+
     let after = Position::read(backend)?;
-    // A follower may receive a database in which the compaction has not come as far.
+    // Give up if the member lost its leadership meanwhile. As a follower, it may have received a snapshot in which the
+    // compaction is less advanced, which defeats the descending order.
     if context.member.leading_term() != Some(session.term) {
         return Err(Stop::Outdated);
     }
@@ -78,7 +90,8 @@ pub(super) async fn write_copy(
     Ok(manifest)
 }
 
-/// Hashes the state at `index` or later, and waits until the chain includes it and holds the hashes.
+/// Hashes the member's state at `index` or later, and hands the hashes to the segment writer. Waits until the writer
+/// has taken the hashes and archived the hashed entry, and returns the last segment.
 pub(super) async fn record_hashes(context: &Context, session: &Session, index: LogIndex) -> Result<Link, Stop> {
     let view = context.view(index.max(context.tail.summary().last_index)).await?;
     let hashes = hash(context, &view).await;
@@ -88,6 +101,7 @@ pub(super) async fn record_hashes(context: &Context, session: &Session, index: L
         exchange.wanted_index = view.index;
     }
     context.nudge();
+
     loop {
         {
             let exchange = session.exchange.lock();
@@ -106,7 +120,8 @@ pub(super) fn recipients(context: &Context) -> Option<String> {
     context.cipher.as_ref().map(|cipher| frame::sha256(cipher.recipients().as_bytes()))
 }
 
-/// `None` if a compaction overtakes it.
+/// Hashes the keys, leases and users of `view`. Returns `None` if the keys cannot be read, as when a compaction passes
+/// the view's revision meanwhile.
 async fn hash(context: &Context, view: &View) -> Option<Hashes> {
     let mut hasher = KeyHasher::new(&context.member.reader(), view.revision).ok()?;
     while hasher.step().ok()? {
@@ -124,7 +139,7 @@ struct Parts<'a> {
 }
 
 impl Parts<'_> {
-    /// Returns the hash of the part.
+    /// Stores one part of the copy, and returns the part's hash.
     async fn write(&mut self, number: usize, body: Vec<u8>) -> Result<String, Stop> {
         let cipher = self.context.cipher.as_deref();
         let header = Part { copy: self.copy.clone(), number, is_sealed: cipher.is_some() };

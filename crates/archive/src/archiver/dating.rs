@@ -1,4 +1,4 @@
-//! Gives entries their times, and notes in the segment when a clock has jumped.
+//! Gives archived entries their timestamps, and records jumps of the wall clock in the segment's header.
 
 use std::time::SystemTime;
 
@@ -10,7 +10,8 @@ use crate::headers::Segment;
 use crate::member::Event;
 use crate::point::{Point, to_microseconds};
 
-/// The calendar's time and the monotonic one when they were last compared.
+/// The wall clock and the monotonic clock, read together at the last comparison. If the two clocks have advanced by
+/// different amounts since then, the wall clock has jumped.
 pub(super) struct Dating {
     time: SystemTime,
     uptime: MemberTime,
@@ -21,10 +22,12 @@ impl Dating {
         Self { time: context.now(), uptime: context.member.uptime() }
     }
 
-    /// The point with the times under which it follows the end of the segment.
+    /// Returns `point` with the timestamps that it gets as the next entry of `segment`. The time goes backwards only if
+    /// the clock was set back; the stored time never does.
     pub(super) fn date(&mut self, context: &Context, segment: &mut Segment, point: Point) -> Point {
         let last = segment.end.time;
-        // An earlier time alone proves nothing: the last entry may have been applied or archived late.
+        // An entry time before `last` does not prove a jump, because the previous entry may have been applied or
+        // archived late. The clock must also be behind `last` at this moment.
         let is_set_back = point.time + CLOCK_TOLERANCE < last && context.now() + CLOCK_TOLERANCE < last;
         if is_set_back {
             self.note(context, segment, last, point.time);
@@ -33,7 +36,7 @@ impl Dating {
         Point { time, stored_microseconds: to_microseconds(time).max(segment.end.stored_microseconds), ..point }
     }
 
-    /// Whether this member's clock was set since the last call.
+    /// Returns whether this member's wall clock has jumped since the last comparison, and records a jump in `segment`.
     pub(super) fn has_stepped(&mut self, context: &Context, segment: &mut Segment) -> bool {
         let earlier = std::mem::replace(self, Self::new(context));
         let expected = earlier.time + (self.uptime - earlier.uptime);
@@ -47,7 +50,7 @@ impl Dating {
     fn note(&mut self, context: &Context, segment: &mut Segment, from: SystemTime, to: SystemTime) {
         *self = Self::new(context);
         let jump = Jump { index: segment.end.index, revision: segment.end.revision, from, to };
-        // A step back is seen twice: by the monotonic clock, and at the next entry.
+        // A backward jump is detected twice: against the monotonic clock, and at the next entry. Record it only once.
         if segment.jumps.last().is_some_and(|last| last.rank() == jump.rank() && last.to < last.from && to < from) {
             return;
         }

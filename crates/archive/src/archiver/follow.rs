@@ -1,5 +1,5 @@
-//! A follower checks now and then that its changes reach the archive. So it notices a leader that does not archive, or
-//! writes to another place.
+//! A follower checks periodically that the changes it applied reach the archive. The check reveals a leader that does
+//! not archive, or that writes to a different location.
 
 use kvorum_api::LogIndex;
 
@@ -17,12 +17,15 @@ pub(super) async fn run(context: &Context) {
         let change = context.tail.summary().last_change;
         let since = context.now();
         context.member.sleep(context.config.look_interval).await;
+
         if change.index <= found_index {
             continue;
         }
+
         let includes_change = |end: &Point| end.index >= change.index && end.term >= change.term;
         let found = find_end(context, includes_change).await;
         context.set_failure(Task::Segments, found.as_ref().err().map(ToString::to_string));
+
         match found {
             Ok(Some(end)) => {
                 found_index = change.index;
@@ -33,7 +36,7 @@ pub(super) async fn run(context: &Context) {
     }
 }
 
-/// The end of the newest timeline of this cluster that is accepted.
+/// Returns the end point of the newest timeline that may be this member's history and whose end satisfies `accept`.
 async fn find_end(context: &Context, accept: impl Fn(&Point) -> bool) -> Result<Option<Point>, StoreError> {
     for timeline in listing::timelines(context).await?.into_iter().rev() {
         let listing = &context.list_end(timeline).await?;

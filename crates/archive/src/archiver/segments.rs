@@ -1,4 +1,5 @@
-//! Extends the chain of a timeline: from the tail, or from the backend if the tail lacks the next entry.
+//! Appends segments to a timeline. The changes come from the in-memory tail, or from the backend (a catch-up) if the
+//! tail lacks the next entry.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -28,9 +29,9 @@ pub(super) struct SegmentWriter<'a> {
     /// The number of entries that end in `body`.
     entries: usize,
     dating: Dating,
-    /// Includes the entry that is being added.
+    /// The witness including the entry that is being added. It is copied to `next` when that entry is complete.
     witness: Witness,
-    /// From this index on, the chain has every entry.
+    /// From this index on, the chain has each entry individually. A catch-up skips indexes, and so raises this value.
     exact_index: LogIndex,
     written_at: MemberTime,
 }
@@ -58,13 +59,15 @@ impl<'a> SegmentWriter<'a> {
             jumps: Vec::new(),
             readings: Readings::default(),
         };
+
         let mut writer = Self::new(context, term, first);
         writer.write(true).await?;
         context.set_failure(Task::Segments, None);
         Ok(writer)
     }
 
-    /// `is_single`: the head is an object of its own.
+    /// Returns a writer that continues a timeline after its last segment, `head`, whose hash is `previous`. `is_single`
+    /// is true if `head` is an object of its own, and false if it is inside a merged object.
     pub(super) fn after(context: &'a Context, term: Term, head: &Segment, previous: String, is_single: bool) -> Self {
         let stored = is_single.then(|| (head.sequence, previous.clone()));
         let sequence = head.sequence + 1;
@@ -101,9 +104,11 @@ impl<'a> SegmentWriter<'a> {
                 if exchange.is_outdated {
                     return Err(Stop::Outdated);
                 }
-                // The first segment of a session makes an earlier writer stop.
+                // A session without a link writes a segment at once. That takes the next sequence number, so a previous
+                // writer collides and stops.
                 exchange.link.is_none() || exchange.hashes.is_some() || exchange.wanted_index > self.next.end.index
             };
+
             if is_asked || context.tail.summary().last_change.index > self.next.end.index {
                 self.add_applied().await?;
                 self.dating.has_stepped(context, &mut self.next);
@@ -111,17 +116,20 @@ impl<'a> SegmentWriter<'a> {
             } else if self.dating.has_stepped(context, &mut self.next)
                 || context.has_passed(context.config.idle_interval, self.written_at)
             {
+                // Record that nothing changed up to `time`. The linearizable read proves that this member has seen
+                // every entry committed by then.
                 let time = context.now();
                 context.confirm().await?;
                 self.add_applied().await?;
                 self.end_entry(Point { time, ..self.next.end }, false, false).await?;
                 self.write(true).await?;
             }
+
             context.rest().await;
         }
     }
 
-    /// Adds all entries that the member has applied so far.
+    /// Adds all entries that the member has applied so far to the body, and writes the segments that fill up.
     async fn add_applied(&mut self) -> Result<(), Stop> {
         let last_index = self.context.tail.summary().last_index;
         while self.next.end.index < last_index || !self.next.end.is_exact {
@@ -130,11 +138,13 @@ impl<'a> SegmentWriter<'a> {
                 self.catch_up(last_index).await?;
                 continue;
             }
+
             for applied in slice {
                 let Some(changes) = &applied.changes else { break };
                 for operation in changes.operations() {
                     self.add(&operation).await?;
                 }
+
                 let index = applied.position.index;
                 let term = applied.position.term;
                 if applied.fingerprint != 0 {
@@ -142,19 +152,21 @@ impl<'a> SegmentWriter<'a> {
                 }
                 let time = from_microseconds(to_microseconds(applied.time));
                 let point = Point { index, term, revision: applied.revision, time, ..self.next.end };
-                // The member may have applied an entry of another term long after it was committed.
+                // An entry of another term is marked as late: this member may have applied it long after its commit.
                 self.end_entry(point, term != self.session.term, false).await?;
             }
         }
         Ok(())
     }
 
-    /// Adds each stored revision as an entry, and with the last one all small buckets.
+    /// Archives from the backend what the tail lacks, up to at least `index`. Each revision becomes one archived entry.
+    /// The last entry also carries the full content of the small buckets (leases, users and so on).
     async fn catch_up(&mut self, index: LogIndex) -> Result<(), Stop> {
         let context = self.context;
         let view = context.view(index).await?;
         let before = self.next.end;
         let inexact = Point { time: context.now(), is_exact: false, ..before };
+
         let mut from = Some(Revision::after(before.revision));
         let mut main = before.revision;
         while let Some(first) = from.filter(|first| first.main <= view.revision) {
@@ -165,6 +177,7 @@ impl<'a> SegmentWriter<'a> {
             if scanned.compacted >= first.main {
                 return Err(self.stop_at_gap().await);
             }
+
             for (revision, tombstone, value) in records {
                 if revision.main > main + 1 {
                     return Err(Stop::Failed(format!("the database lacks revision {}", main + 1)));
@@ -175,9 +188,12 @@ impl<'a> SegmentWriter<'a> {
                 main = revision.main;
                 self.add(&Operation::AppendRevision { revision, tombstone, value }).await?;
             }
+
             from = scanned.next;
             context.member.sleep(PAUSE).await;
         }
+
+        // The last revision is still open. Complete its entry with the small buckets, which makes the point exact.
         for record in &view.records {
             self.add(record).await?;
         }
@@ -189,7 +205,8 @@ impl<'a> SegmentWriter<'a> {
         Ok(())
     }
 
-    /// Saves the complete entries. The next session finds that the timeline cannot be continued, and names the gap.
+    /// Stops a catch-up that a compaction has overtaken, after writing the entries collected so far. The next session
+    /// finds that the timeline cannot be continued, and begins a new timeline that records the gap.
     async fn stop_at_gap(&mut self) -> Stop {
         if self.body.is_empty() { Stop::Outdated } else { self.write(false).await.err().unwrap_or(Stop::Outdated) }
     }
@@ -209,17 +226,21 @@ impl<'a> SegmentWriter<'a> {
         put_end(&End { point, is_late, replaces_buckets }, &mut self.body);
         self.next.end = point;
         self.next.witness = self.witness;
-        // Most segments end with a whole entry, so that a full copy finds an anchor.
+        // Cut the segment at this entry boundary before it is full, or if it continues a split entry. Then most
+        // segments end with a whole entry, which the anchor of a full copy must do.
         if self.next.resumes || self.body.len() >= self.context.config.object_bytes / 4 * 3 {
             self.write(true).await?;
         }
         Ok(())
     }
 
-    /// Stores the body as the next segment. `is_whole`: it ends with a complete entry.
+    /// Stores the body as the next segment. `is_whole` says that the body ends with a complete entry.
     async fn write(&mut self, is_whole: bool) -> Result<(), Stop> {
         let context = self.context;
         let next = &mut self.next;
+
+        // Pending hashes are due once the chain reaches their index. They are dropped if a catch-up skipped that index,
+        // because no restore could reproduce the hashed state.
         let (is_first, is_due) = {
             let exchange = self.session.exchange.lock();
             let is_reached = |index| is_whole && index <= next.end.index;
@@ -228,6 +249,7 @@ impl<'a> SegmentWriter<'a> {
             next.jumps.retain(|jump| jump.index >= exchange.first_index);
             (exchange.link.is_none(), hashes.is_some())
         };
+
         if !self.body.is_empty() || is_first || next.hashes.is_some() {
             let steady_time = self.session.steady_time(context);
             next.steady_time = Some(steady_time);
@@ -237,19 +259,23 @@ impl<'a> SegmentWriter<'a> {
             let packed =
                 frame::pack(&std::mem::take(&mut self.body), context.cipher.as_deref()).map_err(Stop::Failed)?;
             let (content, hash) = frame::encode(next, &packed);
+
             let Segment { sequence, end, total_bytes, .. } = *next;
             let name = names::segment(end.timeline, sequence);
             match sequence {
-                // After a failure, the store may be another one, in which the timeline's number is taken.
+                // Do not retry a timeline's first segment. After a failure, the location may lead to a different object
+                // store, in which the timeline's number is taken.
                 0 => self.session.try_store(context, &name, &content).await?,
                 _ => self.session.store(context, Task::Segments, &name, &content).await?,
             }
+
             let mut exchange = self.session.exchange.lock();
             exchange.head = Some((sequence, hash.clone()));
             exchange.steady_time = steady_time;
             if is_whole {
                 exchange.link = Some(Link { sequence, hash: hash.clone(), end, total_bytes });
             }
+
             next.sequence += 1;
             next.previous = hash;
             next.resumes = !is_whole;
@@ -259,6 +285,7 @@ impl<'a> SegmentWriter<'a> {
             context.note_sequence(end.timeline, sequence);
             context.note_archived(end);
         }
+
         if is_due {
             self.session.exchange.lock().hashes = None;
         }

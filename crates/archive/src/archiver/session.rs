@@ -1,4 +1,5 @@
-//! What the writer of segments and the tasks of the upkeep share while they work on one timeline.
+//! A session is one leader's uninterrupted work on one timeline. This module holds the state that the segment writer
+//! and the upkeep tasks share during a session, and stores their objects.
 
 use bytes::Bytes;
 use kvorum_api::{LogIndex, Term};
@@ -16,28 +17,31 @@ use crate::objects::{Creation, Objects};
 pub(super) struct Session {
     pub(super) identity: Identity,
     pub(super) term: Term,
-    /// The steady time when the session began, and the member's own.
+    /// The timeline's steady time and the member's uptime at the start of the session.
     began: (SteadyTime, MemberTime),
     pub(super) exchange: Mutex<Exchange>,
 }
 
+/// The mutable state through which the segment writer and the upkeep tasks communicate.
 #[derive(Default)]
 pub(super) struct Exchange {
     /// The last segment of this session that ends with a whole entry.
     pub(super) link: Option<Link>,
-    /// The number and hash of the last segment that is stored, unless it is merged.
+    /// The sequence number and hash of the last stored segment. `None` if no segment is stored yet, or if the last
+    /// segment is inside a merged object.
     pub(super) head: Option<(u64, String)>,
-    /// When the last segment was written.
+    /// The steady time at which the last segment was written.
     pub(super) steady_time: SteadyTime,
-    /// When the store was last seen to hold the head.
+    /// When the session last verified that the object store holds `head`. `None` forces a check before the next write.
     checked_at: Option<MemberTime>,
-    /// The chain must reach this index, even if nothing has changed.
+    /// Asks the segment writer to archive the entries up to this index, even if they changed nothing.
     pub(super) wanted_index: LogIndex,
-    /// No earlier entry can be restored.
+    /// The index of the oldest point that pruning has kept. No earlier entry can be restored.
     pub(super) first_index: LogIndex,
-    /// Another writer is ahead, or this is another store than before.
+    /// Set when another writer is ahead, or when the location leads to a different object store. The segment writer
+    /// then ends the session.
     pub(super) is_outdated: bool,
-    /// To be written into the header of a segment.
+    /// Hashes that the upkeep has computed, waiting for the segment writer to put them into a segment's header.
     pub(super) hashes: Option<Hashes>,
 }
 
@@ -54,7 +58,7 @@ impl Session {
         self.began.0.after(context.member.uptime() - self.began.1)
     }
 
-    /// Repeats the request until the store answers.
+    /// Stores an object, and retries after each failure without limit. Fails only with `Stop::Outdated`.
     pub(super) async fn store(&self, context: &Context, task: Task, name: &str, content: &Bytes) -> Result<(), Stop> {
         loop {
             match self.try_store(context, name, content).await {
@@ -75,16 +79,19 @@ impl Session {
         if checked_at.is_none_or(|time| context.has_passed(context.config.check_interval, time)) {
             self.check(context).await?;
         }
+
         match context.create(name, content.clone()).await? {
             Creation::Created => Ok(()),
-            // An attempt that seemed to fail may have succeeded.
+            // An earlier attempt that seemed to fail may have created the object. Equal content counts as success.
             Creation::Exists if context.read(name).await?.as_ref() == Some(content) => Ok(()),
             Creation::Exists => Err(Stop::Outdated),
         }
     }
 
-    /// Ends the session unless the store holds its last segment. A file system may have been mounted or unmounted, and
-    /// have another timeline of this number; or another writer has merged the segment.
+    /// Ends the session unless the object store still holds the session's last segment.
+    ///
+    /// The segment can be missing or different because a file system was mounted or unmounted, which may reveal another
+    /// timeline with the same number. Or another writer has merged the segment.
     pub(super) async fn check(&self, context: &Context) -> Result<(), Stop> {
         let now = context.member.uptime();
         let head = || self.exchange.lock().head.clone();
@@ -93,7 +100,7 @@ impl Session {
             if found.is_some_and(|mut bytes| frame::split(&mut bytes).is_ok_and(|(found, _)| found == hash)) {
                 break;
             }
-            // Otherwise this member may have merged it.
+            // If the head moved during the read, this member may have merged the segment itself: check the new head.
             if head() == Some((sequence, hash)) {
                 return Err(self.end(context));
             }
@@ -102,7 +109,7 @@ impl Session {
         Ok(())
     }
 
-    /// Makes the writer of segments look at the archive again.
+    /// Ends the session, so that the segment writer attaches to the archive again.
     pub(super) fn end(&self, context: &Context) -> Stop {
         let mut exchange = self.exchange.lock();
         exchange.is_outdated = true;

@@ -1,5 +1,5 @@
-//! The leader's slow work on its timeline: looking for other writers, inspecting and writing full copies, merging, and
-//! pruning. Each is a task of its own, so that none waits for another, and segments wait for none.
+//! The leader's background work on its timeline: detecting other writers, checking and writing full copies, merging,
+//! and pruning. Each job is a separate task, so that a slow job delays neither the other jobs nor the segments.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -21,7 +21,8 @@ use crate::names::Listing;
 use crate::prune::prune;
 use crate::source::View;
 
-/// `first` is the backend and the segment at the first point of a timeline that has just begun.
+/// Runs all upkeep tasks of a session. For a new timeline, `first` holds the backend view and the anchor segment from
+/// which the first full copy is written.
 pub(super) async fn run(context: &Context, session: &Session, first: Option<(View, Link)>) -> Infallible {
     let upkeep = Upkeep { context, session, findings: &Mutex::default() };
     let copying = upkeep.keep_copying(first);
@@ -39,15 +40,15 @@ struct Upkeep<'a> {
 
 #[derive(Default)]
 struct Findings {
-    /// The newest copy, unless something that a restore needs beside it is known to be lost.
+    /// The newest full copy. `None` if there is no copy, or if a part or a segment that its restore needs is lost.
     newest: Option<Manifest>,
-    /// How often `newest` was set. At 0, it is unknown.
+    /// How often `newest` was set. While this is 0, the copies have not been inspected and `newest` means nothing.
     updates: u64,
     /// A recent segment may be missing, so the copies must be inspected at once.
     has_hole: bool,
 }
 
-/// When the state was last hashed, and an index from then.
+/// When the member's state was last hashed, and the index that the archive had reached by then.
 type Hashed = (MemberTime, LogIndex);
 
 impl Upkeep<'_> {
@@ -55,7 +56,7 @@ impl Upkeep<'_> {
         let mut looked = None;
         loop {
             let sequence = self.link().await.sequence;
-            // An idle writer would not notice that the store is another one now.
+            // An idle leader writes nothing, so only this check can show that the object store was replaced.
             let is_idle = looked == Some(sequence);
             let result =
                 if is_idle { self.session.check(self.context).await } else { self.look(looked, sequence).await };
@@ -105,7 +106,8 @@ impl Upkeep<'_> {
         }
     }
 
-    /// It does not wait for a segment of this session, which a full store refuses.
+    /// Prunes periodically. Unlike the other tasks, pruning does not wait for the session's first segment: a full
+    /// object store refuses that segment until pruning frees space.
     async fn keep_pruning(self) -> Infallible {
         let config = &self.context.config;
         let retention = config.retention.unwrap_or(Duration::MAX);
@@ -116,24 +118,30 @@ impl Upkeep<'_> {
         }
     }
 
-    /// Merging and pruning free the names of old segments, so a writer that was paused can create one of them again.
-    /// Readers ignore it; the writer must notice that it writes in vain.
+    /// Lists the segments since the previous look. Ends the session if another writer is ahead, and requests an
+    /// inspection if a segment is missing.
+    ///
+    /// Merging and pruning free the names of old segments, so a writer that was paused can create an old segment again
+    /// without a collision. Readers ignore that segment, and only a listing tells the writer that it was overtaken.
     async fn look(self, looked: Option<u64>, sequence: u64) -> Result<(), Stop> {
         let Self { context, session, findings } = self;
         let from = looked.unwrap_or(sequence);
         let mut listing = Listing::new(session.timeline());
         listing.add_singles(context, from..u64::MAX).await?;
-        // The segment after the head may be on its way.
+
+        // Allow one segment beyond the head: this session may be writing that segment at the moment.
         let own = session.exchange.lock().head.as_ref().map(|(sequence, _)| sequence + 1);
         if listing.last_sequence() > own {
             return Err(session.end(context));
         }
+
         if listing.first_hole(from, sequence).is_some() {
             findings.lock().has_hole = true;
         }
         Ok(())
     }
 
+    /// Finds the newest full copy, and checks that all objects that a restore from the copy needs are listed.
     async fn inspect(self, link: Link) -> Result<(), Stop> {
         let updates = self.findings.lock().updates;
         let copies = self.own_copies().await?;
@@ -142,7 +150,8 @@ impl Upkeep<'_> {
         if newest.is_none() || lost.is_some() {
             self.session.check(self.context).await?;
         }
-        // Another task knows better.
+
+        // Another task has set `newest` during the inspection, so the inspection's result is out of date.
         if self.findings.lock().updates != updates {
             return Ok(());
         }
@@ -161,7 +170,11 @@ impl Upkeep<'_> {
         Ok(())
     }
 
-    /// The calendar counts the time in which no leader wrote; the steady time counts on if a clock is set back.
+    /// Whether the leader should write a full copy: none is usable, the newest is too old, too much has changed since,
+    /// or the encryption keys have changed.
+    ///
+    /// The age is the larger of two measures. The wall clock includes periods in which no leader wrote, and the steady
+    /// time keeps advancing when the wall clock is set back.
     fn is_copy_due(self, link: &Link) -> bool {
         let config = &self.context.config;
         let steady_time = self.session.exchange.lock().steady_time;
@@ -212,7 +225,7 @@ impl Upkeep<'_> {
         Ok(())
     }
 
-    /// Waits for the first segment of the session.
+    /// Returns the session's last segment that ends with a whole entry. Waits if the session has not written one yet.
     async fn link(self) -> Link {
         loop {
             if let Some(link) = self.session.exchange.lock().link.clone() {

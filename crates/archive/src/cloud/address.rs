@@ -1,5 +1,6 @@
-//! The URL of a bucket: `s3://bucket/prefix?endpoint=https://host:9000&region=eu-west-1`. Everything that becomes part of
-//! a request is checked here, because `object_store` panics at a malformed one.
+//! Parses the URL of a bucket, such as `s3://bucket/prefix?endpoint=https://host:9000&region=eu-west-1`.
+//!
+//! Every value that becomes part of a request is validated here, because `object_store` panics on a malformed request.
 
 use std::path::PathBuf;
 
@@ -23,18 +24,18 @@ pub struct Address {
     pub(super) prefix: Path,
     pub(super) endpoint: Option<String>,
     pub(super) ca_file: Option<PathBuf>,
-    /// Of S3.
+    /// S3 only: the region of the bucket.
     pub(super) region: Option<String>,
-    /// Of S3: whether the bucket is in the host name, and not in the path.
+    /// S3 only: whether requests name the bucket in the host name (virtual-hosted style) instead of the path.
     pub(super) is_virtual: Option<bool>,
-    /// Of S3: whether uploads carry a checksum.
+    /// S3 only: whether uploads carry a checksum.
     pub(super) has_checksum: Option<bool>,
-    /// Of Azure.
+    /// Azure only: the storage account.
     pub(super) account: Option<String>,
 }
 
 impl Address {
-    /// Reads what follows `s3://`, `gs://` or `az://`.
+    /// Parses a bucket's URL. `scheme` is `s3`, `gs` or `az`, and `rest` is the text after `://`.
     pub fn parse(scheme: &str, rest: &str) -> Result<Self, AddressError> {
         let (provider, known) = match scheme {
             "s3" => (Provider::S3, "endpoint, ca-file, region, addressing and checksum"),
@@ -44,6 +45,7 @@ impl Address {
         if rest.contains(['@', '#']) {
             return Err(AddressError::Credentials);
         }
+
         let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
         let bucket =
@@ -60,6 +62,7 @@ impl Address {
             has_checksum: None,
             account: None,
         };
+
         for (index, option) in query.split('&').filter(|option| !option.is_empty()).enumerate() {
             let (key, value) = option.split_once('=').unwrap_or((option, ""));
             let value = percent_decoded(value.as_bytes());
@@ -80,11 +83,12 @@ impl Address {
                 return Err(AddressError::RepeatedOption(key.to_owned()));
             }
         }
+
         Ok(address)
     }
 }
 
-/// Whether the value of an option is the first of its two words.
+/// Parses an option with two allowed values: true for `first`, false for `second`, and an error for anything else.
 fn either(option: &str, value: &str, first: &'static str, second: &'static str) -> Result<bool, AddressError> {
     if value == first || value == second {
         return Ok(value == first);
@@ -92,7 +96,7 @@ fn either(option: &str, value: &str, first: &'static str, second: &'static str) 
     Err(AddressError::UnknownValue { option: option.to_owned(), first, second })
 }
 
-/// A name that is safe in a host name and in a path.
+/// Checks that `text` is safe to use in a host name and in a path. `what` names the setting in the error.
 pub fn name(what: &str, text: &str) -> Result<String, InvalidSetting> {
     let is_valid = text.len() <= 255
         && text.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -100,7 +104,7 @@ pub fn name(what: &str, text: &str) -> Result<String, InvalidSetting> {
     if is_valid { Ok(text.to_owned()) } else { Err(InvalidSetting::Name(what.to_owned())) }
 }
 
-/// The URL of a server in normal form, without a slash at its end.
+/// Checks the URL of a server, and returns it normalized and without a trailing slash.
 pub fn endpoint(what: &str, text: &str) -> Result<String, InvalidSetting> {
     let is_plain = |url: &Url| {
         matches!(url.scheme(), "http" | "https")

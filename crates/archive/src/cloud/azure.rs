@@ -1,4 +1,4 @@
-//! Azure Blob Storage, with the variables of Microsoft's tools.
+//! Opens a container in Azure Blob Storage, with the environment variables that Microsoft's tools use.
 
 use object_store::azure::{AzureAccessKey, AzureConfigKey as Key, MicrosoftAzureBuilder, authority_hosts};
 
@@ -18,6 +18,7 @@ pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Store>, OpenError> {
         Some(url) => url,
         None => endpoint("the host of the account", &format!("https://{account}.blob.core.windows.net"))?,
     };
+
     let (credentials, issuer) = credentials(settings)?;
     let transport = settings.transport(&url, issuer.as_slice(), None)?;
     let builder = MicrosoftAzureBuilder::new().with_account(account).with_container_name(&settings.address.bucket);
@@ -26,7 +27,7 @@ pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Store>, OpenError> {
     Ok(Box::new(store.map_err(|error| OpenError::UnusableCredentials { provider: "Azure", error })?))
 }
 
-/// The credentials, and the service that issues tokens for them.
+/// The credential settings, and the URL of the service that issues tokens for them, if tokens are needed.
 type Credentials = (Vec<(Key, String)>, Option<String>);
 
 fn credentials(settings: &Settings<'_>) -> Result<Credentials, OpenError> {
@@ -37,22 +38,26 @@ fn credentials(settings: &Settings<'_>) -> Result<Credentials, OpenError> {
     if let Some(token) = settings.checked(&["AZURE_STORAGE_SAS_TOKEN"], secret)? {
         return Ok((vec![(Key::SasKey, token)], None));
     }
+
     let client = settings.checked(&["AZURE_CLIENT_ID"], name)?.map(|id| (Key::ClientId, id));
     if let Some(value) = settings.variable("AZURE_CLIENT_SECRET") {
         return application(settings, client, Key::ClientSecret, "AZURE_CLIENT_SECRET", value);
     }
+
     let others = "set AZURE_STORAGE_KEY, or AZURE_STORAGE_SAS_TOKEN, or AZURE_CLIENT_ID, AZURE_CLIENT_SECRET and \
                   AZURE_TENANT_ID";
     settings.require_instance_credentials("Azure", others)?;
     if let Some(file) = settings.variable("AZURE_FEDERATED_TOKEN_FILE") {
         return application(settings, client, Key::FederatedTokenFile, "AZURE_FEDERATED_TOKEN_FILE", file);
     }
+
     let url = settings.checked(&["IDENTITY_ENDPOINT"], endpoint)?;
     let url = url.unwrap_or_else(|| format!("{METADATA_SERVICE}/metadata/identity/oauth2/token"));
     Ok((client.into_iter().chain([(Key::MsiEndpoint, url.clone())]).collect(), Some(url)))
 }
 
-/// The credentials of an application, whose `proof` is the value of a variable.
+/// Builds the credentials of a registered application. The application authenticates with `value`, read from
+/// `variable`: a client secret or the path of a federated token, as `proof` says.
 fn application(
     settings: &Settings<'_>,
     client: Option<(Key, String)>,

@@ -1,4 +1,4 @@
-//! Opens the connections of the transport: a socket, and TLS over it. Callers must set a timeout.
+//! Opens the transport's connections: a socket and, for HTTPS, TLS over it. Callers must apply a timeout.
 
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
@@ -18,7 +18,7 @@ use url::Url;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
     pub is_secure: bool,
-    /// An IPv6 address is in brackets.
+    /// The host name or IP address. An IPv6 address includes its brackets.
     pub host: String,
     pub port: u16,
 }
@@ -45,9 +45,9 @@ pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-/// The only way to the network. Tests replace it by one that opens no socket.
+/// Opens every connection to a cloud service. Tests substitute an implementation that opens no socket.
 pub trait Dial: Send + Sync {
-    /// With TLS if the origin is secure.
+    /// Connects to `origin`, with TLS if the origin is secure.
     fn dial<'a>(&'a self, origin: &'a Origin, trust: &'a Trust) -> BoxFuture<'a, io::Result<Box<dyn Duplex>>>;
 }
 
@@ -56,7 +56,8 @@ pub struct Network;
 impl Dial for Network {
     fn dial<'a>(&'a self, origin: &'a Origin, trust: &'a Trust) -> BoxFuture<'a, io::Result<Box<dyn Duplex>>> {
         Box::pin(async move {
-            // `HTTPS_PROXY` is for TLS only. A metadata service must be asked directly.
+            // Only TLS connections may go through `HTTPS_PROXY`. A metadata service uses plain HTTP, and must be
+            // reached directly.
             if origin.is_secure {
                 return trust.secure(origin, open_socket(&origin.to_string(), true).await?.stream).await;
             }
@@ -67,10 +68,10 @@ impl Dial for Network {
     }
 }
 
-/// The authorities that may sign a server's certificate: those of a file, or else the system's.
+/// The certificate authorities that may sign a server's certificate: those in a CA file if given, else the system's.
 pub struct Trust {
     private: Option<Trusted>,
-    /// The system's authorities are read when they are first needed.
+    /// Built on first use, so that the system's certificate authorities are read only if they are needed.
     connector: OnceLock<TlsConnector>,
 }
 
@@ -89,6 +90,7 @@ impl Trust {
                 .with_custom_certificate_verifier(Arc::new(verifier));
             Arc::new(config.with_no_client_auth()).into()
         });
+
         let name = ServerName::try_from(origin.bare_host().to_owned()).map_err(io::Error::other)?;
         let stream = connector.connect(name, socket).await.map_err(|error| {
             let text = match error.get_ref().and_then(|inner| inner.downcast_ref()) {

@@ -1,9 +1,9 @@
-//! Why a bucket cannot be used as it is configured. No text repeats a value that may be a secret.
+//! The errors in a bucket's configuration. No message quotes a value that may be a secret.
 
 use std::io;
 use std::path::PathBuf;
 
-/// A value cannot be part of a request. The variants hold the name of the setting.
+/// A setting's value is not valid in a request. Each variant holds the name of the setting, never its value.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum InvalidSetting {
     #[error("{0} must be a name of letters, digits, -, . and _")]
@@ -41,12 +41,12 @@ pub enum AddressError {
     InvalidOption(#[from] InvalidSetting),
 }
 
-/// Why the variables and files give no access to a bucket.
+/// Why a bucket cannot be opened with the given environment variables and credential files.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error(transparent)]
     Invalid(#[from] InvalidSetting),
-    /// Without the path: the variable may hold the credentials themselves, by mistake.
+    /// The message omits the path, because the variable may hold the credentials themselves by mistake.
     #[error("cannot read the file that {variable} names: {error}")]
     NamedFile { variable: &'static str, error: io::Error },
     #[error("cannot read {path}: {error}")]
@@ -77,7 +77,7 @@ pub enum OpenError {
     InvalidIssuer,
     #[error("the credentials for {provider} are unusable: {error}")]
     UnusableCredentials { provider: &'static str, error: object_store::Error },
-    // Not `transparent`: the library's text already has its causes.
+    // Not `transparent`: the library's message already includes its causes, which would be printed twice.
     #[error("{0}")]
     Library(object_store::Error),
 }

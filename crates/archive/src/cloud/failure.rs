@@ -1,5 +1,5 @@
-//! Says why a request failed, and what to do. Of an answer only the status, the error code and the region are shown: the
-//! rest may repeat the request with its tokens.
+//! Turns a failed request into a message that says why it failed and what to do. A message shows only the status, the
+//! error code and the region from the response, because the rest may echo the request with its tokens.
 
 use std::error::Error;
 
@@ -9,29 +9,33 @@ use object_store::client::{HttpError, HttpErrorKind};
 use super::dial::Origin;
 use crate::objects::{StoreError, Trouble};
 
-/// Longest error code or region that is shown.
+/// An error code or region from a response is shown only if it has at most this many bytes.
 const WORD_BYTES_MAX: usize = 64;
 
-/// The library repeats the request a few times, unless it was refused.
+/// Wraps a failure for `object_store`, which retries the request a few times unless `trouble` is `Refused`.
 pub fn failure(trouble: Trouble, text: String) -> HttpError {
     let kind = if trouble == Trouble::Refused { HttpErrorKind::Unknown } else { HttpErrorKind::Request };
     HttpError::new(kind, StoreError { trouble, text })
 }
 
-/// The library does not repeat the request, which has taken long enough.
+/// Wraps a timeout so that `object_store` does not retry the request, which has already taken long enough.
 pub fn timed_out(text: String) -> HttpError {
     HttpError::new(HttpErrorKind::Unknown, StoreError { trouble: Trouble::Unreachable, text })
 }
 
-/// The [`failure`] in an error of the library, or else the library's own text.
+/// Extracts the [`failure`] that an error of `object_store` wraps. Any other error counts as a refusal, with the
+/// library's own message.
 pub fn describe(error: &object_store::Error) -> StoreError {
     let mut causes = std::iter::successors(Some(error as &dyn Error), |&cause| cause.source());
     let own = causes.find_map(|cause| cause.downcast_ref::<StoreError>());
     own.cloned().unwrap_or_else(|| StoreError::refused(error.to_string()))
 }
 
-/// Judges an answer that is no success. It is `Ok` only if the store says that the object exists or does not: the library
-/// would also take a missing bucket for a missing object, and a conflict with a write that may yet fail for an object.
+/// Classifies a response whose status is not a success. Returns `Ok` only if the object store says that the object
+/// exists or does not exist; `object_store` then handles the response.
+///
+/// Left alone, `object_store` would mistake a missing bucket for a missing object. It would also mistake a conflict
+/// with a concurrent write, which may yet fail, for an existing object.
 pub fn judge(
     origin: &Origin,
     is_store: bool,
@@ -50,6 +54,8 @@ pub fn judge(
     let code =
         header("x-ms-error-code").or_else(|| element("<Code>")).or_else(|| json["error"].as_str().filter(is_word));
     let region = header("x-amz-bucket-region").or_else(|| element("<Region>"));
+
+    // Choose the advice to append to the message.
     let remedy = match (status.as_u16(), code.unwrap_or_default(), region) {
         (501, ..) if is_store => {
             "; the store must support conditional writes (If-None-Match), which Backblaze B2 and older servers lack: \
@@ -78,6 +84,7 @@ pub fn judge(
         }
         _ => String::new(),
     };
+
     let is_busy = matches!(status.as_u16(), 408 | 409 | 429 | 500 | 502..) || code == Some("RequestTimeout");
     let code = code.map(|code| format!(" ({code})")).unwrap_or_default();
     Err(failure(

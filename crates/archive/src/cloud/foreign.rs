@@ -1,16 +1,22 @@
-//! Takes foreign keys out of the answer to a list. `object_store` fails a whole page for one key that is no path to it,
-//! such as `notes//readme`, and takes the folder `name/` for the object `name`.
+//! Removes from a list response the keys that `object_store` cannot handle; other programs may have put them into the
+//! bucket.
+//!
+//! The library fails a whole page for one key that it cannot parse as a path, such as `notes//readme`. It also mistakes
+//! the folder `name/` for the object `name`.
 
 use object_store::path::Path;
 
-/// The query that marks a list, the element of an object, and that of its key: for S3 and Google, and for Azure.
+/// How to recognize and read a listing: the query parameter of a list request, the XML element of an object, and the
+/// XML element of its key. The first form is for S3 and Google, the second for Azure.
 const FORMS: [(&str, &str, &str); 2] = [("list-type=2", "Contents", "Key"), ("comp=list", "Blob", "Name")];
 
-/// Any other answer is returned as it is.
+/// Removes the objects with unusable keys from the response to a list request. If `query` is not that of a list
+/// request, the response is returned unchanged.
 pub fn without_foreign_keys(query: &str, answer: Vec<u8>) -> Vec<u8> {
     let Some((_, object, key)) = FORMS.iter().find(|(mark, ..)| query.split('&').any(|pair| pair == *mark)) else {
         return answer;
     };
+
     let object_start = format!("<{object}>");
     let object_end = format!("</{object}>");
     let key_start = format!("<{key}>");
@@ -21,6 +27,7 @@ pub fn without_foreign_keys(query: &str, answer: Vec<u8>) -> Vec<u8> {
             .and_then(|(_, rest)| rest.split_once(&key_end))
             .is_some_and(|(key, _)| is_path(key))
     };
+
     let answer = String::from_utf8_lossy(&answer);
     let mut pieces = answer.split(&object_start);
     let mut kept = pieces.next().unwrap_or_default().to_owned();
@@ -33,7 +40,8 @@ pub fn without_foreign_keys(query: &str, answer: Vec<u8>) -> Vec<u8> {
     kept.into_bytes()
 }
 
-/// The key is still escaped as XML, where a control character is `&#1;` or `&#x1;`.
+/// Whether `object_store` parses `key` as a path without changing it. The key is still XML-escaped, so a control
+/// character appears as `&#1;` or `&#x1;`.
 fn is_path(key: &str) -> bool {
     let is_printable = |reference: &str| {
         let digits = reference.split(';').next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What the three providers share: variables, files, and how the library reaches the network.
+//! What the three cloud providers share: reading environment variables and files, and setting up the transport.
 
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
@@ -14,17 +14,18 @@ use super::error::{InvalidSetting, OpenError};
 use super::transport::Transport;
 use crate::access::Access;
 
-/// Longest file of credentials or certificates.
+/// The size limit of a file with credentials or certificates.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// A few quick attempts hide a closed connection or a single error of the store. Callers deal with an outage.
+/// A few quick retries, which hide a closed connection or a single error of the object store. Handling a longer outage
+/// is up to the caller.
 pub const RETRY: RetryConfig = RetryConfig {
     backoff: BackoffConfig { init_backoff: Duration::from_millis(50), max_backoff: Duration::from_secs(1), base: 3.0 },
     max_retries: 3,
     retry_timeout: Duration::from_secs(30),
 };
 
-/// The metadata service of all three providers.
+/// The address of the instance metadata service, which is the same at all three providers.
 pub const METADATA_SERVICE: &str = "http://169.254.169.254";
 
 pub struct Settings<'a> {
@@ -34,12 +35,13 @@ pub struct Settings<'a> {
 }
 
 impl Settings<'_> {
-    /// An empty variable counts as not set. A Kubernetes secret often ends with a line break.
+    /// Returns an environment variable without surrounding white space, because a Kubernetes secret often ends with a
+    /// line break. An empty variable counts as unset.
     pub fn variable(&self, name: &str) -> Option<&str> {
         self.access.variables.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
     }
 
-    /// The first of these variables that is set, after `check` has accepted it.
+    /// Returns the value of the first variable in `names` that is set. Fails if `check` rejects that value.
     pub fn checked(
         &self,
         names: &[&str],
@@ -48,12 +50,13 @@ impl Settings<'_> {
         names.iter().find_map(|name| Some(check(name, self.variable(name)?))).transpose()
     }
 
-    /// The option `endpoint`, or else one of these variables.
+    /// Returns the URL's option `endpoint` or, without that option, the first variable in `names` that is set.
     pub fn endpoint(&self, names: &[&str]) -> Result<Option<String>, InvalidSetting> {
         self.address.endpoint.clone().map_or_else(|| self.checked(names, address::endpoint), |url| Ok(Some(url)))
     }
 
-    /// The path and text of the file that a variable names, or else of the usual one in the home folder, if that exists.
+    /// Returns the path and content of the file that `variable` names. If the variable is unset, reads the path `usual`
+    /// below the home folder instead, and returns `None` if that file does not exist.
     pub fn file(&self, variable: &'static str, usual: &str) -> Result<Option<(PathBuf, String)>, OpenError> {
         if let Some(path) = self.variable(variable) {
             let text = read(Path::new(path)).map_err(|error| OpenError::NamedFile { variable, error })?;
@@ -65,7 +68,7 @@ impl Settings<'_> {
         Ok(Some((path, text)))
     }
 
-    /// Fails unless the user has allowed the credentials of the instance.
+    /// Fails unless the user has allowed instance credentials. `others` tells the user how else to give credentials.
     pub fn require_instance_credentials(&self, provider: &'static str, others: &str) -> Result<(), OpenError> {
         if self.access.instance_credentials {
             return Ok(());
@@ -73,7 +76,7 @@ impl Settings<'_> {
         Err(OpenError::NoCredentials { provider, others: others.to_owned() })
     }
 
-    /// A transport that reaches the store, the services that issue its credentials, and nothing else.
+    /// Builds a transport that can reach only the object store and the `issuers` of its credentials.
     pub fn transport(
         &self,
         store: &str,
@@ -92,7 +95,7 @@ fn authorities(path: &Path) -> Result<Trusted, OpenError> {
     trusted.map_err(|error| OpenError::CaFile { path: path.to_owned(), error })
 }
 
-/// A credential that can be sent in a header.
+/// Checks that a credential has only visible ASCII characters, so that it can be sent in a header.
 pub fn secret(what: &str, text: &str) -> Result<String, InvalidSetting> {
     if text.chars().all(|c| c.is_ascii_graphic()) {
         return Ok(text.to_owned());

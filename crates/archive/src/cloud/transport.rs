@@ -1,5 +1,5 @@
-//! Carries all requests of `object_store`, also those for credentials, over HTTP/1.1. It refuses an origin that was not
-//! configured. Every request ends in bounded time, and every answer has a bounded size.
+//! Sends all requests of `object_store` over HTTP/1.1, including the requests for credentials. The transport refuses
+//! any origin that was not configured. Every request has a timeout, and every response has a size limit.
 
 use std::fmt;
 use std::sync::Arc;
@@ -29,38 +29,41 @@ use crate::objects::{OBJECT_BYTES_MAX, Trouble, transfer_time};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a request may take, apart from the time for its bytes, and how long an answer may pause.
+/// The timeout of a request, before the time for transferring its bytes is added. Also the longest pause in a response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Largest error page or answer with credentials.
+/// The size limit of an error response, and of a response from a service that issues credentials.
 const SMALL_ANSWER_BYTES_MAX: u64 = 1 << 20;
 
 const IDLE_CONNECTIONS_MAX: usize = 16;
 
-/// S3 closes a connection after about 20 idle seconds, and a NAT may forget it silently.
+/// How long an idle connection may be reused. S3 closes a connection after about 20 idle seconds, and a NAT may drop it
+/// silently.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone)]
 pub struct Transport(Arc<ConnectionPool>);
 
 struct ConnectionPool {
-    /// The store's comes first, then the issuers of credentials.
+    /// The origins that may be contacted: first the object store, then the issuers of credentials.
     origins: Vec<(Origin, Trust)>,
     dial: Arc<dyn Dial>,
     idle: Mutex<Vec<(Connection, Instant)>>,
 }
 
-/// Dropping it closes the socket, even in the middle of a request.
+/// An HTTP/1.1 connection. Dropping it closes the socket, even in the middle of a request.
 struct Connection {
     origin: Origin,
-    /// Only this thread reuses it, because the runtime of another one may be busy or not running.
+    /// The thread that opened the connection, and the only thread that reuses it. That thread's runtime drives the
+    /// connection, and may be busy or stopped when another thread wants to send.
     thread: ThreadId,
     sender: SendRequest<HttpRequestBody>,
     task: AbortHandle,
 }
 
 impl Transport {
-    /// Each has its URLs, and the authorities that take the place of the system's.
+    /// `store` is the URL of the object store, and `issuers` are the URLs of the credential services. Each comes with
+    /// optional certificate authorities that replace the system's.
     pub fn new(
         store: (&str, Option<Trusted>),
         issuers: (&[String], Option<Trusted>),
@@ -81,6 +84,7 @@ impl Transport {
                 return Ok(connection);
             }
         }
+
         let failed = |reason: &dyn fmt::Display| format!("cannot connect to {origin}: {reason}");
         let stream = timeout(CONNECT_TIMEOUT, self.0.dial.dial(origin, trust)).await;
         let stream = stream.map_err(|_| timed_out(failed(&"timed out")))?;
@@ -117,6 +121,7 @@ impl HttpService for Transport {
                 format!("refused to contact {host}, which was not configured: check the archive's endpoint and region"),
             ));
         };
+
         let (origin, trust) = &self.0.origins[place];
         let is_store = place == 0;
         let query = request.uri().query().unwrap_or_default().to_owned();
@@ -132,6 +137,7 @@ impl HttpService for Transport {
         let deadline = Instant::now() + ANSWER_TIMEOUT + transfer_time(request.body().content_length() as u64);
         let answer = timeout_at(deadline, connection.sender.send_request(request)).await;
         let (head, body) = answer.map_err(|_| too_slow(origin))?.map_err(|error| broken(origin, &error))?.into_parts();
+
         let is_success = head.status.is_success();
         let bytes_max = if is_store && is_success { OBJECT_BYTES_MAX } else { SMALL_ANSWER_BYTES_MAX };
         let mut content = receive(origin, body, bytes_max).await?;
@@ -140,11 +146,13 @@ impl HttpService for Transport {
             content = without_foreign_keys(&query, content);
         } else {
             judge(origin, is_store, head.status, &head.headers, &std::mem::take(&mut content))?;
-            // After a refused upload, the server may not have read the whole request.
+            // Reuse the connection only after "not found". After a refused upload, the server may not have read the
+            // whole request.
             if head.status == http::StatusCode::NOT_FOUND {
                 self.keep(connection);
             }
         }
+
         Ok(HttpResponse::from_parts(head, content.into()))
     }
 }
@@ -172,7 +180,8 @@ fn too_slow(origin: &Origin) -> HttpError {
     timed_out(format!("{origin} did not answer in time"))
 }
 
-/// Every request of an archive may be repeated. A write that had succeeded then finds its own object.
+/// The retryable error for a connection that broke. Every archive request is safe to retry: if a write had already
+/// succeeded, the retry finds its own object.
 fn broken(origin: &Origin, error: &hyper::Error) -> HttpError {
     let cause = std::error::Error::source(error).map(|cause| format!(": {cause}")).unwrap_or_default();
     failure(Trouble::Unreachable, format!("the connection to {origin} failed: {error}{cause}"))

@@ -1,4 +1,4 @@
-//! Takes the place of `library.rs` in a build without the feature `encryption`: no text is a key there.
+//! Replaces `library.rs` in a build without the feature `encryption`. Here every key fails to parse.
 
 pub enum Recipient {}
 pub enum Identity {}

@@ -1,4 +1,5 @@
-//! The calls to the crate `age`. Its own error texts are not shown: they hold invisible marks of text direction.
+//! Wraps the crate `age`. The crate's own error messages are never shown, because they contain invisible Unicode marks
+//! for text direction.
 
 use std::io::{Read as _, Write as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,7 +20,8 @@ pub fn identity(key: &str) -> Option<Identity> {
     classic.ok().or_else(|| Some(Box::new(key.parse::<pq::Identity>().ok()?)))
 }
 
-/// Tries the keys, so that `encrypt` cannot fail later. The library panics at a public key of low order, such as zero.
+/// Encrypts an empty text with the keys, so that `encrypt` cannot fail later. Also catches the panic of `age` on a
+/// public key of low order, such as zero.
 pub fn check(recipients: &[Recipient]) -> Result<(), &'static str> {
     catch_unwind(AssertUnwindSafe(|| encrypt(recipients, b"")))
         .unwrap_or(Err("a public key belongs to no private key; age-keygen makes a pair"))
@@ -34,14 +36,15 @@ pub fn encrypt(recipients: &[Recipient], plain: &[u8]) -> Result<Vec<u8>, &'stat
             }
             _ => "a public key is unusable; age-keygen makes one",
         })?;
-    // The header, and a tag of 16 bytes for each 64 KiB.
+
+    // Reserve room for the plain text, a tag of 16 bytes per 64 KiB, and the header.
     let file = Vec::with_capacity(plain.len() + plain.len() / 4096 + 256 * recipients.len());
     let written =
         encryptor.wrap_output(file).and_then(|mut writer| writer.write_all(plain).and_then(|()| writer.finish()));
     Ok(written.expect("a vector takes all bytes"))
 }
 
-/// `None` if no key fits.
+/// Decrypts an age file. Returns `Ok(None)` if none of the private keys fits.
 pub fn decrypt(identities: &[Identity], file: &[u8]) -> Result<Option<Vec<u8>>, &'static str> {
     let opened = Decryptor::new_buffered(file).and_then(|file| file.decrypt(identities.iter().map(|key| &**key as _)));
     let mut reader = match opened {

@@ -1,4 +1,4 @@
-//! Finds the timeline and the point that a time, a revision or `latest` means.
+//! Resolves a time, a revision or `latest` to a timeline and a point in that timeline.
 
 use std::time::{Duration, SystemTime};
 
@@ -18,15 +18,16 @@ use crate::point::{At, Point};
 pub struct Chosen {
     pub point: Point,
     pub doubts: Vec<Doubt>,
-    /// If a time is in doubt, the next revision.
+    /// The first point with a higher revision. Set only if the point was chosen by time and there are doubts.
     pub next: Option<Point>,
-    /// The other points at which a clock showed the wanted time.
+    /// The other points that match the wanted time. There can be several if a clock was set back.
     pub others: Vec<Point>,
-    /// The end of its timeline.
+    /// The last point of the chosen point's timeline.
     pub last: Option<Point>,
 }
 
-/// A stretch of a timeline in which times ascend: from one jump backwards to the next.
+/// A part of a timeline in which timestamps ascend. It reaches from one backward clock jump to the next, and the bounds
+/// are ranks of points.
 #[derive(Clone, Copy, Default)]
 struct Stretch {
     after: Option<(LogIndex, i64)>,
@@ -34,7 +35,8 @@ struct Stretch {
 }
 
 impl Stretch {
-    /// Those in which a clock passed this time, or may do so yet.
+    /// Returns the stretches that can contain `time`, judged by the jumps at their ends. The first stretch has no lower
+    /// limit, and the last stretch no upper limit.
     fn around(time: SystemTime, jumps: &[Jump]) -> Vec<Self> {
         let backwards = || jumps.iter().filter(|jump| jump.to < jump.from).map(Some);
         let bounds = [None].into_iter().chain(backwards()).zip(backwards().chain([None]));
@@ -50,15 +52,18 @@ impl Stretch {
 }
 
 impl Archive {
-    /// Without a timeline, the one is taken that alone can be meant. Reads the segments since the last copy before the
-    /// point.
+    /// Finds the point that `at` means, by reading the segments since the last full copy before that point. If
+    /// `timeline` is `None`, exactly one timeline must fit `at`.
     pub async fn choose(&self, at: At, timeline: Option<u32>) -> Result<Chosen, Error> {
         if let Some(timeline) = timeline {
             return self.choose_in(&self.describe(timeline).await?, at).await;
         }
+
         let all = catalog::describe_all(&*self.objects).await?;
         let described = select(&all, at)?;
         let chosen = self.choose_in(described, at).await;
+
+        // If the wanted point lies in a gap after or before the selected timeline, report the gap.
         let successor = all.iter().filter_map(|later| later.timeline.gap).find(|gap| {
             described.timeline.is_continued && Some(gap.after) == described.timeline.last && at.includes(&gap.after)
         });
@@ -74,8 +79,10 @@ impl Archive {
         }
     }
 
-    /// If clocks passed a time more than once, it takes the point whose own time and that of the next entry are closest
-    /// to it: at the others, a clock most likely jumped over it.
+    /// Finds the point that `at` means in one timeline.
+    ///
+    /// After a clock was set back, a time can match several points. The best match is the point that, together with its
+    /// next entry, is closest to the wanted time. At the other matches, a clock most likely jumped over that time.
     pub(super) async fn choose_in(&self, described: &Described, at: At) -> Result<Chosen, Error> {
         let At::Time(time) = at else { return Ok(self.search(described, at, Stretch::default()).await?.0) };
         let mut found = Vec::new();
@@ -85,6 +92,7 @@ impl Archive {
                 result => found.push(result?),
             }
         }
+
         found.sort_by_key(|(_, width)| *width);
         let mut found = found.into_iter().map(|(chosen, _)| chosen);
         let chosen = found.next().ok_or_else(|| out_of_range(&described.timeline))?;
@@ -92,13 +100,17 @@ impl Archive {
         Ok(Chosen { others, ..chosen })
     }
 
-    /// Also returns how far the point and the next entry are from a wanted time.
+    /// Finds the last point of `stretch` that `at` includes. For a search by time, also returns the summed distances of
+    /// that point and of the next entry from the wanted time.
     async fn search(&self, described: &Described, at: At, stretch: Stretch) -> Result<(Chosen, Duration), Error> {
         let copies = &described.copies;
         if copies.listing.copies.is_empty() {
             let folder = names::copies_folder(described.timeline.number);
             return Err(Error::Object { error: Fault::Missing.of(&folder), last_good: None });
         }
+
+        // Try the copies from newest to oldest. The point found may precede a copy's `usable_index`, and then needs an
+        // older copy.
         for copy in copies.manifests.iter().rev().filter(|copy| stretch.includes(at, &copy.anchor.end)) {
             let mut chain = self.chain(&copies.listing, copy);
             let mut point = copy.anchor.end;
@@ -108,7 +120,8 @@ impl Archive {
                 }
                 match Unreadable::split(chain.next().await)? {
                     Ok(Some(entry)) if stretch.includes(at, &entry.point) => point = entry.point,
-                    // The newest segment is never removed, so later ones may be lost with it.
+                    // Even the copy's anchor segment is missing. Pruning never removes the newest segment, so segments
+                    // were lost, and later points may have been lost with them.
                     Ok(None)
                         if !at.is_met_by(&point) && copies.listing.last_sequence() < Some(copy.anchor.sequence) =>
                     {
@@ -120,13 +133,16 @@ impl Archive {
                     Err(error) => return Err(self.explain(error, point).await),
                 }
             };
+
             if matches!(at, At::Revision(_) | At::Entry(_)) && !at.is_met_by(&point) {
                 return Err(out_of_range(&described.timeline));
             }
+
             if point.index >= copy.usable_index {
                 let doubts = doubts(at, &point, next.as_ref(), &described.jumps);
                 let mut chosen =
                     Chosen { point, doubts, next: None, others: Vec::new(), last: described.timeline.last };
+
                 let At::Time(time) = at else { return Ok((chosen, Duration::ZERO)) };
                 let around = [point].into_iter().chain(next.as_ref().map(|next| next.point));
                 let width = around.map(|point| distance(point.time, time)).sum();
@@ -139,7 +155,8 @@ impl Archive {
         Err(unreachable_point(described))
     }
 
-    /// Adds the last point that can be restored, which is `reached` at best.
+    /// Turns an object's error into an `Error` that names the last restorable point. A trial restore of `reached` finds
+    /// that point, which is `reached` or an earlier point.
     async fn explain(&self, error: ObjectError, reached: Point) -> Error {
         match self.restore(&reached, &mut |_| Ok(())).await {
             Ok(()) => Error::Object { error, last_good: Some(reached) },
@@ -150,28 +167,33 @@ impl Archive {
     }
 }
 
-/// The first point above a revision, from the entry that was last read on.
+/// Reads on from `next`, the entry last read, and returns the first point whose revision exceeds `revision`.
 async fn next_revision(chain: &mut Chain<'_>, mut next: Option<Entry>, revision: i64) -> Result<Option<Point>, Error> {
     while next.as_ref().is_some_and(|entry| entry.point.revision <= revision) {
-        // Damage after the chosen point does not keep it from being restored.
+        // Ignore a damaged object here: damage after the chosen point does not prevent restoring that point.
         next = Unreadable::split(chain.next().await)?.unwrap_or(None);
     }
     Ok(next.map(|entry| entry.point))
 }
 
-/// A timeline is a candidate from its beginning until its successor begins. A time after its end may still be meant,
-/// since an idle cluster writes little.
+/// Selects the only timeline that `at` can mean, or fails if several fit.
+///
+/// A timeline is a candidate from its beginning until its successor begins. It remains a candidate for times after its
+/// last point, because an idle cluster rarely writes a segment.
 fn select(all: &[Described], at: At) -> Result<&Described, Error> {
     let has_begun = |described: &&Described| {
         let is_set_back = matches!(at, At::Time(time) if described.jumps.iter().any(|jump| jump.to <= time));
         is_set_back || described.identity.as_ref().is_none_or(|own| at.includes(&own.began))
     };
     let begun: Vec<&Described> = all.iter().filter(has_begun).collect();
+
     let is_succeeded = |described: &Described| {
         let after = |later: &&Described| later.timeline.gap.map(|gap| gap.after);
         described.timeline.is_continued && begun.iter().any(|later| after(later) == described.timeline.last)
     };
     let mut candidates: Vec<&Described> = begun.iter().copied().filter(|one| !is_succeeded(one)).collect();
+
+    // Prefer the timelines that reach the wanted revision or index, if there are any.
     let has_ended = |described: &&Described| match (at, described.timeline.last) {
         (At::Revision(_) | At::Entry(_), Some(last)) => at.includes(&last) && !at.is_met_by(&last),
         _ => false,
@@ -179,6 +201,7 @@ fn select(all: &[Described], at: At) -> Result<&Described, Error> {
     if !candidates.iter().all(has_ended) {
         candidates.retain(|described| !has_ended(described));
     }
+
     match candidates[..] {
         [] => all.first().ok_or(Error::Empty),
         [only] => Ok(only),

@@ -1,5 +1,7 @@
-//! An archive has every revision since its last full copy, also those that the cluster had compacted. A restored
-//! database that keeps them may exceed the quota that the cluster fitted.
+//! Removes compacted revisions from a restored database.
+//!
+//! An archive has every revision since its last full copy, including revisions that the cluster had compacted. With
+//! these revisions, a restored database may exceed a quota that the original cluster stayed within.
 
 use std::sync::Arc;
 
@@ -8,11 +10,11 @@ use kvorum_store::{Backend, CommitBatch, CompactionStep, OpenError, Operation, R
 
 use crate::error::Error;
 
-/// Revisions that one step and its commit remove.
+/// The most revisions that one compaction step and its commit remove.
 const STEP_REVISIONS: usize = 10_000;
 
-/// Removes the revisions that the scheduled compaction of a restored database removes, and changes nothing else. It
-/// needs the memory of a member's index.
+/// Removes the revisions that the restored database's scheduled compaction covers, and changes nothing else. This opens
+/// the store, so it needs as much memory as a member's key index.
 pub fn remove_compacted(backend: Arc<dyn Backend>) -> Result<(), Error> {
     let failed = |error: &dyn std::fmt::Display| Error::Receiver(format!("the restored database fails: {error}"));
     let (mut writer, reader) = open_store(Arc::clone(&backend)).map_err(|error| failed(&error))?;

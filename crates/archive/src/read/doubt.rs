@@ -1,4 +1,4 @@
-//! Why a point may not be the state that the cluster had at the wanted moment.
+//! The reasons why a chosen point may differ from the state that the cluster had at the wanted time.
 
 use std::fmt;
 use std::time::SystemTime;
@@ -11,25 +11,26 @@ use crate::point::{At, Point};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Doubt {
-    /// The cluster was idle after `end`, or its changes were not archived.
+    /// The archive ends before the wanted time. The cluster was idle after `end`, or its changes were not archived.
     EndsEarlier {
         end: SystemTime,
     },
-    /// The next changes were made at unknown times before `until`.
+    /// The changes after the point were made at unknown times before `until`, possibly before the wanted time.
     UnknownTimes {
         until: SystemTime,
     },
-    /// No leader wrote anything between these times.
+    /// No leader archived anything between these times: the cluster was down, or a clock was wrong.
     Silence {
         from: SystemTime,
         until: SystemTime,
     },
-    /// The jump that is nearest to the point. Nothing tells on which side of it the times are right.
+    /// The timeline has clock jumps, of which this jump is nearest to the point. The archive cannot tell whether the
+    /// timestamps before or after the jump are right.
     ClockJumped(Jump),
     OnlyKeysExact,
 }
 
-/// `next` is the entry after the point.
+/// Collects the doubts about a chosen point. `next` is the entry after the point, if there is one.
 pub(super) fn doubts(at: At, point: &Point, next: Option<&Entry>, jumps: &[Jump]) -> Vec<Doubt> {
     let inexact = (!point.is_exact).then_some(Doubt::OnlyKeysExact);
     let At::Time(time) = at else { return Vec::from_iter(inexact) };

@@ -1,5 +1,5 @@
-//! Streams the database at a point: a full copy, then the entries after it. The small buckets, one object and one entry
-//! are in memory at a time.
+//! Restores the database at a point as a stream of operations: first a full copy, then the entries after the copy.
+//! Memory holds only the small buckets, one object and one entry at a time.
 
 use std::collections::BTreeMap;
 
@@ -18,21 +18,23 @@ use crate::point::Point;
 use crate::prune::read_part;
 use crate::records::{Record, take_record};
 
-/// Operations are handed out in batches of about this size.
+/// A restore passes operations to its receiver in batches of about this size.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// The TTL of a lease that a key inside a catch-up refers to, and whose grant was not archived.
+/// The TTL that a restore gives to a lease whose grant was not archived. Keys inside a catch-up can refer to such
+/// leases.
 const UNKNOWN_TTL_SECONDS: i64 = 600;
 
 pub enum Step {
-    /// To be committed in this order to a backend that was empty.
+    /// The receiver must commit these operations, in order, to a backend that was empty when the restore began.
     Operations(Vec<Operation>),
     Progress(Progress),
-    /// A full copy cannot be used. All operations so far must be discarded: the restore begins again with an older copy.
+    /// A full copy turned out to be unusable. The receiver must discard all operations so far, because the restore
+    /// starts again from an older copy.
     Restart(ObjectError),
 }
 
-/// In bytes of objects. The total is an estimate until the end.
+/// The progress of a restore or a verification, in bytes of stored objects. The total is an estimate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     pub done_bytes: u64,
@@ -42,10 +44,14 @@ pub struct Progress {
 pub(super) type Receive<'a> = &'a mut (dyn FnMut(Step) -> Result<(), String> + Send);
 
 impl Archive {
-    /// The database at the point, with its history. A compaction is scheduled but never marked as finished, so the store
-    /// removes older history when it is opened, unless [`super::remove_compacted`] has.
+    /// Streams the database at `point`, with its revision history, to `receive`.
+    ///
+    /// In the restored database, the last compaction is scheduled but not marked as finished. So the store removes the
+    /// compacted revisions when it opens the database, unless [`super::remove_compacted`] has removed them already.
     pub async fn restore(&self, point: &Point, receive: Receive<'_>) -> Result<(), Error> {
         let described = self.describe(point.timeline).await?;
+
+        // Try the copies from newest to oldest, until a copy reaches the point or leads to a last good point.
         let mut failed: Option<ObjectError> = None;
         let mut first_failed = None;
         for copy in described.copies.manifests.iter().rev().filter(|copy| copy.usable_index <= point.index) {
@@ -60,11 +66,12 @@ impl Archive {
                 result => return result,
             }
         }
+
         Err(first_failed
             .map_or_else(|| unreachable_point(&described), |error| Error::Object { error, last_good: None }))
     }
 
-    /// The entries after `from`, up to and including `to`.
+    /// Passes the entries after `from`, up to and including `to`, to `receive`. Both points must be on one timeline.
     pub async fn changes(
         &self,
         from: &Point,
@@ -74,9 +81,11 @@ impl Archive {
         if from.timeline != to.timeline {
             return Err(Error::DifferentTimelines);
         }
+
         let described = self.describe(from.timeline).await?;
         let copy = described.copies.manifests.iter().rev().find(|copy| copy.anchor.end.rank() <= from.rank());
         let copy = copy.ok_or_else(|| unreachable_point(&described))?;
+
         let mut chain = self.chain(&described.copies.listing, copy);
         let mut reached = copy.anchor.end;
         while reached.rank() < to.rank() {
@@ -98,6 +107,7 @@ impl Archive {
         point: &Point,
         receive: Receive<'_>,
     ) -> Result<(), Error> {
+        // Estimate the bytes to read, for the progress reports.
         let listing = &described.copies.listing;
         let parts = &listing.copies[&copy.copy].parts;
         let later = described.copies.manifests.iter().find(|later| later.anchor.end.rank() >= point.rank());
@@ -106,6 +116,7 @@ impl Archive {
         let total_bytes = parts.iter().chain(spans).fold(0, |sum, object| object.size_bytes.saturating_add(sum));
         let mut database = Database::new(receive, total_bytes);
 
+        // Load the full copy.
         let mut last_revision = Revision::default();
         for number in 0..copy.parts.len() {
             let operations = Unreadable::split(self.open_part(copy, number, &mut last_revision).await)?;
@@ -115,12 +126,15 @@ impl Archive {
             database.advance(parts.get(number).map_or(0, |part| part.size_bytes))?;
         }
 
+        // Replay the entries after the anchor. The copy may be newer than its anchor, so skip what the copy already
+        // holds.
         let mut chain = self.chain(listing, copy);
         let mut reached = copy.anchor.end;
         while reached.rank() < point.rank() {
             let entry = Unreadable::split(chain.next().await)?.map_err(|error| stopped(error, copy, reached))?;
             let Some(entry) = entry else { break };
             reached = entry.point;
+
             if entry.replaces_buckets && reached.index > copy.index {
                 database.records.clear();
             }
@@ -138,13 +152,15 @@ impl Archive {
             }
             database.advance(std::mem::take(&mut chain.read_bytes))?;
         }
+
         if reached.rank() != point.rank() {
             return Err(out_of_range(&described.timeline));
         }
         database.finish(&reached)
     }
 
-    /// Revisions must ascend from `last`.
+    /// Reads and decodes one part of a full copy. The part's revisions must ascend and follow `last`, which is advanced
+    /// to the part's last revision.
     pub(super) async fn open_part(
         &self,
         copy: &Manifest,
@@ -154,6 +170,7 @@ impl Archive {
         let name = names::part(&copy.copy, number);
         let frame = read_part(&*self.objects, copy, number).await?;
         let body = frame.unpack(frame.header.is_sealed, self.cipher.as_deref()).map_err(|fault| fault.of(&name))?;
+
         let mut rest = &body[..];
         let mut operations = Vec::new();
         while !rest.is_empty() {
@@ -175,7 +192,8 @@ fn stopped(error: ObjectError, copy: &Manifest, reached: Point) -> Error {
     Error::Object { error, last_good: (reached.index >= copy.usable_index).then_some(reached) }
 }
 
-/// Passes revisions on, and keeps the small buckets until the end, because a catch-up replaces them.
+/// The database that a restore is building. Revisions go to the receiver in batches. The small buckets stay in memory
+/// until the end, because a catch-up may replace them.
 struct Database<'a> {
     receive: Receive<'a>,
     records: BTreeMap<(Bucket, Box<[u8]>), Box<[u8]>>,
@@ -199,7 +217,8 @@ impl<'a> Database<'a> {
         Ok(())
     }
 
-    /// Without its lease, a key would never expire.
+    /// Creates the lease that a restored key refers to, unless the lease exists. Without its lease, the key would never
+    /// expire.
     fn add_unknown_lease(&mut self, operation: &Operation) {
         let Operation::AppendRevision { value, .. } = operation else { return };
         if let Some(id) = KeyValueParts::parse(value).map(|parts| parts.lease).filter(|id| *id != 0) {

@@ -1,4 +1,5 @@
-//! Reads a whole timeline, and compares a restored store with the hashes that the cluster recorded of its own.
+//! Verifies a timeline: reads all its objects, restores a store, and compares that store with the hashes that the
+//! leader recorded of its own store.
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ use crate::names;
 use crate::point::{At, Point};
 use crate::source::View;
 
-/// The newest copy is what a restore uses; the one before it shows that the segments between them are complete.
+/// How many of the newest full copies are restored and compared. A real restore uses the newest copy. Restoring from
+/// the previous copy also proves that the segments between the two copies are complete.
 const COPIES_COMPARED: usize = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +28,8 @@ pub struct Verified {
     pub bytes: u64,
     /// The last point that can be restored.
     pub last: Option<Point>,
-    /// Here the restored keys, leases and users have the recorded hashes.
+    /// The point at which the restored keys, leases and users matched the recorded hashes. `None` if nothing was
+    /// compared, or if a comparison failed.
     pub compared: Option<Point>,
     pub problems: Vec<ObjectError>,
 }
@@ -42,7 +45,8 @@ impl Verified {
 type Scratch<'a> = &'a mut (dyn FnMut() -> Result<Arc<dyn Backend>, String> + Send);
 
 impl Archive {
-    /// Each call of `scratch` must return a new, empty backend; the one before is not used any more.
+    /// Reads and test-restores a timeline, and returns the problems found. Each call of `scratch` must return a new,
+    /// empty backend; the previous backend is not used again.
     pub async fn verify(
         &self,
         timeline: u32,
@@ -57,11 +61,14 @@ impl Archive {
         if described.copies.listing.copies.is_empty() {
             verified.note(Fault::Missing.of(&names::copies_folder(timeline)));
         }
+
         let mut done_bytes = 0_u64;
         let mut advance = |read: u64| {
             done_bytes = done_bytes.saturating_add(read).min(bytes);
             progress(Progress { done_bytes, total_bytes: bytes });
         };
+
+        // Read every object. Then restore the last point that has hashes from the newest copies, and compare.
         if let Some((hashes, name, point)) = self.read_all(&described, &mut verified, &mut advance).await? {
             let usable = described.copies.manifests.iter().rev().filter(|copy| copy.usable_index <= point.index);
             let mut equal = 0;
@@ -81,8 +88,11 @@ impl Archive {
                     Err(error) => return Err(error),
                 }
             }
+
             verified.compared = (equal > 0 && different == 0).then_some(point);
         }
+
+        // If all is well so far, also try the restore that an operator would run.
         if verified.problems.is_empty() {
             match self.restore_latest(&described, scratch).await {
                 Ok(()) => {}
@@ -94,11 +104,13 @@ impl Archive {
                 Err(error) => return Err(error),
             }
         }
+
         advance(bytes);
         Ok(verified)
     }
 
-    /// Takes the steps of a restore, so that no check of those can be missing here.
+    /// Restores the latest point with the same calls as a real restore, so that verification misses none of a restore's
+    /// checks.
     async fn restore_latest(&self, described: &Described, scratch: Scratch<'_>) -> Result<(), Error> {
         let point = self.choose_in(described, At::Latest).await?.point;
         let mut backend = scratch().map_err(Error::Receiver)?;
@@ -110,7 +122,8 @@ impl Archive {
         remove_compacted(backend)
     }
 
-    /// Returns the last recorded hashes, with their object and their point.
+    /// Reads all copies and segments of a timeline, and records their problems in `verified`. Returns the last recorded
+    /// hashes, the name of the object that holds them, and the point that they describe.
     async fn read_all(
         &self,
         described: &Described,
@@ -120,20 +133,24 @@ impl Archive {
         let listing = &described.copies.listing;
         let copies = &described.copies.manifests;
         let Some(oldest) = copies.first() else { return Ok(None) };
-        // A late write of an earlier leader may have taken the name of a segment that was merged. No restore reads it.
+
+        // Check the segments up to the oldest anchor, which the loop below does not read. Skip singles that are also in
+        // a merged object: a former leader's late write may have used the name again, and no restore reads that object.
         let unmerged = listing.singles.iter().filter(|span| listing.merged_of(span.first).is_none());
         let early: Vec<_> =
             listing.merged.iter().chain(unmerged).filter(|span| span.first <= oldest.anchor.sequence).collect();
         for span in early {
             let checked = Unreadable::split(Segments::check(&*self.objects, span, &oldest.timeline).await)?;
-            // A vanished one was merged or pruned.
+            // An object that vanished after the listing was merged or pruned, which is no problem.
             checked
                 .err()
                 .into_iter()
                 .filter(|error| error.fault != Fault::Missing)
                 .for_each(|error| verified.note(error));
         }
-        // The lowest index that can be restored with the copies and the unbroken chain so far.
+
+        // Read each copy and the segments up to the next copy. `usable_index` is the lowest index that the intact
+        // copies and the unbroken chain so far can restore.
         let mut usable_index = None;
         let mut recorded = None;
         for (position, copy) in copies.iter().enumerate() {
@@ -142,10 +159,12 @@ impl Archive {
                 Err(error) => verified.note(error),
             }
             advance(listing.copies[&copy.copy].parts.iter().fold(0, |sum, part| part.size_bytes.saturating_add(sum)));
+
             let mut chain = self.chain(listing, copy);
             if let Some(next) = copies.get(position + 1) {
                 chain.last_sequence = next.anchor.sequence;
             }
+
             let mut point = copy.anchor.end;
             loop {
                 if usable_index.is_some_and(|index| point.index >= index) {
@@ -166,11 +185,12 @@ impl Archive {
             }
             recorded = chain.hashes.or(recorded);
         }
+
         let Some((hashes, name)) = recorded else { return Ok(None) };
         match self.choose_in(described, At::Entry(hashes.index)).await {
             Ok(chosen) => Ok(Some((hashes, name, chosen.point))),
             Err(Error::Store(error)) => Err(error.into()),
-            // The reason is among the problems, or the point was pruned.
+            // The cause is already in `verified.problems`, or the point was pruned.
             Err(_) => Ok(None),
         }
     }
