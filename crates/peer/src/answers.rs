@@ -1,4 +1,5 @@
-//! Answers requests on the peer port that are not raft's: members, versions, leases, hashes, promotions.
+//! Handles the requests on the peer port that are not raft messages: member list, versions, leases, hashes, promotions
+//! and diagnostics.
 
 use std::sync::Arc;
 
@@ -29,16 +30,18 @@ pub const PROMOTE_PREFIX: &str = "/members/promote/";
 pub const HASH_KV: &str = "/members/hashkv";
 pub const LEASES: &str = "/leases";
 pub const LEASES_INTERNAL: &str = "/leases/internal";
-/// Renews many leases at once, and answers [`UNDECIDED`] for those that must wait. Members of etcd and of release 49e52aa5
-/// answer 404.
+/// The path that renews many leases with one request. A renewal that the leader cannot decide yet gets the TTL
+/// [`UNDECIDED`]. etcd and release 49e52aa5 answer 404.
 pub const RENEWALS: &str = "/kvorum/renewals";
 pub const UNDECIDED: i64 = -1;
-/// The same for members of release 49e52aa5, which need all leases decided.
+/// The path at which members of release 49e52aa5 renew many leases with one request. They do not understand
+/// `UNDECIDED`, so the response waits until every renewal is decided.
 pub const MANY_LEASES: &str = "/kvorum/leases";
-/// Followed by a method of the gRPC service Diagnostics. Members of etcd answer 404.
+/// The path prefix of diagnostics requests; a method of the gRPC service Diagnostics follows it. etcd answers 404.
 pub const DIAGNOSTICS_PREFIX: &str = "/kvorum/diagnostics/";
 
-/// The bodies of [`RENEWALS`] and [`MANY_LEASES`]: ids of leases in the request, their TTLs in the response.
+/// The body of requests to [`RENEWALS`] and [`MANY_LEASES`], and of their responses. A request holds lease ids, and its
+/// response holds their TTLs in the same order.
 #[derive(prost::Message)]
 pub struct LeaseNumbers {
     #[prost(sfixed64, repeated, tag = "1")]
@@ -124,7 +127,7 @@ pub(crate) fn members_reply(cluster: &PeerMembers) -> Reply {
     reply
 }
 
-/// The members as JSON, with the final newline of Go's encoder.
+/// Encodes the members as JSON, with a trailing newline as Go's encoder writes it.
 fn members_json(members: &[Member]) -> Vec<u8> {
     let mut text = members_to_json(members);
     text.push(b'\n');
@@ -135,11 +138,13 @@ async fn promote_page(shared: &SharedTransport, request: &Request<Incoming>, mem
     if request.method() != Method::POST {
         return wrong_method(Some("POST"));
     }
+
     let decimal = member.bytes().all(|byte| byte.is_ascii_digit());
     let Some(id) = decimal.then(|| member.parse::<u64>().ok()).flatten() else {
         let text = format!("member {member} not found in cluster");
         return with_cluster_id(shared, failure(StatusCode::NOT_FOUND, &text));
     };
+
     let token = request.headers().get(AUTHORIZATION).and_then(|token| token.to_str().ok()).map(str::to_owned);
     let reply = match shared.answers.promote(MemberId(id), token).await {
         Ok(members) => answer(StatusCode::OK, JSON, members_json(&members)),
@@ -162,16 +167,19 @@ async fn hash_kv_page(shared: &SharedTransport, request: &mut Request<Incoming>)
     if request.method() != Method::GET {
         return wrong_method(Some("GET"));
     }
+
     let cluster = identity::text(request.headers(), &CLUSTER_ID).unwrap_or_default();
     if !cluster.is_empty() && cluster != to_hex(shared.config.cluster_id) {
         return failure(StatusCode::PRECONDITION_FAILED, CLUSTER_ID_MISMATCH);
     }
+
     let Ok(body) = collect(request.body_mut(), PEER_REQUEST_BYTES_MAX, shared.config.read_timeout).await else {
         return failure(StatusCode::BAD_REQUEST, "error reading body");
     };
     let Ok(question) = serde_json::from_slice::<HashKvQuestion>(&body) else {
         return failure(StatusCode::BAD_REQUEST, "error unmarshalling request");
     };
+
     match shared.answers.hash_kv(question).await {
         Ok(response) => with_cluster_id(shared, answer(StatusCode::OK, JSON, json(&hash_kv_json(&response)))),
         Err(refusal) => {
@@ -202,11 +210,13 @@ async fn lease_page(shared: &SharedTransport, request: &mut Request<Incoming>, p
     if request.method() != Method::POST {
         return wrong_method(None);
     }
+
     let body = match collect(request.body_mut(), PEER_LEASE_REQUEST_BYTES_MAX, shared.config.read_timeout).await {
         Ok(body) => body,
         Err(BodyError::TooLong) => return failure(StatusCode::PAYLOAD_TOO_LARGE, "request body too large"),
         Err(BodyError::Broken(_)) => return failure(StatusCode::BAD_REQUEST, "error reading body"),
     };
+
     let unreadable = || failure(StatusCode::BAD_REQUEST, "error unmarshalling request");
     let answered = if path == LEASES {
         let Ok(request) = LeaseKeepAliveRequest::decode(body) else { return unreadable() };
@@ -223,11 +233,12 @@ async fn lease_page(shared: &SharedTransport, request: &mut Request<Incoming>, p
         shared.answers.renew_leases(ids.numbers).await.map(|numbers| LeaseNumbers { numbers }.encode_to_vec())
     } else {
         let Ok(request) = LeaseInternalRequest::decode(body) else { return unreadable() };
-        // etcd's handler panics on a request without this field, which ends the connection.
+        // Refuse a request without this field. etcd's handler panics on it instead, which ends the connection.
         let Some(request) = request.lease_time_to_live_request else { return unreadable() };
         let times = shared.answers.lease_times(request).await;
         times.map(|response| LeaseInternalResponse { lease_time_to_live_response: Some(response) }.encode_to_vec())
     };
+
     match answered {
         Ok(bytes) => answer(StatusCode::OK, PROTOBUF, bytes),
         Err(refusal) => {

@@ -1,5 +1,5 @@
-//! Records who connects to the peer port: whether members of this cluster can reach this one there, and which callers this
-//! member does not know. It refuses nobody and decides nothing.
+//! Records who connects to the peer port: whether any member of this cluster has reached the port, and which callers
+//! (*strangers*) are not in the local member list. This module only observes, and refuses nobody.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,19 +13,19 @@ use tokio::sync::Notify;
 use super::identity::{self, CLUSTER_ID, SERVER_FROM};
 use kvorum_cluster::verdict::{Caller, PeerPort};
 
-/// Unknown callers that are remembered; a further one replaces the one that called least recently.
+/// The most unknown callers that are remembered. A further caller replaces the caller with the oldest last request.
 const STRANGERS_MAX: usize = 8;
 
-/// How long a caller is remembered. Members retry every 100 ms, so one that is silent for this long has stopped or was
-/// reconfigured.
+/// How long an unknown caller is remembered after its last request. Members retry every 100 ms, so a caller that is
+/// silent for this long has stopped or was reconfigured.
 const CALLER_TIME_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(crate) struct Callers {
     is_reached: AtomicBool,
-    /// By the ids of their cluster and of themselves, each with the time of its last call.
+    /// The unknown callers by cluster id and member id, each with the time of its last request.
     strangers: Mutex<BTreeMap<(u64, MemberId), (Caller, Instant)>>,
-    /// Notified when a stranger calls that is not remembered.
+    /// Notified when a request comes from an unknown caller that is not in `strangers` yet.
     pub new_stranger: Notify,
 }
 
@@ -35,7 +35,8 @@ impl Callers {
         self.is_reached.store(true, Ordering::Relaxed);
     }
 
-    /// Records a request from a member that this one does not know. Does nothing if the headers name no sender.
+    /// Records a request from a member that is not in the local member list. Does nothing if the headers lack the
+    /// sender's member id or cluster id.
     pub fn record_stranger(&self, headers: &HeaderMap) {
         let id = |name| identity::text(headers, name).and_then(identity::parse_id);
         let (Some(cluster_id), Some(member_id)) = (id(&CLUSTER_ID), id(&SERVER_FROM).map(MemberId)) else { return };

@@ -1,5 +1,5 @@
-//! The interface between the transport and its member: events for received messages, and answers to requests on the
-//! peer port. No logic.
+//! The interface between the transport and the local member: the events that the transport reports, and the requests on
+//! the peer port that the member answers. This module contains no logic.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -14,29 +14,34 @@ use serde::{Deserialize, Serialize};
 use crate::database::IncomingSnapshot;
 use kvorum_cluster::versions::Versions;
 
-/// How messages were received.
+/// How a raft message arrived, which determines how far its sender can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
-    /// On a stream that this member dialed, at one of the sender's addresses.
+    /// The message came over a stream that this member opened to one of the sender's peer URLs.
     Stream,
-    /// Posted to the peer port. Without client certificates, anybody can do so in a member's name.
+    /// The message was posted to the peer port. Unless client certificates are required, anybody can post a message in
+    /// a member's name.
     Post,
 }
 
-/// Events that the transport reports to the member. Called on the `peers` thread, never while the transport holds a
-/// lock, and never from within a call into the transport. These methods must not block.
+/// Events that the transport reports to the local member. The methods must not block.
+///
+/// They are called on the `peers` thread, never while the transport holds a lock, and never from within a call into the
+/// transport.
 pub trait PeerEvents: Send + Sync + 'static {
-    /// Messages that arrived together, in order. Their senders are not removed members, and they are addressed to this
-    /// one.
+    /// Delivers messages that arrived together, in order. The transport has checked that each message is addressed to
+    /// this member, and that its sender was not removed from the cluster.
     fn receive(&self, messages: Vec<raftpb::Message>, arrival: Arrival);
 
-    /// A `MsgSnap` whose database is arriving. The member must begin to read that on another thread, before the answer is polled.
+    /// Delivers a `MsgSnap` whose database is still arriving. The member must start reading `database` on another
+    /// thread, without waiting for the returned future to be polled.
     ///
-    /// Completes when the store has been replaced by the database, or with the reason why not; the sender waits for
-    /// this.
+    /// The future completes when the database has replaced the member's store, or with the reason for a failure. The
+    /// snapshot's sender gets its response only then.
     fn receive_snapshot(&self, message: raftpb::Message, database: IncomingSnapshot) -> Answer<Result<(), String>>;
 
-    /// Whether an earlier database is still being imported. Another is then refused before its contents are received.
+    /// Whether the member is still importing an earlier snapshot. If so, the transport refuses a new snapshot before it
+    /// receives the database.
     fn is_importing(&self) -> bool {
         false
     }
@@ -44,34 +49,35 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// The member's current term.
     fn term(&self) -> Term;
 
-    /// Whether the member was permanently removed from the cluster.
+    /// Whether `member_id` was permanently removed from the cluster.
     fn is_removed(&self, member_id: MemberId) -> bool;
 
-    /// A client has sent its request to the peer port.
+    /// A client has sent a client request to the peer port by mistake.
     fn misdirected_client(&self, _address: Option<std::net::IpAddr>) {}
 
-    /// Messages to the member were lost (raft's `ReportUnreachable`).
+    /// Messages to `member_id` were lost (raft's `ReportUnreachable`).
     fn unreachable(&self, member_id: MemberId);
 
-    /// The member's process has ended: both its streams ended, and connections to all of its URLs are refused. Reported
-    /// repeatedly while this lasts.
+    /// The peer's process has ended: both streams from the peer are closed, and all its URLs refuse connections. The
+    /// event is repeated for as long as this lasts.
     fn gone(&self, member_id: MemberId);
 
     /// The result of sending a snapshot (raft's `ReportSnapshot`).
     fn snapshot_sent(&self, member_id: MemberId, ok: bool);
 
-    /// A peer refused a stream or a message because `sender` was removed from the cluster. That is this member, or one
-    /// whose message it passed on. May be reported more than once.
+    /// A peer refused a stream or a message because `sender` was removed from the cluster. `sender` is the local
+    /// member, or a member whose message the local member forwarded. May be reported more than once.
     fn removed_by_peer(&self, sender: MemberId);
 }
 
 /// The request body of `/members/hashkv`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct HashKvQuestion {
-    /// 0 for the current one.
+    /// The revision to hash. 0 means the current revision.
     #[serde(default)]
     pub revision: i64,
-    /// Only the hash that the compaction at this revision has made is of use, so no data should be read. etcd ignores this.
+    /// Asks only for the hash that was computed for the compaction at `revision`. The peer should not read its data to
+    /// compute a new hash. etcd ignores this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub of_compaction: bool,
 }
@@ -82,57 +88,60 @@ impl HashKvQuestion {
     }
 }
 
-/// An asynchronous answer.
+/// The future with which the member answers a request of the transport.
 pub type Answer<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Answers requests from other members. Called on the `peers` thread; the methods must not block, but their answers may
-/// take a while.
+/// The local member's answers to requests from its peers. The methods are called on the `peers` thread and must not
+/// block, but the futures that they return may take a while.
 pub trait PeerAnswers: Send + Sync + 'static {
-    /// The members by id, as applied so far (`/members`).
+    /// The member list as applied so far, ordered by id (`/members`).
     fn members(&self) -> Vec<Member>;
 
-    /// The name of this member's history, which `/members` has in a header.
+    /// The name of this member's history, which a restore or a forced new cluster changes. Sent in a header of the
+    /// response to `/members`.
     fn history_name(&self) -> Option<HistoryName> {
         None
     }
 
-    /// The number that the cluster's first leader drew, which `/members` has in another header.
+    /// The number that the first leader after the cluster's bootstrap or restore drew, if known. Sent in a header of
+    /// the response to `/members`.
     fn first_election(&self) -> Option<u64> {
         None
     }
 
-    /// `/version`.
+    /// The server and cluster versions (`/version`).
     fn versions(&self) -> Versions;
 
-    /// Renews leases as the leader. Returns the time to live of each in seconds, 0 if it does not exist (`/leases`,
-    /// `/kvorum/leases`).
+    /// Renews leases as the leader (`/leases`, `/kvorum/leases`). Returns each lease's TTL in seconds, or 0 for a lease
+    /// that does not exist.
     fn renew_leases(&self, ids: Vec<i64>) -> Answer<Result<Vec<i64>, LeaseRefusal>>;
 
-    /// Like [`Self::renew_leases`], but returns `None` for a lease instead of waiting for it (`/kvorum/renewals`).
+    /// Renews leases like [`Self::renew_leases`], but does not wait for a renewal that cannot be decided yet
+    /// (`/kvorum/renewals`). The result for that lease is `None`, and the sender must ask again.
     fn try_renew_leases(&self, ids: Vec<i64>) -> Answer<Result<Vec<Option<i64>>, LeaseRefusal>>;
 
-    /// The remaining time of a lease, and its keys if requested; as the leader (`/leases/internal`).
+    /// Returns, as the leader, the remaining TTL of a lease, and its keys if requested (`/leases/internal`).
     fn lease_times(&self, request: LeaseTimeToLiveRequest) -> Answer<Result<LeaseTimeToLiveResponse, LeaseRefusal>>;
 
-    /// Promotes a learner to a voting member, as the leader. Returns the members afterwards (`/members/promote/`).
-    /// `token` is the client's.
+    /// Promotes a learner to a voting member, as the leader (`/members/promote/`). Returns the member list after the
+    /// promotion. `token` is the auth token of the client that asked for the promotion.
     fn promote(&self, member_id: MemberId, token: Option<String>) -> Answer<Result<Vec<Member>, EtcdError>>;
 
     /// The hash of the store at a revision.
     fn hash_kv(&self, question: HashKvQuestion) -> Answer<Result<HashKvResponse, HashRefusal>>;
 
-    /// Whether a downgrade is in progress, after a linearizable wait.
+    /// Whether a downgrade is in progress, as of a linearizable read (`/downgrade/enabled`).
     fn downgrade_enabled(&self) -> Answer<Result<bool, EtcdError>>;
 
-    /// What this member tells about itself: `method` and messages are those of the gRPC service Diagnostics. `None` for a
-    /// method or a request that this version does not know.
+    /// Answers a peer's request for diagnostics about this member. `method` and the encoded messages are those of the
+    /// gRPC service Diagnostics. Returns `None` for a method or a request that this version does not know.
     fn diagnostics(&self, method: &str, request: Bytes) -> Answer<Option<Vec<u8>>>;
 }
 
-/// etcd's text for the hash of a compacted revision.
+/// etcd's error text for a request to hash a compacted revision.
 pub const HASH_COMPACTED: &str = "mvcc: required revision has been compacted";
 
-/// etcd's text for the hash of a future revision.
+/// etcd's error text for a request to hash a future revision.
 pub const HASH_FUTURE: &str = "mvcc: required revision is a future revision";
 
 /// Why a member has no hash for a revision.
@@ -146,7 +155,7 @@ pub enum HashRefusal {
     Other(String),
 }
 
-/// Why a lease was not renewed or looked up. `Display` is etcd's text.
+/// Why a lease was not renewed or looked up. `Display` gives etcd's error text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeaseRefusal {
     #[error("lease not found")]

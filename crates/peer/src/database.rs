@@ -1,16 +1,16 @@
-//! A database on its way between two members, as the member at each end sees it.
+//! The database of a snapshot, as the sending member supplies it and as the receiving member reads it.
 
 use std::io::{self, Read};
 
 use bytes::{Buf, Bytes};
 use tokio::sync::mpsc;
 
-/// The form in which a database travels.
+/// The format in which a snapshot's database is transferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DatabaseFormat {
-    /// etcd's file.
+    /// A bbolt file, as etcd sends and expects it.
     Bolt,
-    /// A compressed stream of records, which only Kvorum knows.
+    /// A compressed stream of records, which only Kvorum understands.
     Records,
 }
 
@@ -31,26 +31,29 @@ pub struct SnapshotSource {
 }
 
 impl SnapshotSource {
-    /// `reader` must return the `length` bytes of a bbolt file. It is read on a blocking thread, and dropped at the end.
+    /// `reader` must return the `length` bytes of a bbolt file. The transport reads it on a blocking thread, and drops
+    /// it when the transfer ends.
     pub fn new(reader: impl Read + Send + 'static, length: u64) -> SnapshotSource {
         SnapshotSource { reader: Box::new(reader), length, format: DatabaseFormat::Bolt }
     }
 
-    /// Records are read to their end, and `length` is their size before compression.
+    /// Sets the database's format. For `Records`, the transport reads until the reader ends, and `length` is the size
+    /// before compression.
     #[must_use]
     pub fn in_format(self, format: DatabaseFormat) -> SnapshotSource {
         SnapshotSource { format, ..self }
     }
 }
 
-/// A database that is arriving. Reading blocks, and ends without an error only if the body was complete.
+/// The database of a snapshot that is being received. Reads block until data arrives. An interrupted transfer gives an
+/// error, never a normal end of file.
 pub struct IncomingSnapshot {
     pub format: DatabaseFormat,
-    /// About its size without compression; 0 if the sender does not tell.
+    /// The approximate size of the database without compression, or 0 if the sender did not announce a size.
     pub length: u64,
-    /// An empty piece follows the last one.
+    /// The received pieces. An empty piece marks the end of a complete database.
     pub(crate) pieces: mpsc::Receiver<Bytes>,
-    /// The rest of the current piece; `None` after the end.
+    /// The unread rest of the current piece. `None` after the end of the database.
     pub(crate) piece: Option<Bytes>,
 }
 

@@ -1,4 +1,4 @@
-//! Connects to other members; no other module does.
+//! Opens connections to other members. No other module of this crate does.
 
 use std::io;
 use std::net::IpAddr;
@@ -23,13 +23,13 @@ use super::timed::{PeerStream, Timed, timed_out};
 #[derive(Clone)]
 pub struct Dialer {
     tls: Arc<OutgoingTls>,
-    /// The address from which to connect; `None`: the system chooses.
+    /// The source address of outgoing connections. With `None`, the operating system chooses.
     local_address: Option<IpAddr>,
     pub(super) idle_connections: Arc<IdleConnections>,
 }
 
 impl Dialer {
-    /// `options` apply to https URLs. Returns an error if their files cannot be used.
+    /// Creates a dialer that uses `options` for https URLs. Returns an error if the TLS files are unusable.
     pub fn new(options: TlsOptions) -> Result<Self, String> {
         Ok(Self {
             tls: Arc::new(OutgoingTls::new(options).map_err(|error| error.to_string())?),
@@ -38,7 +38,7 @@ impl Dialer {
         })
     }
 
-    /// Connects from this address, so that other members see it and not another one of this machine.
+    /// Sets the source address of outgoing connections, so that peers see this address even if the machine has several.
     #[must_use]
     pub fn from_address(mut self, address: Option<IpAddr>) -> Self {
         self.local_address = address;
@@ -59,7 +59,8 @@ impl Dialer {
         Connection::over(self.connect(url, dial_timeout, write_timeout).await?).await
     }
 
-    /// Whether the system at this URL accepts a connection, as it does even while the process there is busy.
+    /// Whether a TCP connection to `url` succeeds. The kernel accepts connections even while the process that owns the
+    /// port is too busy to answer.
     pub(crate) async fn is_port_open(&self, url: &Url, timeout: Duration) -> bool {
         matches!(tokio::time::timeout(timeout, open_socket(url, self.local_address)).await, Ok(Ok(_)))
     }
@@ -86,7 +87,7 @@ async fn open_socket(url: &Url, local_address: Option<IpAddr>) -> io::Result<Tcp
 }
 
 impl Default for Dialer {
-    /// Without a client certificate, and with the system's certificate authorities.
+    /// A dialer that presents no client certificate, and trusts the system's certificate authorities.
     fn default() -> Self {
         Self::new(TlsOptions::default()).expect("options without files cannot fail")
     }

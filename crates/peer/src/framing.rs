@@ -1,16 +1,17 @@
-//! Encodes and decodes the two streams between members, and the message that precedes a database: etcd's rafthttp
-//! codecs.
+//! Encodes and decodes the two streams between members, and the `MsgSnap` that precedes a snapshot's database. The
+//! formats are those of etcd's rafthttp.
 //!
 //! | stream | frames |
 //! |---|---|
 //! | message | length (8 bytes, big-endian), `raftpb.Message`; a message without sender and receiver is a heartbeat |
 //! | msgapp | 0: heartbeat. 1: number of entries, each as length and `raftpb.Entry`, then the commit index; the rest follows from the frame before. 2: length, `raftpb.Message` |
 //!
-//! A frame of kind 1, a *compact* one, has no room for the sender's history. Like the term, the history's name follows from
-//! the last whole message. An append that says more or something else about the history is sent whole.
+//! A frame of kind 1, a *compact* frame, has no room for the sender's history. The receiver takes the history's name,
+//! like the term, from the last whole message (kind 2). An append whose history holds anything else is therefore sent
+//! as a whole message.
 //!
-//! All numbers have 8 bytes, big-endian. This module reads no sockets, and malformed input is an error. It allocates
-//! memory only for received bytes, never for announced ones.
+//! All numbers have 8 bytes, big-endian. This module does no I/O, and returns an error for malformed input. It
+//! allocates memory only for bytes that have arrived, never for a length that a peer has merely announced.
 
 use bytes::{Buf, BufMut, BytesMut};
 use kvorum_api::MemberId;
@@ -20,22 +21,22 @@ use prost::Message as _;
 use crate::limits::PEER_MESSAGE_BYTES_MAX;
 
 const LENGTH_BYTES: usize = 8;
-/// The maximum overhead of a frame, or of an entry in one, besides its protobuf: kind, length, commit index.
+/// The most bytes that a frame, or an entry in a frame, needs besides its protobuf: kind, length and commit index.
 pub const FRAME_HEAD_BYTES: usize = 1 + 2 * LENGTH_BYTES;
 const FRAME_HEARTBEAT: u8 = 0;
 const FRAME_ENTRIES: u8 = 1;
 const FRAME_MESSAGE: u8 = 2;
 
-/// The memory that an entry uses besides its data. It is counted, so that the number of empty entries is bounded as
-/// well.
+/// The memory that a decoded entry uses besides its data. It counts towards the size limit of a frame, so that the
+/// number of empty entries is bounded too.
 const ENTRY_OVERHEAD_BYTES: usize = size_of::<Entry>();
 
 /// The two streams from one member to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamKind {
-    /// Appends. One that continues the previous append is sent without its position.
+    /// The stream of `MsgApp` messages. An append that continues the previous append is sent without term and index.
     Append,
-    /// Everything else, including heartbeats.
+    /// The stream of all other messages, including raft's heartbeats.
     Message,
 }
 
@@ -62,7 +63,7 @@ impl StreamKind {
 /// Malformed bytes in a stream.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FramingError {
-    /// Longer than [`PEER_MESSAGE_BYTES_MAX`].
+    /// A message or frame is larger than [`PEER_MESSAGE_BYTES_MAX`], or than the limit of an `EnvelopeDecoder`.
     #[error("rafthttp: error limit exceeded")]
     TooLong,
     #[error("failed to parse type {0} in msgappv2 stream")]
@@ -72,7 +73,8 @@ pub enum FramingError {
     Malformed(String),
 }
 
-/// Writes a message with its length, as on the message stream and before a database.
+/// Writes a message, prefixed with its length. The message stream uses this format, and so does the `MsgSnap` before a
+/// database.
 pub fn encode_message(message: &Message, buffer: &mut BytesMut) {
     let length = message.encoded_len();
     buffer.reserve(LENGTH_BYTES + length);
@@ -85,7 +87,7 @@ pub struct Encoder {
     kind: StreamKind,
     term: u64,
     index: u64,
-    /// What the receiver takes for the history of a compact frame.
+    /// The history that the receiver will assume for a compact frame, based on the last whole message.
     history: Option<History>,
 }
 
@@ -94,7 +96,7 @@ impl Encoder {
         Encoder { kind, term: 0, index: 0, history: None }
     }
 
-    /// Keeps an idle connection alive.
+    /// Writes a heartbeat of the stream itself, which keeps an idle connection alive and never reaches raft.
     pub fn heartbeat(&self, buffer: &mut BytesMut) {
         match self.kind {
             StreamKind::Append => buffer.put_u8(FRAME_HEARTBEAT),
@@ -109,6 +111,8 @@ impl Encoder {
         if self.kind == StreamKind::Message {
             return encode_message(message, buffer);
         }
+
+        // An append that continues the previous one, in the same term and history, fits into a compact frame.
         let term = message.log_term();
         let continues = self.index == message.index() && self.term == term && term == message.term();
         if continues && message.history == self.history {
@@ -129,12 +133,13 @@ impl Encoder {
     }
 }
 
-/// The history of the compact frames that follow a whole message: its name, without the rest.
+/// The history that both ends assume for the compact frames after a whole message: only the name of that message's
+/// history.
 fn history_after(message: &Message) -> Option<History> {
     message.history.as_ref().map(|history| History { name: history.name, ..History::default() })
 }
 
-/// The term and index at which the next append would begin.
+/// The term and previous index that the next append must have to continue `message`.
 fn position_after(message: &Message) -> (u64, u64) {
     (message.term(), message.entries.last().map_or(message.index(), Entry::index))
 }
@@ -148,7 +153,7 @@ pub struct Decoder {
     index: u64,
     history: Option<History>,
     buffer: BytesMut,
-    /// The frame of entries that is still incomplete.
+    /// The compact frame that is being decoded, while some of its bytes have not arrived.
     entries: Option<Entries>,
 }
 
@@ -159,7 +164,7 @@ struct Entries {
 }
 
 impl Decoder {
-    /// For a stream from the member `remote` to the member `local`.
+    /// Creates a decoder for a stream that the member `remote` sends to the member `local`.
     pub fn new(kind: StreamKind, local: MemberId, remote: MemberId) -> Decoder {
         Decoder { kind, local, remote, term: 0, index: 0, history: None, buffer: BytesMut::new(), entries: None }
     }
@@ -169,7 +174,7 @@ impl Decoder {
         self.buffer.extend_from_slice(piece);
     }
 
-    /// The next complete message. Heartbeats of the stream itself are skipped.
+    /// Returns the next complete message, or `None` if more bytes are needed. Skips the stream's own heartbeats.
     pub fn take_message(&mut self) -> Result<Option<Message>, FramingError> {
         loop {
             let message = match self.kind {
@@ -222,11 +227,14 @@ impl Decoder {
             entries.missing -= 1;
             entries.bytes += length + ENTRY_OVERHEAD_BYTES;
         }
+
         let Some(commit) = self.number_at(0) else {
             self.entries = Some(entries);
             return Ok(None);
         };
         self.buffer.advance(LENGTH_BYTES);
+
+        // A compact frame has only entries and the commit index. The other fields follow from the stream's state.
         let index = self.index;
         self.index = index.wrapping_add(entries.decoded.len() as u64);
         Ok(Some(Message {
@@ -243,20 +251,23 @@ impl Decoder {
         }))
     }
 
-    /// Decodes a length and its message, after `skipped` bytes.
+    /// Decodes the length-prefixed message that begins `skipped` bytes into the buffer, if it has arrived completely.
     fn next_message(&mut self, skipped: usize) -> Result<Option<Message>, FramingError> {
         let Some(length) = self.complete_length(skipped, PEER_MESSAGE_BYTES_MAX)? else { return Ok(None) };
         self.decode(skipped + LENGTH_BYTES, length).map(Some)
     }
 
-    /// Entries that arrive together share their memory. Copies would lie between the values of the store, which have about the
-    /// same size, and leave its pages half empty when they are freed.
+    /// Decodes a protobuf without copying its data, so entries that arrive together share one allocation.
+    ///
+    /// Separate copies would have about the size of the store's values, and the allocator would place them among those
+    /// values. Freeing the copies would then leave the store's memory pages half empty.
     fn decode<M: prost::Message + Default>(&mut self, skipped: usize, length: usize) -> Result<M, FramingError> {
         self.buffer.advance(skipped);
         M::decode(self.buffer.split_to(length).freeze()).map_err(|error| FramingError::Malformed(error.to_string()))
     }
 
-    /// The length at `offset`, if that many bytes have arrived after it.
+    /// Reads the length prefix at `offset`. Returns `None` until the prefix and that many further bytes have arrived,
+    /// and an error if the length exceeds `length_max`.
     fn complete_length(&self, offset: usize, length_max: usize) -> Result<Option<usize>, FramingError> {
         let Some(length) = self.number_at(offset) else { return Ok(None) };
         let length = usize::try_from(length).ok().filter(|length| *length <= length_max);
@@ -269,12 +280,13 @@ impl Decoder {
     }
 }
 
-/// Whether this is a heartbeat of the stream: raft's own messages always have a sender and a receiver.
+/// Whether `message` is a keep-alive heartbeat of the stream. Raft's own heartbeats always have a sender and a
+/// receiver.
 fn is_heartbeat(message: &Message) -> bool {
     message.r#type() == MessageType::MsgHeartbeat && message.from() == 0 && message.to() == 0
 }
 
-/// Decodes the message that precedes a database, from a body that arrives in pieces.
+/// Decodes the `MsgSnap` at the start of a snapshot request, whose body arrives in pieces.
 pub struct EnvelopeDecoder {
     buffer: BytesMut,
     length_max: usize,
@@ -285,8 +297,8 @@ impl EnvelopeDecoder {
         EnvelopeDecoder { buffer: BytesMut::new(), length_max }
     }
 
-    /// Adds received bytes. Once the message is complete, returns it with the bytes that follow, and must not be called
-    /// again.
+    /// Adds received bytes. Once the message is complete, returns it together with the database bytes that have arrived
+    /// after it. Do not call `push` again after that.
     pub fn push(&mut self, piece: &[u8]) -> Result<Option<(Message, BytesMut)>, FramingError> {
         self.buffer.extend_from_slice(piece);
         let Some(head) = self.buffer.get(..LENGTH_BYTES) else { return Ok(None) };

@@ -1,4 +1,5 @@
-//! HTTP/1.1 requests to other members. A connection is used once or kept by its owner.
+//! HTTP/1.1 requests to other members. This module pools no connections: a caller that wants to reuse a connection
+//! keeps it.
 
 use std::future::poll_fn;
 use std::io;
@@ -48,7 +49,7 @@ where
         let connected = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
         let (sender, connection) = connected.map_err(io::Error::other)?;
         let driver = AbortOnDrop::spawn(async move {
-            // Errors are reported by the connection's requests.
+            // Ignore the result: the requests on this connection report its errors.
             drop(connection.await);
         });
         Ok(Connection { sender, _driver: driver })
@@ -59,7 +60,7 @@ where
         !self.sender.is_closed()
     }
 
-    /// Sends a request and waits for the head of the response.
+    /// Sends a request and waits for the headers of the response.
     pub async fn send(&mut self, request: Request<B>) -> io::Result<Response<Incoming>> {
         self.sender.ready().await.map_err(io_error)?;
         self.sender.send_request(request).await.map_err(io_error)
@@ -71,7 +72,7 @@ pub fn request<B>(method: Method, url: &Url, path: &str, body: B) -> io::Result<
     let mut request = Request::new(body);
     *request.method_mut() = method;
     *request.uri_mut() = path.parse().map_err(io::Error::other)?;
-    // A socket in the file system may have no host.
+    // The URL of a Unix socket may have no host, but HTTP/1.1 requires the header.
     let host = if url.host().is_empty() { "localhost".to_owned() } else { url.host_port() };
     let host = HeaderValue::from_str(&host).map_err(io::Error::other)?;
     request.headers_mut().insert(http::header::HOST, host);
@@ -91,21 +92,23 @@ pub async fn collect(body: &mut Incoming, bytes_max: usize, piece_timeout: Durat
     Ok(collected.freeze())
 }
 
-/// The next bytes of a body, or `None` at its end.
+/// Waits for the next bytes of a body, and returns `None` at the body's end. Fails if nothing arrives within `timeout`.
 pub async fn next_piece(body: &mut Incoming, timeout: Duration) -> io::Result<Option<Bytes>> {
     loop {
         let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "read: i/o timeout");
         let Some(frame) = tokio::time::timeout(timeout, body.frame()).await.map_err(silent)? else { return Ok(None) };
-        // Other frames are trailers, which members do not send.
+        // Skip frames without data. Those are trailers, which members do not send.
         if let Ok(data) = frame.map_err(io_error)?.into_data() {
             return Ok(Some(data));
         }
     }
 }
 
-/// Like [`next_piece`], but returns `None` instead of waiting for the network.
+/// Returns the next bytes of a body if they have already arrived. Unlike [`next_piece`], returns `None` instead of
+/// waiting for the network.
 pub async fn arrived_piece(body: &mut Incoming) -> io::Result<Option<Bytes>> {
-    // The connection's task hands over one piece in each of its turns. Tokio's own yield would cost a system call.
+    // Yield once, because the connection's task hands over only one piece each time it runs. Yield by waking this task
+    // directly: Tokio's `yield_now` would cost a system call.
     let mut has_yielded = false;
     let frame = poll_fn(|context| {
         if std::mem::replace(&mut has_yielded, true) {
@@ -127,8 +130,8 @@ pub enum BodyError {
     Broken(io::Error),
 }
 
-/// Converts hyper's error, including its cause, which has the details. A connection that ended early becomes
-/// `UnexpectedEof`.
+/// Converts hyper's error to an I/O error whose text includes the cause, which has the details. A connection that ended
+/// early gets the kind `UnexpectedEof`.
 pub fn io_error(error: hyper::Error) -> io::Error {
     let kind = if error.is_incomplete_message() || error.is_closed() || error.is_canceled() {
         io::ErrorKind::UnexpectedEof

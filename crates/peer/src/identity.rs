@@ -1,5 +1,5 @@
-//! The identity headers of requests between members: adds them to our requests, and checks the sender of others.
-//! Headers, version checks and cluster checks are the same as etcd's.
+//! The headers that identify the sender of a request between members. This module adds them to outgoing requests, and
+//! checks them in incoming requests. The headers and the checks of version and cluster id are compatible with etcd's.
 
 use std::path::PathBuf;
 
@@ -22,15 +22,17 @@ pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 pub const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
 pub const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 
-/// Sent with every raft request and every stream, with the value 1: see [`Dialect`].
+/// Announces Kvorum's extensions of the protocol; see [`Dialect`]. Sent with the value 1 in every raft request and in
+/// the response that opens a stream.
 pub const EXTENSIONS: HeaderName = HeaderName::from_static("x-kvorum-extensions");
 
-/// Sent with the member list: the name of the member's history.
+/// A header of the response to `/members`: the name of the responding member's history.
 pub const HISTORY: HeaderName = HeaderName::from_static("x-kvorum-history");
-/// Sent with the member list: the number that the cluster's first leader drew.
+/// A header of the response to `/members`: the number that the cluster's first leader drew.
 pub const FIRST_ELECTION: HeaderName = HeaderName::from_static("x-kvorum-first-election");
 
-/// Sent with every answer, with the value 1, by a member that is starting with an empty disk.
+/// Says that the responding member is starting with an empty disk. That member sends it, with the value 1, in its
+/// responses on the peer port.
 pub const EMPTY_DISK: HeaderName = HeaderName::from_static("x-kvorum-empty-disk");
 
 /// [`CLUSTER_VERSION_MIN`] as a header value.
@@ -39,21 +41,22 @@ const MIN_CLUSTER: &str = "3.0.0";
 pub const INCOMPATIBLE_VERSION: &str = "incompatible version";
 pub const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
 
-/// The version of members that send none: etcd before 2.1.
+/// The version that is assumed for a member that sends no version header, as etcd before 2.1 does.
 const VERSION_DEFAULT: &str = "2.0.0";
 
-/// Characters of a caller's peer URLs that are kept for log messages.
+/// A caller's peer URLs are truncated to this many characters for log messages.
 const URLS_CHARACTERS_MAX: usize = 200;
 
-/// The first release whose members support both streams.
+/// The first version of etcd that supports both streams.
 const STREAMS_SINCE: Version = Version::of(2, 1);
 
-/// What another member knows beyond etcd's protocol.
+/// Whether a peer supports Kvorum's extensions of etcd's peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// Also the releases of Kvorum up to 49e52aa5.
+    /// The peer speaks only etcd's protocol: it runs etcd, or a release of Kvorum up to 49e52aa5.
     Etcd,
-    /// It tells its history, takes a database as records, and in a large store expects hashes of only some compactions.
+    /// The peer sends its history with its messages, and accepts snapshots in the `Records` format. If its store is
+    /// large, it expects hashes for only some compactions.
     Kvorum,
 }
 
@@ -105,7 +108,8 @@ impl Identity {
         }
     }
 
-    /// Explains the most likely reason why members of two clusters talk to each other.
+    /// Words the error for a request between members of different clusters, with the likeliest cause: a wrong data
+    /// directory.
     pub fn describe_mismatch(&self, member: &str, cluster_id: &str) -> String {
         let directory = self.data_dir.display();
         format!(
@@ -114,14 +118,15 @@ impl Identity {
         )
     }
 
-    /// Checks that a request comes from a compatible member of this cluster; otherwise returns etcd's error text, for a
-    /// 412.
+    /// Checks that a request comes from a member of this cluster with a compatible version. The error is etcd's text
+    /// for a response with status 412.
     pub fn check(&self, headers: &HeaderMap) -> Result<(), &'static str> {
         let name = text(headers, &SERVER_FROM).unwrap_or_default();
         let server = version_or_default(headers, &SERVER_VERSION);
         let min_cluster = version_or_default(headers, &MIN_CLUSTER_VERSION);
+
         let warn = |message: &str, reason: &str, cluster: &str| {
-            // Members retry every 100 ms.
+            // Rate-limit the warning, because a refused member retries every 100 ms.
             self.refusals.report(&format!("{name} {message}"), |repeated| {
                 tracing::warn!(
                     local_member_id = self.member_hex.as_str(),
@@ -138,6 +143,7 @@ impl Identity {
                 );
             });
         };
+
         let reason = match (major_minor(server), major_minor(min_cluster)) {
             (Some(remote), _) if remote < CLUSTER_VERSION_MIN => Some("remote version is too low"),
             (_, Some(needed)) if needed > CLUSTER_VERSION_MAX => Some("local version is too low"),
@@ -150,6 +156,7 @@ impl Identity {
             warn("failed version compatibility check", &error, cluster);
             return Err(INCOMPATIBLE_VERSION);
         }
+
         if cluster != self.cluster_hex {
             let error = self.describe_mismatch(&format!("{name} ({})", caller_urls(headers)), cluster);
             warn("request cluster ID mismatch", &error, cluster);
@@ -159,14 +166,14 @@ impl Identity {
     }
 }
 
-/// An identifier as a header value.
+/// Formats a member or cluster id as a hexadecimal header value.
 pub fn hex_value(id: impl std::fmt::LowerHex) -> HeaderValue {
     HeaderValue::try_from(to_hex(id)).expect("hexadecimal digits are a header value")
 }
 
-/// Parses an identifier as Go does: hexadecimal digits only.
+/// Parses a hexadecimal id. Accepts only digits, as Go's parser does.
 pub fn parse_id(text: &str) -> Option<u64> {
-    // The standard library would accept a sign.
+    // Check the digits first, because `from_str_radix` would also accept a sign.
     let plain = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     plain.then(|| u64::from_str_radix(text, 16).ok()).flatten()
 }
@@ -189,7 +196,7 @@ fn version_or_default<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str 
     text(headers, name).filter(|version| !version.is_empty()).unwrap_or(VERSION_DEFAULT)
 }
 
-/// The major and minor version; nothing else is compared.
+/// Parses a version and keeps its major and minor number, the only parts that compatibility checks compare.
 fn major_minor(version: &str) -> Option<Version> {
     version.parse::<Version>().ok().map(|version| version.cluster())
 }

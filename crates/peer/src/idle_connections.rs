@@ -1,5 +1,5 @@
-//! Idle connections to other members, kept so that the next request needs no new connection and no handshake. Callers
-//! decide which requests may use one. This module sends nothing.
+//! A pool of idle connections to other members, which saves the next request a connect and a TLS handshake. This module
+//! sends nothing itself, and its callers decide which requests may reuse a connection.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -28,15 +28,15 @@ pub struct IdleConnections {
 struct IdleConnection {
     number: u64,
     connection: RequestConnection,
-    /// How long its last response took.
+    /// How long the last response on this connection took to arrive.
     took: Duration,
     /// Closes the connection when it has been idle for too long.
     _timer: AbortOnDrop,
 }
 
 impl IdleConnections {
-    /// Takes the most recently used connection to this URL that seems to be open, with the time that its last response
-    /// took. The other side may have closed it nevertheless.
+    /// Takes the most recently used open connection to `url` out of the pool, with the duration of its last request.
+    /// The peer may have closed the connection without this side having noticed yet.
     pub fn take(&self, url: &Url) -> Option<(RequestConnection, Duration)> {
         let mut by_url = self.by_url.lock();
         let Entry::Occupied(mut connections) = by_url.entry(url.to_string()) else { return None };
@@ -47,11 +47,13 @@ impl IdleConnections {
         found.map(|found| (found.connection, found.took))
     }
 
-    /// Stores a connection whose last response was read completely. Closes it if there are enough idle ones.
+    /// Returns a connection to the pool; its last response must have been read completely. If the pool is full, the
+    /// connection is closed instead.
     pub fn store(self: &Arc<Self>, url: &Url, connection: RequestConnection, took: Duration) {
         if !connection.is_usable() {
             return;
         }
+
         let key = url.to_string();
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let timer = {
@@ -64,6 +66,7 @@ impl IdleConnections {
                 }
             })
         };
+
         let mut by_url = self.by_url.lock();
         if by_url.len() >= PEER_IDLE_URLS_MAX && !by_url.contains_key(&key) {
             return;
@@ -75,8 +78,8 @@ impl IdleConnections {
         }
     }
 
-    /// Waits for a response over a connection that was idle. If the caller gives up first, the other idle connections to
-    /// the URL are closed: they may have stalled too, and each would cost another attempt.
+    /// Waits for `response`, which is expected on a reused connection. If the caller drops this future first, all idle
+    /// connections to `url` are closed. They may have stalled too, and each would cost another failed attempt.
     pub async fn close_unless_answered<T>(&self, url: &Url, response: impl Future<Output = T>) -> T {
         let mut closer = CloseOnDrop { connections: self, url: Some(url) };
         let response = response.await;
@@ -113,7 +116,7 @@ impl Drop for CloseOnDrop<'_> {
     }
 }
 
-/// Whether an error means that the other side closed the connection, as it may do with an idle one.
+/// Whether an error means that the peer closed the connection, as a peer may do with an idle connection.
 pub fn is_closed_by_peer(error: &io::Error) -> bool {
     use io::ErrorKind as K;
     matches!(

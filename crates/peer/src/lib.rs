@@ -1,16 +1,25 @@
-//! etcd's peer protocol (rafthttp), both sides: members of a cluster exchange raft messages, snapshots and requests.
-//! Wire-compatible with etcd 3.6 and 3.7.
+//! Client and server of etcd's peer protocol (rafthttp), over which the members of a cluster exchange raft messages,
+//! snapshots and requests. Wire-compatible with etcd 3.6 and 3.7.
 //!
-//! In reading order: the interface to the member ([`contract`]), the bytes of streams (`framing`), checks of a
-//! request's sender (`identity`, `callers`, [`origin`]), send queues (`outbox`), one other member (`remote`: its URLs, stream
-//! readers and pipeline; `status`, `probe`), database transfer (`database`, `snapshot`), the peer port (`startup`, `serve`, `answers`),
-//! connections (`timed`, `http_client`, `idle_connections`), and requests to other members ([`questions`]).
+//! In reading order:
+//! - [`contract`]: the interface to the local member.
+//! - `framing`: the encoding of streams.
+//! - `identity`, `callers`, [`origin`]: who sent a request.
+//! - `outbox`: the send queues.
+//! - `remote`, `status`, `probe`: the connections to one peer, and their health.
+//! - `database`, `snapshot`: snapshot transfers.
+//! - `startup`, `serve`, `answers`: the peer port.
+//! - `timed`, `http_client`, `idle_connections`: connections.
+//! - [`questions`]: requests to peers outside of raft.
 //!
-//! All I/O happens on one thread, `peers`. Callers are never blocked: sending appends to bounded queues. This crate
-//! decides nothing about consensus, and no input from the network may make it panic or allocate without bound.
+//! All I/O happens on one thread, `peers`. Sending never blocks the caller, because it only appends to bounded queues.
+//! This crate decides nothing about consensus, and no input from the network may make it panic or allocate without
+//! bound.
 //!
-//! The receiver of a stream dials. Each member requests two streams from every other member: one for appends and one
-//! for everything else, so that heartbeats never wait behind entries.
+//! A stream is a long-lived HTTP response, so the member that receives the messages opens the connection. Each member
+//! requests two streams from every peer: one for appends and one for everything else, so that heartbeats never wait
+//! behind entries. While a peer has no stream open, messages to it go through the *pipeline*: one HTTP POST for each
+//! message, as in etcd.
 
 mod answers;
 mod callers;
@@ -80,26 +89,26 @@ pub const WRITE_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 /// The pause between two attempts to dial a stream, as in etcd.
 pub const DIAL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// This member's identity, and how it reaches others.
+/// The local member's identity, and the settings of its connections to peers.
 #[derive(Clone)]
 pub struct PeerConfig {
     pub member_id: MemberId,
     pub cluster_id: u64,
     /// The advertised peer URLs, sent to other members with every request.
     pub urls: Vec<Url>,
-    /// Used in log messages only.
+    /// The member's data directory, which is only mentioned in log messages.
     pub data_dir: PathBuf,
-    /// In etcd: one second plus the election timeout.
+    /// The timeout for connecting to a peer. etcd uses one second plus the election timeout.
     pub dial_timeout: Duration,
-    /// A stream that receives nothing for this long is closed. Senders keep idle streams alive with three heartbeats in
-    /// this time, by their own setting.
+    /// A stream that receives nothing for this long is closed. To keep an idle stream alive, a sender sends three
+    /// heartbeats within its own `read_timeout`.
     pub read_timeout: Duration,
     /// A connection whose socket accepts no data for this long is closed.
     pub write_timeout: Duration,
     pub dialer: Dialer,
-    /// Connections that other members may have open to this one; further ones are closed.
+    /// The most connections that the peer ports accept at a time. Further connections are closed.
     pub connections_max: usize,
-    /// How long a client may take to send the head of a request.
+    /// How long a caller of the peer port may take to send a request's headers.
     pub head_time: Duration,
 }
 
@@ -116,28 +125,30 @@ pub(crate) struct SharedTransport {
     callers: Callers,
     events: Arc<dyn PeerEvents>,
     answers: Arc<dyn PeerAnswers>,
-    /// Limits log lines about refused messages and streams: their senders retry immediately.
+    /// Rate-limits the log lines about refused messages and streams, whose senders retry immediately.
     refusals: RepeatLimits,
     runtime: Handle,
     members: RwLock<Members>,
     reports: UnreachableReports,
     stream_wakers: StreamWakers,
-    /// For each port, the connections that it may still accept.
+    /// For each peer port, the semaphore that counts how many more connections the port may accept.
     permits: Mutex<Vec<Arc<Semaphore>>>,
     stop: tokio::sync::watch::Sender<bool>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// `peers` are the known members and have streams. `remotes` have introduced themselves but are not in this member's
-/// member list yet; messages to them are posted.
+/// The other members that the transport can send to.
+///
+/// `peers` are in the local member list, and have streams. `remotes` have sent a request but are not in that list yet;
+/// messages to them go through the pipeline.
 #[derive(Default)]
 struct Members {
     peers: BTreeMap<MemberId, Arc<Remote>>,
     remotes: BTreeMap<MemberId, Arc<Remote>>,
 }
 
-/// Message losses detected on callers' threads, reported to the member on the transport's thread. Bounded by the number
-/// of members.
+/// The peers whose messages were dropped. Any thread can add a peer, and the transport's thread then reports the peer
+/// as unreachable. The set is bounded by the number of members.
 #[derive(Default)]
 pub(crate) struct UnreachableReports {
     unreachable: Mutex<BTreeSet<MemberId>>,
@@ -152,13 +163,15 @@ impl UnreachableReports {
     }
 }
 
-/// Idle streams that have messages to send again. Waking a task on another thread costs a system call each time, so
-/// other threads wake a single task here, which then wakes the streams. Bounded by the number of streams.
+/// The wakers of idle streams that have new messages to send.
+///
+/// Waking a task from another thread costs a system call each time. So other threads collect the wakers here and wake a
+/// single task, which then wakes the streams. The list is bounded by the number of streams.
 #[derive(Default)]
 pub(crate) struct StreamWakers {
     waiting: Mutex<Vec<Waker>>,
     wake: Notify,
-    /// The transport's thread.
+    /// The id of the transport's thread, which can wake streams directly.
     thread: OnceLock<ThreadId>,
 }
 
@@ -181,7 +194,7 @@ impl StreamWakers {
 }
 
 impl PeerTransport {
-    /// Starts the thread `peers`, which serves the listeners from now on, with TLS on those that have it.
+    /// Starts the thread `peers`, which then serves the listeners. Each listener comes with its TLS settings, if any.
     pub fn start(
         config: PeerConfig,
         listeners: Vec<(Option<Arc<IncomingTls>>, Listener)>,
@@ -207,6 +220,7 @@ impl PeerTransport {
             stop: tokio::sync::watch::Sender::new(false),
             thread: Mutex::new(None),
         });
+
         let permits = Arc::new(tokio::sync::Semaphore::new(shared.config.connections_max));
         for (tls, listener) in listeners {
             let listener = {
@@ -217,6 +231,7 @@ impl PeerTransport {
         }
         runtime.spawn(deliver_reports(Arc::clone(&shared)));
         runtime.spawn(wake_streams(Arc::clone(&shared)));
+
         let mut stopped = shared.stop.subscribe();
         let shared_by_thread = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("peers".to_owned()).spawn(move || {
@@ -224,19 +239,21 @@ impl PeerTransport {
             assert!(shared_by_thread.stream_wakers.thread.set(thread_id).is_ok(), "the thread id is set only here");
             drop(shared_by_thread);
             kvorum_base::scheduling::prefer_short_slices();
-            // An error would mean that the transport is gone, which is a shutdown too.
+            // An error would mean that the transport was dropped, which is also a reason to shut down.
             drop(runtime.block_on(stopped.wait_for(|stopped| *stopped)));
-            // Disk operations in progress are not waited for: their results are no longer needed.
+            // Do not wait for disk operations in progress, because nobody needs their results.
             runtime.shutdown_background();
         })?;
+
         *shared.thread.lock() = Some(thread);
         Ok(PeerTransport { shared })
     }
 
-    /// Adds a member: dials its streams, and accepts messages for it. Does nothing if the member is known. Returns an
-    /// error if there is no URL or an invalid one.
+    /// Adds a peer: opens the streams from the peer, and starts accepting messages for it. Does nothing if the peer is
+    /// already known. Returns an error if `urls` is empty or has an invalid URL.
     pub fn add_peer(&self, member_id: MemberId, urls: &[String]) -> Result<(), AddMemberError> {
         let parsed = parse_urls(urls)?;
+
         {
             let mut members = self.shared.members.write();
             let known = members.peers.contains_key(&member_id);
@@ -250,6 +267,7 @@ impl PeerTransport {
             remote.add_task(self.shared.runtime.spawn(probe::run(Arc::clone(&remote))).abort_handle());
             members.peers.insert(member_id, remote);
         }
+
         tracing::info!(
             local_member_id = to_hex(self.shared.config.member_id).as_str(),
             remote_peer_id = to_hex(member_id).as_str(),
@@ -259,7 +277,8 @@ impl PeerTransport {
         Ok(())
     }
 
-    /// Adds a member that is not in this member's member list yet. It has no streams; messages to it are posted.
+    /// Adds a member that is not in the local member list yet. That member gets no streams; each message to it is sent
+    /// as an HTTP POST.
     pub fn add_remote(&self, member_id: MemberId, urls: &[String]) -> Result<(), AddMemberError> {
         self.shared.add_remote(member_id, urls)
     }
@@ -287,6 +306,7 @@ impl PeerTransport {
             }
             members.peers.remove(&member_id)
         };
+
         let local = to_hex(self.shared.config.member_id);
         let remote = to_hex(member_id);
         match removed {
@@ -306,7 +326,7 @@ impl PeerTransport {
         }
     }
 
-    /// Stops all traffic with all members; the port still answers.
+    /// Stops all traffic with all members. The peer port keeps answering requests.
     pub fn remove_all(&self) {
         let members = std::mem::take(&mut *self.shared.members.write());
         for remote in members.peers.into_values().chain(members.remotes.into_values()) {
@@ -314,8 +334,8 @@ impl PeerTransport {
         }
     }
 
-    /// Queues messages for the members in their `to` fields. Messages to 0 or to unknown members are dropped. Messages
-    /// to a member whose queue is full are dropped and reported as [`PeerEvents::unreachable`].
+    /// Queues each message for the member in its `to` field. Messages to id 0 or to unknown members are dropped. If a
+    /// member's queue is full, the message is dropped and reported through [`PeerEvents::unreachable`].
     pub fn send(&self, messages: Vec<raftpb::Message>) {
         let mut wakers = Vec::new();
         let members = self.shared.members.read();
@@ -334,8 +354,8 @@ impl PeerTransport {
         self.shared.stream_wakers.wake(wakers);
     }
 
-    /// Sends a `MsgSnap` followed by the database. The result is always reported as [`PeerEvents::snapshot_sent`],
-    /// unless the transport is stopped or the member removed first.
+    /// Sends a `MsgSnap` followed by the database. The result is reported through [`PeerEvents::snapshot_sent`], unless
+    /// the transport is stopped or the recipient is removed first.
     pub fn send_snapshot(&self, message: raftpb::Message, database: SnapshotSource) {
         let peer = self.shared.peer(message.recipient());
         let shared = Arc::clone(&self.shared);
@@ -347,18 +367,20 @@ impl PeerTransport {
         });
     }
 
-    /// What the member takes. That is known as soon as a message of it has arrived.
+    /// The format in which a peer accepts a snapshot's database. The result is etcd's format until a stream or a
+    /// message from the peer shows that it supports Kvorum's extensions.
     pub fn database_format(&self, member_id: MemberId) -> DatabaseFormat {
         let dialect = self.shared.peer(member_id).and_then(|peer| peer.status.dialect());
         if dialect == Some(Dialect::Kvorum) { DatabaseFormat::Records } else { DatabaseFormat::Bolt }
     }
 
-    /// Whether a member was last heard to run etcd, or a release of Kvorum that hashes every compaction as etcd does.
+    /// Whether any peer last identified itself as etcd, or as an old release of Kvorum without protocol extensions.
+    /// Such a peer expects a hash of every compaction.
     pub fn has_etcd_peer(&self) -> bool {
         self.shared.members.read().peers.values().any(|peer| peer.status.dialect() == Some(Dialect::Etcd))
     }
 
-    /// Since when the connection with the member has been working; `None` if it is not.
+    /// The time since which the connection with a peer has been working, or `None` if the connection does not work.
     pub fn active_since(&self, member_id: MemberId) -> Option<Instant> {
         self.shared.peer(member_id)?.status.active_since()
     }
@@ -367,29 +389,30 @@ impl PeerTransport {
         self.active_since(member_id).is_some()
     }
 
-    /// What answers at the member's address.
+    /// Who answers at a peer's address: the peer, a member of another cluster, or nobody.
     pub fn contact(&self, member_id: MemberId) -> ProbeResult {
         self.shared.peer(member_id).map_or(ProbeResult::Silent, |peer| peer.contact())
     }
 
-    /// Who has called at the peer port. `listened` is how long calls have been recorded.
+    /// Reports who has connected to the peer port. `listened`, the time for which the port has been recording callers,
+    /// is passed through into the report.
     pub fn peer_port(&self, listened: Duration) -> PeerPort {
         self.shared.callers.evidence(listened)
     }
 
-    /// Waits until a member calls that is not among the strangers of [`Self::peer_port`] yet.
+    /// Waits until an unknown member connects that [`Self::peer_port`] does not list among its strangers yet.
     pub async fn new_stranger(&self) {
         self.shared.callers.new_stranger.notified().await;
     }
 
-    /// Members of other clusters that mistake this member for one of theirs.
+    /// The members of other clusters that recently connected here, mistaking this member for one of their peers.
     pub fn foreign_callers(&self) -> Vec<Caller> {
         let mut strangers = self.peer_port(Duration::ZERO).strangers;
         strangers.retain(|caller| caller.cluster_id != self.shared.config.cluster_id);
         strangers
     }
 
-    /// The open connections of the fullest port, and their limit.
+    /// The number of open connections on the fullest peer port, and the limit.
     pub fn connections(&self) -> (usize, usize) {
         let limit = self.shared.config.connections_max;
         let free = self.shared.permits.lock().iter().map(|permits| permits.available_permits()).min();
@@ -401,7 +424,7 @@ impl PeerTransport {
         self.shared.members.read().peers.values().filter(|peer| peer.status.active_since().is_some()).count()
     }
 
-    /// Connects to members as this transport does.
+    /// The dialer of this transport, for connecting to peers with the same TLS settings and source address.
     pub fn dialer(&self) -> &Dialer {
         &self.shared.config.dialer
     }
@@ -413,9 +436,11 @@ impl PeerTransport {
 
     /// Stops all traffic and the thread. Queued messages are lost, as they may be at any time.
     pub fn stop(&self) {
-        // First, so that nothing is added any more: a member that stays would keep this transport alive forever.
+        // Set the flag first, so that no peer is added after `remove_all`. A remaining peer holds a reference to the
+        // transport, and would keep it alive forever.
         self.shared.stop.send_replace(true);
         self.remove_all();
+
         let thread = self.shared.thread.lock().take();
         if let Some(thread) = thread
             && thread.thread().id() != std::thread::current().id()
@@ -427,7 +452,8 @@ impl PeerTransport {
 }
 
 impl SharedTransport {
-    /// Whether the sender of a request may talk to this member; otherwise etcd's error text, for a 412.
+    /// Checks the version and cluster id of a request's sender, and records the sender in `callers`. The error is
+    /// etcd's text for a response with status 412.
     fn check_sender(&self, headers: &http::HeaderMap) -> Result<(), &'static str> {
         let checked = self.identity.check(headers);
         match checked {
@@ -452,7 +478,7 @@ impl SharedTransport {
         self.config.dialer.dial(url, self.config.dial_timeout, write_timeout).await
     }
 
-    /// A member with its name and URLs if known, for messages.
+    /// Describes a member for log and error messages, with its name and URLs if they are known.
     fn describe(&self, member_id: MemberId) -> String {
         status::describe(&*self.answers, member_id)
     }
@@ -463,6 +489,7 @@ impl SharedTransport {
 
     fn add_remote(self: &Arc<Self>, member_id: MemberId, urls: &[String]) -> Result<(), AddMemberError> {
         let parsed = parse_urls(urls)?;
+
         {
             let mut members = self.members.write();
             let known = members.peers.contains_key(&member_id) || members.remotes.contains_key(&member_id);
@@ -474,6 +501,7 @@ impl SharedTransport {
             }
             members.remotes.insert(member_id, Remote::start_remote(self, member_id, parsed));
         }
+
         tracing::info!(
             local_member_id = to_hex(self.config.member_id).as_str(),
             remote_peer_id = to_hex(member_id).as_str(),
@@ -484,7 +512,7 @@ impl SharedTransport {
     }
 }
 
-/// Why the transport does not take a member, or its new URLs.
+/// Why the transport refuses to add a member, or to change a member's URLs.
 #[derive(Debug, thiserror::Error)]
 pub enum AddMemberError {
     #[error("{0}")]

@@ -2,64 +2,74 @@
 
 use std::time::Duration;
 
-/// Messages queued for one stream to a peer, as in etcd; further ones are dropped and reported to raft.
+/// The most messages queued for one stream to a peer, as in etcd. Further messages are dropped, and raft is told that
+/// the peer is unreachable.
 pub const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
 
-/// Bytes of messages queued for one stream to a peer, or for its pipeline; further messages are dropped and reported to
-/// raft. An empty queue accepts a message of any size.
+/// The most bytes queued for one stream to a peer, or for the peer's pipeline. Further messages are dropped, and raft
+/// is told that the peer is unreachable. An empty queue accepts a message of any size.
 pub const PEER_QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Messages queued for a peer's pipeline, as in etcd; further ones are dropped and reported to raft.
+/// The most messages queued for a peer's pipeline, which sends each message as an HTTP POST; as in etcd. Further
+/// messages are dropped, and raft is told that the peer is unreachable.
 pub const PEER_PIPELINE_MESSAGES_MAX: usize = 64;
 
-/// Concurrent requests of a peer's pipeline, as in etcd.
+/// The most concurrent POST requests with raft messages to one peer, as in etcd.
 pub const PEER_PIPELINE_CONNECTIONS: usize = 4;
 
-/// Bytes of a stream that are encoded at once; a longer message is sent alone.
+/// The most bytes of queued messages that a stream encodes for one write. A larger message is written by itself.
 pub const PEER_WRITE_BYTES: usize = 256 * 1024;
 
-/// Bytes of a stream after which the messages that have arrived are passed on, although more are waiting.
+/// Once a stream reader has collected this many bytes, it delivers the messages so far, even if more data is waiting.
 pub const PEER_READ_BYTES: usize = 16 * 1024;
 
-/// The size of one message or entry from a peer, as in etcd; a longer one ends its connection.
+/// The size limit of one message or entry from a peer, as in etcd. A larger message or entry ends its connection.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// The size of the message that precedes a database, as in etcd; a longer one is refused.
+/// The size limit of the `MsgSnap` that precedes a snapshot's database, as in etcd. A larger message is refused.
 pub const PEER_SNAPSHOT_MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Pieces of a received database that wait for the disk; at this number, reading from the socket pauses.
+/// The most pieces of a snapshot's database that are buffered between socket and disk. When the buffer is full, the
+/// receiver stops reading from the socket, and the sender stops reading the database.
 pub const PEER_SNAPSHOT_PIECES_MAX: usize = 8;
 
 /// The size of the pieces in which a database is read and sent.
 pub const PEER_SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
 
-/// The body of a request about a lease, as in etcd; a longer one is refused.
+/// The size limit of the body of a peer's lease request, as in etcd. A larger request is refused.
 pub const PEER_LEASE_REQUEST_BYTES_MAX: usize = 64 * 1024;
 
-/// The body of any other request to this member; a longer one is refused.
+/// The size limit of the body of a peer's request for a hash or diagnostics; a larger request is refused. Also limits
+/// short response bodies, such as error texts.
 pub const PEER_REQUEST_BYTES_MAX: usize = 64 * 1024;
 
-/// The size of another member's response, as in etcd (the keys of a lease are the longest); a longer one is an error.
+/// The size limit of a peer's response, as in etcd; a larger response is an error. The largest responses are those that
+/// list the keys of a lease.
 pub const PEER_ANSWER_BYTES_MAX: usize = 100 * 1024 * 1024;
 
-/// Idle connections kept for one URL; further ones are closed. A leader of etcd gets this many renewals at a time.
+/// The most idle connections kept for one URL; further connections are closed. A follower sends this many concurrent
+/// renewals to a leader that runs etcd.
 pub const PEER_IDLE_CONNECTIONS_MAX: usize = 256;
 
-/// How much longer than twice its last response an idle connection may take for a request about a lease. The request is
-/// then also sent over a new connection: the shortest lease has less than a second to spare.
+/// The hedging delay of a lease request on a reused connection. If no response arrives within this delay plus twice the
+/// connection's previous response time, the request is also sent over a new connection.
+///
+/// The delay is short because the shortest lease has less than a second to spare.
 pub const PEER_LEASE_PATIENCE: Duration = Duration::from_millis(300);
 
-/// URLs with idle connections; at this number, connections to other URLs are closed after their request.
+/// The most URLs for which idle connections are kept. Connections to further URLs are closed after their request.
 pub const PEER_IDLE_URLS_MAX: usize = 256;
 
-/// How long an idle connection is kept. Our own peer port closes one after 5 seconds, etcd's after minutes.
+/// How long an idle connection is kept for reuse. The peer may close it sooner: Kvorum does so after 5 seconds, etcd
+/// only after minutes.
 pub const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Connections accepted on the peer ports; further ones are closed.
+/// The most connections that the peer ports accept at a time. Further connections are closed.
 pub const PEER_CONNECTIONS_MAX: usize = 1024;
 
-/// Members that introduced themselves but are not in the member list yet; further ones are ignored.
+/// The most members that the transport remembers from their requests although they are not in the member list yet.
+/// Further members are ignored.
 pub const PEER_REMOTES_MAX: usize = 64;
 
-/// The transport's threads that read databases for other members.
+/// The most threads on which the transport reads databases to send them as snapshots.
 pub const PEER_BLOCKING_THREADS_MAX: usize = 4;

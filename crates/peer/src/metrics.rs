@@ -11,15 +11,15 @@ use parking_lot::Mutex;
 
 use crate::framing::StreamKind;
 
-/// `0.1ms * 2^n`, 16 buckets: etcd's for round-trip times.
+/// etcd's histogram buckets for round-trip times, in seconds: 16 buckets that double from 0.1 ms.
 const ROUND_TRIP_BUCKETS: &[f64] = &[
     0.0001, 0.0002, 0.0004, 0.0008, 0.0016, 0.0032, 0.0064, 0.0128, 0.0256, 0.0512, 0.1024, 0.2048, 0.4096, 0.8192,
     1.6384, 3.2768,
 ];
-/// `100ms * 2^n`, 10 buckets: etcd's for database transfers.
+/// etcd's histogram buckets for snapshot transfers, in seconds: 10 buckets that double from 100 ms.
 const SNAPSHOT_BUCKETS: &[f64] = &[0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 12.8, 25.6, 51.2];
 
-/// The metrics of one member, since it was added.
+/// The metrics of the traffic with one peer, counted since the peer was added.
 pub struct PeerMetrics {
     pub member_id: MemberId,
     member_hex: String,
@@ -29,7 +29,7 @@ pub struct PeerMetrics {
     pub disconnected: Counter,
     pub sent_bytes: Counter,
     pub received_bytes: Counter,
-    /// Messages lost on the way out.
+    /// The number of messages to the peer that were dropped or could not be sent.
     pub sent_failures: Counter,
     /// Received messages that were refused.
     pub received_failures: Counter,
@@ -46,20 +46,22 @@ pub struct PeerMetrics {
     pub streams: StreamHealth,
 }
 
-/// How the connections that this member opens are doing, for the diagnosis of the cluster. Unlike
-/// [`PeerMetrics::active`], it is about one direction.
+/// The health of the connections that this member opens to one peer, for the diagnosis of the cluster.
+/// [`PeerMetrics::active`] differs in that it also counts connections that the peer opens.
 #[derive(Default)]
 pub struct StreamHealth {
-    /// For each kind of stream that does not work, and last for the probes: since when, and the last error.
+    /// One slot for each kind of stream, and a last slot for probes. While that connection fails, its slot holds the
+    /// time of the first failure and the latest error.
     failures: Mutex<[Option<(Instant, ConnectionFailure)>; PROBE + 1]>,
-    /// When the stream of heartbeats ended.
+    /// The recent times at which the peer's message stream, which carries the heartbeats, ended.
     pub ends: RecentEvents,
 }
 
 const PROBE: usize = StreamKind::ALL.len();
 
 impl StreamHealth {
-    /// `None`: the stream was established.
+    /// Records the failure of a stream. `None` means that the stream was established, which also clears a probe
+    /// failure.
     pub(crate) fn note(&self, kind: StreamKind, error: Option<ConnectionFailure>) {
         if error.is_none() {
             self.note_probe(None);
@@ -67,7 +69,10 @@ impl StreamHealth {
         self.set(kind as usize, error);
     }
 
-    /// Streams outlive a change of the peer URL, a new firewall rule or the end of a certificate. Probes do not.
+    /// Records the failure of a probe, or with `None` its success.
+    ///
+    /// Probes open new connections, so they reveal what an established stream survives: a changed peer URL, a new
+    /// firewall rule or an expired certificate.
     pub(crate) fn note_probe(&self, error: Option<ConnectionFailure>) {
         self.set(PROBE, error);
     }
@@ -78,7 +83,7 @@ impl StreamHealth {
         *failure = error.map(|error| (since, error));
     }
 
-    /// For how long connections have been failing, and why.
+    /// Returns the duration and the latest error of the longest ongoing failure, or `None` if all connections work.
     pub fn failure(&self) -> Option<(Duration, ConnectionFailure)> {
         let failures = self.failures.lock();
         let (since, error) = failures.iter().flatten().min_by_key(|(since, _)| *since)?;
@@ -86,7 +91,7 @@ impl StreamHealth {
     }
 }
 
-/// When something happened, the last [`EVENTS_REMEMBERED`] times.
+/// The times of the last [`EVENTS_REMEMBERED`] occurrences of an event.
 #[derive(Default)]
 pub struct RecentEvents(Mutex<VecDeque<Instant>>);
 
@@ -104,31 +109,34 @@ impl RecentEvents {
     }
 }
 
-/// The results of the last probes, for the diagnosis of the cluster. They are not on the page of metrics.
+/// The results of the recent probes of one peer, for the diagnosis of the cluster. They are not exported as metrics.
 #[derive(Default)]
 pub struct Probes {
     round_trips: Mutex<VecDeque<Duration>>,
-    /// How far the member's clock is behind this one's; negative if it is ahead.
+    /// How far the peer's clock is behind the local clock; negative if the peer's clock is ahead.
     pub clock_behind_milliseconds: Gauge,
-    /// Those that succeeded, and those of them that took much longer than usual.
+    /// The times of successful probes. `delayed` has the times of those among them that took much longer than usual.
     pub answered: RecentEvents,
     pub delayed: RecentEvents,
 }
 
-/// A busy machine, or a member that starts, delays one probe now and then, but hardly as many as this in a row.
+/// The round-trip time is the minimum of this many probes. A busy machine or a starting member delays a probe now and
+/// then, but rarely this many in a row.
 const PROBES_REMEMBERED: usize = 3;
 
-/// A clock is compared only by probes that are faster: it may have been read at any time during the probe.
+/// Only probes faster than this update the clock offset. The peer may have read its clock at any time during the probe,
+/// so a slow probe gives an imprecise offset.
 const CLOCK_ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
-/// TCP sends a lost packet again after this time, at the earliest.
+/// The minimum time after which TCP retransmits a lost packet. A probe that is slower than usual by this much counts as
+/// delayed.
 const RETRANSMISSION_TIME: Duration = Duration::from_millis(200);
 
-/// The handshakes of TCP and TLS, and the request.
+/// The round trips that one probe is allowed: for the TCP handshake, the TLS handshake and the request.
 const ROUND_TRIPS_PER_PROBE: u32 = 4;
 
 impl Probes {
-    /// Counts a probe that took this long, with connecting.
+    /// Counts a successful probe, and marks it as delayed if it was slow. `total` includes the time for connecting.
     pub fn note_total(&self, total: Duration) {
         let Some(round_trip) = self.round_trip() else { return };
         self.answered.note();
@@ -148,7 +156,7 @@ impl Probes {
         round_trips.push_back(round_trip);
     }
 
-    /// The shortest round trip of the last probes, or `None` until there were enough.
+    /// The shortest round-trip time of the last `PROBES_REMEMBERED` probes, or `None` until that many have succeeded.
     pub fn round_trip(&self) -> Option<Duration> {
         let round_trips = self.round_trips.lock();
         round_trips.iter().min().copied().filter(|_| round_trips.len() == PROBES_REMEMBERED)
@@ -245,7 +253,7 @@ pub fn render(page: &mut Page, local: &str, peers: &[Arc<PeerMetrics>]) {
     histograms("peer_round_trip_time_seconds", "To", help, |peer| &peer.round_trip_seconds);
 }
 
-/// Used in place of a label name: the sample has two labels, one for each end.
+/// A placeholder for a label name. It selects the two labels `Local` and `Remote`, one for each end of the connection.
 const PAIR: &str = "";
 
 fn sample_labels(label: &str, local: &str, peer: &PeerMetrics) -> String {

@@ -1,6 +1,7 @@
-//! The send queues of one member: bounded, with a stream that writes one queue into the body of an HTTP response.
+//! The bounded send queues for a peer, and the stream that writes a queue into the body of an HTTP response.
 //!
-//! The body takes messages only when the socket accepts bytes, so a slow member fills its own queue and nothing else.
+//! A stream takes messages from its queue only when the socket accepts bytes. So a slow peer fills its own queue, and
+//! delays no other peer.
 
 use std::collections::VecDeque;
 use std::io;
@@ -26,7 +27,7 @@ use kvorum_base::ids::to_hex;
 /// The maximum overhead of an entry inside a message: a tag and a length.
 const ENTRY_HEAD_BYTES: usize = 6;
 
-/// Queued appends are joined up to this size, raft's own limit for one message.
+/// The size limit of an append that is merged from queued appends. It equals raft's own limit for one message.
 const JOINED_BYTES_MAX: usize = APPEND_MESSAGE_BYTES_MAX as usize;
 
 /// A queue that is bounded in messages and in bytes.
@@ -41,15 +42,18 @@ impl Queue {
         Queue { messages: VecDeque::new(), bytes: 0, messages_max }
     }
 
-    /// Merges a message into the last queued one if possible; otherwise returns it. Two appends become one if the
-    /// second begins where the first ends. Of two acknowledgements, the higher one implies the lower. The receiver then
-    /// does in one step what would have taken two, and answers once.
+    /// Merges `message` into the last queued message and returns `None`, or returns `message` if they cannot be merged.
+    /// Merging lets the receiver do the work in one step, and answer once.
+    ///
+    /// Two appends merge if the second begins where the first ends. Of two successful append responses, the one with
+    /// the higher index replaces the other.
     pub fn join(&mut self, message: Message) -> Option<Message> {
         let Some((length, last)) = self.messages.back_mut() else { return Some(message) };
         let same_term = last.r#type == message.r#type && last.term == message.term && last.to == message.to;
         if !same_term {
             return Some(message);
         }
+
         match message.r#type() {
             MessageType::MsgApp if follows(last, &message) => {
                 let added = message.entries.iter().map(|entry| entry.encoded_len() + ENTRY_HEAD_BYTES).sum::<usize>();
@@ -70,7 +74,7 @@ impl Queue {
         }
     }
 
-    /// Returns false if the queue is full; the message is dropped.
+    /// Appends a message to the queue. If the queue is full, drops the message and returns false.
     pub fn push(&mut self, message: Message) -> bool {
         let length = message.encoded_len();
         let full = self.messages.len() >= self.messages_max || self.bytes.saturating_add(length) > PEER_QUEUE_BYTES_MAX;
@@ -95,7 +99,7 @@ impl Queue {
     }
 }
 
-/// Whether an append begins where another one ends, in the same term.
+/// Whether the append `later` begins at the index and log term at which the append `earlier` ends.
 fn follows(earlier: &Message, later: &Message) -> bool {
     let (index, term) = match earlier.entries.last() {
         Some(entry) => (entry.index(), entry.term()),
@@ -108,12 +112,13 @@ fn follows(earlier: &Message, later: &Message) -> bool {
 #[derive(Debug)]
 pub enum SendOutcome {
     Queued,
-    /// No connection reads this stream; the message is returned.
+    /// The peer has no connection open for this stream. The caller gets the message back, to send it another way.
     Detached(Box<Message>),
     Full,
 }
 
-/// The queue of one stream. It accepts messages while a connection reads it; a newer connection replaces the older one.
+/// The send queue of one stream to a peer. The queue accepts messages only while the peer has a connection open for the
+/// stream. A new connection replaces the previous connection.
 pub struct Outbox {
     kind: StreamKind,
     state: Mutex<OutboxState>,
@@ -121,16 +126,17 @@ pub struct Outbox {
 
 struct OutboxState {
     queue: Queue,
-    /// The number of the connection that reads, if any.
+    /// The serial number of the connection that currently drains the queue, if any.
     reader: Option<u64>,
     connections: u64,
-    /// The stream ends once its queue is empty.
+    /// Set by `close`. The stream then ends as soon as its queue is empty.
     is_closed: bool,
     waker: Option<Waker>,
 }
 
 impl OutboxState {
-    /// Disconnects the reader. Returns how many messages are lost, or `None` if there was no reader.
+    /// Detaches the current connection and clears the queue. Returns the number of lost messages, or `None` if no
+    /// connection was attached.
     fn detach(&mut self) -> Option<usize> {
         self.reader.take()?;
         if let Some(waker) = self.waker.take() {
@@ -167,7 +173,8 @@ impl Outbox {
         self.state.lock().reader.is_some()
     }
 
-    /// Ends the stream after the queued messages: the last one tells a removed member that its removal is committed.
+    /// Ends the stream once the queued messages are sent. They must not be dropped: the last message tells a removed
+    /// member that its removal is committed.
     pub fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
@@ -176,7 +183,8 @@ impl Outbox {
         }
     }
 
-    /// Attaches a new connection as the reader. Messages that the previous one did not send are lost, as in etcd.
+    /// Attaches a new connection to the queue, and returns the response body for that connection. Messages that the
+    /// previous connection did not send are lost, as in etcd.
     pub fn attach(
         self: &Arc<Self>,
         shared: &Arc<SharedTransport>,
@@ -199,6 +207,7 @@ impl Outbox {
             encoder: Encoder::new(self.kind),
             heartbeat: tokio::time::interval(shared.config.read_timeout / 3),
         };
+
         if let Some(lost) = replaced {
             stream.report_lost(lost);
             stream.log("closed TCP streaming connection with remote peer");
@@ -263,6 +272,7 @@ impl Body for OutgoingStream {
             if state.reader != Some(self.connection) {
                 return Poll::Ready(None);
             }
+
             while bytes < PEER_WRITE_BYTES
                 && let Some((length, _)) = state.queue.messages.front()
                 && (bytes == 0 || bytes + length <= PEER_WRITE_BYTES)
@@ -274,6 +284,7 @@ impl Body for OutgoingStream {
                 state.waker = Some(context.waker().clone());
             }
         }
+
         let entries: usize = messages.iter().map(|message| message.entries.len()).sum();
         let mut buffer = BytesMut::with_capacity(bytes + (messages.len() + entries) * FRAME_HEAD_BYTES);
         for message in &messages {
@@ -282,6 +293,7 @@ impl Body for OutgoingStream {
         if self.heartbeat.poll_tick(context).is_ready() && messages.is_empty() {
             self.encoder.heartbeat(&mut buffer);
         }
+
         if buffer.is_empty() {
             return Poll::Pending;
         }
@@ -291,7 +303,8 @@ impl Body for OutgoingStream {
 }
 
 impl Drop for OutgoingStream {
-    /// Runs when the connection ends: closed by the other side, by a failed write, or replaced by a newer one.
+    /// Runs when the connection ends. Reports the peer as unreachable, unless a newer connection has replaced this
+    /// connection or the stream was closed on purpose.
     fn drop(&mut self) {
         let lost = {
             let mut state = self.outbox.state.lock();

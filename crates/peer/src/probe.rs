@@ -1,5 +1,5 @@
-//! Probes one other member every few seconds for its round-trip time and its clock, for the metrics, the diagnosis, the
-//! archive's times and two log messages. Nothing else depends on the results.
+//! Probes a peer every few seconds, to measure the round-trip time and the offset of the peer's clock. The results feed
+//! only the metrics, the diagnosis, the archive's timestamps and two log messages.
 
 use std::io;
 use std::sync::Arc;
@@ -19,16 +19,18 @@ use kvorum_base::golang::duration_text;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_base::urls::Url;
 
-/// etcd's probe interval, which is below the read timeout to keep its connections alive.
+/// The interval between probes. etcd uses the same interval, which is below the read timeout to keep its connections
+/// alive.
 const INTERVAL: Duration = Duration::from_secs(4);
 
-/// The interval after the first successful probes, until the round-trip time is known.
+/// The shorter interval that applies after the first successful probe, until there are enough samples for a round-trip
+/// time.
 const FIRST_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A clock that is further behind than this is logged as a warning, as in etcd.
+/// A warning is logged if a peer's clock is behind the local clock by more than this, as in etcd.
 const CLOCK_DRIFT_MAX: Duration = Duration::from_secs(1);
 
-/// The weight of one probe in the average is 1/8, as in etcd.
+/// Each probe has a weight of 1/8 in the moving average of the round-trip time, as in etcd.
 const SMOOTHING: u32 = 8;
 
 pub(crate) async fn run(remote: Arc<Remote>) {
@@ -39,6 +41,7 @@ pub(crate) async fn run(remote: Arc<Remote>) {
         let is_measuring =
             !smoothed.is_zero() && failures.count == 0 && remote.status.metrics.probes.round_trip().is_none();
         tokio::time::sleep(if is_measuring { FIRST_INTERVAL } else { INTERVAL }).await;
+
         let url = remote.pick_url();
         let began = Instant::now();
         let probed = tokio::time::timeout(remote.shared.config.read_timeout, probe(&remote, &url)).await;
@@ -49,7 +52,9 @@ pub(crate) async fn run(remote: Arc<Remote>) {
                 remote.status.metrics.probes.note_total(began.elapsed());
                 remote.status.metrics.round_trip_seconds.observe_duration(round_trip);
                 smoothed = smoothed - smoothed / SMOOTHING + round_trip / SMOOTHING;
-                // A clock that is ahead is not logged here: that member's own probe reports the difference.
+
+                // Warn only about a peer's clock that is behind. If the peer's clock is ahead, the peer's own probe
+                // finds this clock behind, and logs the difference.
                 let now = SystemTime::now();
                 let behind = now.duration_since(their_time).unwrap_or_default();
                 let drift = behind.saturating_sub(smoothed / 2);
@@ -60,13 +65,15 @@ pub(crate) async fn run(remote: Arc<Remote>) {
             }
             Err(error) => {
                 remote.url_failed(&url);
-                // One failure may be chance, or one of several URLs.
+                // Record a failure only from the second in a row. A single failure may be chance, or concern only one
+                // of the peer's URLs.
                 if failures.count > 0 {
                     remote.status.metrics.streams.note_probe(Some((&error).into()));
                 }
+
                 if let Some(failing_for) = failures.next_to_log() {
                     let member = remote.status.describe();
-                    // It may have been active between two probes.
+                    // The peer may have been active between two failed probes, so take the shorter time.
                     let unanswered_for = remote.status.inactive_for().map_or(failing_for, |time| time.min(failing_for));
                     let silence = match unanswered_for.as_secs() {
                         0 => "does not answer".to_owned(),
@@ -85,7 +92,8 @@ pub(crate) async fn run(remote: Arc<Remote>) {
     }
 }
 
-/// How far a clock is behind this one's, if it was read in the middle of a round trip that has just ended.
+/// How far a peer's clock is behind the local clock; negative if it is ahead. Assumes that the peer read `their_time`
+/// in the middle of a round trip that ended at `now`.
 fn behind_milliseconds(now: SystemTime, their_time: SystemTime, round_trip: Duration) -> i64 {
     let milliseconds = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
     let read_at = now.checked_sub(round_trip / 2).unwrap_or(now);
@@ -103,8 +111,8 @@ struct Failures {
 }
 
 impl Failures {
-    /// Counts a failure. For the first, second, fourth, eighth and so on, returns how long the probes have been
-    /// failing, so that a member that is down all night does not fill the log.
+    /// Counts a failed probe. If the failure should be logged, returns how long probes have been failing. Only failures
+    /// 1, 2, 4, 8 and so on are logged, so that a peer that is down all night does not fill the log.
     fn next_to_log(&mut self) -> Option<Duration> {
         self.count = self.count.saturating_add(1);
         let since = *self.since.get_or_insert_with(Instant::now);
@@ -133,15 +141,17 @@ struct Health {
     now: String,
 }
 
-/// The round-trip time, and the member's clock.
+/// Probes the peer at `url` once. Returns the round-trip time, and the time on the peer's clock.
 async fn probe(remote: &Remote, url: &Url) -> io::Result<(Duration, SystemTime)> {
     let mut connection = remote.shared.dial(url, remote.shared.config.write_timeout).await?;
-    // The lookup of the name and the handshakes take further round trips.
+
+    // Start timing after connecting, because the name lookup and the handshakes take round trips of their own.
     let started = Instant::now();
     let request = request(Method::GET, url, "/raft/probing", Empty::<Bytes>::new())?;
     let mut response = connection.send(request).await?;
     let body = collect(response.body_mut(), PEER_REQUEST_BYTES_MAX, remote.shared.config.read_timeout).await;
     let body = body.map_err(|error| io::Error::other(error.to_string()))?;
+
     if response.status() != StatusCode::OK {
         return Err(io::Error::other(format!("got unexpected HTTP status code {} from {url}", response.status())));
     }

@@ -1,6 +1,8 @@
-//! Requests to other members over their peer port. These are plain functions: they need no running transport, only a
-//! tokio runtime with network and timer. Each ends within its deadline, and interprets status codes as etcd does. Idle
-//! connections are reused for the next request of the same dialer, but never for a request that must not be sent twice.
+//! Requests to other members' peer ports, other than raft messages.
+//!
+//! The functions need no running transport, only a tokio runtime with I/O and timers. Each ends within its deadline,
+//! and interprets status codes as etcd does. Requests through the same dialer reuse idle connections, except for
+//! requests that must not be sent twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -38,10 +40,10 @@ use kvorum_cluster::verdict::Answer;
 use kvorum_cluster::versions::Versions;
 use kvorum_cluster::{DOWNGRADE_ENABLED_PATH, MEMBERS_PATH, PeerMembers, Peers, VERSION_PATH};
 
-/// How long a machine may take to accept a connection, after its member has not answered in time.
+/// The timeout of a bare TCP connect, which tests whether the peer port is open after a request to it has timed out.
 const PORT_PROBE_TIME_MAX: Duration = Duration::from_millis(250);
 
-/// A member did not answer, or its answer is unusable.
+/// A member did not answer a request, or its response is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unanswered {
     #[error("context deadline exceeded")]
@@ -49,7 +51,7 @@ pub enum Unanswered {
     /// The connection failed.
     #[error("{0}")]
     Unreachable(String),
-    /// The answer could not be understood.
+    /// The response could not be parsed.
     #[error("{0}")]
     Unclear(String),
 }
@@ -80,7 +82,8 @@ pub async fn members_of(dialer: &Dialer, url: &Url, deadline: Duration) -> Resul
     send_request(dialer, url, PeerRequest::get(MEMBERS_PATH), deadline).await?.members()
 }
 
-/// Asks all these peer URLs at once what their members have on their disks.
+/// Asks all these peer URLs concurrently what their members have stored: a cluster's data, or an empty disk. A starting
+/// member uses the answers to decide what to do with its own disk.
 pub async fn ask_for_evidence(
     dialer: &Dialer,
     urls: impl IntoIterator<Item = &str>,
@@ -101,14 +104,16 @@ async fn evidence_at(dialer: &Dialer, url: &str, deadline: Duration) -> Answer {
     }
 }
 
-/// Calls a peer URL as a member of this cluster would call the member `to`. If the URL leads to the caller's own peer port, that
-/// port records the call.
+/// Sends a request to `url` with the headers that a member of cluster `cluster_id` would send to member `to`.
+///
+/// A starting member uses this to test whether its stored peer URL leads to its own peer port. If so, that port records
+/// the request.
 pub async fn call_as_member(dialer: &Dialer, url: &str, cluster_id: u64, to: MemberId, deadline: Duration) {
     let Ok(url) = Url::parse(url) else { return };
     let mut peer_request = PeerRequest::get("/raft/probing");
     peer_request.headers.insert(CLUSTER_ID, identity::hex_value(cluster_id));
     peer_request.headers.insert(RAFT_TO, identity::hex_value(to));
-    // The answer does not say whose port it is.
+    // Ignore the response, which does not say whose port answered.
     drop(send_request(dialer, &url, peer_request, deadline).await);
 }
 
@@ -148,9 +153,10 @@ fn parse(url: &str) -> Result<Url, String> {
     Url::parse(url).map_err(|error| error.to_string())
 }
 
-/// Renews a lease at the leader, trying its URLs in order; returns the time to live in seconds. The deadline applies to
-/// each URL. Stops at the first success, or if the lease does not exist; after any other answer, or none, it tries the
-/// next URL.
+/// Renews a lease at the leader, and returns the TTL in seconds.
+///
+/// Tries the leader's URLs in order, each with the full `deadline`. Success or "lease not found" ends the search; any
+/// other result leads to the next URL.
 pub async fn renew_lease(
     dialer: &Dialer,
     urls: &[Url],
@@ -167,8 +173,10 @@ pub async fn renew_lease(
     Ok(response.ttl)
 }
 
-/// Renews leases at the leader with one request. Returns their TTLs in order: 0 for a lease that does not exist, `None` for
-/// one that must be asked for again. "Not found" says that the leader takes no lists. URLs and deadline as for [`renew_lease`].
+/// Renews several leases at the leader with one request. URLs and `deadline` work as in [`renew_lease`].
+///
+/// Returns the TTLs in the order of `ids`: 0 for a lease that does not exist, and `None` for an undecided renewal,
+/// which the caller must send again. The error `NotFound` means that the leader does not support this request.
 pub async fn renew_leases(
     dialer: &Dialer,
     urls: &[Url],
@@ -182,7 +190,7 @@ pub async fn renew_leases(
     Ok(renewed.numbers.into_iter().map(|ttl| (ttl != answers::UNDECIDED).then_some(ttl)).collect())
 }
 
-/// Requests the remaining time of a lease from the leader; URLs and deadline as for [`renew_lease`].
+/// Requests the remaining TTL of a lease from the leader. URLs and `deadline` work as in [`renew_lease`].
 pub async fn lease_times(
     dialer: &Dialer,
     urls: &[Url],
@@ -196,7 +204,8 @@ pub async fn lease_times(
     times.ok_or_else(|| LeaseUnanswered::Unanswered(unclear("lease: TTL id mismatch")))
 }
 
-/// Asks the leader to promote a learner to a voting member. `token` is the client's.
+/// Asks the leader to promote a learner to a voting member. `token` is the auth token of the client that asked for the
+/// promotion.
 pub async fn promote(
     dialer: &Dialer,
     url: &Url,
@@ -226,6 +235,7 @@ pub async fn hash_kv(
     peer_request.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     peer_request.headers.insert(CLUSTER_ID, identity::hex_value(cluster_id));
     let answer = send_request(dialer, url, peer_request, deadline).await.map_err(HashUnanswered::Unanswered)?;
+
     let text = answer.text();
     match answer.status {
         StatusCode::OK => {}
@@ -236,6 +246,7 @@ pub async fn hash_kv(
         }
         _ => return Err(HashUnanswered::Unanswered(Unanswered::Unclear(format!("unknown error: {text}")))),
     }
+
     let json: HashKvJson =
         serde_json::from_slice(&answer.body).map_err(|error| HashUnanswered::Unanswered(unclear(error)))?;
     Ok(HashKvResponse {
@@ -251,11 +262,11 @@ pub async fn hash_kv(
     })
 }
 
-/// Asks another member about itself. `method` and messages are those of the gRPC service Diagnostics. `None`: the member
-/// cannot answer, because it runs etcd or an older version.
+/// Requests diagnostics from another member. `method` and the messages are those of the gRPC service Diagnostics.
+/// Returns `None` if the member lacks the method, because it runs etcd or an older version.
 ///
 /// # Errors
-/// The member did not answer, or not with this message. The text does not name the URL.
+/// If the member did not answer, or did not answer with a message of type `A`. The error's text omits the URL.
 pub async fn diagnostics<A: prost::Message + Default>(
     dialer: &Dialer,
     url: &Url,
@@ -267,10 +278,12 @@ pub async fn diagnostics<A: prost::Message + Default>(
     let body = request.encode_to_vec().into();
     let mut peer_request = PeerRequest { method: Method::POST, body, ..PeerRequest::get(&path) };
     peer_request.headers.insert(CLUSTER_ID, identity::hex_value(cluster_id));
+
     let Ok(answer) = tokio::time::timeout(deadline, exchange(dialer, url, &peer_request, deadline)).await else {
         return Err(ConnectionFailure::new(FailureKind::TimedOut, format!("no answer in {} s", deadline.as_secs())));
     };
     let answer = answer.map_err(|error| ConnectionFailure::from(&error))?;
+
     match answer.status {
         StatusCode::OK => match A::decode(answer.body) {
             Ok(message) => Ok(Some(message)),
@@ -316,10 +329,11 @@ struct PeerRequest<'a> {
     path: &'a str,
     headers: HeaderMap,
     body: Bytes,
-    /// Whether the request may be sent again if it is unknown whether the first attempt arrived. Only then may it use
-    /// an idle connection.
+    /// Whether the request may be sent again when it is unknown if the first attempt arrived. Only a repeatable request
+    /// may use an idle connection, which the peer may have closed.
     repeatable: bool,
-    /// When an idle connection counts as stalled; see [`PEER_LEASE_PATIENCE`].
+    /// The hedging delay: how long to wait on a reused connection, beyond twice its previous response time, before also
+    /// sending the request over a new connection. See [`PEER_LEASE_PATIENCE`].
     patience: Duration,
 }
 
@@ -344,7 +358,7 @@ struct PeerResponse {
 }
 
 impl PeerResponse {
-    /// As in etcd, the status is ignored; only the body decides.
+    /// Parses the response to `/members`. As in etcd, the HTTP status is ignored.
     fn members(&self) -> Result<PeerMembers, Unanswered> {
         let cluster_id = identity::text(&self.headers, &CLUSTER_ID).unwrap_or_default();
         let history = identity::text(&self.headers, &HISTORY).and_then(HistoryName::parse);
@@ -370,7 +384,8 @@ async fn send_request(
     }
 }
 
-/// Sends a request over an idle connection if there is one, and over a new one if that turns out to be closed or stalled.
+/// Sends a request over an idle connection if one is available. Falls back to a new connection if the idle connection
+/// turns out to be closed or stalled.
 async fn exchange(
     dialer: &Dialer,
     url: &Url,
@@ -384,6 +399,7 @@ async fn exchange(
         let response = connection.send(request.clone()).await?;
         io::Result::Ok(Responded { connection, response, took: began.elapsed() })
     };
+
     let idle = if peer_request.repeatable { dialer.idle_connections.take(url) } else { None };
     let Some((mut connection, last_took)) = idle else { return over_new.await?.finish(dialer, url, deadline).await };
     let mut over_idle = Box::pin(async {
@@ -391,17 +407,18 @@ async fn exchange(
         let response = dialer.idle_connections.close_unless_answered(url, connection.send(request.clone())).await?;
         Ok(Responded { connection, response, took: began.elapsed() })
     });
+
     let patience = peer_request.patience.saturating_add(2 * last_took);
     let responded = match tokio::time::timeout(patience, &mut over_idle).await {
         Ok(Err(error)) if is_closed_by_peer(&error) => over_new.await?,
         Ok(responded) => responded?,
-        // The first attempt continues, since the member may only be slow.
+        // Race a new connection against the first attempt, which continues because the peer may only be slow.
         Err(_) => select_ok([over_idle.left_future(), pin!(over_new).right_future()]).await?.0,
     };
     responded.finish(dialer, url, deadline).await
 }
 
-/// A connection over which the head of a response has arrived.
+/// A response whose headers have arrived, with its connection and the time that the headers took.
 struct Responded {
     connection: RequestConnection,
     response: Response<Incoming>,

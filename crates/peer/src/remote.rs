@@ -1,5 +1,5 @@
-//! One other member: its URLs, its status, and the tasks that dial its streams, post messages that have no stream, and
-//! probe it. A member that is not in this member's member list yet has no streams.
+//! The connections to one other member: its URLs, its status, and the tasks that read its streams, post messages to it
+//! while it has no stream, and probe it. A member that is not in the local member list yet has no streams.
 
 use std::io;
 use std::sync::Arc;
@@ -32,14 +32,15 @@ use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_base::urls::Url;
 
-/// How long a member may take to answer a posted message. etcd has no timeout, but limits requests to four per member.
+/// How long a peer may take to answer a posted message. etcd has no such timeout; it only limits itself to four
+/// concurrent requests per peer.
 const POST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A connection that was idle for longer is not used for messages: the other side closes it after 5 s, which would lose
-/// a message that is on its way.
+/// A connection that was idle for longer than this is not reused for posting. The peer closes idle connections after 5
+/// s, and a message that is in flight at that moment would be lost.
 const POST_IDLE_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// The text in a member's response to messages from a removed member.
+/// The text by which a peer's 403 response says that the message's sender was removed from the cluster.
 const REMOVED_TEXT: &str = "removed member";
 
 pub(crate) struct Remote {
@@ -47,15 +48,15 @@ pub(crate) struct Remote {
     pub shared: Arc<SharedTransport>,
     urls: Mutex<UrlRotation>,
     pub status: Arc<PeerStatus>,
-    /// `None` for a member that is not in the member list yet.
+    /// The send queues of the two streams to this peer. `None` if the peer is not in the member list yet.
     streams: Option<Streams>,
     pipeline: Pipeline,
     drop_logs: RepeatLimit,
-    /// Limits log lines about requests that the member refuses.
+    /// Rate-limits the log lines about requests that this peer refuses.
     refusal_logs: RepeatLimit,
-    /// How many streams from the member are currently being read.
+    /// How many streams from this peer are currently being read.
     streams_read: AtomicUsize,
-    /// Consecutive dials that were refused because nothing listens.
+    /// How many connection attempts in a row have failed with "connection refused".
     refused_dials: AtomicUsize,
     tasks: Mutex<Vec<AbortHandle>>,
 }
@@ -65,12 +66,13 @@ struct Streams {
     messages: Arc<Outbox>,
 }
 
+/// The queue of messages that are sent as one HTTP POST each, because no stream to the peer is open.
 struct Pipeline {
     queue: Mutex<Queue>,
     wake: Notify,
 }
 
-/// The member's URLs. Advances to the next one when one cannot be reached.
+/// A peer's URLs, and the URL in use. When a connection to that URL fails, the next URL takes its place.
 struct UrlRotation {
     urls: Vec<Url>,
     current: usize,
@@ -88,7 +90,7 @@ impl Remote {
         remote
     }
 
-    /// Registers a task that ends when this member is stopped.
+    /// Registers a task that `stop` aborts.
     pub fn add_task(&self, task: AbortHandle) {
         self.tasks.lock().push(task);
     }
@@ -115,6 +117,7 @@ impl Remote {
             refused_dials: AtomicUsize::new(0),
             tasks: Mutex::default(),
         });
+
         let workers = (0..PEER_PIPELINE_CONNECTIONS)
             .map(|_| shared.runtime.spawn(Arc::clone(&remote).post_messages()).abort_handle());
         remote.tasks.lock().extend(workers);
@@ -125,7 +128,7 @@ impl Remote {
         *self.urls.lock() = UrlRotation { urls, current: 0 };
     }
 
-    /// Stops the tasks and the streams. Messages that wait to be posted are lost.
+    /// Aborts this peer's tasks, and closes the streams to the peer. Messages in the pipeline's queue are lost.
     pub fn stop(&self) {
         for task in self.tasks.lock().drain(..) {
             task.abort();
@@ -138,8 +141,8 @@ impl Remote {
         tracing::info!(remote_peer_id = self.status.hex(), remote_peer_url = %self.pick_url(), "stopped remote peer");
     }
 
-    /// What answers at the member's address. If the member reads one of our streams, it is connected, whatever its
-    /// address.
+    /// Who answers at this peer's address. A peer that reads one of the local member's streams counts as connected,
+    /// even if its own address is unreachable.
     pub fn contact(&self) -> ProbeResult {
         let reads = self
             .streams
@@ -148,7 +151,8 @@ impl Remote {
         if reads { ProbeResult::Connected } else { self.status.contact() }
     }
 
-    /// The queue whose messages are sent in response to the member's request for a stream.
+    /// The send queue of the stream of this kind, which the peer opens with a GET request. `None` if the peer is not in
+    /// the member list yet.
     pub fn outbox(&self, kind: StreamKind) -> Option<&Arc<Outbox>> {
         let streams = self.streams.as_ref()?;
         Some(match kind {
@@ -157,11 +161,14 @@ impl Remote {
         })
     }
 
-    /// Queues a message: appends for the append stream, others for the message stream, and for the pipeline if there is
-    /// no stream. Wakers of idle streams are added to `wakers`.
+    /// Queues a message for this peer. A `MsgApp` prefers the append stream, and any message except a `MsgSnap` can use
+    /// the message stream. The pipeline takes the rest, including messages whose streams are not open.
+    ///
+    /// If the message goes to an idle stream, the stream's waker is added to `wakers`, and the caller must wake it.
     pub fn send(&self, message: Message, wakers: &mut Vec<Waker>) {
         let kind = message.r#type();
         let mut message = message;
+
         if let Some(streams) = self.streams.as_ref().filter(|_| kind != MessageType::MsgSnap) {
             if kind == MessageType::MsgApp {
                 match streams.appends.offer(message, wakers) {
@@ -176,6 +183,7 @@ impl Remote {
                 SendOutcome::Detached(back) => message = *back,
             }
         }
+
         let taken = self.pipeline.queue.lock().push(message);
         if taken {
             self.pipeline.wake.notify_one();
@@ -213,13 +221,14 @@ impl Remote {
         }
     }
 
-    /// Keeps one stream open: dials it, reads it until it ends, and starts again.
+    /// Keeps one stream from this peer open: connects, reads until the stream ends, and connects again.
     async fn read_stream(self: Arc<Self>, kind: StreamKind) {
         let local = to_hex(self.shared.config.member_id);
         let mut next_dial = Instant::now();
         loop {
             tokio::time::sleep_until(next_dial).await;
             next_dial = Instant::now() + DIAL_INTERVAL;
+
             let url = self.pick_url();
             let (body, dialect, _connection) = match self.dial_stream(kind, &url).await {
                 Ok(dialed) => dialed,
@@ -231,6 +240,7 @@ impl Remote {
                     continue;
                 }
             };
+
             self.refused_dials.store(0, Ordering::Relaxed);
             self.status.metrics.streams.note(kind, None);
             self.status.activate();
@@ -241,9 +251,11 @@ impl Remote {
                 member = self.status.describe(),
                 "established TCP streaming connection with remote peer"
             );
+
             self.streams_read.fetch_add(1, Ordering::Relaxed);
             let error = self.decode_stream(kind, dialect, body).await.err();
             self.streams_read.fetch_sub(1, Ordering::Relaxed);
+
             let failure = error.as_ref().map_or_else(|| ConnectionFailure::new(FailureKind::Broken, "EOF"), Into::into);
             let reason = failure.to_string();
             self.status.metrics.streams.note(kind, Some(failure));
@@ -258,15 +270,17 @@ impl Remote {
                 error = reason,
                 "lost TCP streaming connection with remote peer"
             );
-            // A stream that ended normally is dialed again. Only a broken one means that the member cannot be reached.
+
+            // Mark the peer inactive only if the stream broke. A stream that the peer closed is simply opened again.
             if error.is_some_and(|error| error.kind() != io::ErrorKind::UnexpectedEof) {
                 self.status.deactivate(kind.name(), "read", &reason);
             }
         }
     }
 
-    /// A refused connection means that the machine is up but the member's process has ended. This is detected sooner
-    /// than a timeout.
+    /// Reports the peer as gone once it has refused as many connections in a row as it has URLs, and no stream from it
+    /// is open. A refused connection means that the machine is up but the process has ended, and shows that sooner than
+    /// a timeout would.
     fn check_process_ended(&self, error: &io::Error) {
         if error.kind() != io::ErrorKind::ConnectionRefused {
             return self.refused_dials.store(0, Ordering::Relaxed);
@@ -286,10 +300,12 @@ impl Remote {
         let mut request = request(Method::GET, url, &path, Empty::new())?;
         self.shared.identity.add_identity(request.headers_mut());
         request.headers_mut().insert(identity::RAFT_TO, identity::hex_value(self.member_id));
+
         let mut connection = self.shared.dial(url, self.shared.config.write_timeout).await?;
         let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "read: i/o timeout");
         let response =
             tokio::time::timeout(self.shared.config.read_timeout, connection.send(request)).await.map_err(silent)??;
+
         let (head, mut body) = response.into_parts();
         if !identity::offers_streams(&head.headers) {
             return Err(io::Error::other("unsupported stream type"));
@@ -311,6 +327,7 @@ impl Remote {
             StatusCode::PRECONDITION_FAILED => {}
             other => return Err(io::Error::other(format!("unhandled http status {}", other.as_u16()))),
         }
+
         let text = collect(&mut body, PEER_REQUEST_BYTES_MAX, self.shared.config.read_timeout).await;
         let text = text.map_err(|error| io::Error::other(error.to_string()))?;
         Err(self.precondition_failed(&text, &head.headers))
@@ -323,16 +340,18 @@ impl Remote {
             let error = io::Error::other(format!("unhandled error {text:?} when precondition failed"));
             return classified(FailureKind::OtherMember, &error);
         };
+
         let cluster_id = identity::text(headers, &identity::CLUSTER_ID).and_then(identity::parse_id);
         if let Some(cluster_id) =
             cluster_id.filter(|id| reason == CLUSTER_ID_MISMATCH && *id != self.shared.config.cluster_id)
         {
             self.status.record_other_cluster(cluster_id);
         }
+
         let other = identity::text(headers, &identity::CLUSTER_ID).unwrap_or_default();
         self.refusal_logs.report(|repeated| {
             let member = self.status.describe();
-            // These are etcd's log messages, which people search for.
+            // Keep etcd's wording of these log messages, because people search for it.
             let (message, error) = match reason {
                 CLUSTER_ID_MISMATCH => (
                     "request sent was ignored by remote peer due to cluster ID mismatch",
@@ -353,15 +372,17 @@ impl Remote {
                 "{message}"
             );
         });
+
         let kind = if reason == CLUSTER_ID_MISMATCH { FailureKind::OtherCluster } else { FailureKind::Broken };
         io::Error::other(ConnectionFailure::new(kind, reason))
     }
 
-    /// Reads a stream to its end and passes its messages to the member.
+    /// Reads a stream to its end, and delivers its messages to the local member.
     async fn decode_stream(&self, kind: StreamKind, dialect: Dialect, mut body: Incoming) -> io::Result<()> {
         let mut decoder = Decoder::new(kind, self.shared.config.member_id, self.member_id);
         while let Some(piece) = next_piece(&mut body, self.shared.config.read_timeout).await? {
-            // A backlog is passed on together, which costs less for each message: a busy member would never catch up.
+            // Collect the pieces that have already arrived, and deliver their messages as one batch. Batches cost less
+            // per message; without them, a busy member would never catch up with a backlog.
             let mut next = Ok(Some(piece));
             let mut bytes = 0;
             while let Ok(Some(piece)) = &next {
@@ -370,6 +391,7 @@ impl Remote {
                 next = if bytes < PEER_READ_BYTES { arrived_piece(&mut body).await } else { Ok(None) };
             }
             self.status.metrics.received_bytes.add(bytes as u64);
+
             let mut messages = Vec::new();
             let ended = loop {
                 match decoder.take_message() {
@@ -379,6 +401,8 @@ impl Remote {
                     Err(error) => break Some(error),
                 }
             };
+
+            // Deliver the valid messages before reporting an error that followed them.
             if !messages.is_empty() {
                 messages.iter_mut().for_each(|message| origin::label(message, dialect, Arrival::Stream));
                 self.shared.events.receive(messages, Arrival::Stream);
@@ -391,7 +415,8 @@ impl Remote {
         Ok(())
     }
 
-    /// Posts queued messages, over a connection that it reuses. Several of these tasks run in parallel.
+    /// A pipeline worker: posts queued messages one at a time, and reuses its connection. Each peer has several
+    /// workers.
     async fn post_messages(self: Arc<Self>) {
         let mut open_connection = None;
         loop {
@@ -400,12 +425,14 @@ impl Remote {
                 self.pipeline.wake.notified().await;
                 continue;
             };
+
             let is_snapshot = message.r#type() == MessageType::MsgSnap;
             let bytes = Bytes::from(message.encode_to_vec());
             let sender = message.sender();
             drop(message);
             let url = self.pick_url();
             let length = bytes.len() as u64;
+
             let posted = tokio::time::timeout(POST_TIMEOUT, self.post(&mut open_connection, &url, sender, bytes)).await;
             match posted.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "post: i/o timeout"))) {
                 Ok(()) => {
@@ -423,14 +450,17 @@ impl Remote {
                     continue;
                 }
             }
+
             if is_snapshot {
                 self.shared.events.snapshot_sent(self.member_id, true);
             }
         }
     }
 
-    /// Posts over the open connection, or over a new one. No message is sent again, even if its connection closes without
-    /// a response: it may have arrived, and a proposal would then be applied twice.
+    /// Posts one message over `open_connection` if that is usable, and otherwise over a new connection.
+    ///
+    /// A message is never sent again, even if its connection closes without a response. The message may have arrived,
+    /// and a proposal would then be applied twice.
     async fn post(
         &self,
         open_connection: &mut Option<PostConnection>,
@@ -445,10 +475,12 @@ impl Remote {
             Some(open) => open.connection,
             None => self.shared.dial(url, self.shared.config.write_timeout).await?,
         };
+
         let mut request = request(Method::POST, url, "/raft", Full::new(bytes))?;
         self.shared.identity.add_identity(request.headers_mut());
         let content_type = http::HeaderValue::from_static("application/protobuf");
         request.headers_mut().insert(http::header::CONTENT_TYPE, content_type);
+
         self.check_posted(url, sender, connection.send(request).await?).await?;
         *open_connection = Some(PostConnection { url: url.clone(), connection, idle_since: Instant::now() });
         Ok(())
@@ -459,15 +491,16 @@ impl Remote {
         let (head, mut body) = response.into_parts();
         let text = collect(&mut body, PEER_REQUEST_BYTES_MAX, self.shared.config.read_timeout).await;
         let text = text.map_err(|error| io::Error::other(error.to_string()))?;
+
         match head.status {
             StatusCode::NO_CONTENT => Ok(()),
             StatusCode::PRECONDITION_FAILED => Err(self.precondition_failed(&text, &head.headers)),
-            // etcd treats every 403 this way. But one kind of 403 means that the message was for another member: an
-            // error in somebody's URLs, which must not stop this member.
+            // etcd takes every 403 to mean that it was removed. But a 403 can also mean that the message reached the
+            // wrong member because of a wrong peer URL, and that must not stop this member. So check the text.
             StatusCode::FORBIDDEN if String::from_utf8_lossy(&text).contains(REMOVED_TEXT) => {
                 self.shared.events.removed_by_peer(sender);
                 if sender != self.shared.config.member_id {
-                    // Only that member's message is lost; the connection works.
+                    // The message was forwarded for a removed member. Only that message is lost; the connection works.
                     return Ok(());
                 }
                 Err(io::Error::other("the member has been permanently removed from the cluster"))
@@ -486,6 +519,7 @@ impl Remote {
         let remote = self.status.hex();
         let member = self.status.describe();
         tracing::info!(snapshot_index = index, remote_peer_id = remote, member, bytes, "sending database snapshot");
+
         self.status.metrics.snapshots_sending.add(1);
         let started = Instant::now();
         let url = self.pick_url();
@@ -495,6 +529,7 @@ impl Remote {
             Err(error) => Err(error),
         };
         self.status.metrics.snapshots_sending.add(-1);
+
         match sent {
             Ok(()) => {
                 self.status.activate();

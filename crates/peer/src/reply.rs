@@ -17,7 +17,8 @@ use super::SharedTransport;
 use super::identity::CLUSTER_ID;
 use super::outbox::OutgoingStream;
 
-/// A short body, or a stream that stays open.
+/// The body of a response on the peer port: a short body that is complete, or a stream of raft messages that stays
+/// open.
 pub(crate) enum ResponseBody {
     Short(Full<Bytes>),
     Stream(OutgoingStream),

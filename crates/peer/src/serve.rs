@@ -36,11 +36,11 @@ const STREAM_PREFIX: &str = "/raft/stream/";
 const BOLT_PATH: &str = DatabaseFormat::Bolt.path();
 const RECORDS_PATH: &str = DatabaseFormat::Records.path();
 
-/// Why a message is refused; gives the text of a 403, etcd's where it has one.
+/// Why a raft message is refused. Each reason has a text for the 403 response, which is etcd's text where etcd has one.
 pub(crate) enum Refusal {
     RemovedSender,
     OtherMember,
-    /// A `MsgSnap` without its database, which must be sent to `/raft/snapshot`.
+    /// The message is a `MsgSnap` without its database. A snapshot must be posted to `/raft/snapshot`.
     NoDatabase,
 }
 
@@ -71,6 +71,7 @@ impl SharedTransport {
             });
             return Err(Refusal::RemovedSender);
         }
+
         if message.recipient() != self.config.member_id {
             let local = local();
             let other = to_hex(message.to());
@@ -88,14 +89,15 @@ impl SharedTransport {
         Ok(())
     }
 
-    /// As [`Self::check`], for a message that was received without a database.
+    /// Checks a message that arrived without a database: applies [`Self::check`], and also refuses a `MsgSnap`.
     pub fn admit(&self, message: &Message) -> Result<(), Refusal> {
         self.check(message)?;
         if message.r#type() == MessageType::MsgSnap { Err(Refusal::NoDatabase) } else { Ok(()) }
     }
 }
 
-/// Accepts connections until the transport stops. All ports share the `permits`.
+/// Accepts connections until the transport stops. Each connection takes one of the `permits`, which all peer ports
+/// share.
 pub(crate) async fn accept(
     shared: Arc<SharedTransport>,
     tls: Option<Arc<IncomingTls>>,
@@ -105,6 +107,7 @@ pub(crate) async fn accept(
     let limit_logs = RepeatLimit::per_minute(1);
     let failure_logs = RepeatLimit::per_minute(1);
     shared.permits.lock().push(Arc::clone(&permits));
+
     loop {
         match listener.accept().await.and_then(TcpStream::from_std) {
             Ok(stream) => {
@@ -121,6 +124,7 @@ pub(crate) async fn accept(
                     });
                     continue;
                 };
+
                 let shared = Arc::clone(&shared);
                 let tls = tls.clone();
                 tokio::spawn(async move {
@@ -142,6 +146,7 @@ async fn serve(shared: Arc<SharedTransport>, tls: Option<Arc<IncomingTls>>, stre
     let head_time = shared.config.head_time;
     let address = stream.peer_addr().ok().map(|address| address.ip());
     let Some(stream) = timed::accepted(stream, tls.as_deref(), shared.config.write_timeout).await else { return };
+
     let service = service_fn(|request: Request<Incoming>| {
         if ["/v2", "/v3"].iter().any(|api| request.uri().path().starts_with(api)) {
             shared.events.misdirected_client(address);
@@ -154,18 +159,22 @@ async fn serve(shared: Arc<SharedTransport>, tls: Option<Arc<IncomingTls>>, stre
         .header_read_timeout(head_time)
         .max_header_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
-    // An error here concerns only this connection. No member speaks HTTP/2, but every gRPC client does.
+
+    // An error ends only this connection. An attempt to speak HTTP/2 reveals a misdirected gRPC client, because members
+    // use only HTTP/1.1.
     if connection.await.is_err_and(|error| error.is_parse_version_h2()) {
         shared.events.misdirected_client(address);
     }
 }
 
 async fn respond(shared: &Arc<SharedTransport>, mut request: Request<Incoming>) -> Reply {
-    // This port has no pages of its own, so the stricter rule for connections with TLS fits all.
+    // Refuse requests from web pages. This port serves no pages of its own, so the stricter rule for TLS connections
+    // can apply to all connections.
     if let Some(page) = ForeignPage::of(request.method(), request.uri(), request.headers(), true) {
         let refusal = page.forbid("the peer port serves no web page, whatever --cors lists; use a client port");
         return refusal.map(Full::new).map(ResponseBody::Short);
     }
+
     let path = request.uri().path().to_owned();
     match path.as_str() {
         "/raft" => receive_message(shared, &mut request).await,
@@ -203,7 +212,8 @@ async fn receive_body(shared: &Arc<SharedTransport>, dialect: Dialect, body: &mu
             return failure(StatusCode::BAD_REQUEST, "error reading raft message");
         }
     };
-    // Decoded from a slice, so that no part of the message keeps the whole request in memory.
+
+    // Decode from a slice, which copies the fields. Otherwise one field could keep the whole request body in memory.
     let mut message = match Message::decode(&bytes[..]) {
         Ok(message) => message,
         Err(error) => {
@@ -211,13 +221,16 @@ async fn receive_body(shared: &Arc<SharedTransport>, dialect: Dialect, body: &mu
             return failure(StatusCode::BAD_REQUEST, "error unmarshalling raft message");
         }
     };
+
     if let Some(peer) = shared.peer(message.sender()) {
         peer.status.metrics.received_bytes.add(bytes.len() as u64);
-        // A follower passes on the proposals of others.
+        // A `MsgProp` says nothing about the dialect of the member that it names as its sender, because a follower may
+        // have forwarded it.
         if message.r#type() != MessageType::MsgProp {
             peer.status.note_dialect(dialect);
         }
     }
+
     match shared.admit(&message) {
         Ok(()) => {
             origin::label(&mut message, dialect, Arrival::Post);
@@ -258,6 +271,8 @@ async fn receive_database(
     let dialect = Dialect::of(request.headers());
     let body = request.body_mut();
     let local = to_hex(shared.config.member_id);
+
+    // The body begins with the `MsgSnap`, and the database follows.
     let (mut message, first) = receive_envelope(body, shared.config.read_timeout).await.map_err(|error| {
         tracing::warn!(local_member_id = local.as_str(), %error, "failed to decode Raft message");
         Box::new(failure(StatusCode::BAD_REQUEST, &format!("failed to decode raft message ({error})")))
@@ -276,12 +291,14 @@ async fn receive_database(
         );
         return Err(Box::new(failure(StatusCode::BAD_REQUEST, "wrong raft message type")));
     };
-    // etcd checks this after it has received the file. Checking first prevents a message that will be refused from
-    // filling the disk.
+
+    // Check the message before receiving the database, so that a snapshot that will be refused cannot fill the disk.
+    // etcd checks only afterwards.
     shared.check(&message).map_err(|refusal| Box::new(forbidden(&refusal)))?;
     if shared.events.is_importing() {
         return Err(Box::new(failure(StatusCode::SERVICE_UNAVAILABLE, "another database snapshot is being applied")));
     }
+
     let index = metadata.index();
     tracing::info!(
         local_member_id = local.as_str(),
@@ -295,11 +312,14 @@ async fn receive_database(
     if let Some(peer) = &peer {
         peer.status.metrics.snapshots_receiving.add(1);
     }
+
+    // Stream the rest of the body to the member, which reads it on another thread.
     let started = std::time::Instant::now();
     let term = Term(message.term());
     origin::label(&mut message, dialect, Arrival::Post);
     let applied = shared.events.receive_snapshot(message, database);
     let received = feed.pass_on(shared, term, first.freeze(), body).await;
+
     if let Some(peer) = &peer {
         let metrics = &peer.status.metrics;
         metrics.snapshots_receiving.add(-1);
@@ -312,6 +332,7 @@ async fn receive_database(
             Ok(None) | Err(_) => metrics.snapshot_receive_failures.increment(),
         }
     }
+
     received.map_err(|error| {
         tracing::warn!(
             local_member_id = local.as_str(),
@@ -323,7 +344,9 @@ async fn receive_database(
         );
         Box::new(failure(StatusCode::INTERNAL_SERVER_ERROR, &format!("failed to save KV snapshot ({error})")))
     })?;
-    // The sender continues after our response, and its next messages fit only once the database is applied.
+
+    // Respond only when the database is applied. The leader resumes replication after the response, and its next
+    // appends follow the snapshot's index.
     applied.await.map_err(|reason| {
         tracing::warn!(
             local_member_id = local.as_str(),
@@ -373,6 +396,7 @@ fn accept_stream(shared: &Arc<SharedTransport>, headers: &HeaderMap, path: &str)
         tracing::warn!(local_member_id = local.as_str(), path = id, "failed to parse path into ID");
         return failure(StatusCode::NOT_FOUND, "invalid from");
     };
+
     let remote = to_hex(from);
     if shared.events.is_removed(from) {
         shared.refusals.report(&format!("removed {remote}"), |repeated| {
@@ -386,6 +410,7 @@ fn accept_stream(shared: &Arc<SharedTransport>, headers: &HeaderMap, path: &str)
         });
         return failure(StatusCode::GONE, "removed member");
     }
+
     let Some(peer) = shared.peer(from) else {
         // Either the sender belongs to another cluster with the same id, or it is not in this member's member list yet.
         add_remote(shared, headers, Some(remote.as_str()));
@@ -401,6 +426,7 @@ fn accept_stream(shared: &Arc<SharedTransport>, headers: &HeaderMap, path: &str)
         });
         return failure(StatusCode::NOT_FOUND, "error sender not found");
     };
+
     let intended = identity::text(headers, &RAFT_TO).unwrap_or_default();
     if intended != local {
         shared.refusals.report(&format!("mismatch {remote}"), |repeated| {
@@ -418,13 +444,14 @@ fn accept_stream(shared: &Arc<SharedTransport>, headers: &HeaderMap, path: &str)
         });
         return failure(StatusCode::PRECONDITION_FAILED, "to field mismatch");
     }
+
     let outbox = peer.outbox(kind).expect("known members have streams");
     let stream = outbox.attach(shared, from, &peer.status);
     Response::new(ResponseBody::Stream(stream))
 }
 
-/// Remembers a member that introduces itself, so that it can be answered even before it is in this member's member
-/// list.
+/// Remembers the sender of a request by the id and peer URLs in its headers. The local member can then reply even
+/// before the sender appears in its member list.
 fn add_remote(shared: &Arc<SharedTransport>, headers: &HeaderMap, from: Option<&str>) {
     let Some(from) = from.and_then(identity::parse_id).map(MemberId) else { return };
     let Some(urls) = identity::text(headers, &PEER_URLS) else { return };

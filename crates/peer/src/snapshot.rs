@@ -1,5 +1,5 @@
-//! Transfers databases between members: the message, then the database's bytes, in the body of one POST. Neither side
-//! keeps more than a few pieces in memory; the member reads and writes them on blocking threads.
+//! Transfers a snapshot between members: one POST whose body is the `MsgSnap` followed by the database. Neither side
+//! keeps more than a few pieces of the database in memory, and blocking threads read and write the pieces.
 
 use std::io::{self, Read};
 use std::pin::Pin;
@@ -23,24 +23,25 @@ use crate::limits::{PEER_SNAPSHOT_PIECE_BYTES, PEER_SNAPSHOT_PIECES_MAX};
 use crate::metrics::PeerMetrics;
 use kvorum_base::urls::Url;
 
-/// The size of a database whose body has no length.
+/// The header with the database's uncompressed size, for a request that has no `Content-Length`.
 const DATABASE_BYTES: HeaderName = HeaderName::from_static("x-kvorum-database-bytes");
 
-/// How long the receiver's socket may accept no data: its disk may be busy.
+/// How long the sender waits while the receiver accepts no data. The timeout is long because the receiver's disk may be
+/// busy.
 const SEND_STALL: Duration = Duration::from_secs(60);
 
-/// How long the receiver may take from the last byte to its response, in which it makes the file durable and applies it:
-/// this long, and a second more for each [`IMPORT_BYTES_PER_SECOND_MIN`].
+/// How long the sender waits for the response after it has read the whole database. Meanwhile the receiver syncs and
+/// applies the database. One second is added for every [`IMPORT_BYTES_PER_SECOND_MIN`] bytes.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(300);
 const IMPORT_BYTES_PER_SECOND_MIN: u64 = 4 * 1024 * 1024;
 
-/// How long the sender may pause in the middle of a database.
+/// How long the receiver waits for the next bytes of a database.
 const RECEIVE_STALL: Duration = Duration::from_secs(60);
 
-/// How often a receiver that waits for the sender checks whether that is still the leader.
+/// While a transfer stalls, the receiver checks this often whether a newer term has begun, which deposes the sender.
 const TERM_CHECK: Duration = Duration::from_secs(1);
 
-/// Posts a message with its database, and waits for the head of the response.
+/// Posts a `MsgSnap` with its database, and waits for the headers of the response.
 pub(crate) async fn post(
     shared: &SharedTransport,
     url: &Url,
@@ -54,6 +55,7 @@ pub(crate) async fn post(
     let length = (database.format == DatabaseFormat::Bolt).then(|| head.len() as u64 + database.length);
     let answer_timeout = ANSWER_TIMEOUT + Duration::from_secs(database.length / IMPORT_BYTES_PER_SECOND_MIN);
     let body = OutgoingDatabase { head: Some(head.freeze()), pieces, length };
+
     let mut request = request(Method::POST, url, database.format.path(), body)?;
     if length.is_none() {
         request.headers_mut().insert(DATABASE_BYTES, database.length.into());
@@ -61,20 +63,22 @@ pub(crate) async fn post(
     shared.identity.add_identity(request.headers_mut());
     let content_type = HeaderValue::from_static("application/octet-stream");
     request.headers_mut().insert(http::header::CONTENT_TYPE, content_type);
+
     let mut connection = shared.dial(url, SEND_STALL).await?;
     let reading = tokio::task::spawn_blocking(move || read_pieces(database, &sender, &metrics));
     let mut answer = std::pin::pin!(connection.send(request));
-    // While the database is being read, only the stall timeouts apply.
+    // The transfer itself has no overall timeout; it fails only if it stalls for `SEND_STALL`.
     tokio::select! {
         answer = &mut answer => return answer,
         read = reading => read?,
     }
+
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the receiver did not answer");
     tokio::time::timeout(answer_timeout, answer).await.map_err(late)?
 }
 
-/// Reads the database in pieces, on a blocking thread. An empty piece follows the last one. Stops early
-/// if the receiver of the pieces is gone.
+/// Reads the database and sends it into `pieces`, followed by an empty piece that marks the end. Blocks its thread, and
+/// stops early if the channel's receiver is dropped.
 fn read_pieces(mut database: SnapshotSource, pieces: &mpsc::Sender<io::Result<Bytes>>, metrics: &PeerMetrics) {
     loop {
         let mut piece = Vec::with_capacity(PEER_SNAPSHOT_PIECE_BYTES);
@@ -87,11 +91,12 @@ fn read_pieces(mut database: SnapshotSource, pieces: &mpsc::Sender<io::Result<By
     }
 }
 
-/// The body of the POST.
+/// The body of a snapshot request: the encoded `MsgSnap` in `head`, then the pieces of the database.
 struct OutgoingDatabase {
     head: Option<Bytes>,
     pieces: mpsc::Receiver<io::Result<Bytes>>,
-    /// If it is known, HTTP checks it.
+    /// The exact length of the body, if known in advance. It is sent as `Content-Length`, which lets HTTP detect a
+    /// truncated body.
     length: Option<u64>,
 }
 
@@ -115,7 +120,7 @@ impl Body for OutgoingDatabase {
     }
 }
 
-/// Why a database, or the message before it, was not received.
+/// Why a snapshot's `MsgSnap` or database was not received.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReceiveError {
     #[error(transparent)]
@@ -128,7 +133,7 @@ pub(crate) enum ReceiveError {
     Outdated,
 }
 
-/// The sending end of an [`IncomingSnapshot`].
+/// Feeds the pieces of a request body into an [`IncomingSnapshot`], from which the member reads them.
 pub(crate) struct Feed(mpsc::Sender<Bytes>);
 
 pub(crate) fn incoming(format: DatabaseFormat, headers: &HeaderMap) -> (Feed, IncomingSnapshot) {
@@ -139,8 +144,11 @@ pub(crate) fn incoming(format: DatabaseFormat, headers: &HeaderMap) -> (Feed, In
 }
 
 impl Feed {
-    /// Passes on the rest of a body that a leader of `term` sends. `piece` has arrived already. Returns the number of bytes,
-    /// or `None` if the member stopped reading: it does not need the database, or has an error of its own.
+    /// Passes the database in `body` to the member, beginning with `piece`, which has already arrived. `term` is the
+    /// term of the leader that sends the snapshot.
+    ///
+    /// Returns the number of bytes, or `None` if the member stopped reading because it does not need the database or
+    /// has an error of its own.
     pub(crate) async fn pass_on(
         self,
         shared: &SharedTransport,
@@ -161,7 +169,8 @@ impl Feed {
                     Some(next) => next,
                     None => return Ok(self.0.send(Bytes::new()).await.ok().map(|()| bytes)),
                 },
-                // The member takes one database at a time, so this one would delay that of the next leader.
+                // Abandon a stalled snapshot from a deposed leader. The member imports one snapshot at a time, so this
+                // transfer would delay the new leader's snapshot.
                 Err(_) if shared.events.term() > term => return Err(ReceiveError::Outdated),
                 Err(_) if heard.elapsed() < RECEIVE_STALL => Bytes::new(),
                 Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "read: i/o timeout").into()),

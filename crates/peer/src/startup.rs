@@ -1,5 +1,7 @@
-//! The peer port of a member that has not decided yet what to do with its disk. It records who calls, because a caller shows
-//! that a cluster expects a member here. It also tells other starting members what is on this member's disk.
+//! Serves the peer port while a starting member has not yet decided what to do with its disk.
+//!
+//! The port records who connects, because a caller shows that some cluster expects a member at this address. The port
+//! also tells other starting members what this member has on its disk.
 
 use std::convert::Infallible;
 use std::io;
@@ -28,14 +30,14 @@ use super::identity::{self, CLUSTER_ID, EMPTY_DISK, RAFT_TO};
 use super::reply::{Reply, failure};
 use super::timed;
 
-/// Connections that are served at once. Further ones wait in the system's queue.
+/// The most connections that are served at once. Further connections wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 64;
 
 /// How long a connection may take for its TLS handshake and its one request.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub struct StartupPort {
-    /// The id and the cluster in this member's data; `None` if the disk is empty.
+    /// The member id and the cluster that are stored on this member's disk. `None` if the disk is empty.
     stored: Option<(MemberId, PeerMembers)>,
     callers: Callers,
 }
@@ -45,12 +47,13 @@ impl StartupPort {
         Self { stored, callers: Callers::default() }
     }
 
-    /// Who has called so far. `listened` is how long calls have been recorded.
+    /// Reports who has connected so far. `listened`, the time for which the port has been recording callers, is passed
+    /// through into the report.
     pub fn evidence(&self, listened: Duration) -> PeerPort {
         self.callers.evidence(listened)
     }
 
-    /// Answers until the future is dropped. The listeners stay open for the transport.
+    /// Answers requests until the future is dropped. The listeners stay open, so that the transport can take them over.
     pub async fn serve(&self, listeners: &[(Option<Arc<IncomingTls>>, Listener)]) -> io::Result<Infallible> {
         let mut ports = Vec::new();
         for (tls, listener) in listeners {
@@ -82,7 +85,7 @@ impl StartupPort {
             std::future::ready(Ok::<_, Infallible>(reply))
         });
         let mut http = hyper::server::conn::http1::Builder::new();
-        // An error concerns only this connection, and members call again.
+        // Ignore an error: it ends only this connection, and members retry.
         drop(http.max_header_size(HEAD_BYTES_MAX).serve_connection(TokioIo::new(stream), service).await);
     }
 
@@ -96,7 +99,8 @@ impl StartupPort {
         let id = |name| identity::text(headers, &name).and_then(identity::parse_id);
         match &self.stored {
             Some((_, cluster)) if request.uri().path() == MEMBERS_PATH => return members_reply(cluster),
-            // A call for another member of the cluster shows that this is that member's address.
+            // Count only requests that are addressed to this member. A request for another member of the cluster would
+            // show that this address belongs to that other member.
             Some((own, cluster)) if id(CLUSTER_ID) == Some(cluster.cluster_id) && id(RAFT_TO) == Some(own.0) => {
                 self.callers.record_own_cluster();
             }

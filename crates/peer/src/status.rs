@@ -1,4 +1,5 @@
-//! The connection status of one other member, in etcd's terms, and whether another cluster answers at its address.
+//! The connection status of one peer: active or inactive as in etcd, and whether a member of another cluster answers at
+//! the peer's address.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,20 +13,20 @@ use crate::metrics::PeerMetrics;
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::NEVER_OMITTED;
 
-/// How long an answer from another cluster remains valid. The address is tried every 100 ms, so without another such
-/// answer for this long, it is unknown who is there.
+/// How long the transport remembers that another cluster answered at a peer's address. The address is dialed every 100
+/// ms, so after this long without a new answer, nobody is known to be there.
 const OTHER_CLUSTER_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// What answers at the address of another member in the list.
+/// Who answers at the address of a peer in the member list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeResult {
     Silent,
     Connected,
-    /// A member of the cluster with this id answers there.
+    /// A member of a different cluster, with this cluster id, answers at the peer's address.
     OtherCluster(u64),
 }
 
-/// A member with its name and URLs if known, for messages.
+/// Describes a member for log and error messages, with its name and URLs if they are known.
 pub(crate) fn describe(answers: &dyn PeerAnswers, member_id: MemberId) -> String {
     let members = answers.members();
     let member = members.iter().find(|member| member.id == member_id);
@@ -34,14 +35,14 @@ pub(crate) fn describe(answers: &dyn PeerAnswers, member_id: MemberId) -> String
 
 pub(crate) struct PeerStatus {
     member_id: MemberId,
-    /// Supplies the member's name and URLs for messages.
+    /// Supplies the peer's name and URLs for log messages.
     answers: Arc<dyn PeerAnswers>,
     active_since: Mutex<Option<Instant>>,
-    /// When the member became inactive for the last time.
+    /// When the peer last became inactive.
     inactive_since: Mutex<Option<Instant>>,
-    /// The id of another cluster that answered at the member's address, and when.
+    /// The id of another cluster that answered at the peer's address, and the time of its last answer.
     other_cluster: Mutex<Option<(u64, Instant)>>,
-    /// From the last stream or request that brought messages of the member.
+    /// The protocol dialect that the peer announced in its most recent stream or posted message.
     dialect: Mutex<Option<Dialect>>,
     pub metrics: Arc<PeerMetrics>,
 }
@@ -64,7 +65,7 @@ impl PeerStatus {
         self.metrics.member_hex()
     }
 
-    /// The member with its name and URLs if known, for messages.
+    /// Describes the peer for log and error messages, with its name and URLs if they are known.
     pub fn describe(&self) -> String {
         describe(&*self.answers, self.member_id)
     }
@@ -81,7 +82,7 @@ impl PeerStatus {
         *self.active_since.lock()
     }
 
-    /// How long ago the member became inactive for the last time.
+    /// How long ago the peer last became inactive.
     pub fn inactive_for(&self) -> Option<Duration> {
         self.inactive_since.lock().map(|since| since.elapsed())
     }
@@ -111,7 +112,7 @@ impl PeerStatus {
         }
     }
 
-    /// Marks the member as inactive: `action` on `source` failed.
+    /// Marks the peer as inactive, because `action` (such as "dial") failed on `source` (a stream or the pipeline).
     pub fn deactivate(&self, source: &str, action: &str, reason: &str) {
         let error = format!("failed to {action} {} on {source} ({reason})", self.hex());
         if self.active_since.lock().take().is_some() {

@@ -17,8 +17,8 @@ use kvorum_net::tls::IncomingTls;
 /// A connection with another member.
 pub type PeerStream = Timed<Stream>;
 
-/// Prepares an accepted connection, with the TLS handshake if there is one. `None` if the connection is refused, which
-/// is logged.
+/// Sets the socket options of an accepted connection, and performs the TLS handshake if `tls` is given. Returns `None`
+/// if either step fails; a refused handshake is logged.
 pub async fn accepted(socket: TcpStream, tls: Option<&IncomingTls>, write_timeout: Duration) -> Option<PeerStream> {
     set_peer_options(&socket, write_timeout).ok()?;
     let stream = match tls {
@@ -36,7 +36,7 @@ pub fn timed_out(action: &str) -> io::Error {
 pub struct Timed<S> {
     stream: S,
     write_timeout: Duration,
-    /// Set while a write is pending.
+    /// The time at which the blocked write fails. `None` while no write is blocked.
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
