@@ -103,8 +103,8 @@ pub trait PeerAnswers: Send + Sync + 'static {
         None
     }
 
-    /// The number that the first leader after the cluster's bootstrap or restore drew, if known. Sent in a header of
-    /// the response to `/members`.
+    /// The random nonce that the first leader after the cluster's bootstrap or restore chose for its term, if known.
+    /// Sent in a header of the response to `/members`.
     fn first_election(&self) -> Option<u64> {
         None
     }

@@ -28,7 +28,7 @@ pub const EXTENSIONS: HeaderName = HeaderName::from_static("x-kvorum-extensions"
 
 /// A header of the response to `/members`: the name of the responding member's history.
 pub const HISTORY: HeaderName = HeaderName::from_static("x-kvorum-history");
-/// A header of the response to `/members`: the number that the cluster's first leader drew.
+/// A header of the response to `/members`: the random nonce that the cluster's first leader chose for its term.
 pub const FIRST_ELECTION: HeaderName = HeaderName::from_static("x-kvorum-first-election");
 
 /// Says that the responding member is starting with an empty disk. That member sends it, with the value 1, in its
