@@ -1,5 +1,22 @@
-//! Starts a member: opens its ports, decides what to do with its disk, recovers its data, elects it if it is alone, and then
-//! starts its threads.
+//! Starts a member. `launch` has the steps, and `docs/reference/start.md` the rules.
+//!
+//! 1. Bind the client, peer and metrics ports. Client connections wait until step 7.
+//! 2. Read the data directory without changing it (`stored_data`). If the files cannot show whether it is safe to
+//!    start, ask the other members and the archive (`inquiry`).
+//! 3. Decide from this evidence whether to restart, found a cluster, join one, wait, or refuse to start. The decision
+//!    is called the *verdict*. Before it, no file changes except the certificates of `--auto-tls` and
+//!    `--peer-auto-tls`.
+//! 4. Open or create the database and the write-ahead log, and rebuild the store and raft from them (`recovery`).
+//! 5. Apply the committed entries of the log, and connect to the other members. The only voter of a cluster elects
+//!    itself.
+//! 6. Start the member's threads (`running`).
+//! 7. Serve clients, once the member has published its name and URLs through the log, and a second verdict has found
+//!    that no other member contradicts its data (`member::housekeeping`).
+//!
+//! The verdict exists because files and flags can mislead. With kubeadm, the flags of the first member keep saying
+//! "found a cluster of one" after two more members have joined. If that member loses its disk, its next start looks
+//! like a first start, and it would serve an empty store. Only the other two members, which keep connecting to its peer
+//! port, and the archive can show that the cluster exists.
 
 mod archive;
 mod blocking;
@@ -97,7 +114,7 @@ impl StartError {
         self.mistake.as_ref()
     }
 
-    /// For an error that already says what failed.
+    /// Wraps an error whose text already says what failed.
     pub(crate) fn of(error: impl fmt::Display) -> Self {
         Self { text: error.to_string(), address_in_use: None, mistake: None }
     }
@@ -114,7 +131,7 @@ impl StartError {
         }
     }
 
-    /// `network` is `tcp` or `unix`, as in Go's text.
+    /// The error for a socket that could not be bound, worded as in Go. `network` is `tcp` or `unix`.
     fn bind(network: &str, address: &str, error: &io::Error) -> Self {
         Self {
             text: format!("listen {network} {address}: bind: {}", io_error_text(error)),
@@ -132,50 +149,67 @@ pub fn start(config: &crate::config::Config) -> Result<Running, StartError> {
     Ok(running)
 }
 
-/// Starts a member and returns at once. [`Running::wait_until_ready`] waits until it serves clients.
+/// Starts a member without waiting for a leader. [`Running::wait_until_ready`] waits until the member serves clients.
 pub fn begin(config: &crate::config::Config) -> Result<Running, StartError> {
     launch(&config.grouped().with_absolute_folders())
 }
 
-/// [`begin`], with the server's own form of the configuration.
+/// Starts a member like [`begin`], but takes the server's internal form of the configuration.
+///
+/// Blocks while the data are read, and while the member waits for other members before it founds or joins a cluster.
+/// Returns when all threads run; the member may not serve clients yet.
 #[doc(hidden)]
 pub fn launch(config: &Config) -> Result<Running, StartError> {
+    // Check the settings that need no data. A first start also finds its members in SRV records, if so configured.
     let shares = descriptors::shares().map_err(StartError::of)?;
     let archive = archive_settings::destination(config).map_err(|error| StartError::of(format_args!("{error:#}")))?;
     let with_members = if is_first_start(config)? {
-        // As in etcd, later starts do not even parse it.
+        // Only a first start checks `--initial-cluster`. As in etcd, an invalid value does not fail a restart.
         config.initial_cluster().named_members().map_err(StartError::of)?;
         srv_records::find_members(config)?
     } else {
         None
     };
     let config = with_members.as_ref().unwrap_or(config);
-    // Before the ports, whose certificates may be generated into the data directory.
+
+    // Refuse a data directory of an unknown format before the ports are opened, because `--auto-tls` writes its
+    // certificates into that directory.
     stored_versions::check_format(config)?;
+
+    // Bind all ports. Until the connection threads run, the reception answers health probes and `kvorumctl why` on the
+    // client and metrics ports, and keeps all other connections waiting.
     let Ports { urls, clients, metrics, peers, dialer, secure } = Ports::open(config)?;
     let ports_opened = tokio::time::Instant::now();
     let tasks = Arc::new(Tasks::default());
     let reception = Reception::open(metrics.into_iter().chain(clients).collect(), &tasks, shares.clients)
         .map_err(|error| StartError::new("cannot listen on the client ports", error))?;
+
     let authenticator =
         Authenticator::new(&config.auth.auth_token, config.auth.auth_token_ttl_seconds, config.auth.bcrypt_cost)
             .map_err(|error| StartError::new("failed to create token provider", error))?;
-    // A missing right must refuse the start before any file changes.
+    // Try `--memory-mlock` once, so that a missing privilege refuses the start before any file changes.
     if config.store.memory_mlock {
         lock_memory()?;
         unlock_memory();
     }
+
+    // Decide whether the member may start on this disk. If so, open or create its database and log.
     let network =
         Network { dialer: &dialer, peer_ports: &peers, opened: ports_opened, wait_reason: reception.wait_reason() };
     let opened = open(config, &network, &tasks)?;
-    // After the database is open: if the system does not allow its size to be locked, that is reported here.
+    // Lock memory after the database is open, so that a limit too low for the database is reported here.
     if config.store.memory_mlock {
         lock_memory()?;
     }
+
+    // Build the core, which holds raft, the store and the log behind their locks. No thread drives it yet.
     let core = assemble(config, opened.replica, &opened.backend, authenticator);
+    // A member that is new or was just restored has seen no election, so its term is at most the bootstrap term.
     let is_first_run = core.raft().consensus().term() <= BOOTSTRAP_TERM;
     core.backend.note_size(opened.backend.generation().sizes());
     core.machine().writer().set_backend_size(opened.backend.size_in_use_bytes());
+
+    // Prepare the archive before the first entry is applied, so that the archiver misses no change.
     if opened.is_restart {
         archive::mark_if_forced(config, &core)?;
     }
@@ -183,16 +217,19 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         let origin = kvorum_archive::Origin::read(&config.member_dir()).map_err(StartError::of)?;
         destination.attach(&core, &opened.backend, opened.snapshots.wal_directory.clone(), origin);
     }
+
     let resources = resources(config, &core, &opened.backend, &dialer)?;
     if opened.is_restart && config.feature_gates.initial_corrupt_check {
         compare_with_others(&core, &dialer)?;
     }
 
+    // Build the bridge between raft and the other members. It has no connections yet.
     let snapshots = snapshots(config, &opened.backend, opened.history.clone())?;
     let log_folder = opened.snapshots.wal_directory.clone();
     let file_system = Arc::clone(&opened.snapshots.file_system);
     let bridge = PeerBridge::new(&core, file_system, log_folder, config.verdict_flags(), snapshots);
-    // From here on, an error stops what was started.
+
+    // If a later step fails, dropping `running` stops the threads that were started until then.
     let mut running = Running::new(&core, resources, &bridge, urls.clone());
     let workers = worker_options(config, shares.clients);
     running.start_outlook(outlook::observer(
@@ -202,18 +239,25 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         &workers,
         opened.is_restart,
     ))?;
+
+    // Apply the committed entries that the database lacks, on this thread. Then begin to exchange raft messages.
     core.set_peers(Arc::clone(&bridge) as Arc<dyn Peers>);
     core.run_until_idle();
     let peer_config = peer_config(config, &core.config, &dialer, shares.peers);
     bridge.connect(|| start_transport(peer_config, &bridge, peers), &opened.initial_peers)?;
+
+    // The only voter needs no other member, so it elects itself and publishes its name and URLs right here.
     let is_alone = core.raft().consensus().is_single_voter();
     if is_alone {
         become_leader(&core, config, &urls.clients)?;
     }
+
+    // Resume a compaction that the last stop interrupted.
     if opened.compaction_pending {
         core.backend.schedule_compaction();
     }
 
+    // Start the background threads. The backend thread owns the lock of the data directory, because it writes last.
     running.watch_files(config, &opened.backend)?;
     running.start_replica(|last| BackendThread {
         core: Arc::clone(&core),
@@ -226,8 +270,12 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     running.start_history(opened.history.clone())?;
     running.start_compactions(config)?;
     running.start_archive()?;
+
+    // Hand the ports, with the connections that have waited, to the connection threads. These serve the metrics ports
+    // at once, and the client ports after `start_serving`.
     let open = running.start_workers(&workers, worker_count(config), reception.close())?;
     let client_port = PendingClientPort { core: Arc::clone(&core), open, urls: urls.clone() };
+
     let housekeeping = Housekeeping {
         core: Arc::clone(&core),
         dialer,
@@ -237,7 +285,10 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         first_history: (is_alone && is_first_run).then_some(opened.history),
         bridge,
     };
-    // A member that is alone serves at once, others when the cluster has a leader.
+
+    // The only voter serves clients at once, unless it must first listen for members that its data do not know. In
+    // every other case the housekeeping thread opens the client ports, after the member is published through raft and
+    // the check for misplaced data has passed.
     let pending_port = if is_alone && housekeeping.misplaced_data.may_serve_at_once() {
         client_port.start_serving();
         None
@@ -248,11 +299,12 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     Ok(running)
 }
 
-/// The member around its recovered replica, without threads.
+/// Builds the `Core` around the recovered replica. Starts none of the threads that drive the core.
 fn assemble(config: &Config, replica: ReplicaParts, backend: &LmdbBackend, authenticator: Authenticator) -> Arc<Core> {
     let mut metrics = Metrics::with_detail(config.listen.extensive_metrics);
     metrics.open_read_transactions = backend.open_reads();
     let metrics = Arc::new(metrics);
+
     let parts = CoreParts {
         audit: audit(config, &replica, &metrics),
         archive: config.archive.as_ref().map(|_| ArchiveTap::default()),
@@ -268,7 +320,7 @@ fn assemble(config: &Config, replica: ReplicaParts, backend: &LmdbBackend, authe
     ))
 }
 
-/// What connection threads need besides the core.
+/// Builds what the connection threads share besides the core.
 fn resources(
     config: &Config,
     core: &Arc<Core>,
@@ -285,21 +337,22 @@ fn resources(
     }))
 }
 
-/// As in etcd, a member starts whatever the collector's address is.
+/// Starts the export of traces, if it is configured. As in etcd, a bad collector address is logged, and does not fail
+/// the start.
 fn start_traces(config: &Config, core: &Core) -> Option<Traces> {
     let member = MemberNames { id: core.config.member_id.0, name: config.name.clone() };
     let report = |error: &_| tracing::error!(%error, "cannot send traces; check --distributed-tracing-address");
     Traces::start(config.traces.as_ref()?, &member, &core.metrics).inspect_err(report).ok()
 }
 
-/// Whether there is no log from an earlier start.
+/// Whether the member has no write-ahead log yet. A restored member has a log, so its start is no first start.
 #[doc(hidden)]
 pub fn is_first_start(config: &Config) -> Result<bool, StartError> {
     let log_exists = Wal::exists(&RealFileSystem, &config.effective_wal_dir());
     log_exists.map(|exists| !exists).map_err(|error| StartError::new("write-ahead log", error))
 }
 
-/// Opens the audit file, if there is one.
+/// Opens the audit file; `None` without `--audit-log`.
 fn audit(config: &Config, replica: &ReplicaParts, metrics: &Arc<Metrics>) -> Option<Audit> {
     let consensus = replica.raft.consensus();
     let log = RecoveredLog { last_index: consensus.last_index(), term_of: &|index| consensus.term_of_entry(index) };
@@ -352,7 +405,7 @@ fn lock_memory() -> Result<(), StartError> {
     Err(StartError::of("--memory-mlock is only supported on Linux"))
 }
 
-/// The call fails only for reasons that do not apply after [`lock_memory`].
+/// Undoes [`lock_memory`]. The error is ignored: `munlockall` fails only where locking would have failed too.
 fn unlock_memory() {
     #[cfg(target_os = "linux")]
     rustix::mm::munlockall().ok();
@@ -362,9 +415,11 @@ fn nonzero(interval: Duration) -> Option<Duration> {
     (!interval.is_zero()).then_some(interval)
 }
 
-/// Compares a restarting member's data with the other members' before it joins them (feature gate InitialCorruptCheck).
-/// As in etcd, this covers only the data in the backend, because the log is not applied yet. Blocks until the others
-/// have answered or timed out.
+/// Compares a restarting member's data with the other members' before it joins them (feature gate
+/// `InitialCorruptCheck`).
+///
+/// As in etcd, this covers only the data in the backend, because the log is not applied yet. Blocks until the other
+/// members have answered or timed out.
 fn compare_with_others(core: &Arc<Core>, dialer: &Dialer) -> Result<(), StartError> {
     let view = CoreView::new(core, dialer, core.config.request_timeout);
     let failed = |error: &dyn fmt::Display| StartError::new("checkInitialHashKV failed", error);
@@ -373,12 +428,14 @@ fn compare_with_others(core: &Arc<Core>, dialer: &Dialer) -> Result<(), StartErr
         .map_err(|error| failed(&error))
 }
 
+/// Prepares the sending and receiving of database snapshots, and removes the files of interrupted transfers.
 fn snapshots(config: &Config, backend: &Arc<LmdbBackend>, history: HistoryKeeper) -> Result<Snapshots, StartError> {
     let folder = config.snapshot_dir();
     let directory = SnapDirectory::open(Arc::new(RealFileSystem), &folder)
         .map_err(|error| StartError::new("snapshot files", error))?;
     kvorum_disk::incoming::remove_incomplete(&RealFileSystem, &folder)
         .map_err(|error| StartError::new("snapshot files", error))?;
+
     Ok(Snapshots {
         backend: Arc::clone(backend),
         history,
@@ -424,10 +481,12 @@ pub(crate) fn clamp(value: u64) -> usize {
 /// How long the only voting member of a cluster may take to become leader.
 const BECOME_LEADER_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Applies the log, makes this member the leader, and publishes its name and URLs through the log.
+/// Elects the only voter of a cluster, on the calling thread. Also applies the log, and publishes the member's name and
+/// client URLs, and the cluster version if there is none yet.
 fn become_leader(core: &Core, config: &Config, client_urls: &[Url]) -> Result<(), StartError> {
     let began = Instant::now();
     core.run_until_idle();
+
     while core.leader() != Some(core.config.member_id) {
         if let Some(reason) = core.lifecycle.failure() {
             return Err(StartError::of(reason));
@@ -440,6 +499,7 @@ fn become_leader(core: &Core, config: &Config, client_urls: &[Url]) -> Result<()
         core.raft().campaign_if_alone();
         core.run_until_idle();
     }
+
     core.propose_own(attributes(core.config.member_id, config, client_urls), Waiter::Nobody);
     if core.reader.cluster_version().is_none() {
         let version = InternalRaftRequest {

@@ -1,4 +1,4 @@
-//! Waits for network requests at start, and for the archive at a stop.
+//! Lets synchronous code wait for a future: for network requests during a start, and for the archive during a stop.
 
 use std::io;
 

@@ -1,7 +1,8 @@
 //! `kvorum --check`: tells whether a member would start with these settings on this machine, and what would differ from
 //! etcd.
 //!
-//! It changes nothing, takes no lock, opens none of the member's ports and contacts no member, so etcd may be running.
+//! The check changes nothing, takes no lock, opens none of the member's ports and contacts no member, so etcd may be
+//! running meanwhile.
 
 mod certificates;
 mod data;
@@ -25,7 +26,7 @@ enum Severity {
     Refused,
 }
 
-/// The findings, one line each, and a conclusion.
+/// The result of `kvorum --check`. It is displayed as one line for each finding, and a conclusion.
 #[derive(Debug, Default)]
 pub struct Report {
     findings: Vec<(Severity, &'static str, String)>,
@@ -54,6 +55,7 @@ pub fn run(arguments: &[String], environment: &[(String, String)]) -> Report {
             return report;
         }
     };
+
     settings::check(&config, &mut about_settings);
     let stored = data::check(&config, &mut report.about("data"));
     let members = stored.as_ref().map(|stored| stored.members);
@@ -61,6 +63,7 @@ pub fn run(arguments: &[String], environment: &[(String, String)]) -> Report {
     if stored.is_some() {
         report.about("backups").warn("member/snap/db will be gone: scripts that copy it must use `snapshot save`");
     }
+
     let sizes = stored.and_then(|stored| stored.sizes);
     resources::check_disk(&config, sizes, &mut report.about("disk"));
     resources::check_quota(&config, sizes, &mut report.about("quota"));
@@ -70,7 +73,8 @@ pub fn run(arguments: &[String], environment: &[(String, String)]) -> Report {
 }
 
 impl Report {
-    /// 0 if the member would start, 1 if not, 2 if the command line cannot be parsed: the codes of the start itself.
+    /// The exit code that a start would have: 0 if the member would start, 1 if not, 2 if the command line cannot be
+    /// parsed.
     pub fn exit_code(&self) -> u8 {
         if self.is_usage_error { 2 } else { u8::from(self.count(Severity::Refused) > 0) }
     }
@@ -99,6 +103,7 @@ impl fmt::Display for Report {
             };
             writeln!(formatter, "{severity:<8} {subject:<13} {}", printable(text))?;
         }
+
         let conclusion = match (self.count(Severity::Refused), self.count(Severity::Warning)) {
             (0, 0) => "Kvorum can start here.",
             (0, _) => "Kvorum can start here; read the warnings first.",
@@ -108,7 +113,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// Adds findings about one subject.
+/// Adds findings about one subject, such as "disk" or "certificates", to a report.
 struct Findings<'a> {
     report: &'a mut Report,
     subject: &'static str,
@@ -122,7 +127,7 @@ impl Findings<'_> {
         }
     }
 
-    /// Says that all is well, unless something about this subject is refused.
+    /// Adds an "ok" line, unless the report already has a refusal for this subject.
     fn confirm(&mut self, text: impl fmt::Display) {
         let mut findings = self.report.findings.iter();
         if !findings.any(|(severity, subject, _)| (*severity, *subject) == (Severity::Refused, self.subject)) {

@@ -1,4 +1,4 @@
-//! The ports for clients: their settings, and how a member begins to serve them.
+//! The settings of the connection threads, and the moment at which a member begins to serve clients.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use crate::start::descriptors;
 use crate::start::ports::PortUrls;
 use kvorum_config::Config;
 
-/// A bound client port whose connections still wait.
+/// Client ports that are bound, but whose connections wait until `start_serving` is called.
 pub struct PendingClientPort {
     pub core: Arc<Core>,
-    /// Tells the thread that accepts connections.
+    /// Sending `true` lets the thread that accepts connections begin to serve the client ports.
     pub open: watch::Sender<bool>,
     pub urls: PortUrls,
 }
@@ -29,16 +29,20 @@ impl PendingClientPort {
     pub fn start_serving(self) {
         self.core.quota_alarm.set_serving();
         self.core.authenticator.note_serving(&self.core.reader);
-        // During shutdown no thread accepts connections any more.
+
+        // A member that is stopping has no thread that would accept connections, so it must not report that it is
+        // ready.
         if self.core.lifecycle.is_stopping() || self.open.send(true).is_err() {
             return;
         }
+
         info!("ready to serve client requests");
         let endpoints = self.urls.clients.iter().map(Url::to_string).collect::<Vec<_>>().join(",");
         info!(
             example = %format!("kvorumctl --endpoints {endpoints} put greeting hello"),
             "any etcd client can use this member"
         );
+
         let calls = if self.urls.client_http.is_empty() { "grpc+http" } else { "grpc" };
         let traffic = self.urls.clients.iter().map(|url| (calls, url));
         for (traffic, url) in traffic.chain(self.urls.client_http.iter().map(|url| ("http", url))) {
@@ -49,11 +53,12 @@ impl PendingClientPort {
                 info!(traffic, address, "serving client traffic insecurely; this is strongly discouraged!");
             }
         }
+
         self.core.lifecycle.set_ready();
     }
 }
 
-/// `connections_max` is derived from the process's limit of file descriptors.
+/// The settings of the connection threads. `connections_max` is the clients' share of the process's file descriptors.
 pub fn worker_options(config: &Config, connections_max: usize) -> WorkerOptions {
     let request_bytes = usize::try_from(config.requests.max_request_bytes).unwrap_or(usize::MAX);
     let message_bytes = config.requests.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
@@ -88,8 +93,10 @@ pub fn worker_options(config: &Config, connections_max: usize) -> WorkerOptions 
     }
 }
 
-/// One connection thread per core (measured on two cores that also ran the load generator: up to 1.6 times the
-/// throughput of a single thread, for the same CPU time per request).
+/// The number of connection threads: `--connection-threads`, or by default one for each core.
+///
+/// On two cores that also ran the load generator, two threads had up to 1.6 times the throughput of one, for the same
+/// CPU time per request.
 pub fn worker_count(config: &Config) -> usize {
     match config.requests.connection_threads {
         0 => descriptors::default_threads(std::thread::available_parallelism().map_or(1, std::num::NonZero::get)),

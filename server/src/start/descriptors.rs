@@ -1,6 +1,7 @@
-//! Divides the process's file descriptors between client connections, members and connection threads. Log files must be opened even while
-//! clients hold all the connections they can get. So, as in etcd, the limit for connections is below the process's
-//! limit.
+//! Divides the process's file descriptors between client connections, peer connections and connection threads.
+//!
+//! The member must be able to open a log segment even while clients hold all the connections they can get. So, as in
+//! etcd, the limit for connections is below the process's limit.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -12,7 +13,7 @@ use kvorum_peer::limits::PEER_CONNECTIONS_MAX;
 /// The numbers of connections that may be open at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionShares {
-    /// Before [`clients_beside`] connection threads.
+    /// The limit for clients, before [`clients_beside`] subtracts the descriptors of the connection threads.
     pub clients: usize,
     pub peers: usize,
 }
@@ -35,7 +36,8 @@ fn share(limit: usize) -> Result<ConnectionShares, String> {
     Ok(ConnectionShares { clients: (left - peers).max(1), peers })
 }
 
-/// What is left of the clients' share beside this many connection threads.
+/// How many client connections fit into `share` descriptors, after `threads` connection threads have taken theirs. The
+/// first `RESERVED_THREADS` threads take none from the share.
 pub fn clients_beside(threads: usize, share: usize) -> usize {
     share.saturating_sub(threads.saturating_sub(RESERVED_THREADS).saturating_mul(THREAD_DESCRIPTORS))
 }
@@ -63,10 +65,10 @@ pub fn check_threads(threads: usize) -> Result<(), String> {
 /// Raises the process's limit to the highest value that the system allows, as Go programs do automatically.
 pub fn raise() {
     let limit = getrlimit(Resource::Nofile);
-    // Only macOS has no maximum, and refuses more than its `OPEN_MAX` then.
+    // Only macOS reports no hard limit. It still refuses more than its `OPEN_MAX`, which is 10,240.
     let highest = limit.maximum.unwrap_or(10_240);
     if limit.current.is_some_and(|current| current < highest) {
-        // If this fails, the current limit is sufficient to run.
+        // A failure is ignored, because the member can run with the current limit.
         let raised = setrlimit(Resource::Nofile, Rlimit { current: Some(highest), maximum: limit.maximum });
         raised.unwrap_or(());
     }

@@ -1,5 +1,5 @@
-//! `--discovery-endpoints`: registers this member at a discovery service and waits for the others, with etcd's requests,
-//! log lines and errors. [`kvorum_cluster::registry`] has the rules.
+//! `--discovery-endpoints`: registers this member at a discovery service and waits for the other members, with etcd's
+//! requests, log lines and errors. [`kvorum_cluster::registry`] has the rules.
 //!
 //! The service is another cluster, which may be slow, wrong or hostile. Each request has a timeout, and answers have a
 //! limited size. Waiting for the other members has no limit: an operator may start them much later.
@@ -17,7 +17,7 @@ use super::blocking::wait_for;
 use crate::limits::DISCOVERY_ANSWER_BYTES_MAX;
 use kvorum_config::{Config, DiscoveryService};
 
-/// The pause before a retry doubles up to 2⁸ s.
+/// The backoff before a retry doubles at most this many times, which gives 256 s.
 const DOUBLINGS_MAX: u32 = 8;
 
 /// Logs a line with the fields that etcd's lines about discovery have.
@@ -31,8 +31,9 @@ macro_rules! report {
     };
 }
 
-/// Registers the member and returns all members of the new cluster, in the form of `--initial-cluster`, once there are
-/// enough. `own` is this member in the same form. Blocks.
+/// Registers the member at the discovery service, and blocks until enough members have registered.
+///
+/// Returns all members of the new cluster in the form of `--initial-cluster`. `own` is this member in that form.
 pub fn join(config: &Config, member_id: MemberId, own: &str) -> Result<String, StartError> {
     let service = &config.discovery.service;
     let joined = wait_for(async || {
@@ -54,7 +55,7 @@ pub fn join(config: &Config, member_id: MemberId, own: &str) -> Result<String, S
     joined.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string()))
 }
 
-/// Why a member gives up. All other failures are retried.
+/// Why a member gives up discovery. All other failures are retried.
 #[derive(Debug, thiserror::Error)]
 enum Stop {
     #[error(transparent)]
@@ -64,7 +65,7 @@ enum Stop {
     Unusable(kvorum_client::Error),
 }
 
-/// The state of the service: how many members the cluster shall have, and which are there.
+/// What the discovery service holds: the intended size of the cluster, and the members that have registered so far.
 struct Status {
     size: usize,
     members: Registered,
@@ -76,7 +77,7 @@ struct Registration<'a> {
     client: Client,
     keys: Keys,
     own_key: String,
-    /// Limits the log lines about entries that are ignored: anybody who may write there can cause them.
+    /// Limits the log lines about ignored entries, because anybody with write access to the service can cause them.
     ignored: RepeatLimit,
 }
 
@@ -92,8 +93,10 @@ impl<'a> Registration<'a> {
         if has_password(self.service) {
             self.log_in().await?;
         }
+
         self.check_room().await?;
         self.register(own).await;
+
         let mut status = self.check_room().await?;
         while status.members.len() < status.size {
             if self.wait_for_members(&mut status).await.is_err() {
@@ -115,7 +118,8 @@ impl<'a> Registration<'a> {
         Ok(())
     }
 
-    /// Reads size and members, and fails if there is no room for this one.
+    /// Reads the cluster's size and the registered members, with retries. Fails if the cluster is full without this
+    /// member.
     async fn check_room(&self) -> Result<Status, Stop> {
         let mut retries = 0;
         let status = loop {
@@ -128,7 +132,8 @@ impl<'a> Registration<'a> {
         Ok(status)
     }
 
-    /// Asks the service once. An error of the request is logged.
+    /// Reads the cluster's size and the registered members once. The outer error is a failed request, which is logged
+    /// and may be retried. The inner error is a missing or invalid size.
     async fn read(&self) -> Result<Result<Status, RegistryError>, ()> {
         let answer = self.client.get(self.keys.size.as_str()).await.map_err(|error| {
             let key = self.keys.size.as_str();
@@ -138,13 +143,15 @@ impl<'a> Registration<'a> {
             Ok(size) => size,
             Err(error) => return Ok(Err(error)),
         };
-        // The first to register belong to the cluster, so later ones need not be read.
+
+        // The members that registered first form the cluster, so a limit on the oldest keys loses none of them.
         let first = self.client.get(self.keys.members.as_str()).prefix().ascending_by(SortBy::CreateRevision);
         let answer = first.limit(ENTRIES_MAX as i64).await.map_err(|error| {
             let prefix = self.keys.members.as_str();
             let message = "failed to get cluster members from discovery service";
             report!(warn, self, membersKeyPrefix = prefix, error = %error, "{message}");
         })?;
+
         let mut members = Registered::default();
         for pair in answer.kvs.iter().take(ENTRIES_MAX) {
             self.add(&mut members, &pair.key, &pair.value, pair.create_revision);
@@ -169,7 +176,7 @@ impl<'a> Registration<'a> {
     async fn register(&self, own: &str) {
         let mut retries = 0;
         let key = self.own_key.as_str();
-        // The same value may be written twice.
+        // The put may be retried even if it was executed: writing the same value twice does no harm.
         while let Err(error) = self.client.put(key, own.to_owned()).at_least_once().await {
             let message = "failed to register members itself to the discovery service";
             report!(warn, self, memberKey = key, error = %error, "{message}");
@@ -178,11 +185,12 @@ impl<'a> Registration<'a> {
         report!(info, self, memberKey = key, memberInfo = own, "register member itself successfully");
     }
 
-    /// Waits until enough members have registered. Fails if the watch ends.
+    /// Waits until enough members have registered. If the watch fails or ends, backs off and returns an error.
     async fn wait_for_members(&self, status: &mut Status) -> Result<(), ()> {
         let size = status.size;
         let found = status.members.len();
         report!(info, self, clusterSize = size, "found-peers" = found, "waiting for peers from discovery service");
+
         let watch = self.client.watch(self.keys.members.as_str()).prefix().from_revision(status.revision + 1);
         let failed = |error: String| {
             report!(warn, self, error, "failed to watch the discovery service");
@@ -196,6 +204,7 @@ impl<'a> Registration<'a> {
                 return Err(());
             }
         };
+
         while status.members.len() < status.size {
             match watch.next().await {
                 Some(Ok(answer)) => answer.events.iter().filter_map(|event| event.kv.as_ref()).for_each(|pair| {
@@ -210,6 +219,7 @@ impl<'a> Registration<'a> {
                 }
             }
         }
+
         let found = status.members.len();
         report!(info, self, clusterSize = size, "found-peers" = found, "found all needed peers from discovery service");
         Ok(())
@@ -230,8 +240,8 @@ fn has_password(service: &DiscoveryService) -> bool {
     !service.user.is_empty() && !service.password.is_empty()
 }
 
-/// The configuration of the client library. As in etcd, endpoints with https:// always use TLS, those with http:// never,
-/// and others if there is any setting for it.
+/// The configuration of the client for the discovery service. As in etcd, an `https://` endpoint always uses TLS and an
+/// `http://` endpoint never does. An endpoint without a scheme uses TLS if any TLS flag of the discovery asks for it.
 fn client_config(service: &DiscoveryService) -> Result<ClientConfig, kvorum_client::Error> {
     let tls = &service.tls;
     let is_tls_configured =
@@ -249,6 +259,7 @@ fn client_config(service: &DiscoveryService) -> Result<ClientConfig, kvorum_clie
             .collect();
     let is_secure = |endpoint: &String| endpoint.starts_with("https://") || endpoint.starts_with("unixs:");
     let needs_tls = is_tls_for_all || endpoints.iter().any(is_secure);
+
     let size = |configured: u64| usize::try_from(configured).ok().filter(|bytes| *bytes > 0);
     let mut config = ClientConfig::new(endpoints)
         .proxy_from_environment(true)
@@ -264,9 +275,11 @@ fn client_config(service: &DiscoveryService) -> Result<ClientConfig, kvorum_clie
     } else if !service.auth_token.is_empty() {
         config = config.token(&service.auth_token);
     }
+
     if !needs_tls {
         return Ok(config);
     }
+
     let mut options = Tls::new();
     if let Some(file) = &tls.cacert {
         options = options.ca_file(file);

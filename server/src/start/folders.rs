@@ -12,8 +12,10 @@ use kvorum_disk::wal::Wal;
 
 use crate::start::StartError;
 
-/// A warning for each log that lies one folder too high or too low, as when a restored directory was moved into an existing one.
-/// It may be a copy that is kept on purpose, so the member starts.
+/// Returns a warning for each write-ahead log that lies one folder too high or too low in the data directory.
+///
+/// This happens when a restored directory is moved into an existing one. The log may also be a copy that the operator
+/// keeps on purpose, so the member still starts.
 pub(super) fn misplaced_logs(config: &Config) -> Vec<String> {
     let data_dir = &config.files.data_dir;
     let children = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
@@ -21,6 +23,7 @@ pub(super) fn misplaced_logs(config: &Config) -> Vec<String> {
     let used = config.effective_wal_dir().canonicalize().ok();
     let unused =
         logs.filter(|log| Wal::exists(&RealFileSystem, log).unwrap_or(false) && log.canonicalize().ok() != used);
+
     let member = config.member_dir();
     let warning = |log: PathBuf| {
         format!(
@@ -32,7 +35,7 @@ pub(super) fn misplaced_logs(config: &Config) -> Vec<String> {
     unused.map(warning).collect()
 }
 
-/// A member that has data starts on a full disk, but a new one has files to create.
+/// Refuses a first start on a full disk, because a new member must create files. A member that has data starts anyway.
 pub(super) fn check_room_for_first_start(config: &Config) -> Result<(), StartError> {
     const FREE_BYTES_MIN: u64 = 1024 * 1024;
     for folder in [config.member_dir(), config.effective_wal_dir()] {
@@ -47,7 +50,7 @@ pub(super) fn check_room_for_first_start(config: &Config) -> Result<(), StartErr
     Ok(())
 }
 
-/// On the disk that has, or would have, this path.
+/// The free space on the disk that holds `path`, or would hold it if it does not exist yet.
 pub(super) fn free_bytes(path: &Path) -> Option<u64> {
     available_bytes(nearest_existing(path)).ok()
 }

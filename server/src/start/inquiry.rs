@@ -1,5 +1,9 @@
-//! Gathers evidence from other members and the archive until [`verdict::decide`] says what a starting member does. Nothing
-//! here changes a file.
+//! Gathers evidence from other members and the archive, until [`verdict::decide`] says what a starting member does.
+//! Nothing here changes a file.
+//!
+//! The evidence comes from two directions. The member asks the peers in its flags for their member lists. It also
+//! listens on its peer port for *callers*: members that connect because they expect a peer at this address. Callers
+//! reveal a cluster that the flags do not name, such as one that has grown since it was founded.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,28 +37,33 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 /// After this time, a peer whose port is open but does not answer counts as silent. etcd waits as long.
 const STARTING_PEER_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// How long a first start waits for the archive.
+/// How long a founder waits for the archive to say whether it holds data. After that, it decides without the archive.
 const ARCHIVE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The pauses between two rounds of questions: while the member listens for callers, and otherwise.
+/// The pause between two rounds of `ask` while the member only listens for callers.
 const LISTENING_INTERVAL: Duration = Duration::from_millis(10);
+/// The pause between two rounds of `ask` while the member waits for other members to answer or to act.
 const WAITING_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Peer URLs that are asked in one round. Callers can add to them.
+/// The most peer URLs that are asked in one round. The limit is needed because every caller can announce more URLs.
 const URLS_MAX: usize = 64;
 
 /// The revision of an empty store.
 const FIRST_REVISION: i64 = 1;
 
-/// How a starting member reaches others, and is reached.
+/// How a starting member reaches other members, and how they reach it.
 pub struct Network<'a> {
     pub dialer: &'a Dialer,
     pub peer_ports: &'a [(Option<Arc<IncomingTls>>, Listener)],
+    /// When the peer ports were bound. Connections have queued in the kernel since then.
     pub opened: Instant,
     pub wait_reason: &'a WaitReason,
 }
 
-/// Returns if a member with these files may start.
+/// Decides whether a member whose disk is not empty may start. The error explains a refusal to the operator.
+///
+/// The files alone decide, with one exception: before etcd's data are converted, the member may have to listen on its
+/// peer port to learn whether the other voters can reach it at this address.
 pub fn before_restart(config: &Config, network: &Network<'_>, disk: Disk) -> Result<Inquiry, StartError> {
     let mut evidence = Evidence::of_files(config.verdict_flags(), disk);
     let mut verdict = verdict::decide(&evidence);
@@ -73,7 +82,8 @@ pub fn before_restart(config: &Config, network: &Network<'_>, disk: Disk) -> Res
     }
 }
 
-/// Returns how a member with an empty disk begins. Blocks for as long as the verdict is to wait.
+/// Decides whether a member with an empty disk founds a cluster or joins one. The error explains a refusal to the
+/// operator. Blocks for as long as the verdict is to wait.
 pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(BootstrapPlan, Inquiry), StartError> {
     let cluster = find_cluster(config)?;
     let peers = HttpPeers(network.dialer.clone());
@@ -82,24 +92,30 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
         ClusterState::Existing => None,
     };
 
+    // Make a plan from the flags, and test it against the evidence. Meanwhile the peer port records callers, and tells
+    // other founders that this disk is empty.
     let port = StartupPort::new(None);
     let decide = async || {
         let plan = bootstrap::plan(&cluster, &peers, &SystemResolver).await.map_err(StartError::bootstrap)?;
         let (mut evidence, others) = evidence_of_plan(config, &plan);
-        // The archive comes first: if the other founders have filled it since, their answers show that they are running.
+
+        // Ask the archive before the peers. If the other founders have started and written to the archive, their later
+        // answers then show a running cluster, and their data are not mistaken for those of a lost cluster.
         if let Some(question) = &mut archive {
             let is_answered = question.wait_for_first_attempt(ARCHIVE_TIME_MAX).await;
             evidence.archived = question.data_after(FIRST_REVISION);
             archive.take_if(|_| is_answered);
         }
 
+        // The verdict may turn a founder into a joining member, for example beside founders that were restored.
         let plan = match (ask(&mut evidence, &others, &port, network).await, plan) {
             (Verdict::Found, plan) | (Verdict::Join { .. }, plan @ BootstrapPlan::Join { .. }) => plan,
             (
                 Verdict::Join { member_id, cluster: PeerMembers { cluster_id, members, .. } },
                 BootstrapPlan::New { .. },
             ) => {
-                // Restored founders may not have decided their cluster's version yet, so they are no running cluster.
+                // Leave `remotes` empty beside restored founders, which skips the version check of `check_admission`:
+                // they may not have decided their cluster version yet.
                 let remotes = if evidence.shows_running_cluster() { members.clone() } else { Vec::new() };
                 BootstrapPlan::Join { cluster_id, member_id, members, remotes }
             }
@@ -108,11 +124,14 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
         Ok((plan, evidence))
     };
     let (plan, evidence) = while_serving(&port, network, decide)??;
-    // The port refuses raft messages, so it is silent during this check: what arrives meanwhile waits for the transport.
+
+    // Check the version and the learners of a cluster that is joined. `port` would refuse raft messages, so it does not
+    // run during this check: new connections queue until the transport starts.
     wait_for(async || bootstrap::check_admission(&plan, &cluster, &peers).await)
         .map_err(|error| StartError::new("discovery failed", error))?
         .map_err(StartError::bootstrap)?;
 
+    // If a new cluster is founded before the archive has answered, the running member keeps waiting for the answer.
     let archive = archive.filter(|_| matches!(plan, BootstrapPlan::New { .. }) && !evidence.shows_running_cluster());
     if archive.is_some() {
         tracing::warn!(
@@ -123,7 +142,8 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
     Ok((plan, inquiry(evidence, network, archive)))
 }
 
-/// The data in the archive, if that is a folder. Contacts no bucket.
+/// The newest timeline with keys in the archive, for `kvorum --check`. `None` also if the archive is not a folder,
+/// because `--check` contacts no bucket.
 pub fn data_in_archive_folder(config: &Config) -> Option<Archived> {
     Location::parse(&config.archive.as_ref()?.location).ok()?.folder()?;
     let mut question = archive::ask_for_data(config).ok()??;
@@ -131,17 +151,19 @@ pub fn data_in_archive_folder(config: &Config) -> Option<Archived> {
     question.data_after(FIRST_REVISION)
 }
 
-/// The cluster that a new member belongs to: from the flags, from SRV records or from the discovery service. Blocks until
-/// enough members have registered there.
+/// Finds the members of a new member's cluster: in the flags, in SRV records, or at the discovery service. With a
+/// discovery service, blocks until enough members have registered there.
 pub fn find_cluster(config: &Config) -> Result<InitialCluster, StartError> {
     let failed = |error: &dyn std::fmt::Display| StartError::new("discovery failed", error);
     if config.discovery.service.endpoints.is_empty() {
         let with_members = if config.cluster.initial_cluster.is_empty() { find_members(config)? } else { None };
         return Ok(with_members.as_ref().unwrap_or(config).initial_cluster());
     }
+
     if config.cluster.initial_cluster_state == ClusterState::Existing {
         return Err(failed(&"discovery URL should not be set when joining existing initial cluster"));
     }
+
     tracing::info!("Bootstrapping cluster using v3 discovery.");
     let alone = config.initial_cluster();
     let configured = bootstrap::configured_members(&alone, &SystemResolver).map_err(|error| failed(&error))?;
@@ -150,11 +172,13 @@ pub fn find_cluster(config: &Config) -> Result<InitialCluster, StartError> {
     Ok(InitialCluster { members, ..alone })
 }
 
-/// The evidence that a plan gives, and the other members of the plan.
+/// Turns the plan of a member with an empty disk into the first evidence for its verdict. Also returns the plan's other
+/// members, which are to be asked.
 pub fn evidence_of_plan(config: &Config, plan: &BootstrapPlan) -> (Evidence, Vec<Member>) {
     let (BootstrapPlan::New { cluster_id, member_id, members }
     | BootstrapPlan::Join { cluster_id, member_id, members, .. }) = plan;
     let others: Vec<Member> = members.iter().filter(|member| member.id != *member_id).cloned().collect();
+
     let mut evidence = Evidence::of_files(config.verdict_flags(), Disk::Empty);
     match plan {
         BootstrapPlan::New { .. } => {
@@ -167,7 +191,8 @@ pub fn evidence_of_plan(config: &Config, plan: &BootstrapPlan) -> (Evidence, Vec
         }
         BootstrapPlan::Join { remotes, .. } => {
             evidence.flags.intent = Intent::JoinAs(*member_id);
-            // The list that the plan was made from counts as an answer, whichever URL gave it.
+            // The plan was made from a peer's member list. That list counts as an answer, under an empty URL because
+            // the plan does not say which peer gave it.
             let answer = Answer::Cluster(PeerMembers {
                 cluster_id: *cluster_id,
                 members: remotes.clone(),
@@ -179,7 +204,7 @@ pub fn evidence_of_plan(config: &Config, plan: &BootstrapPlan) -> (Evidence, Vec
     (evidence, others)
 }
 
-/// Runs `decide` while `port` answers at the peer URLs.
+/// Runs `decide`, and meanwhile lets `port` answer the connections to the peer ports.
 fn while_serving<T: Send>(
     port: &StartupPort,
     network: &Network<'_>,
@@ -195,12 +220,14 @@ fn while_serving<T: Send>(
     decided.and_then(|decided| decided).map_err(|error| StartError::new("cannot start the peer port", error))
 }
 
-/// Asks `others` and unknown callers in rounds, until the verdict is one that the member can act on.
+/// Asks `others` and unknown callers for their member lists, round after round, until the verdict is not to wait.
 async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, network: &Network<'_>) -> Verdict {
     let began = Instant::now();
     let mut urls: BTreeSet<String> = others.iter().flat_map(|member| member.peer_urls.clone()).collect();
     let lines = RepeatLimit::per_minute(2);
+
     loop {
+        // Record who has connected to the peer port, and add the URLs that unknown callers announce.
         call_own_address(evidence, network.dialer).await;
         evidence.peer_port = port.evidence(began.elapsed());
         let room = URLS_MAX.saturating_sub(urls.len());
@@ -217,13 +244,15 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
         let reason = match verdict {
             Verdict::Wait(Pending::Callers) => None,
             Verdict::Wait(_) => Some(verdict.explain(evidence)),
-            // `kvorumctl member start` is making a place in the cluster.
+            // With `--wait-for-founders`, wait until `kvorumctl member start` has replaced or added this member.
             Verdict::Replace(_) | Verdict::Add if waits_for_place => Some(verdict.explain(evidence)),
             verdict => {
                 network.wait_reason.set(None);
                 return verdict;
             }
         };
+
+        // Listening for callers is a normal part of a start, so only other waits are reported to the operator.
         if let Some(reason) = &reason {
             lines.report(|_| tracing::warn!(reason, "this member waits, and serves nothing"));
         }
@@ -233,7 +262,8 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
     }
 }
 
-/// Tries whether the address at which the data have this member leads to its own peer port.
+/// Connects to the peer URLs that the stored member list has for this member. If a URL leads to this process, the peer
+/// port records the connection, which proves that the member runs at its address.
 async fn call_own_address(evidence: &Evidence, dialer: &Dialer) {
     let Disk::Data(data) = &evidence.disk else { return };
     let urls = data.members.get(&data.member_id).into_iter().flat_map(|own| &own.peer_urls);
@@ -241,8 +271,10 @@ async fn call_own_address(evidence: &Evidence, dialer: &Dialer) {
         .await;
 }
 
+/// Collects what the checks of the running member take over from the start.
 fn inquiry(evidence: Evidence, network: &Network<'_>, archive: Option<ArchiveQuestion>) -> Inquiry {
-    // A call that waits for its TLS handshake has not said yet whose it is.
+    // Without TLS, the transport can read queued connections at once, so the time since the ports were bound counts as
+    // listening. A queued TLS connection identifies its sender only after a handshake.
     let is_plain = network.peer_ports.iter().all(|(tls, _)| tls.is_none());
     Inquiry {
         flags: evidence.flags,

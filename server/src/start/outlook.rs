@@ -1,4 +1,4 @@
-//! Derives from the configuration what a member's outlook watches, and makes the first measurement.
+//! Sets up the member's outlook, which monitors resources that may run out and records the incidents of the last hour.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use crate::member::outlook::{DATA_DISK, Files, Limits, Observer, Seen};
 use crate::member::peer_bridge::PeerBridge;
 use kvorum_telemetry::unix_now;
 
-/// Reads the incidents of earlier runs, and records that this one has begun.
+/// Builds the outlook's observer, and makes the first measurement. Also reads the incidents of earlier runs, and
+/// records that this run has begun.
 pub fn observer(
     config: &Config,
     (core, backend, bridge): (&Arc<Core>, &Arc<LmdbBackend>, &Arc<PeerBridge>),
@@ -34,6 +35,7 @@ pub fn observer(
     let measured = Mutex::new((Measured::default(), Instant::now()));
     let files = Arc::new(Files { system: system(config), ports, records, journal, measured });
     files.update();
+
     let limits = Limits {
         client_connections: workers.connections_max,
         thread_watchers: workers.watch.limits.thread_watchers,
@@ -47,6 +49,7 @@ pub fn observer(
     observer
 }
 
+/// The disks and control groups whose free space and limits the outlook measures.
 fn system(config: &Config) -> System {
     let place = |name, path: &Path, needed_bytes| Place { name, path: path.to_owned(), needed_bytes };
     let mut places = vec![
@@ -54,11 +57,12 @@ fn system(config: &Config) -> System {
         place("--wal-dir", &config.effective_wal_dir(), config.files.wal_segment_bytes),
     ];
     places.extend(config.audit.iter().map(|audit| place("--audit-log", &audit.path, 0)));
-    // The first file stands for all: each reserve needs a name of its own.
+    // Only the first log file is measured, because each monitored resource needs a name of its own.
     places.extend(config.log.outputs.iter().find_map(|output| match output {
         LogOutput::File(path) => Some(place(LOG_FILES, path, 0)),
         _ => None,
     }));
+
     let mut control_groups = ["memory", "pids"].map(|name| memory::control_groups(Path::new("/"), name)).concat();
     control_groups.sort();
     control_groups.dedup();

@@ -16,7 +16,8 @@ use kvorum_net::tls::{Checks, IncomingTls, TlsOptions, self_signed};
 use kvorum_peer::Dialer;
 use kvorum_telemetry::outlook::certificates::SecurePorts;
 
-/// A member's certificate must be valid for the address it connects from. Members use HTTP/1.1.
+/// The TLS checks of the peer port: a member's certificate must be valid for the address it connects from, and members
+/// use HTTP/1.1.
 const PEER_CHECKS: Checks = Checks { endpoint: "peer", addresses: true, protocols: &[b"http/1.1"] };
 const CLIENT_CHECKS: Checks = Checks { endpoint: "client", addresses: false, protocols: PROTOCOLS };
 const METRICS_CHECKS: Checks = Checks { endpoint: "client", addresses: true, protocols: PROTOCOLS };
@@ -25,7 +26,7 @@ const METRICS_CHECKS: Checks = Checks { endpoint: "client", addresses: true, pro
 #[derive(Clone)]
 pub struct PortUrls {
     pub clients: Vec<Url>,
-    /// For everything except gRPC, if they are separate.
+    /// `--listen-client-http-urls`. If there are any, they serve the HTTP pages, and `clients` only gRPC.
     pub client_http: Vec<Url>,
     pub metrics: Vec<Url>,
 }
@@ -33,7 +34,7 @@ pub struct PortUrls {
 /// All ports on which a member listens, and the dialer for connections to other members.
 pub struct Ports {
     pub urls: PortUrls,
-    /// The sockets of both kinds of client URLs.
+    /// The sockets of `--listen-client-urls` and `--listen-client-http-urls`.
     pub clients: Listeners,
     pub metrics: Listeners,
     pub peers: Vec<(Option<Arc<IncomingTls>>, Listener)>,
@@ -48,17 +49,20 @@ impl Ports {
         let peer_listeners = listen(&config.listen.listen_peer_urls, config)?;
         let http_listeners = listen(&config.listen.listen_client_http_urls, config)?;
         let metrics_listeners = listen(&config.listen.listen_metrics_urls, config)?;
+
         let client_options = client_options(config)?;
         let peer_options = peer_options(config)?;
         let client_tls = incoming_tls(&client_options, CLIENT_CHECKS, &[&client_listeners, &http_listeners])?;
         let metrics_tls = incoming_tls(&client_options, METRICS_CHECKS, &[&metrics_listeners])?;
         let peer_tls = incoming_tls(&peer_options, PEER_CHECKS, &[&peer_listeners])?;
+
         let urls = |listeners: &[BoundPort]| listeners.iter().flat_map(|listener| listener.urls.clone()).collect();
         let urls = PortUrls {
             clients: urls(&client_listeners),
             client_http: urls(&http_listeners),
             metrics: urls(&metrics_listeners),
         };
+
         let calls = if http_listeners.is_empty() { PortContent::Everything } else { PortContent::Calls };
         let clients = client_listeners.into_iter().map(|listener| listener.serving(calls, client_tls.as_ref()));
         let http = http_listeners.into_iter().map(|listener| listener.serving(PortContent::Pages, client_tls.as_ref()));
@@ -79,12 +83,14 @@ impl Ports {
     }
 }
 
-/// A dialer for a member that has failed. Generates no certificate: the data directory may not be its own.
+/// A dialer with which a failed member can still reach its peers. It generates no certificate for `--peer-auto-tls`,
+/// because the data directory may belong to another member.
 pub fn dialer_without_files(config: &Config) -> Option<Dialer> {
     Some(Dialer::new(config.listen.peer_tls.clone()).ok()?.from_address(config.local_peer_address()))
 }
 
-/// `None`, without reading a file, if no listener has TLS.
+/// Loads the TLS files for incoming connections. Returns `None`, without reading a file, if none of `listeners` uses
+/// TLS.
 fn incoming_tls(
     options: &TlsOptions,
     checks: Checks,
@@ -124,6 +130,7 @@ fn peer_options(config: &Config) -> Result<TlsOptions, StartError> {
     if !options.is_empty() {
         announce("peer", &options);
     }
+
     // As in etcd, one certificate for the domain of the SRV records is enough for all members.
     let domain = config.discovery.srv_domain.trim_end_matches('.');
     let domain = (!domain.is_empty() && options.trusted_ca_file.is_none()).then(|| domain.to_owned());
@@ -169,6 +176,7 @@ fn listen(urls: &[Url], config: &Config) -> Result<Vec<BoundPort>, StartError> {
             listener.urls.push(url.clone());
             continue;
         }
+
         let (url, socket) = bind(url, config)?;
         listeners.push(BoundPort { urls: vec![url], plain: !secure, secure, socket });
     }
@@ -184,7 +192,7 @@ fn ip_address(url: &Url) -> Option<IpAddr> {
     url.host().parse().ok().filter(|_| url.socket_path().is_none()).map(|address: IpAddr| address.to_canonical())
 }
 
-/// Whether some URL of the member has this port on a single address of IPv6.
+/// Whether any listen URL of the member has this port on a specific IPv6 address, as opposed to `[::]`.
 fn has_ipv6_listener(port: u16, config: &Config) -> bool {
     let listen = &config.listen;
     let lists = [
@@ -203,6 +211,7 @@ fn bind(url: &Url, config: &Config) -> Result<(Url, Listener), StartError> {
         let listener = Listener::bind_local(&path).map_err(|error| StartError::bind("unix", &path, &error))?;
         return Ok((url.clone(), listener));
     }
+
     let what = format!("listen tcp {}", url.host_port());
     let port = url.port().unwrap_or(0);
     let address = listen_address(url.host(), port).map_err(|error| StartError::new(&what, error))?;

@@ -1,6 +1,13 @@
-//! Answers at the ports while a long start has no connection threads yet: a diagnosis learns how far the start has come, a
-//! probe of `/livez` at a port for metrics learns that a restart would not help, and a probe of `/readyz` learns what the member
-//! waits for. Every other connection waits, as it would in the system's queue, and is handed to the connection threads.
+//! A temporary listener on the client and metrics ports, for a start that takes long and has no connection threads yet.
+//!
+//! It answers three kinds of request:
+//!
+//! - `kvorumctl why` learns how far the start has come.
+//! - `/livez` on a metrics port succeeds, so that a liveness probe does not restart the member.
+//! - `/readyz` fails with the reason, if the member waits for other members.
+//!
+//! Every other connection waits, as it would in the kernel's accept queue, and is later handed to the connection
+//! threads.
 
 use std::io;
 use std::net::TcpStream;
@@ -26,10 +33,10 @@ use crate::front::accepting::{Listeners, wait_for_first_bytes};
 use crate::front::transport::{Port, PortContent};
 use crate::limits::{DIAGNOSIS_CONNECTION_TIME_MAX, STARTING_CONNECTIONS_MAX};
 
-/// A shorter start lets all connections wait.
+/// The reception begins to accept connections after this time. During a shorter start they stay in the kernel's queue.
 const LONG_START_TIME: Duration = Duration::from_secs(1);
 
-/// What a starting member waits for, if it waits for other members.
+/// The text that tells the operator why a starting member waits for other members; `None` while it does not wait.
 #[derive(Clone, Default)]
 pub struct WaitReason(Arc<Mutex<Option<String>>>);
 
@@ -43,24 +50,26 @@ impl WaitReason {
     }
 }
 
-/// A connection that is answered during a start.
+/// A kind of request that the reception answers during a start.
 enum Question {
+    /// A liveness probe of `/livez`.
     Liveness,
-    /// With the reason why the member waits.
+    /// A readiness probe of `/readyz`, with the reason why the member waits.
     Readiness(String),
+    /// A gRPC connection of `kvorumctl why`.
     Diagnosis,
 }
 
-/// The ports of a member that starts. Dropping it closes them.
+/// Owns the client and metrics ports while the member starts, and answers probes on them. Dropping it closes the ports.
 pub struct Reception {
     listeners: Listeners,
     wait_reason: WaitReason,
     ended: watch::Sender<bool>,
-    /// Returns the connections that wait at each port.
+    /// The thread's result has, for each port, the connections that it accepted and did not answer.
     thread: Option<JoinHandle<Vec<Vec<TcpStream>>>>,
 }
 
-/// One port, on the thread of the reception.
+/// The listener for one port during the start. All of them run on the reception's thread.
 struct Desk {
     port: Arc<Port>,
     tasks: Arc<Tasks>,
@@ -70,11 +79,12 @@ struct Desk {
 }
 
 impl Reception {
-    /// Holds at most `connections_max` connections over all ports.
+    /// Starts the reception's thread, which holds at most `connections_max` connections over all ports.
     pub fn open(listeners: Listeners, tasks: &Arc<Tasks>, connections_max: usize) -> io::Result<Self> {
         let (sender, ended) = watch::channel(false);
         let connections_max = STARTING_CONNECTIONS_MAX.min(connections_max / listeners.len().max(1));
         let wait_reason = WaitReason::default();
+
         let mut desks = Vec::new();
         for open in &listeners {
             let desk = Desk {
@@ -86,6 +96,7 @@ impl Reception {
             };
             desks.push(desk.serve(open.listener.duplicate()?));
         }
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new().name("reception".to_owned());
         let thread = thread.spawn(move || runtime.block_on(join_all(desks)))?;
@@ -96,7 +107,8 @@ impl Reception {
         &self.wait_reason
     }
 
-    /// Returns the ports with the connections that wait.
+    /// Stops the reception's thread. Returns the ports, each with the accepted connections that still wait for an
+    /// answer.
     pub fn close(mut self) -> Listeners {
         let waiting = self.stop();
         let mut listeners = std::mem::take(&mut self.listeners);
@@ -119,9 +131,11 @@ impl Drop for Reception {
 }
 
 impl Desk {
+    /// Accepts connections until the start ends. Returns the connections that the connection threads must serve.
     async fn serve(self, listener: Listener) -> Vec<TcpStream> {
         let is_short = tokio::time::timeout(LONG_START_TIME, self.end()).await.is_ok();
         let Some(acceptor) = (!is_short).then(|| listener.into_acceptor().ok()).flatten() else { return Vec::new() };
+
         let mut held = FuturesUnordered::new();
         let mut waiting = Vec::new();
         loop {
@@ -135,18 +149,21 @@ impl Desk {
                 },
             }
         }
+
         while let Some(stream) = held.next().await {
             waiting.extend(stream);
         }
         waiting
     }
 
+    /// Completes when the start has ended.
     async fn end(&self) {
-        // An error means that the reception is gone.
+        // An error means that the `Reception` was dropped, which also ends the start.
         drop(self.ended.clone().wait_for(|ended| *ended).await);
     }
 
-    /// Returns the connection when the start has ended, unless it was answered or closed.
+    /// Answers the connection if it is a probe or `kvorumctl why`. Keeps any other connection until the start ends, and
+    /// then returns it. `None` if the connection was answered or closed.
     async fn hold(&self, stream: TcpStream) -> Option<TcpStream> {
         let stream = tokio::net::TcpStream::from_std(stream).ok()?;
         let question = tokio::select! {
@@ -169,7 +186,8 @@ impl Desk {
         }
     }
 
-    /// `None` if the connection must wait.
+    /// Recognizes a request by the first bytes of its connection. `None` if the connection must wait for the start's
+    /// end.
     fn question_in(&self, first: &[u8]) -> Option<Question> {
         let is_metrics = self.port.serves == PortContent::Metrics;
         if self.port.plain && is_metrics && is_request_for("/livez", first) {
@@ -181,14 +199,17 @@ impl Desk {
         }
     }
 
-    /// Answers each call with the code `OutOfRange`, which no running member gives to a diagnosis. The text names no key or
-    /// user, so it needs no login.
+    /// Tells `kvorumctl why` how far the start has come.
+    ///
+    /// Each call fails with the gRPC code `OutOfRange`, which a running member never returns to `why`, and the progress
+    /// as its message. The message names no key or user, so the caller needs no login.
     async fn tell_progress(&self, stream: tokio::net::TcpStream) -> Option<()> {
         let is_tls = !self.port.plain || protocol::detect(&stream).await.ok()? == Protocol::Tls;
         let stream = match &self.port.tls {
             Some(tls) if is_tls => tls.accept(stream).await?.stream,
             _ => Stream::Plain(stream),
         };
+
         let mut connection =
             h2::server::Builder::new().max_concurrent_streams(1).handshake::<_, &[u8]>(stream).await.ok()?;
         loop {
@@ -212,7 +233,7 @@ fn is_request_for(path: &str, first: &[u8]) -> bool {
 }
 
 async fn send_page(mut stream: tokio::net::TcpStream, status: &str, line: &str) -> Option<()> {
-    // Closing a connection with unread bytes would reset it.
+    // Read the request first: closing a TCP connection with unread bytes would reset it.
     let _request_bytes = stream.read(&mut [0; diagnosis_mark::FIRST_BYTES]).await.ok()?;
     let length = line.len() + 1;
     let page = format!(

@@ -1,5 +1,8 @@
-//! Recovery at start, in two halves. The first examines the files and obtains the verdict, and changes nothing. The second
-//! opens the log, backend and snapshots, or creates them for a new member, and assembles the parts of the member.
+//! Recovers a member from its data directory, in two halves.
+//!
+//! The first half examines the files and obtains the verdict: the decision whether the member may start on this disk.
+//! It changes no file, so a refused start leaves the directory as it was. The second half opens the database, the
+//! write-ahead log and the snapshot files, or creates them for a new member, and rebuilds the store and raft.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -41,52 +44,62 @@ use crate::start::stored_data::{self, OwnData, StoredData, wal_options};
 use crate::start::stored_log::JudgedLog;
 use crate::start::{StartError, clamp, descriptors, take_over};
 
-/// The recovered state, and the parts assembled from it.
+/// A member as recovered from its data directory, before any of its threads runs.
 pub struct Opened {
     pub lock: FolderLock,
     pub replica: ReplicaParts,
     pub backend: Arc<LmdbBackend>,
     pub snapshots: SnapshotPolicy,
     pub history: HistoryKeeper,
+    /// Whether the last stop interrupted a compaction, which the member must resume.
     pub compaction_pending: bool,
-    /// Whether there was a log from an earlier run.
+    /// Whether the data directory already had a write-ahead log.
     pub is_restart: bool,
     /// The members that a joining member contacts before its log contains the member list.
     pub initial_peers: Vec<Member>,
     pub inquiry: Inquiry,
 }
 
-/// A start that the verdict allows. No file has changed yet.
+/// A start that the verdict has allowed, with what was read from the files. No file has changed yet.
 struct Allowed {
-    /// `None` if the data directory does not exist yet.
+    /// The lock of the data directory; `None` if the directory does not exist yet.
     lock: Option<FolderLock>,
     stored: StoredData,
-    /// How a member with an empty disk begins.
+    /// Whether a member with an empty disk founds or joins a cluster, and with which ids. `None` for a restart.
     plan: Option<BootstrapPlan>,
     inquiry: Inquiry,
 }
 
+/// Decides whether the member may start on its data directory. If so, opens or creates its files, and rebuilds the
+/// store and raft from them. No file changes before the decision.
 pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Result<Opened, StartError> {
     descriptors::check_threads(config.requests.connection_threads).map_err(StartError::of)?;
+
+    // Lock the data directory, read the files, and ask other members if necessary. A refused start ends here.
     let Allowed { lock, stored, plan, inquiry } = obtain_verdict(config, network, tasks)?;
 
-    // From here on, files change.
+    // From here on, files change. Create the folders of a new member, or convert the database that etcd has left.
     let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
     let is_restart = plan.is_none();
     let lock = prepare_folders(&*file_system, config, lock, is_restart)?;
     take_over::take_over_if_etcd(config, tasks)?;
     let OwnData { backend, index, log } = match stored {
         StoredData::Own(own) => own,
+        // The conversion has just written a new database, which nobody has read yet.
         StoredData::OfEtcd(_) => stored_data::examine_own(config, tasks)?,
     };
+
+    // Open the database, and defragment it if `--bootstrap-defrag-threshold-megabytes` asks for that.
     let lmdb_options = LmdbOptions { unsafe_no_fsync: config.files.unsafe_no_fsync };
-    // Opening syncs the database. If the disk stalls, `why` must say where the start is.
+    // Opening syncs the database. The task lets `kvorumctl why` say where the start is if the disk stalls.
     let opening = tasks.begin(TaskKind::Opening);
     let backend = Arc::new(LmdbBackend::open_examined(backend, lmdb_options).map_err(StartError::of)?);
     drop(opening);
     crate::huge_pages::allow_if_large(backend.size_in_use_bytes());
     defragmentation::shrink_at_start(&backend, config.files.bootstrap_defrag_threshold_megabytes)
         .map_err(StartError::of)?;
+
+    // Open the write-ahead log for appending, which repairs a torn last write. A new member creates its log.
     let snap = SnapDirectory::open(Arc::clone(&file_system), &config.snapshot_dir())
         .map_err(|error| StartError::new("snapshot files", error))?;
     let mut log = match (log, plan) {
@@ -95,6 +108,8 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         (None, None) => return Err(StartError::of("the write-ahead log has vanished during the start")),
     };
 
+    // Open the store on the database, with the key index that was built while the database was checked. As in etcd, the
+    // shortest TTL of a lease is 1.5 election timeouts.
     let heartbeat = config.cluster.heartbeat_interval.as_millis();
     let lease_ttl_milliseconds_min = u128::from(config.election_ticks()) * 3 / 2 * heartbeat;
     let store_config = StoreConfig {
@@ -109,6 +124,8 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
     let store_backend: Arc<dyn Backend> = Arc::clone(&backend) as Arc<dyn Backend>;
     let (writer, reader, restored) =
         kvorum_store::open_with(store_config, store_backend, index).map_err(StartError::of)?;
+
+    // Start raft from the log, at the position that the database has reached. A founder's log gets its first entries.
     let newest_snapshot = log.judged.as_ref().map_or(LogIndex(0), |judged| judged.newest_snapshot);
     let start = log.into_start(&restored, config, &backend)?;
     let consensus_config = ConsensusConfig {
@@ -121,6 +138,8 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         Consensus::new(&consensus_config, start.start).map_err(|error| StartError::new("raft", error))?;
     consensus.limit_log_window(clamp(config.files.snapshot_catchup_entries));
     let history = resume_history(config, &file_system, is_restart, &mut consensus, &reader)?;
+
+    // Give each stored lease a timer, and collect the settings of the replica.
     let ids = Arc::new(RequestIds::new(start.metadata.node_id, unix_milliseconds()));
     let mut leases = LeaseTimers::new(checkpoint_interval(config));
     for lease in &restored.leases {
@@ -134,6 +153,9 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         unsynced_bytes_max: config.requests.proposal_limits.bytes,
         ..ReplicaConfig::new(config.cluster.election_timeout)
     };
+
+    // Record the format of the data directory. Then write the file `log-id`, which ties the log to this directory, so
+    // that a later start refuses another log, or an older copy of this log.
     if let Err(error) = kvorum_disk::format::write_if_missing(&*file_system, &config.member_dir()) {
         // A member on a full disk must start, so that data can be deleted.
         tracing::warn!(error = %error, "cannot write the number of the data format; the next start tries again");
@@ -145,6 +167,7 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         }
         written => written.map_err(StartError::of)?,
     }
+
     info!(
         local_member_id = %to_hex(start.metadata.node_id),
         cluster_id = %to_hex(start.metadata.cluster_id),
@@ -188,15 +211,17 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
     })
 }
 
-/// Examines the files, and asks other members if the files do not suffice.
+/// Locks the data directory, examines its files, and asks other members if the files cannot decide the start. Fails
+/// unless the verdict lets the member start.
 fn obtain_verdict(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Result<Allowed, StartError> {
     let data_dir = &config.files.data_dir;
     let lock = match std::fs::metadata(data_dir) {
         Ok(metadata) if metadata.is_dir() => Some(FolderLock::take(data_dir).map_err(StartError::of)?),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-        // Whatever is in the way, the attempt to create the directory names it.
+        // The path is a file, or cannot be read. Creating the directory fails then, with an error that names the cause.
         _ => Some(create_and_lock(&RealFileSystem, config)?),
     };
+
     warn_of_permissions(data_dir);
     for warning in misplaced_logs(config) {
         tracing::warn!("{warning}");
@@ -206,6 +231,7 @@ fn obtain_verdict(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Resu
             it when a defragmentation or a database transfer was interrupted. Remove it, unless it is a copy of yours");
     }
 
+    // Files that cannot be used are evidence too: the verdict refuses the start with the text of their error.
     let stored = stored_data::examine(config, tasks);
     let disk = stored.as_ref().map_or_else(|error| Disk::Unusable(error.to_string()), StoredData::evidence);
     let (plan, inquiry) = if matches!(disk, Disk::Empty) {
@@ -229,7 +255,8 @@ fn obtain_verdict(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Resu
     Ok(Allowed { lock, stored: stored?, plan, inquiry })
 }
 
-/// Creates the folders of a new member, and removes a note that `--force-new-cluster` overrides.
+/// Locks the data directory, and creates the folders of a new member. With `--force-new-cluster`, also removes the file
+/// `data-loss`, which would refuse later starts.
 fn prepare_folders(
     file_system: &dyn FileSystem,
     config: &Config,
@@ -253,6 +280,8 @@ fn create_and_lock(file_system: &dyn FileSystem, config: &Config) -> Result<Fold
     FolderLock::take(data_dir).map_err(StartError::of)
 }
 
+/// Gives raft the contents of the file `member/history`, with which members detect lost or foreign data, and saves the
+/// result. `--force-new-cluster` begins a history with a new name instead.
 fn resume_history(
     config: &Config,
     file_system: &Arc<dyn FileSystem>,
@@ -267,6 +296,7 @@ fn resume_history(
         let stored = if is_restart { file.read().map_err(StartError::of)? } else { raftpb::History::default() };
         consensus.resume_history(&stored, reader).map_err(|error| StartError::new("database", error))?;
     }
+
     let keeper = HistoryKeeper::new(file, !config.files.unsafe_no_fsync);
     keeper.save(consensus);
     Ok(keeper)
@@ -278,7 +308,7 @@ impl From<kvorum_node::RecoveryError> for StartError {
     }
 }
 
-/// The time between checkpoints of a lease; `None` if the feature gate LeaseCheckpoint is off.
+/// The time between checkpoints of a lease; `None` if the feature gate `LeaseCheckpoint` is off.
 pub fn checkpoint_interval(config: &Config) -> Option<Duration> {
     config.feature_gates.lease_checkpoint.then_some(config.store.lease_checkpoint_interval)
 }
@@ -299,23 +329,25 @@ fn create_folders(file_system: &dyn FileSystem, config: &Config) -> Result<(), D
     Ok(())
 }
 
-/// The opened log, and the state recovered from it.
+/// The open write-ahead log, and the state recovered from it.
 struct Log {
     metadata: WalMetadata,
     wal: Wal,
-    /// `None` if the log was just created.
+    /// The entries and the hard state that were read from the log; `None` if the log was just created.
     judged: Option<JudgedLog>,
     /// The initial members of a new cluster; empty if this member joins an existing one.
     bootstrap_members: Vec<BootstrapMember>,
     initial_peers: Vec<Member>,
 }
 
+/// The open write-ahead log, and the state from which raft starts.
 struct StartedLog {
     metadata: WalMetadata,
     wal: Wal,
     start: Start,
 }
 
+/// Creates the empty write-ahead log of a member that founds or joins a cluster.
 fn create_log(config: &Config, file_system: &Arc<dyn FileSystem>, plan: BootstrapPlan) -> Result<Log, StartError> {
     let (metadata, bootstrap_members, initial_peers) = match plan {
         BootstrapPlan::New { cluster_id, member_id, members } => {
@@ -326,6 +358,7 @@ fn create_log(config: &Config, file_system: &Arc<dyn FileSystem>, plan: Bootstra
             (WalMetadata { node_id: member_id, cluster_id }, Vec::new(), members.into_iter().chain(remotes).collect())
         }
     };
+
     let wal = Wal::create(Arc::clone(file_system), &config.effective_wal_dir(), metadata, wal_options(config))
         .map_err(|error| StartError::new("write-ahead log", error))?;
     Ok(Log { metadata, wal, judged: None, bootstrap_members, initial_peers })
@@ -335,11 +368,13 @@ fn bootstrap_member(member: Member) -> BootstrapMember {
     BootstrapMember { id: member.id, name: member.name, peer_urls: member.peer_urls }
 }
 
+/// Opens the log of a restarting member for appending, and logs the repairs that this needed.
 fn reopen_log(unopened: Unopened, judged: JudgedLog, snap: &SnapDirectory) -> Result<Log, StartError> {
     if unopened.is_file_missing {
         let snapshot_index = judged.newest_snapshot.0;
         tracing::warn!(snapshot_index, "a snapshot file is missing; the log holds the same data");
     }
+
     let (wal, Repairs { torn_tail, broken }) = unopened.open(snap).map_err(StartError::of)?;
     for (path, reason) in &broken {
         tracing::warn!(path = %path.display(), reason = %reason, "ignored a corrupt snapshot file and renamed it; the log holds \
@@ -359,6 +394,9 @@ fn reopen_log(unopened: Unopened, judged: JudgedLog, snap: &SnapDirectory) -> Re
 }
 
 impl Log {
+    /// Derives the state from which raft starts. `restored` is what the store has read from the database.
+    ///
+    /// Writes to the log if a crash interrupted the installation of a database snapshot, or for `--force-new-cluster`.
     fn into_start(
         mut self,
         restored: &Restored,
@@ -370,6 +408,9 @@ impl Log {
             let start = kvorum_node::restart(RecoveredLog::default(), restored, founders)?;
             return Ok(StartedLog { metadata: self.metadata, wal: self.wal, start });
         };
+
+        // The database came from the leader, and a crash may have kept the log from recording that. Write the missing
+        // snapshot record before the database loses its mark.
         if let Some(mut stored) = before_received {
             let received = durable::record_received(&mut self.wal, &mut stored, restored).map_err(StartError::of)?;
             if let Some(position) = received {
@@ -377,29 +418,33 @@ impl Log {
             }
             backend.clear_received_mark().map_err(StartError::of)?;
         }
+
         for warning in warnings {
             tracing::warn!("{warning}");
         }
         if config.cluster.force_new_cluster {
             log = self.force(log, restored)?;
         }
+
         let founders = || self.founders_again(config);
         let start = kvorum_node::restart(log, restored, founders)?;
         Ok(StartedLog { metadata: self.metadata, wal: self.wal, start })
     }
 
-    /// Implements `--force-new-cluster`: all entries of the log are kept and count as committed, followed by changes
-    /// that remove all other members. These are written to the log before anything else happens.
+    /// Implements `--force-new-cluster`: all entries of the log are kept and count as committed, followed by
+    /// configuration changes that remove all other members. The changes are synced to the log before this returns.
     fn force(&mut self, log: RecoveredLog, restored: &Restored) -> Result<RecoveredLog, StartError> {
         let RecoveredLog { snapshot, hard_state: before, .. } = log;
         let conf_state = log.conf_state.clone();
         let own = self.metadata.node_id;
         let Forced { kept, written, hard_state } =
             forced::force(log, restored.consistent_index, own).map_err(StartError::of)?;
+
         let added: Result<Vec<LogEntry>, _> = written.iter().cloned().map(LogEntry::from_message).collect();
         let added = added.map_err(StartError::of)?;
         let written_out = self.wal.append(&added, Some(&hard_state)).and_then(|_| self.wal.sync());
         written_out.map_err(|error| StartError::new("write-ahead log", error))?;
+
         tracing::warn!(
             local_member_id = %to_hex(own),
             wal_commit_index = before.commit.0,
@@ -410,20 +455,25 @@ impl Log {
         Ok(RecoveredLog { hard_state, snapshot, conf_state, entries })
     }
 
-    /// The members of the new cluster, after an interrupted first start. None if the flags name other members than the
-    /// log does: then this member was joining a cluster and has not heard from the others yet.
+    /// The founders of the cluster, for a member whose first start was interrupted before its log had the first
+    /// entries.
+    ///
+    /// The list is empty if the flags do not lead to the member id and cluster id in the log. The member was then
+    /// joining a cluster, and has not heard from the other members yet.
     fn founders_again(&self, config: &Config) -> Result<Vec<BootstrapMember>, StartError> {
         let configured = match config.cluster.initial_cluster_state {
             ClusterState::New => bootstrap::configured_members(&find_cluster(config)?, &SystemResolver).ok(),
             ClusterState::Existing => None,
         };
         let members = configured.map(|configured| configured.members).unwrap_or_default();
+
         let ids: Vec<u64> = members.iter().map(|member| member.id.0).collect();
         let is_new_cluster =
             ids.contains(&self.metadata.node_id.0) && kvorum_base::ids::cluster_id(&ids) == self.metadata.cluster_id;
         if !is_new_cluster {
             return Ok(Vec::new());
         }
+
         tracing::warn!("the first start was interrupted; initializing the member again");
         Ok(members.into_iter().map(bootstrap_member).collect())
     }

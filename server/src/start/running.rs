@@ -29,28 +29,30 @@ use crate::start::ports::PortUrls;
 use crate::start::{StartError, blocking, clamp};
 use kvorum_config::{AutoCompaction, Config};
 
-/// A running member. Dropping it completes the requests that it has accepted, and stops it; afterwards the same folder
-/// can be used for another start.
+/// A running member. Dropping this value completes the requests that the member has accepted, and stops the member.
+/// Afterwards its data directory can be used for another start.
 pub struct Running {
     core: Arc<Core>,
     resources: Arc<Resources>,
     bridge: Arc<PeerBridge>,
     urls: PortUrls,
-    /// Ends first.
+    /// The log thread. A stop joins it first, because it completes the accepted proposals.
     log: Option<JoinHandle<()>>,
     threads: Vec<JoinHandle<()>>,
     archive: Option<ArchiveThread>,
-    /// Ends last: it commits to the database what the others applied.
+    /// The backend thread. A stop joins it last, because it commits to the database what the other threads have
+    /// applied.
     backend: Option<JoinHandle<()>>,
+    /// Tells the backend thread that nothing more will be applied, so that it commits once more and ends.
     last_commit: Arc<AtomicBool>,
-    /// Its thread ends when the sender is dropped.
+    /// The thread `outlook-files` ends when this sender is dropped.
     outlook: Option<(Arc<Files>, mpsc::Sender<()>)>,
-    /// Likewise.
+    /// The thread `history` saves once more and ends when this sender is dropped.
     history: Option<(JoinHandle<()>, mpsc::Sender<()>)>,
 }
 
 impl Running {
-    /// A member without threads yet.
+    /// Creates the handle of a member whose threads are not started yet.
     pub(super) fn new(core: &Arc<Core>, resources: Arc<Resources>, bridge: &Arc<PeerBridge>, urls: PortUrls) -> Self {
         Self {
             core: Arc::clone(core),
@@ -67,13 +69,15 @@ impl Running {
         }
     }
 
-    /// Starts the threads that commit, replicate and apply requests. `backend` gets the flag that announces the last commit.
+    /// Starts the backend, raft, apply and log threads. `backend` builds the state of the backend thread, from the flag
+    /// that announces the last commit.
     pub(super) fn start_replica(
         &mut self,
         backend: impl FnOnce(Arc<AtomicBool>) -> BackendThread,
     ) -> Result<(), StartError> {
         let backend = backend(Arc::clone(&self.last_commit));
         self.backend = Some(spawn(&self.core, "backend", move |_| backend.run())?);
+
         self.start_thread("raft", |core| {
             scheduling::prefer_short_slices();
             core.run_raft_thread();
@@ -89,7 +93,7 @@ impl Running {
         Ok(())
     }
 
-    /// Starts the threads that watch reserves and note incidents.
+    /// Starts the two threads that monitor the member's resources and record incidents.
     pub(super) fn start_outlook(&mut self, observer: Observer) -> Result<(), StartError> {
         let files = Arc::clone(&observer.files);
         let (sender, stop) = mpsc::channel();
@@ -105,7 +109,7 @@ impl Running {
         Ok(())
     }
 
-    /// Starts the thread that notices when the member's files lose their paths.
+    /// Starts the thread that notices when the member's open files are deleted, moved or hidden by a mount.
     pub(super) fn watch_files(&mut self, config: &Config, backend: &Arc<LmdbBackend>) -> Result<(), StartError> {
         let folders = [config.member_dir(), config.effective_wal_dir(), config.snapshot_dir()];
         let begun = self.core.files.begin(&folders, backend);
@@ -113,7 +117,7 @@ impl Running {
         self.start_thread("own-files", lost_files::watch)
     }
 
-    /// Starts the thread that writes the archive, if there is one.
+    /// Starts the thread that writes the archive. Does nothing without `--archive`.
     pub(super) fn start_archive(&mut self) -> Result<(), StartError> {
         let archiver = self.core.archive.as_ref().and_then(|tap| tap.archiver.get().cloned());
         let started = archiver.map(ArchiveThread::start).transpose();
@@ -121,7 +125,7 @@ impl Running {
         Ok(())
     }
 
-    /// Starts the threads that compact.
+    /// Starts the compaction thread, and the thread for automatic compaction if that is configured.
     pub(super) fn start_compactions(&mut self, config: &Config) -> Result<(), StartError> {
         let limit = clamp(config.store.compaction_batch_limit).max(1);
         let pause = config.store.compaction_sleep_interval;
@@ -132,7 +136,7 @@ impl Running {
         }
     }
 
-    /// Starts the connection threads. They serve the metrics ports at once, and the client ports when true is sent
+    /// Starts the connection threads. They serve the metrics ports at once, and the client ports when `true` is sent
     /// through the returned channel.
     pub(super) fn start_workers(
         &mut self,
@@ -144,13 +148,15 @@ impl Running {
         let workers = worker_thread::start_all(&self.core, &self.resources, listeners, serving, count, options)
             .map_err(|error| StartError::new("cannot start the connection threads", error))?;
         self.threads.extend(workers);
+
         for url in &self.urls.metrics {
             info!(address = %url, "serving metrics");
         }
         Ok(open)
     }
 
-    /// Starts the housekeeping, which opens the client port once the cluster knows this member, unless it is open already.
+    /// Starts the housekeeping thread, which opens `client_port` once the member is published and may serve.
+    /// `client_port` is `None` if the member serves already.
     pub(super) fn start_housekeeping(
         &mut self,
         housekeeping: Housekeeping,
@@ -170,7 +176,7 @@ impl Running {
         self.urls.clients[0].to_string()
     }
 
-    /// The URLs for everything except gRPC, if configured separately, with their actual ports.
+    /// The URLs of `--listen-client-http-urls`, which serve everything except gRPC, with their actual ports.
     pub fn client_http_urls(&self) -> Vec<String> {
         self.urls.client_http.iter().map(Url::to_string).collect()
     }
@@ -190,7 +196,7 @@ impl Running {
         &self.core
     }
 
-    /// Waits until the member serves clients. Returns an error if it stopped before.
+    /// Waits until the member serves clients. Returns an error if the member stops first.
     pub fn wait_until_ready(&self) -> Result<(), StartError> {
         if self.core.lifecycle.wait_until_ready() {
             return Ok(());
@@ -204,35 +210,41 @@ impl Running {
         self.core.lifecycle.failure().map_or(Ok(()), |reason| Err(reason.to_owned()))
     }
 
-    /// Completes accepted requests, makes them durable and stops. Can be called repeatedly.
-    /// The folder is free for another start once this value is dropped.
+    /// Completes accepted requests, makes them durable and stops the member. Can be called repeatedly.
+    ///
+    /// The data directory is free for another start once this value is dropped.
     pub fn stop(&mut self) {
         self.core.lifecycle.start_draining();
         self.core.lifecycle.wait_for_cleanups();
-        // The next leader may be stopping too.
+
+        // Flush the archive while this member still leads: the next leader may be stopping too.
         self.flush_archive();
         membership_changes::transfer_leadership_before_stop(&self.core);
         membership_changes::wait_for_replies(&self.core);
+
         self.core.stop();
         self.join();
     }
 
-    /// False if the archive may lack changes that this member has applied as the leader.
+    /// If this member leads, waits briefly until the archive has all applied changes. Returns false if that timed out.
     fn flush_archive(&self) -> bool {
         let tap = self.archive.as_ref().and(self.core.archive.as_ref());
         tap.is_none_or(|tap| blocking::wait_for(|| archive_thread::flush(tap)).unwrap_or(false))
     }
 
+    /// Waits for the log thread to end, and then ends the other threads in an order that loses no applied change.
     fn join(&mut self) {
         // A thread that panicked has already reported it; the others must still be joined.
         if let Some(log) = self.log.take() {
             drop(log.join());
         }
+
         // The log thread normally ends only after a stop. If it ended for another reason, stop the other threads too.
         self.core.stop();
         for thread in self.threads.drain(..) {
             drop(thread.join());
         }
+
         if let Some(traces) = &self.resources.traces {
             traces.close();
         }
@@ -242,18 +254,22 @@ impl Running {
             drop(thread.join());
         }
         self.resources.defragmentation.join();
-        // Nothing more is applied, but the archiver may still need a commit.
+
+        // No more entries are applied. Flush the archive while the backend thread runs: the archiver may need a commit.
         if !self.flush_archive() {
             tracing::warn!(
                 "stopped before the archive had all changes; the next leader that reaches the store adds them"
             );
         }
         self.archive.take().into_iter().for_each(ArchiveThread::end);
+
+        // Let the backend thread commit for the last time. It releases the lock of the data directory when it ends.
         self.last_commit.store(true, Ordering::Release);
         self.core.backend.request_commit();
         if let Some(backend) = self.backend.take() {
             drop(backend.join());
         }
+
         if let Some((files, _)) = self.outlook.take() {
             files.close(self.core.lifecycle.failure());
         }
@@ -266,7 +282,7 @@ impl Drop for Running {
     }
 }
 
-/// Starts a thread that the member needs. If it panics, the member stops.
+/// Starts a thread that the member cannot do without: if the thread panics, the member stops.
 fn spawn(
     core: &Arc<Core>,
     name: &str,

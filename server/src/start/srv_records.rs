@@ -12,12 +12,15 @@ use kvorum_config::Config;
 use kvorum_net::dns::records::{record_name, service_name};
 use kvorum_net::dns::{LookupError, NameServers, Service};
 
-/// Returns the configuration with the initial cluster from the SRV records of `--discovery-srv`; `None` without that flag.
+/// Returns the configuration with the initial cluster from the SRV records of `--discovery-srv`; `None` without that
+/// flag.
 pub fn find_members(config: &Config) -> Result<Option<Config>, StartError> {
     if config.discovery.srv_domain.is_empty() {
         return Ok(None);
     }
     let failed = |reason: String| StartError::new("error setting up initial cluster", reason);
+
+    // Collect the members of both services, with and without TLS. One of the two lookups may fail.
     let mut members = Vec::new();
     let mut errors = Vec::new();
     let own = OwnAddresses::resolve(&config.name, &config.listen.initial_advertise_peer_urls, &SystemResolver);
@@ -41,6 +44,7 @@ pub fn find_members(config: &Config) -> Result<Option<Config>, StartError> {
         log_found(config, scheme, &service, &members, error.as_deref());
         errors.extend(error);
     }
+
     let errors = errors.join("\n");
     if !errors.is_empty() {
         warn!(error = errors.as_str(), "failed to resolve during SRV discovery");
@@ -51,6 +55,7 @@ pub fn find_members(config: &Config) -> Result<Option<Config>, StartError> {
     for node in &members {
         info!(node = node.as_str(), "got bootstrap from DNS for etcd-server");
     }
+
     let mut config = config.clone();
     config.cluster.initial_cluster = members.join(",");
     let named = config.initial_cluster().named_members().map_err(StartError::of)?;

@@ -1,4 +1,5 @@
-//! Finds out what a member's files hold, and changes no byte of them. A start and `kvorum --check` both judge the files here.
+//! Reads and checks a member's database and log, and changes no byte of them. A start and `kvorum --check` both use
+//! these functions, so that they accept and refuse the same files.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,17 +26,17 @@ use crate::start::{StartError, is_first_start};
 
 /// The files of a member that is about to start.
 pub enum StoredData {
-    /// etcd's, which must be converted.
+    /// A data directory that etcd wrote. Its database must be converted before the member can use it.
     OfEtcd(JudgedLog),
     Own(OwnData),
 }
 
-/// Files in Kvorum's format, or none yet.
+/// The checked files of a data directory in Kvorum's format, or of an empty one.
 pub struct OwnData {
     pub backend: ExaminedBackend,
-    /// Built in the pass that checks the database.
+    /// The store's key index. It is built while the database is checked, so that the file is read only once.
     pub index: StoredIndex,
-    /// `None` at a first start.
+    /// The locked write-ahead log, which is not open for appending yet, and its contents. `None` at a first start.
     pub log: Option<(Unopened, JudgedLog)>,
 }
 
@@ -49,9 +50,10 @@ impl StoredData {
     }
 }
 
-/// The error says why the files cannot be used. The caller holds the lock of the data directory, if that exists.
+/// Reads and checks the files in the data directory; the error says why they cannot be used. The caller holds the lock
+/// of the data directory, if the directory exists.
 pub fn examine(config: &Config, tasks: &Tasks) -> Result<StoredData, StartError> {
-    // Again, under the lock: a later release may have used the directory since the first check.
+    // Check the format again under the lock: a later release may have used the directory since `launch` checked it.
     check_format(config)?;
     check_note(config)?;
     match directory::find(&config.member_paths()).map_err(take_over::failed)? {
@@ -60,6 +62,8 @@ pub fn examine(config: &Config, tasks: &Tasks) -> Result<StoredData, StartError>
     }
 }
 
+/// Reads and checks a data directory that is Kvorum's or empty, and builds the key index. Locks the log, if there is
+/// one.
 pub fn examine_own(config: &Config, tasks: &Tasks) -> Result<OwnData, StartError> {
     let places = config.member_paths();
     let reading = tasks.begin(TaskKind::Opening);
@@ -84,7 +88,8 @@ pub fn examine_own(config: &Config, tasks: &Tasks) -> Result<OwnData, StartError
     Ok(OwnData { backend, index, log: unopened.zip(judged) })
 }
 
-/// Judges a database of Kvorum, or its absence, with the log. `None` if the disk is empty.
+/// Checks that Kvorum's database, which may be missing, and the log belong together. `read_log` is called only if a log
+/// exists. Returns `None` if the disk is empty.
 pub fn judge_own(
     config: &Config,
     backend: &ExaminedBackend,
@@ -94,6 +99,7 @@ pub fn judge_own(
         Some(database) => check_database(config, &database, &database.path())?,
         None => Restored::default(),
     };
+
     if is_first_start(config)? {
         check_room_for_first_start(config)?;
         return check_without_log(&restored, config).map(|()| None);
@@ -107,7 +113,8 @@ pub fn judge_own(
     stored_log::judge(config, inspected, &restored, is_received).map(Some).map_err(StartError::of)
 }
 
-/// Refuses data that an earlier run has found to be wrong, unless `--force-new-cluster` starts a new cluster from them.
+/// Refuses the start if an earlier run has left the file `data-loss`, because it found these data to be wrong.
+/// `--force-new-cluster` overrides the file.
 pub fn check_note(config: &Config) -> Result<(), StartError> {
     let note = data_loss::read_note(&RealFileSystem, &config.member_dir());
     match note.map_err(|error| StartError::new("data directory", error))? {
@@ -124,6 +131,7 @@ pub fn wal_options(config: &Config) -> WalOptions {
     }
 }
 
+/// Checks the database and the log that etcd has left. Fails if etcd is still running on them.
 fn examine_etcd(config: &Config) -> Result<JudgedLog, StartError> {
     let places = config.member_paths();
     let _lock = directory::lock_out_etcd(&places).map_err(StartError::of)?;
@@ -133,8 +141,8 @@ fn examine_etcd(config: &Config) -> Result<JudgedLog, StartError> {
     stored_log::foresee(config, &database).map_err(|error| StartError::new(&places.wal.display().to_string(), error))
 }
 
-/// Checks the cluster in a database, as etcd does: it must not have a newer version than this member, or more learners than
-/// allowed.
+/// Checks the cluster in a database, as etcd does: it must not have a newer version than this member, or more learners
+/// than allowed. Returns the database's position in the log, and its members.
 fn check_database(config: &Config, database: &dyn Backend, path: &Path) -> Result<Restored, StartError> {
     check_stored_versions(database, path).map_err(StartError::of)?;
     let restored = read_position(database).map_err(StartError::of)?;
@@ -147,7 +155,7 @@ fn check_database(config: &Config, database: &dyn Backend, path: &Path) -> Resul
     Ok(restored)
 }
 
-/// Only an empty database may get a new log.
+/// Refuses a database that has applied entries but no write-ahead log. Only an empty database may get a new log.
 fn check_without_log(restored: &Restored, config: &Config) -> Result<(), StartError> {
     if restored.consistent_index == LogIndex(0) {
         return Ok(());

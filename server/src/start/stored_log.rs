@@ -1,4 +1,4 @@
-//! Judges a member's log against its database and its flags. Nothing here changes a file.
+//! Checks that a member's write-ahead log fits its database and its flags. Nothing here changes a file.
 
 use kvorum_api::LogIndex;
 use kvorum_cluster::flags::{self, FlagsDiffer};
@@ -9,19 +9,21 @@ use kvorum_disk::{Inspected, RealFileSystem, ReopenError, wal};
 use kvorum_node::{RecoveredLog, RecoveryError};
 use kvorum_store::{Backend, OpenError, Restored};
 
-/// A log that continues its database.
+/// The contents of a write-ahead log that was checked to continue where its database ends.
 pub struct JudgedLog {
     pub log: RecoveredLog,
-    /// The log as it is on the disk, if the database was received from a leader and the log may not know that yet.
+    /// The log as it is on disk. Set only if the database is a snapshot from the leader that the log may not record
+    /// yet; `log` then already begins after that snapshot.
     pub before_received: Option<RecoveredLog>,
     /// The index of the newest snapshot that the log records.
     pub newest_snapshot: LogIndex,
+    /// The ids and the members that the verdict is based on.
     pub data: Data,
     pub warnings: Vec<Warning>,
 }
 
 impl JudgedLog {
-    /// The evidence if the database is etcd's.
+    /// The evidence for the verdict, if the database beside this log is etcd's and must be converted.
     pub fn evidence_of_etcd(&self) -> Disk {
         Disk::Data(Data { needs_conversion: true, ..self.data.clone() })
     }
@@ -57,7 +59,10 @@ pub enum Refusal {
     Unfit(#[from] UnfitLog),
 }
 
-/// Makes the log continue the database. `is_received` says that the database has come from a leader.
+/// Checks that the log belongs to the database and has lost no entries, and aligns it with the database in memory.
+///
+/// `restored` is the database's position. `is_received` says that the database is a snapshot from the leader, whose
+/// installation a crash may have interrupted.
 pub fn judge(
     config: &Config,
     inspected: Inspected,
@@ -75,6 +80,7 @@ pub fn judge(
         entries: recovered.entries,
     };
 
+    // Align the log with the database. A database that is older than the log's last snapshot needs earlier entries.
     let before_received = is_received.then(|| log.clone());
     if is_received {
         log.reset_to_backend(restored)?;
@@ -82,6 +88,8 @@ pub fn judge(
     let snapshot = log.snapshot.index;
     log.continue_backend(own_id, restored, || wal::read_since(&RealFileSystem, &places.wal, applied))?;
 
+    // Look for lost entries. The only voter commits an entry only after it has synced it. So if a record behind a
+    // damaged block has a higher commit index, the log has lost synced entries, and not just a torn last write.
     let commits_what_is_synced = log.is_only_voter(own_id, applied) && !config.files.unsafe_no_fsync;
     let pair = Pair {
         owner: own_id,
@@ -96,10 +104,11 @@ pub fn judge(
         checked => checked?,
     }
 
+    // The flags are compared with the newest member list, which includes the changes that are only in the log.
     let membership = flags::after_changes(&restored.membership, log.changes_after(applied));
     let mut warnings = Vec::from_iter((applied < snapshot).then_some(Warning::OlderDatabase { applied, snapshot }));
     warnings.extend(restored.membership.removed.contains(&own_id).then_some(Warning::Removed));
-    // With discovery, the flags name no members.
+    // With discovery, `--initial-cluster` is empty, and there is nothing to compare.
     if !config.cluster.initial_cluster.is_empty() {
         warnings.extend(flags::compare(&config.initial_cluster(), own_id, &membership).err().map(Warning::from));
     }
@@ -115,7 +124,7 @@ pub fn judge(
     Ok(JudgedLog { log, before_received, newest_snapshot: newest_snapshot.index, data, warnings })
 }
 
-/// Judges the log beside a database of etcd. Takes no lock.
+/// Checks the log beside a database of etcd, as the start will after the conversion. Takes no lock.
 pub fn foresee(config: &Config, database: &dyn Backend) -> Result<JudgedLog, Refusal> {
     let restored = kvorum_node::restart::read_position(database)?;
     judge(config, kvorum_disk::inspect(&config.member_paths())?, &restored, false)

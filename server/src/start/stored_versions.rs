@@ -44,6 +44,7 @@ pub fn check_stored_versions(database: &dyn Backend, path: &Path) -> Result<(), 
         transaction.fetch(Bucket::Cluster, CLUSTER_VERSION, &mut |value| cluster = version(value))?;
         Ok(())
     })?;
+
     versions::check_cluster_version(cluster.as_ref())
         .map_err(|error| StoredVersionError::Cluster { path: path.to_owned(), error })?;
     match storage {

@@ -1,5 +1,5 @@
-//! Migrates a data directory written by etcd when the member starts on it. `disk` does the work; this module logs the
-//! progress. Other directories are left unchanged.
+//! The *take-over*: converts a data directory that etcd wrote to Kvorum's format, when the member starts on it.
+//! `kvorum_disk` does the work, and this module logs the progress. Other data directories are left unchanged.
 
 use std::fs::Permissions;
 use std::io;
@@ -26,9 +26,11 @@ use kvorum_config::Config;
 /// Time between two log lines about the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Converts the directory if etcd wrote it. The caller holds the directory's lock.
+/// Converts the data directory if etcd wrote it. The caller holds the directory's lock.
 pub fn take_over_if_etcd(config: &Config, tasks: &Tasks) -> Result<(), StartError> {
     let places = config.member_paths();
+
+    // The last stop may have been interrupted while it converted the data back for etcd. Complete or undo that first.
     match directory::settle(&RealFileSystem, &places).map_err(failed)? {
         Settled::Nothing => {}
         Settled::Undone => {
@@ -43,6 +45,7 @@ pub fn take_over_if_etcd(config: &Config, tasks: &Tasks) -> Result<(), StartErro
             tracing::info!("the last stop converted the data for etcd; removed Kvorum's former database");
         }
     }
+
     match directory::find(&places).map_err(failed)? {
         DirectoryContents::Nothing => Ok(()),
         DirectoryContents::TakenOver => {
@@ -77,7 +80,7 @@ pub fn failed(error: impl std::fmt::Display) -> StartError {
     StartError::new("cannot take over the data of etcd", error)
 }
 
-/// Logs the steps of a take-over, and keeps the service manager waiting.
+/// Logs the steps of a take-over, and extends systemd's start timeout while the take-over advances.
 struct Progress {
     task: Task,
     began: Instant,
@@ -118,7 +121,8 @@ fn make_all_private(places: &MemberPaths) {
     }
 }
 
-/// The folder may be the root of a volume, with files of others.
+/// Makes the snapshot files and log segments in `folder` private. Other files are skipped, because the folder may be
+/// the root of a volume that holds unrelated files.
 fn make_private(folder: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let entry = entry?;
@@ -128,6 +132,7 @@ fn make_private(folder: &Path) -> io::Result<()> {
         if !is_snapshot_name(name) && parse_segment_name(name).is_none() {
             continue;
         }
+
         let metadata = entry.metadata()?;
         if metadata.is_file() && metadata.permissions().mode() & 0o077 != 0 {
             std::fs::set_permissions(entry.path(), Permissions::from_mode(0o600))?;
@@ -136,7 +141,7 @@ fn make_private(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads the whole store in the same way as the start will.
+/// Checks that the store can be loaded from this database, by reading all of it as the start will.
 pub(super) fn check_store(config: &Config, generation: &Generation) -> Result<(), kvorum_store::OpenError> {
     let store = StoreConfig {
         member_id: MemberId(0),
@@ -149,6 +154,7 @@ pub(super) fn check_store(config: &Config, generation: &Generation) -> Result<()
     Received::read(&store, generation).map(drop)
 }
 
+/// Checks that Kvorum can apply this entry of etcd's log.
 pub(super) fn check_entry(entry: &raftpb::Entry) -> Result<(), String> {
     match (entry.r#type(), &entry.data) {
         (EntryType::EntryNormal, Some(data)) if !data.is_empty() => kvorum_store::check_entry_data(data),

@@ -1,5 +1,5 @@
-//! Loads the TLS files as a start does, and lets the member shake hands with itself inside this process: other members
-//! judge its certificate by the same rules.
+//! Loads the TLS files as a start does, and runs a TLS handshake of the member with itself, inside this process. Other
+//! members with the same settings would judge its certificate in the same way.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -17,10 +17,11 @@ use super::{Findings, Severity};
 use crate::start::blocking::wait_for;
 use kvorum_config::{Config, is_secure};
 
-/// The address from which a member connects is not known here.
+/// A start also checks a peer's certificate against the address that the peer connects from. `--check` cannot know that
+/// address, and skips this check.
 const CHECKS: Checks = Checks { endpoint: "peer", addresses: false, protocols: &[] };
 
-/// `members` is the size of the cluster in the member's data, if that is known.
+/// Checks the TLS files for clients and for peers. `members` is the size of the cluster in the member's data, if known.
 pub(super) fn check(config: &Config, members: Option<usize>, findings: &mut Findings<'_>) {
     let listen = &config.listen;
     let client_urls = [&listen.listen_client_urls, &listen.listen_client_http_urls, &listen.listen_metrics_urls];
@@ -36,6 +37,7 @@ pub(super) fn check(config: &Config, members: Option<usize>, findings: &mut Find
     } else {
         findings.confirm("no port for clients has TLS");
     }
+
     let is_alone = members.map_or_else(|| config.cluster.initial_cluster == config.named_urls(), |count| count <= 1);
     if let Err(error) = check_peers(config, is_alone, findings) {
         findings.refuse(format!("for members: {error:#}"));
@@ -48,6 +50,7 @@ fn check_peers(config: &Config, is_alone: bool, findings: &mut Findings<'_>) -> 
         findings.confirm("the certificate for members will be generated");
         return Ok(());
     };
+
     let domain = config.discovery.srv_domain.trim_end_matches('.');
     options.domain = (!domain.is_empty() && options.trusted_ca_file.is_none()).then(|| domain.to_owned());
     OutgoingTls::new(options.clone())?;
@@ -55,7 +58,8 @@ fn check_peers(config: &Config, is_alone: bool, findings: &mut Findings<'_>) -> 
         findings.confirm("no port for members has TLS");
         return Ok(());
     }
-    // Each member may allow only the names of the others.
+
+    // Take the lists of allowed names out of the handshake: a member may list the other members and not itself.
     let allowed = [std::mem::take(&mut options.allowed_cns), std::mem::take(&mut options.allowed_hostnames)].concat();
     if !allowed.is_empty() && !is_alone {
         findings.warn(format!(
@@ -63,12 +67,14 @@ fn check_peers(config: &Config, is_alone: bool, findings: &mut Findings<'_>) -> 
             allowed.join(", ")
         ));
     }
+
     let outgoing = OutgoingTls::new(options.clone())?;
     let incoming = load(&options, findings)?;
     for url in listen.initial_advertise_peer_urls.iter().filter(|url| is_secure(url) && !url.host().is_empty()) {
         if let Err(error) = wait_for(async || shake_hands(&incoming, &outgoing, url).await)? {
             let text = format!("a member with the same settings cannot connect to this one at {url}: {error}");
-            // Each member may trust only the authorities of the others.
+            // An unknown authority is only a warning: a member may trust the other members' authorities and not its
+            // own.
             let severity = if is_alone || is_unknown_authority(&error) { Severity::Warning } else { Severity::Refused };
             findings.add(severity, text);
             return Ok(());
@@ -78,24 +84,27 @@ fn check_peers(config: &Config, is_alone: bool, findings: &mut Findings<'_>) -> 
     Ok(())
 }
 
-/// The options with the certificate that the member generated earlier; `None` if it has yet to generate one.
+/// The TLS options that a start would use, including a certificate that `--auto-tls` or `--peer-auto-tls` generated
+/// earlier. `None` if the start has yet to generate the certificate.
 fn effective(config: &Config, options: &TlsOptions, is_auto: bool, side: &str) -> anyhow::Result<Option<TlsOptions>> {
     if !is_auto || !options.is_empty() {
         return Ok(Some(options.clone()));
     }
+
     let folder = config.files.data_dir.join("fixtures").join(side);
     let years = config.listen.self_signed_cert_validity_years;
     if years == 0 {
         anyhow::bail!("--self-signed-cert-validity must be at least 1");
     }
-    // With both files there, nothing is written.
+    // `self_signed` writes files unless both exist, and `--check` must write nothing.
     let exists = folder.join("cert.pem").exists() && folder.join("key.pem").exists();
     exists.then(|| self_signed(&folder, &[], years, options)).transpose().map_err(anyhow::Error::msg)
 }
 
-/// Loads all files, and warns if the certificate is not valid today.
+/// Loads all TLS files, and warns if the certificate has expired or is not valid yet.
 fn load(options: &TlsOptions, findings: &mut Findings<'_>) -> anyhow::Result<IncomingTls> {
     let incoming = IncomingTls::new(options.clone(), CHECKS)?;
+
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     if let Some(path) = options.cert_file.as_ref().filter(|_| !options.self_signed)
         && let Ok(Ok(chain)) = std::fs::read(path).map(|file| identity::chain(&file))
@@ -111,19 +120,22 @@ fn load(options: &TlsOptions, findings: &mut Findings<'_>) -> anyhow::Result<Inc
     Ok(incoming)
 }
 
+/// Runs a TLS handshake between `outgoing` and `incoming` over a socket pair, as if a peer connected to `url`.
 async fn shake_hands(incoming: &IncomingTls, outgoing: &OutgoingTls, url: &Url) -> io::Result<()> {
     let (near, far) = UnixStream::pair()?;
     let stream = |socket: UnixStream| {
         socket.set_nonblocking(true)?;
         tokio::net::TcpStream::from_std(OwnedFd::from(socket).into())
     };
+
     let (accepted, connected) =
         tokio::join!(incoming.accept(stream(near)?), outgoing.connect(stream(far)?, url.host()));
     let mut connected = connected?;
     if accepted.is_some() {
         return Ok(());
     }
-    // In TLS 1.3 the client learns only afterwards that it was refused.
+
+    // In TLS 1.3 the client finishes its handshake first, and learns of the refusal only from its next read.
     let alert = connected.read(&mut [0]).await.err().map(|error| format!(" ({error})")).unwrap_or_default();
     Err(io::Error::other(format!(
         "its certificate is refused as that of a client{alert}; check its authority, its allowed names, and that its \

@@ -1,5 +1,8 @@
-//! Reads the data directory as a start or a take-over would, without its lock. A running etcd reuses pages and appends to its log
-//! meanwhile, so what cannot be read is tried again, and counts as damaged only if nobody writes.
+//! Reads the data directory for `kvorum --check`, as a start or the conversion of etcd's data would, but without the
+//! directory's lock.
+//!
+//! A running etcd reuses pages and appends to its log meanwhile. So a failed read is retried, and counts as damage only
+//! if no process is writing the database.
 
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -25,7 +28,7 @@ use crate::start::take_over::{check_entry, check_store};
 use crate::start::{StartError, folders, inquiry, is_first_start, stored_data};
 use kvorum_config::{ClusterState, Config};
 
-/// How often files are read that etcd is changing.
+/// How many times a read of etcd's files is tried. A running etcd may change them during a read.
 const READ_ATTEMPTS: usize = 5;
 
 /// What the other checks need to know about etcd's data.
@@ -34,7 +37,7 @@ pub(super) struct Stored {
     pub sizes: Option<Sizes>,
 }
 
-/// What the small buckets of a database say.
+/// What the buckets for the cluster, its members and its alarms hold in a database of etcd.
 #[derive(Default)]
 struct Facts {
     cluster_version: Option<Version>,
@@ -57,6 +60,7 @@ enum ReadError {
     Log(WalOpenError),
 }
 
+/// Checks the data directory. Returns `None` unless it holds readable data of etcd.
 pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stored> {
     let places = config.member_paths();
     let data_dir = &config.files.data_dir;
@@ -64,14 +68,16 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
         findings.refuse(format!("{} is no directory", data_dir.display()));
         return None;
     }
+
     let log_files = std::fs::read_dir(&places.wal).into_iter().flatten().flatten().map(|file| file.path());
     let log_files = log_files.filter(|path| path.extension().is_some_and(|extension| extension == "wal"));
     let mut paths = [places.member.clone(), places.snapshots(), places.wal.clone()].into_iter().chain(log_files);
     if let Err(reason) = paths.try_for_each(|path| check_writable(&path)) {
-        // What cannot be read would look damaged.
+        // Stop here: the later checks would report files without permission as damaged.
         findings.refuse(reason);
         return None;
     }
+
     if let Err(error) = kvorum_disk::directory::check_format(&places.member) {
         findings.refuse(error);
         return None;
@@ -79,6 +85,7 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
     if let Err(note) = stored_data::check_note(config) {
         findings.refuse(note);
     }
+
     match directory::find(&places) {
         Ok(DirectoryContents::Etcd) => check_etcd(config, &places, findings),
         Ok(DirectoryContents::Nothing | DirectoryContents::TakenOver) => {
@@ -94,12 +101,13 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
     }
 }
 
-/// Judges data of Kvorum as a start does, but without locking the log.
+/// Checks a data directory that is Kvorum's or empty, as a start does, but without locking the log.
 fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>) -> Result<(), StartError> {
     let data_dir = shown(&config.files.data_dir);
     for warning in folders::misplaced_logs(config) {
         findings.warn(warning);
     }
+
     if LmdbBackend::is_in_use(&places.backend()) {
         if is_first_start(config)? {
             let log = places.wal.display();
@@ -138,7 +146,8 @@ fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>)
     Ok(())
 }
 
-/// Reports the verdict for a founder, as far as an archive in a folder decides it. The settings are checked elsewhere.
+/// Reports if data in the archive would keep this member from founding a cluster. Only an archive in a folder is read.
+/// Errors in `--initial-cluster` are ignored here, because `settings` reports them.
 fn check_first_start(config: &Config, findings: &mut Findings<'_>) {
     let cluster = config.initial_cluster();
     let plan = bootstrap::plan_new_cluster(&cluster, &SystemResolver).ok();
@@ -149,19 +158,21 @@ fn check_first_start(config: &Config, findings: &mut Findings<'_>) {
     let verdict = verdict::decide(&evidence);
     match verdict {
         Verdict::StayOut(_) if others.is_empty() => findings.refuse(verdict.explain(&evidence)),
-        // The other founders may be running, and have filled the archive.
+        // Only a warning: the other founders may already run, and the data in the archive may be theirs.
         Verdict::StayOut(_) => findings.warn(verdict.explain(&evidence)),
         _ => {}
     }
 }
 
-/// Reports the warnings of a start, and its verdict as far as that needs no other member.
+/// Reports the warnings that a start would log, and whether the files alone would make it refuse to start.
 fn report(config: &Config, disk: Disk, warnings: Vec<Warning>, findings: &mut Findings<'_>) {
     for warning in warnings {
-        // A removed member starts, but only to stop again.
+        // A removed member would start and then stop again, so `--check` counts that as a refusal.
         findings.add(if matches!(warning, Warning::Removed) { Severity::Refused } else { Severity::Warning }, warning);
     }
 
+    // A start may have to listen for other members before it decides. Assume that none would connect; a refusal that
+    // depends on this assumption is only a warning.
     let mut evidence = Evidence::of_files(config.verdict_flags(), disk);
     let is_certain = !matches!(verdict::decide(&evidence), Verdict::Wait(_));
     evidence.peer_port.listened = Duration::MAX;
@@ -172,11 +183,12 @@ fn report(config: &Config, disk: Disk, warnings: Vec<Warning>, findings: &mut Fi
     }
 }
 
-/// A relative path depends on where the check runs.
+/// The absolute form of `path`, for findings: a relative path depends on the directory in which the check runs.
 fn shown(path: &Path) -> String {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).display().to_string()
 }
 
+/// Checks whether a start could convert this data directory of etcd.
 fn check_etcd(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>) -> Option<Stored> {
     let path = places.database();
     let mut reading = Reading { path: &path, findings };
@@ -185,6 +197,7 @@ fn check_etcd(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>
     let sizes = sizes.or_else(|| open(&path).ok().map(|file| Sizes::of_unread_file(file.size_bytes())));
     let examined = reading.repeat(|| examine(config, places));
     let examined = examined.and_then(|examined| examined.map_err(|reason| findings.refuse(reason)).ok());
+
     if let Err(reason) = versions::check_cluster_version(facts.cluster_version.as_ref()) {
         findings.refuse(format!("{}: {reason}: downgrade the cluster first", path.display()));
     }
@@ -195,6 +208,7 @@ fn check_etcd(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>
     for alarm in &facts.alarms {
         findings.warn(format!("the alarm {alarm} is active; resolve it before the migration"));
     }
+
     if let Some((release, log)) = examined {
         report(config, log.evidence_of_etcd(), log.warnings, findings);
         let size = units::size(sizes.map_or(0, |sizes| sizes.file_bytes));
@@ -204,13 +218,15 @@ fn check_etcd(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>
     Some(Stored { members: facts.members.len(), sizes })
 }
 
+/// Reads the database of an etcd that may be running.
 struct Reading<'a, 'b> {
     path: &'a Path,
     findings: &'a mut Findings<'b>,
 }
 
 impl Reading<'_, '_> {
-    /// `None`, with a finding, if no attempt succeeds.
+    /// Calls `read` until it succeeds, at most `READ_ATTEMPTS` times. If all attempts fail, adds a finding and returns
+    /// `None`.
     fn repeat<T>(&mut self, read: impl Fn() -> Result<T, ReadError>) -> Option<T> {
         let modified = || std::fs::metadata(self.path).and_then(|metadata| metadata.modified()).ok();
         let before = modified();
@@ -218,6 +234,7 @@ impl Reading<'_, '_> {
         for _ in 1..READ_ATTEMPTS {
             result = result.or_else(|_| read());
         }
+
         let file = File::open(self.path);
         let is_in_use = modified() != before || file.as_ref().is_ok_and(|file| directory::lock_holder(file).is_some());
         let report = |reason| match file {
@@ -235,7 +252,7 @@ fn open(path: &Path) -> Result<BoltFile, ReadError> {
     Ok(BoltFile::open(&RealFileSystem, path)?)
 }
 
-/// Visits the records of a bucket; a missing one has none.
+/// Calls `visit` for each record of a bucket. A missing bucket counts as empty.
 fn each_record<E: Display>(
     file: &BoltFile,
     bucket: Bucket,
@@ -278,18 +295,20 @@ fn measure(file: &BoltFile) -> Result<Sizes, ReadError> {
     Ok(sizes)
 }
 
-/// The release of etcd that wrote the data and their log, or why a take-over would refuse them.
+/// The release of etcd that wrote the data, and the checked log; or the reason why a start would not convert the data.
 type Examined = Result<(&'static str, JudgedLog), StartError>;
 
-/// The error may be temporary.
+/// Checks etcd's database and log as the conversion would. The outer error is a failed read, which may succeed when
+/// retried; the inner error is a refusal.
 fn examine(config: &Config, places: &MemberPaths) -> Result<Examined, ReadError> {
     let source = match directory::examine(places, &check_entry, 1) {
         Ok(source) => source,
-        // Without the advice for damage, which this may not be.
+        // Unwrap the cause: `DirectoryError` adds advice for damaged files, but etcd may only be writing them.
         Err(DirectoryError::Database(error)) => return Err(error.into()),
         Err(DirectoryError::Log(error)) => return Err(ReadError::Log(error)),
         Err(refusal) => return Ok(Err(StartError::of(refusal))),
     };
+
     match stored_log::foresee(config, &source.database) {
         Ok(log) => Ok(Ok((source.release, log))),
         Err(Refusal::Database(error)) => Err(ReadError::Position(error)),

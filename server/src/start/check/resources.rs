@@ -10,29 +10,30 @@ use crate::start::folders::free_bytes;
 use kvorum_config::Config;
 use kvorum_config::memory;
 
-/// The header of a page of LMDB.
+/// The size of the header of an LMDB page.
 const PAGE_HEADER_BYTES: u64 = 16;
 
-/// What the index holds for each revision besides its key, at most (docs/design.md).
+/// The most memory that the key index needs for one revision, not counting the key itself (`docs/design.md`).
 const INDEX_ENTRY_BYTES: u64 = 208;
 
-/// The log needs room for the file that it writes, and for the next.
+/// The write-ahead log needs disk space for two segments: the current one and the next.
 const LOG_SEGMENTS: u64 = 2;
 
-/// A database that has reached this part of the quota is reported.
+/// `--check` warns if the data take at least this percentage of the quota.
 const QUOTA_PERCENT_REPORTED: u64 = 90;
 
-/// The sizes of a database of etcd.
+/// The size of a database of etcd, and estimates of what its data will need in Kvorum.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Sizes {
-    /// All pages, also the free ones: what etcd compares with its quota.
+    /// The size of etcd's file, free pages included. etcd compares this size with its quota.
     pub file_bytes: u64,
-    /// What Kvorum compares with its quota.
+    /// The size of all records. Kvorum compares this size with its quota.
     record_bytes: u64,
-    /// The same records in pages of LMDB.
+    /// The disk space that the records will take in LMDB's pages.
     copy_bytes: u64,
+    /// The memory that the key index will take.
     index_bytes: u64,
-    /// The records could not be read; the sizes are those of the file.
+    /// Set if the records could not be read. `record_bytes` and `copy_bytes` are then the size of the whole file.
     is_upper_bound: bool,
 }
 
@@ -48,14 +49,16 @@ impl Sizes {
     pub fn add(&mut self, bucket: Bucket, key: &[u8], value: &[u8]) -> Result<(), prost::DecodeError> {
         let page = rustix::param::page_size() as u64;
         let value_bytes = value.len() as u64;
-        // LMDB needs a little less for a record.
+        // The size that counts for the quota. It is a little more than LMDB needs for the record.
         let bytes = kvorum_disk::lmdb::record_bytes(key, value);
         self.record_bytes += bytes;
+
         // A page holds whole records only. A value of more than half a page gets pages of its own.
         self.copy_bytes += match (page - PAGE_HEADER_BYTES) / bytes {
             0 | 1 => bytes - value_bytes + (PAGE_HEADER_BYTES + value_bytes).next_multiple_of(page),
             records => page.div_ceil(records),
         };
+
         if bucket == Bucket::Key {
             let stored = KeyValue::decode(value)?;
             self.index_bytes += INDEX_ENTRY_BYTES + stored.key.len() as u64;
@@ -70,14 +73,16 @@ pub(super) fn check_disk(config: &Config, sizes: Option<Sizes>, findings: &mut F
     else {
         return findings.warn("the free space cannot be determined");
     };
+
     let copy = sizes.unwrap_or_default();
-    // A tenth more for the branches of the trees, and for pages that commits leave behind.
+    // Add a tenth for the branch pages of LMDB's trees, and for pages that commits leave behind.
     let needed = copy.copy_bytes.saturating_add(copy.copy_bytes / 10);
     let place = config.files.data_dir.display();
     let text = match sizes {
         Some(_) => format!("{} are free for {place}; the take-over needs about {}", size(free), size(needed)),
         None => format!("{} are free for {place}", size(free)),
     };
+
     let remedy = "make room, compact and defragment first, or replace the member instead";
     if free < needed && !copy.is_upper_bound {
         findings.refuse(format!("{text}: {remedy}"));
@@ -86,6 +91,7 @@ pub(super) fn check_disk(config: &Config, sizes: Option<Sizes>, findings: &mut F
     } else {
         findings.confirm(text);
     }
+
     if free_for_log < log_bytes {
         let free = size(free_for_log);
         let needed = size(log_bytes);

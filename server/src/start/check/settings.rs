@@ -1,4 +1,5 @@
-//! The settings that a start only tries after it has parsed them, and those whose effect differs from etcd's.
+//! Checks the settings that parse but could still fail a start, such as listen addresses and log outputs. Also warns of
+//! settings whose effect differs from etcd's.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, TcpListener, UdpSocket};
@@ -49,6 +50,7 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
     }
     check_addresses(config, findings);
     check_outputs(config, findings);
+
     if config.cluster.force_new_cluster {
         findings.warn("--force-new-cluster: the start would remove all other members from this member's cluster");
     }
@@ -71,7 +73,7 @@ pub(super) fn check_archive(config: &Config, findings: &mut Findings<'_>) {
     }
 }
 
-/// Only a first start reads the initial cluster.
+/// Checks `--initial-cluster`, unless the start would not use it: at a restart, or with `--discovery-srv`.
 fn check_initial_cluster(config: &Config) -> Result<(), BootstrapError> {
     if !is_first_start(config).unwrap_or(false) || !config.discovery.srv_domain.is_empty() {
         return Ok(());
@@ -79,8 +81,8 @@ fn check_initial_cluster(config: &Config) -> Result<(), BootstrapError> {
     bootstrap::configured_members(&config.initial_cluster(), &SystemResolver).map(drop)
 }
 
-/// etcd may have the ports, so this only tries whether the addresses belong to this machine and whether this user may
-/// open such ports, and compares them.
+/// Checks the listen URLs without binding their TCP ports, which a running etcd may hold. Each address must belong to
+/// this machine, the user must be allowed to open the port, and no two URLs may need the same port.
 fn check_addresses(config: &Config, findings: &mut Findings<'_>) {
     let listen = &config.listen;
     let lists = [
@@ -89,6 +91,7 @@ fn check_addresses(config: &Config, findings: &mut Findings<'_>) {
         &listen.listen_client_http_urls,
         &listen.listen_metrics_urls,
     ];
+
     let mut taken: Vec<Socket<'_>> = Vec::new();
     for (list, url) in lists.into_iter().flat_map(|list| list.iter().map(move |url| (list, url))) {
         if let Some(path) = url.socket_path() {
@@ -99,18 +102,20 @@ fn check_addresses(config: &Config, findings: &mut Findings<'_>) {
             }
             continue;
         }
+
         let host = if url.host() == "localhost" { "127.0.0.1" } else { url.host().trim_matches(['[', ']']) };
         let Ok(address) = host.parse().map(|address: IpAddr| address.to_canonical()) else { continue };
         if TcpListener::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable) {
             findings.refuse(format!("cannot listen on {url}: {address} is no address of this machine"));
         }
-        // UDP needs the same privilege, and takes no port from a member.
+        // Test the privilege with UDP: a low port needs it there too, and a UDP socket takes no port from a member.
         if UdpSocket::bind((address, url.port().unwrap_or(0)))
             .is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
         {
             let remedy = "choose a higher one, or give Kvorum the capability CAP_NET_BIND_SERVICE";
             findings.refuse(format!("cannot listen on {url}: its port is privileged; {remedy}"));
         }
+
         let is_for_clients = std::ptr::eq(list, lists[0]) || std::ptr::eq(list, lists[2]);
         let socket = Socket { list, url, address, is_for_clients };
         if let Some(other) =
@@ -123,7 +128,7 @@ fn check_addresses(config: &Config, findings: &mut Findings<'_>) {
     }
 }
 
-/// A TCP socket that a start would open, for a URL of `list`.
+/// A TCP socket that a start would open for `url`. `list` has all URLs of the same flag.
 struct Socket<'a> {
     list: &'a [Url],
     url: &'a Url,
@@ -133,12 +138,13 @@ struct Socket<'a> {
 
 impl Socket<'_> {
     fn collides_with(&self, other: &Self) -> bool {
-        // URLs of one list with the same address share one socket, and so do all for clients.
+        // URLs of one flag with the same address share a socket. So do client URLs with the same host and port,
+        // whichever of the two client flags has them.
         let is_same =
             self.address == other.address || (self.address.is_unspecified() && other.address.is_unspecified());
         let is_shared = (is_same && std::ptr::eq(self.list, other.list))
             || (self.is_for_clients && other.is_for_clients && other.url.host_port() == self.url.host_port());
-        // `0.0.0.0` leaves the addresses of IPv6 to a URL that names one.
+        // `0.0.0.0` does not collide with a specific IPv6 address: a start then leaves IPv6 to that other URL.
         let covers = |one: IpAddr, other: IpAddr| one.is_unspecified() && (one.is_ipv6() || other.is_ipv4());
         let overlaps = is_same || covers(self.address, other.address) || covers(other.address, self.address);
         other.url.port() == self.url.port() && self.url.port() != Some(0) && overlaps && !is_shared
@@ -149,7 +155,7 @@ fn check_outputs(config: &Config, findings: &mut Findings<'_>) {
     let is_rotated = config.log.rotation.is_some();
     for output in &config.log.outputs {
         let Err(reason) = check_log_output(output, is_rotated) else { continue };
-        // A file that is rotated is opened again later.
+        // With rotation, a log file that cannot be opened is tried again later, so it does not fail the start.
         let severity = if is_rotated && *output != LogOutput::Journal { Severity::Warning } else { Severity::Refused };
         findings.add(severity, format!("--log-outputs: {reason}"));
     }
