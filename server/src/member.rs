@@ -1,20 +1,25 @@
-//! One member: the replica behind its locks, its background threads, and its connection to the other members. It knows
-//! neither client connections nor the configuration. In reading order:
+//! One member: the replica behind its locks, its background threads, and its connections to the other members. This
+//! module knows neither client connections nor the configuration. In reading order:
 //!
-//! - [`core`]: proposes, writes the log, applies entries and delivers replies.
-//! - [`background`]: commits of the backend and snapshots; [`compaction`], [`defragmentation`],
-//!   [`quota_alarm`] and [`quota_recovery`], [`database_copies`] for operators, and [`housekeeping`], most of which
-//!   only the leader does.
-//! - [`peer_bridge`]: between raft and the connections to other members; [`outgoing`], [`snapshot_transfer`],
-//!   [`leader`], [`leases`], [`membership_changes`], [`unreachable`](mod@unreachable).
-//! - [`diagnostics`]: what this member can tell about itself; [`reports`]: that of all members, for a diagnosis.
-//! - [`give_back`]: after a downgrade, leaves the data to etcd.
-//! - [`archive_tap`] collects what entries changed, and [`archive_thread`] writes it to the archive, with the
-//!   times of `archive_clock`; `archive_folder` keeps a folder from blocking it. [`archived_data`] asks whether it has data.
-//! - [`outlook`]: watches what may run out, and notes incidents.
-//! - [`history`]: keeps the name of the history, and how far the others have come.
-//! - [`own_files`] notices that the member's files have lost their paths, and [`lost_files`] pauses the member then.
-//! - Checks that stop a member: [`corruption`], [`data_loss`], [`misplaced_data`]; [`fatal`] has the other reasons.
+//! - [`core`] proposes requests, writes the log, applies entries and delivers replies.
+//! - [`background`] commits to the backend and takes snapshots. [`compaction`] and [`defragmentation`] free space.
+//!   [`quota_alarm`] and [`quota_recovery`] handle the NOSPACE alarm. [`database_copies`] streams the database.
+//! - [`housekeeping`] publishes the member, and runs periodic checks, most of them only on the leader.
+//! - [`peer_bridge`] connects raft with the transport to other members. [`outgoing`] keeps raft's messages in order,
+//!   [`snapshot_transfer`] sends and installs databases, and [`unreachable`](mod@unreachable) lists the members without
+//!   a connection.
+//! - [`leader`] sends a request to whichever member leads. [`leases`] renews leases, and [`membership_changes`] adds,
+//!   removes and promotes members.
+//! - [`diagnostics`] describes this member. [`reports`] collects the reports of all members for `kvorumctl why`.
+//! - [`give_back`] converts the data directory back to etcd's format during a downgrade.
+//! - [`archive_tap`] collects the changes of applied entries, and [`archive_thread`] writes them to the archive.
+//!   `archive_clock` dates them, and `archive_folder` moves blocking file calls to other threads. [`archived_data`]
+//!   asks whether the archive holds data before a cluster is founded.
+//! - [`outlook`] monitors resources that may run out, and records incidents.
+//! - [`history`] saves the file `member/history`, with which members detect lost or foreign data.
+//! - [`own_files`] notices that open files were deleted or moved, and [`lost_files`] then pauses the member.
+//! - [`corruption`], [`data_loss`] and [`misplaced_data`] detect wrong data, and raise an alarm or stop the member.
+//!   [`fatal`] lists the other errors that stop a member.
 
 mod archive_clock;
 mod archive_folder;

@@ -1,9 +1,11 @@
-//! The clock that dates the archive: this machine's, unless most members agree that it is wrong.
+//! The clock for the timestamps in the archive. It is this machine's clock, corrected if a majority of the members
+//! agrees that this machine is ahead or behind.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
 
-/// Probes cannot measure smaller differences on every network.
+/// Smaller clock differences are not corrected, because the probes between members cannot measure them on every
+/// network.
 const CORRECTION_MILLISECONDS_MIN: u64 = 1_000;
 
 #[derive(Default)]
@@ -19,13 +21,16 @@ impl ArchiveClock {
         if ahead > 0 { now.checked_sub(correction) } else { now.checked_add(correction) }.unwrap_or(now)
     }
 
-    /// Takes how far the clock of each other member is behind this machine's; 0 if that is unknown.
+    /// Updates the correction. The argument has, for each other member, how far its clock is behind this machine's, or
+    /// 0 if that is unknown.
     pub fn compare(&self, behind_milliseconds: Vec<i64>) {
         self.ahead_milliseconds.store(agreed_difference(behind_milliseconds), Ordering::Relaxed);
     }
 }
 
-/// The largest difference that a majority of all members has at least.
+/// The largest clock difference that a majority of all members, this one included, reaches in the same direction.
+///
+/// For example, if the other two members of three are 5 s and 7 s behind, the result is 5 s. If only one is, it is 0.
 fn agreed_difference(mut differences: Vec<i64>) -> i64 {
     differences.push(0);
     differences.sort_unstable();

@@ -1,4 +1,5 @@
-//! Carries out the calls to an archive's folder on other threads, so that a slow list or removal delays no segment.
+//! Runs the blocking file calls for an archive in a folder on other threads, so that a slow listing or removal does not
+//! delay the writing of new changes.
 
 use std::sync::Arc;
 
@@ -8,11 +9,12 @@ use futures_util::future::BoxFuture;
 use kvorum_archive::{Creation, ListRequest, Objects, Page, StoreError};
 use tokio::sync::Semaphore;
 
-/// Threads for each kind of call. A call that hangs keeps its thread after its timeout.
+/// The most threads for each kind of call: create, read, list and remove. A call that hangs keeps its thread even after
+/// its caller has timed out.
 const THREADS_MAX: usize = 16;
 
 pub struct ThreadedFolder {
-    /// Its futures block until they are ready.
+    /// The wrapped folder. Polling one of its futures blocks the thread until the result is there.
     folder: Arc<dyn Objects>,
     creations: Arc<Semaphore>,
     reads: Arc<Semaphore>,

@@ -1,5 +1,7 @@
-//! Hands what entries changed to the archive's tail, and tells how far the archive is behind. It only touches memory, so
-//! no write waits for the store. [`super::archive_thread`] does the rest.
+//! Copies the changes of applied entries into the *tail*, the in-memory buffer from which the archive is written, and
+//! reports the archive's lag.
+//!
+//! This module only touches memory, so no client write waits for the archive. [`super::archive_thread`] does the I/O.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -13,15 +15,16 @@ use parking_lot::Mutex;
 
 use crate::member::archive_clock::ArchiveClock;
 
-/// From this lag on, the outlook warns.
+/// If the archive lags by this much or more, the member warns the operator.
 pub const LAG_MAX: Duration = Duration::from_secs(10);
 
 pub struct ArchiveTap {
     pub tail: Arc<Tail>,
     pub(super) clock: Arc<ArchiveClock>,
-    /// Set before the member's threads start.
+    /// The archiver, which `Destination::attach` sets before the member's threads start.
     pub archiver: OnceLock<Arc<Archiver>>,
-    /// Since when this member leads without a full copy, from which its segments could be restored.
+    /// Since when this member has led while the archive has no full copy of the database. Without a full copy, the
+    /// archived changes cannot be restored.
     copy_missing_since: Mutex<Option<Instant>>,
 }
 
@@ -33,7 +36,9 @@ impl Default for ArchiveTap {
 }
 
 impl ArchiveTap {
-    /// `fingerprints` has one for each entry in `changes`. The tail notices a received database by the jump of the index.
+    /// Adds the changes of applied entries to the tail. `fingerprints` has the checksum of each entry in `changes`.
+    ///
+    /// An installed database snapshot is not recorded: the tail notices it by the jump of the log index.
     pub fn note(&self, changes: Vec<Change>, fingerprints: &[u32]) {
         let time = self.clock.now();
         let mut fingerprints = fingerprints.iter();
@@ -44,7 +49,8 @@ impl ArchiveTap {
         }
     }
 
-    /// The archiver's status, in which only what can be restored counts as archived.
+    /// The archiver's status, corrected so that only restorable data count: while the leader's first full copy is
+    /// missing, nothing is archived, and the lag grows.
     pub fn status(&self) -> Status {
         let mut status = self.archiver.get().map(|archiver| archiver.status()).unwrap_or_default();
         let mut since = self.copy_missing_since.lock();
@@ -56,6 +62,7 @@ impl ArchiveTap {
         status
     }
 
+    /// The archive's lag and its likely cause, in the form in which the outlook reports resources that run out.
     pub fn reserve(&self) -> Reserve {
         let status = self.status();
         let (kind, reason) = match (status.is_leading, status.timeline, status.last_copy) {

@@ -1,5 +1,8 @@
-//! The thread that writes the archive while this member leads, and reads its end while it follows. A folder may block
-//! its threads forever, so they hold no lock of the member, and a stop waits for them only briefly.
+//! The thread that writes the archive while this member leads. On a follower it reads the archive's end, to check that
+//! the leader is archiving.
+//!
+//! An archive in a folder may block its threads forever. So these threads hold no lock of the member, and a stop waits
+//! for them only briefly.
 
 use std::hash::{BuildHasher, RandomState};
 use std::path::PathBuf;
@@ -24,17 +27,20 @@ use crate::member::archive_tap::{ArchiveTap, LAG_MAX};
 use crate::member::core::{Core, Waiter};
 use kvorum_telemetry::unix_now;
 
-/// How long a flush may take, and how long if the store fails or lags already. A stop has two.
+/// How long a stop waits for the archive to catch up. A stop flushes twice: before it transfers leadership, and after
+/// the last entry is applied.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(5);
+/// Replaces `FLUSH_TIME_MAX` if the archive is already failing or lagging.
 const TROUBLED_FLUSH_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// How long a stop waits for the thread afterwards. If the store blocks it, it ends when the store answers.
+/// How long a stop waits for the archive thread to end. A thread that is still blocked then ends when its call returns.
 const END_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// How often a follower looks into a folder. That costs no fee, and members often do not share one by mistake.
+/// How often a follower checks that the leader writes to an archive in a folder. Reading a folder costs no request fee,
+/// and giving each member its own folder instead of a shared one is a common mistake.
 const FOLDER_LOOK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The store of an archive, and what the settings say about it.
+/// Where the archive is stored, with its encryption and retention.
 pub struct Destination {
     pub location: Location,
     pub objects: Arc<dyn Objects>,
@@ -47,16 +53,19 @@ impl Destination {
     pub fn attach(self, core: &Arc<Core>, backend: &Arc<LmdbBackend>, log_folder: PathBuf, origin: Option<Origin>) {
         let tap = core.archive.as_ref().expect("a member with an archive has a tap");
         core.machine().writer().record_changes();
+
         let Self { location, mut objects, cipher, retention } = self;
         let archive = location.to_string();
         tracing::info!(archive, encrypted = cipher.is_some(), "archiving all changes while this member leads");
+
         let mut config = Config { origin, retention, ..Config::new(core.config.cluster_id) };
         if location.folder().is_some() {
             config.look_interval = FOLDER_LOOK_INTERVAL;
-            // Its file system may be mounted or unmounted at any moment.
+            // Check before every write that the folder is still the same: it may be mounted or unmounted at any moment.
             config.check_interval = Duration::ZERO;
             objects = Arc::new(ThreadedFolder::new(objects));
         }
+
         let member = Arc::new(ArchivedMember {
             core: Arc::downgrade(core),
             backend: Arc::clone(backend),
@@ -73,9 +82,9 @@ impl Destination {
 }
 
 pub struct ArchiveThread {
-    /// The thread ends when this is dropped.
+    /// The archive thread ends when this sender is dropped.
     stop: oneshot::Sender<()>,
-    /// Disconnected when the thread has ended.
+    /// Carries no message. It disconnects when the archive thread has ended.
     ended: parking_lot::Mutex<mpsc::Receiver<()>>,
 }
 
@@ -92,7 +101,7 @@ impl ArchiveThread {
                 }
             });
             runtime.shutdown_background();
-            // The database is closed with its last user.
+            // Drop the archiver before `ended` disconnects: it holds the database open.
             drop((archiver, running));
         };
         std::thread::Builder::new().name("archive".to_owned()).spawn(run)?;
@@ -105,8 +114,9 @@ impl ArchiveThread {
     }
 }
 
-/// If this member leads, waits until the archive has all that was applied. False if that takes too long. It does not
-/// touch the store, so it can run on another thread than the archiver.
+/// If this member leads, waits until the archive has all applied changes. Returns false after a timeout.
+///
+/// This function does no I/O itself, so it can run on another thread than the archiver.
 pub async fn flush(tap: &ArchiveTap) -> bool {
     let (Some(archiver), status) = (tap.archiver.get(), tap.status()) else { return true };
     let is_troubled = status.failure.is_some() || status.lag >= LAG_MAX;
@@ -114,6 +124,7 @@ pub async fn flush(tap: &ArchiveTap) -> bool {
     tokio::time::timeout(time_max, archiver.flush()).await.is_ok()
 }
 
+/// Gives the archiver access to this member: its log, its database, its clock and its log output.
 struct ArchivedMember {
     /// Weak, because the core owns the archiver.
     core: Weak<Core>,
@@ -122,7 +133,7 @@ struct ArchivedMember {
     reader: Reader,
     clock: Arc<ArchiveClock>,
     started: Instant,
-    /// The location, for the log.
+    /// The archive's location, for log lines.
     archive: String,
     failure_lines: RepeatLimit,
     routine_lines: RepeatLimit,
@@ -147,7 +158,7 @@ impl Member for ArchivedMember {
     }
 
     fn logged(&self, index: LogIndex) -> Option<(Term, u32)> {
-        // The log may also hold an entry that a later leader has replaced.
+        // The log files may still hold an entry that a later leader has replaced, so compare its term with raft's.
         let known = self.core.upgrade()?.raft().consensus().term_of_entry(index);
         let logged = kvorum_archive::read_logged(&RealFileSystem, &self.log_folder, index);
         logged.filter(|(term, _)| known.is_none_or(|known| known == *term))
@@ -196,6 +207,7 @@ impl Member for ArchivedMember {
         let reason = event.to_string();
         let now = unix_now();
         let incidents = &core.records.outlook.incidents;
+
         match event {
             Event::Failed { reason: error } => {
                 incidents.lock().add_refusals(incident::Kind::ArchiveFailure, now, 1, &error);

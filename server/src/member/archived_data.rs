@@ -1,5 +1,7 @@
-//! Asks the archive whether it holds data, before a member founds a cluster. If the archive does not answer, the member
-//! founds the cluster anyway, and the question stays open.
+//! Asks the archive whether it holds data, before a member founds a cluster. Data in the archive show that a cluster
+//! existed before, which the operator should restore instead.
+//!
+//! If the archive does not answer, the member founds the cluster anyway, and keeps asking while it runs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +13,8 @@ use tokio::sync::watch;
 /// The pause after an attempt that has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The question is repeated until the archive answers, or this is dropped.
+/// A background request for the last revision of each timeline in the archive. The request is retried until the archive
+/// answers, or until this value is dropped.
 pub struct ArchiveQuestion(watch::Receiver<Outcome>);
 
 enum Outcome {
@@ -22,7 +25,8 @@ enum Outcome {
 }
 
 impl ArchiveQuestion {
-    /// The question has a thread of its own, because a folder on a network file system may block it forever.
+    /// Starts the request on a thread of its own, because a folder on a network file system may block that thread
+    /// forever.
     pub fn ask(objects: Arc<dyn Objects>) -> std::io::Result<Self> {
         let (outcome, receiver) = watch::channel(Outcome::Pending);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -49,7 +53,7 @@ impl ArchiveQuestion {
         matches!(*self.0.borrow(), Outcome::Answered(_))
     }
 
-    /// The newest timeline that reaches beyond this revision. `None` also while the archive has not answered.
+    /// The newest timeline that has a higher revision than `revision`. `None` also while the archive has not answered.
     pub fn data_after(&self, revision: i64) -> Option<Archived> {
         let Outcome::Answered(ends) = &*self.0.borrow() else { return None };
         ends.iter().rfind(|end| end.revision > revision).copied()
@@ -58,7 +62,7 @@ impl ArchiveQuestion {
 
 async fn ask_until_answered(archive: Archive, outcome: &watch::Sender<Outcome>) {
     loop {
-        // The archiver reports a store that fails.
+        // Errors are not logged here, because the archiver logs them when it meets the same failure.
         if let Ok(timelines) = archive.timelines().await {
             outcome.send_replace(Outcome::Answered(timelines.iter().filter_map(end_of).collect()));
             return;

@@ -1,5 +1,7 @@
-//! The backend thread of a member: backend commits and snapshots. It ends when the member stops. It holds no lock of the
-//! member during a disk call, except for the log's lock while a record is written to it.
+//! The backend thread of a member, which commits applied entries to the database, takes snapshots and purges the log.
+//!
+//! During a disk call the thread holds neither raft's lock nor the machine's. It holds the `commits` lock during a
+//! commit, and the log's lock while it writes a record to the log.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,7 +21,7 @@ use crate::member::core::Core;
 use crate::member::core::commit_schedule::PROMPT_INTERVAL;
 use crate::member::fatal::Fatal;
 
-/// The thread that commits applied entries to the backend, and takes snapshots of the log's position.
+/// The state of the thread that commits applied entries to the backend, and records snapshots in the log.
 pub struct BackendThread {
     pub core: Arc<Core>,
     pub backend: Arc<LmdbBackend>,
@@ -27,7 +29,7 @@ pub struct BackendThread {
     pub places: MemberPaths,
     /// Set when nothing more will be applied: the next commit is the last one.
     pub last: Arc<AtomicBool>,
-    /// Released when the thread ends: nothing writes to the folder afterwards.
+    /// The lock of the data directory. It is released when this thread ends, because nothing writes there afterwards.
     pub folder_lock: FolderLock,
 }
 
@@ -49,26 +51,31 @@ impl BackendThread {
     pub fn run(mut self) {
         self.plan_snapshot();
         let longest = if self.core.audit.is_some() { PROMPT_INTERVAL } else { IDLE_TIME };
+
         while !self.last.load(Ordering::Acquire) {
             let is_due = self.core.backend.wait_for_work(longest);
             match if is_due { self.commit() } else { self.work_between_commits() } {
                 Ok(()) => {}
-                // The folder is gone. The member must keep committing, so that its data can be saved.
+                // The write failed because the data directory is gone. Keep committing to the open database, so that
+                // the operator can still save a snapshot.
                 Err(Fatal::Log(_) | Fatal::SnapshotFile(_)) if self.core.files.check().is_err() => {}
                 Err(reason) => return self.core.fail(reason.to_string()),
             }
         }
+
         if let Err(reason) = self.finish() {
             self.core.fail(reason.to_string());
         }
     }
 
-    /// Does what must not wait for the next commit.
+    /// Saves the audit file. If writes have paused, also writes the commit index to the log, for tools that read the
+    /// log of a killed member.
     fn work_between_commits(&self) -> Result<(), Fatal> {
         let core = &self.core;
         if let Some(audit) = &core.audit {
             audit.save();
         }
+
         let applied = core.reader.applied_index();
         if core.backend.is_unrecorded(applied)
             && let Some(mut log) = core.idle_log().filter(|_| !core.is_stopping() && !core.files.are_lost())
@@ -93,7 +100,7 @@ impl BackendThread {
                 self.commit()
             }
             Downgrade::Ready { target } => {
-                // So etcd has no entry to read that was written before the cluster version was lowered.
+                // Take a snapshot, so that etcd replays no entry from before the cluster version was lowered.
                 self.core.backend.force_snapshot();
                 self.commit()?;
                 give_back::give_back(&self.backend, &self.places, &target);
@@ -102,18 +109,20 @@ impl BackendThread {
         }
     }
 
-    /// What an orderly stop does with the data directory. After a failure it stays as it is, for an inspection or the
-    /// next start.
+    /// Whether this stop converts the data directory for etcd. After a failure the directory stays as it is, for an
+    /// inspection or the next start.
     fn downgrade_at_stop(&self) -> Downgrade {
         let is_orderly = self.core.lifecycle.failure().is_none() && self.core.files.check().is_ok();
         if is_orderly { Downgrade::of(&self.core.reader.members()) } else { Downgrade::None }
     }
 
+    /// Commits all applied changes to the database, and then takes a snapshot if one is due or was forced.
     fn commit(&mut self) -> Result<(), Fatal> {
         let core = Arc::clone(&self.core);
         let gate = core.locks.commits.lock();
         let is_forced = self.core.backend.take_snapshot_forced();
-        // Members change under the same lock, so these are the members at the committed position.
+
+        // Members change under the machine's lock. Read them while it is held, so that they match the committed index.
         let operations;
         let has_ended_backlog;
         let (commit, members) = {
@@ -122,12 +131,15 @@ impl BackendThread {
             operations = machine.writer().pending_operations();
             (machine.take_commit(), self.core.reader.members())
         };
+        // Raft holds back writes while too many changes wait for a commit. An empty step lets it continue.
         if has_ended_backlog {
             core.with_raft(|_, _, _| {});
         }
         if let Some(audit) = &core.audit {
             audit.save();
         }
+
+        // Write the changes. The machine's lock is free meanwhile, so further entries are applied.
         let is_empty = commit.is_empty();
         let began = Instant::now();
         let moment = self.core.exact_time(began);
@@ -147,9 +159,11 @@ impl BackendThread {
         }
         self.core.backend.note_commit();
         drop(gate);
+
         crate::huge_pages::allow_if_large(0);
         let is_due = self.core.backend.is_snapshot_due(committed.index());
-        // The changes that forced the snapshot may already have been committed before the request for it arrived.
+        // A forced snapshot is also taken after an empty commit: an earlier commit may already have included the entry
+        // that forced it.
         let is_new = committed.index() > self.snapshots.newest;
         if (is_forced && is_new) || (is_due && !is_empty) {
             self.snapshot(committed, &members)?;
@@ -163,9 +177,9 @@ impl BackendThread {
         Ok(())
     }
 
-    /// Records a snapshot at the committed position, and purges the log before it: the backend holds that data.
+    /// Records a snapshot at the committed position, and purges older log segments, whose data the backend holds.
     fn snapshot(&mut self, committed: Committed, members: &Membership) -> Result<(), Fatal> {
-        // The folders may hold other data by now, which must not be purged.
+        // If the member's folders were moved or replaced, their paths may lead to other data, which must not be purged.
         if self.core.files.are_lost() || self.core.files.check().is_err() {
             return Ok(());
         }
@@ -179,6 +193,8 @@ impl BackendThread {
         self.core.metrics.snapshot_fsync_seconds.observe_duration(began.elapsed());
         let purge = record.record(&mut self.core.log()).map_err(Fatal::Log)?;
         tracing::info!(snapshot_index = index.0, "saved snapshot");
+
+        // Purge old files. Within limits, the log keeps the entries that a lagging follower still needs.
         let needed = self.core.raft().consensus().first_entry_needed();
         let lagging = needed.map(|first_entry| Lagging {
             first_entry,
@@ -188,6 +204,7 @@ impl BackendThread {
         let purged = purge.purge(&*policy.file_system, &policy.wal_directory, &policy.directory, policy.kept, lagging);
         self.snapshots.newest = index;
         self.plan_snapshot();
+
         for path in purged.removed {
             tracing::info!(path = %path.display(), "purged");
         }

@@ -1,5 +1,5 @@
-//! The threads of a member that compact: compaction in steps, and automatic compaction. Each ends when the member stops.
-//! Neither holds a lock of the member during a disk call.
+//! The two threads that compact: one removes old revisions in small steps, and one proposes automatic compactions. Both
+//! end when the member stops, and neither holds a lock of the member during a disk call.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -13,19 +13,21 @@ use crate::member::core::commit_schedule::AppliedWork;
 use crate::member::core::lifecycle::Lifecycle;
 use crate::member::core::{Core, Waiter};
 
-/// A compaction pauses while more operations than this wait for the backend.
+/// A compaction pauses while more operations than this wait for a backend commit.
 const COMPACTION_BACKLOG_OPERATIONS_MAX: usize = 20_000;
 
-/// Steps that leave no work for the backend take only a fraction of a millisecond, so this many of them share one
-/// pause.
+/// After a step that leaves no work for the backend, the pause is divided by this number. Such a step takes only a
+/// fraction of a millisecond.
 const QUICK_STEPS_PER_PAUSE: u32 = 4;
 
-/// A configured batch is split into this many steps, each with its share of the pause, because every step holds the
-/// store's lock.
+/// A batch of `--compaction-batch-limit` revisions is split into this many steps, because each step holds the store's
+/// lock. The pause of `--compaction-sleep-interval` is divided among the steps.
 const STEPS_PER_BATCH: usize = 8;
 
-/// How often a compaction that waits for readers checks them. The store counts these pauses, not the clock's time, so a
-/// reader is not blamed for a time in which the whole process stood still.
+/// How often a compaction that is blocked by slow readers checks them again.
+///
+/// The store adds up these intervals to decide when to cut the readers off. It does not use the clock, so that a time
+/// in which the whole process was paused does not count against a reader.
 const READER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long the compaction thread sleeps if it has no work.
@@ -35,6 +37,7 @@ const IDLE_TIME: Duration = Duration::from_secs(60);
 pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
     let batch_limit = batch_limit.div_ceil(STEPS_PER_BATCH);
     let pause = pause / STEPS_PER_BATCH as u32;
+
     loop {
         core.backend.wait_for_compaction_work(IDLE_TIME);
         if core.is_stopping() {
@@ -42,11 +45,14 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
         }
         #[cfg(test)]
         core.panic_points.strike(crate::member::panic_points::PanicPoint::CompactionThread);
+
         let scheduled = core.backend.compactions_scheduled();
         let target = core.reader.compact_revision();
         let began = Instant::now();
         let mut pauses = 0u32;
         let mut task = None;
+
+        // Take steps until the compaction is finished. The store is locked only during a step.
         loop {
             if let Err(error) = hash_for_compaction(core, batch_limit, pause) {
                 return core.fail(error.to_string());
@@ -54,6 +60,7 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
             if core.is_stopping() {
                 return;
             }
+
             let step_began = Instant::now();
             let mut machine = core.machine();
             let step = machine.writer().compaction_step(batch_limit);
@@ -68,6 +75,7 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                     "a compaction held the store".to_owned()
                 });
             }
+
             match step {
                 Ok(CompactionStep::Finished) => break,
                 Ok(CompactionStep::Quick) => {
@@ -76,10 +84,11 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                     }
                     continue;
                 }
-                // A later compaction gets its own round, so that those who wait for this one are answered.
+                // The target is done, and only a later compaction is blocked. Leave that to the next round, so that the
+                // callers who wait for the target get their answer.
                 Ok(CompactionStep::Blocked) if core.machine().writer().finished_compaction() >= Some(target) => break,
                 Ok(CompactionStep::Blocked) => {
-                    // Waiting for readers is no lack of progress.
+                    // Begin the task anew, so that the wait for readers is not reported as a stalled compaction.
                     task = Some(core.records.tasks.begin(TaskKind::Compacting));
                     std::thread::sleep(READER_CHECK_INTERVAL);
                     core.machine().writer().note_wait(READER_CHECK_INTERVAL);
@@ -92,6 +101,8 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                 Ok(CompactionStep::Removed) => {}
                 Err(error) => return core.fail(error.to_string()),
             }
+
+            // Pause, and keep pausing while the backend has too many deletions to commit.
             loop {
                 if !sleep_unless_stopped(&core.lifecycle, pause) {
                     return;
@@ -104,7 +115,8 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
             }
         }
         drop(task);
-        // After two more commits, everything that was removed is durable.
+
+        // Report the compaction as finished only when its deletions are durable.
         if !core.backend.wait_for_commit_blocking(|| core.is_stopping()) {
             return;
         }
@@ -125,11 +137,13 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
     }
 }
 
-/// Computes the hash of the store that some compactions begin with. Holds no lock while it reads the backend, so pages
-/// that are not in memory delay no other thread. Like a defragmentation, it leaves the disk and its core to others for at
-/// least half of the time.
+/// Computes the hash of the store with which some compactions begin, for the corruption check.
+///
+/// No lock is held while the backend is read, so pages that are not in memory delay no other thread. Like a
+/// defragmentation, the hash pauses for at least half of the time, to leave the disk and a CPU core to other work.
 fn hash_for_compaction(core: &Core, batch_limit: usize, pause: Duration) -> Result<(), BackendError> {
-    // A leader that runs etcd would ask again and again for a hash that is missing, and each time all data would be read.
+    // A large store hashes only some compactions, unless a peer runs etcd. A leader that runs etcd would ask for a
+    // missing hash again and again, and each request would read all data.
     let hashes_all = core.has_etcd_peer();
     let mut machine = core.machine();
     if !hashes_all {
@@ -137,6 +151,7 @@ fn hash_for_compaction(core: &Core, batch_limit: usize, pause: Duration) -> Resu
     }
     let Some(mut job) = machine.writer().take_hash_job() else { return Ok(()) };
     drop(machine);
+
     let task = core.records.tasks.begin(TaskKind::Hashing);
     let mut step_began = Instant::now();
     while job.step(batch_limit)? {
@@ -189,7 +204,7 @@ fn compact(core: &Core, revision: i64) -> bool {
     }
 }
 
-/// Returns false if the member stopped first.
+/// Sleeps for `time`. Returns false if the member stops first.
 fn sleep_unless_stopped(lifecycle: &Lifecycle, time: Duration) -> bool {
     let until = Instant::now() + time;
     loop {

@@ -1,15 +1,16 @@
-//! The member behind its locks: takes proposals, writes the log, applies entries and delivers replies.
+//! The core of a member: takes proposals, writes the log, applies entries and delivers replies.
 //!
-//! The main locks are always taken in this order (see [`locks`]):
+//! The main locks are always taken in this order ([`locks`] has all five):
+//!
 //! - `log` is held by the thread that writes and syncs the log.
-//! - `machine` guards the store's writer, for as long as an entry takes to apply. Heartbeats and elections never wait
-//!   for it.
-//! - `raft` guards consensus. It is held only briefly: never during a disk call, and its holder takes no other of these
+//! - `machine` guards the state machine, which is the store's writer, for as long as an entry takes to apply.
+//!   Heartbeats and elections never wait for this lock.
+//! - `raft` guards consensus. It is held only briefly, never during a disk call, and its holder takes no other of these
 //!   locks.
 //!
-//! Connection threads take only raft's lock, so no disk delays them. The log thread writes, the raft thread advances raft's
-//! clock, and messages from peers are handled on the thread that reads them. The steps are in `driving`; `delivery` passes
-//! their results on. What becomes of a request is decided in `kvorum_replica`, not here.
+//! Connection threads wait only for raft's lock, so no disk delays them. The log thread writes the log, the raft thread
+//! advances raft's clock, and a message from a peer is handled on the thread that reads it. `driving` has these steps,
+//! and `delivery` passes their results on. `kvorum_replica` decides what becomes of a request.
 
 pub mod backend_progress;
 pub mod commit_schedule;
@@ -70,16 +71,16 @@ use turns::Turns;
 /// Where the result of a proposal, a linearizable read, a renewal or a transfer of leadership is sent.
 #[derive(Debug)]
 pub enum Waiter {
-    /// A unary call of a connection thread.
+    /// A unary call that waits in this slot of the connection thread `worker`.
     Slot {
         worker: usize,
         slot: usize,
     },
-    /// Any other task that waits for a proposal. It also receives the index of the entry; 0 if there is none.
+    /// Any other task that waits for a proposal. The task also receives the index of the log entry, if there is one.
     Channel(oneshot::Sender<(Outcome, Option<LogIndex>)>),
-    /// A linearizable read.
+    /// A task that waits until a linearizable read may be served.
     Read(oneshot::Sender<Result<(), EtcdError>>),
-    /// Linearizable reads of a connection thread.
+    /// A batch of linearizable reads of the connection thread `worker`.
     Reads {
         worker: usize,
         batch: usize,
@@ -101,28 +102,30 @@ pub struct CoreConfig {
     pub strict_reconfig_check: bool,
     pub max_request_bytes: usize,
     pub max_txn_ops: usize,
-    /// Requests that take longer to apply, or as a whole, are logged.
+    /// A request that takes longer than this to apply is logged.
     pub warning_apply_duration: Duration,
+    /// A unary request that takes longer than this from arrival to reply is logged.
     pub warning_unary_request_duration: Duration,
     pub quota_bytes: Option<u64>,
-    /// Negative if there is no quota.
+    /// The quota as it is shown to clients: negative if there is no quota.
     pub reported_quota: i64,
     pub backend_batch_interval: Duration,
     pub backend_batch_limit: usize,
     pub has_auto_compaction: bool,
-    /// `--force-new-cluster`
+    /// Whether the member was started with `--force-new-cluster`.
     pub is_forced: bool,
-    /// As configured; the member list may have others.
+    /// `--initial-advertise-peer-urls`. The cluster's member list may have other URLs for this member.
     pub advertised_peer_urls: Vec<String>,
     pub listen_peer_urls: Vec<String>,
-    /// For support bundles, without secrets.
+    /// The member's settings without secrets, for support bundles.
     pub shown_settings: Vec<String>,
     /// Name, stage and state of each feature gate.
     pub feature_gates: Vec<(&'static str, &'static str, bool)>,
-    /// Whether the gRPC health service reports NOT_SERVING during a defragmentation.
+    /// Whether the gRPC health service reports `NOT_SERVING` during a defragmentation.
     pub stop_grpc_service_on_defrag: bool,
-    /// Interval of the corruption checks over all data, and over compaction hashes; `None`: never.
+    /// The interval of the corruption check that hashes all data; `None` if the check is off.
     pub corrupt_check_interval: Option<Duration>,
+    /// The interval of the corruption check that compares the hashes of compactions; `None` if the check is off.
     pub compact_hash_check_interval: Option<Duration>,
     /// Interval at which the leader checks whether a running downgrade is complete; `None`: never.
     pub downgrade_check_interval: Option<Duration>,
@@ -140,7 +143,7 @@ pub struct ReplicaParts {
     pub ids: Arc<RequestIds>,
 }
 
-/// What the member has besides its replica.
+/// The parts of a `Core` that are not recovered from disk.
 pub struct CoreParts {
     pub publisher: WatchPublisher,
     pub metrics: Arc<Metrics>,
@@ -149,6 +152,8 @@ pub struct CoreParts {
     pub archive: Option<ArchiveTap>,
 }
 
+/// The state that all threads of a member share: raft, the store and the log behind their locks, and the status that
+/// can be read without these locks.
 pub struct Core {
     pub config: CoreConfig,
     pub reader: Reader,
@@ -160,7 +165,8 @@ pub struct Core {
     pub archive: Option<ArchiveTap>,
     pub quota_alarm: Arc<QuotaAlarm>,
     pub locks: Locks,
-    /// Shared between raft and the machine, outside their locks.
+    /// The state that raft and the state machine share, such as lease timers and waiting proposals. Using it needs
+    /// neither raft's lock nor the machine's.
     pub shared: SharedReplica<Waiter>,
     outgoing: Outgoing,
     mailboxes: Vec<Arc<Mailbox>>,
@@ -174,19 +180,19 @@ pub struct Core {
     pub panic_points: crate::member::panic_points::PanicPoints,
 }
 
-/// What the member remembers of its own work. Nothing that it does for clients depends on them.
+/// Statistics that the member keeps about its own work, for monitoring and diagnosis. No request depends on them.
 pub struct Records {
-    /// What clients did.
+    /// Counts of the clients' requests and failures.
     pub activity: Activity,
-    /// Explains slow requests.
+    /// When recent entries were appended, synced, committed and applied. It explains why a request was slow.
     pub timeline: Timeline,
-    /// For the diagnosis.
+    /// Periodic samples of counters, from which `kvorumctl why` learns the member's condition in the last minute.
     pub readings: Readings,
-    /// What may run out, and the incidents of the last hour.
+    /// The resources that may run out, and the incidents of the last hour.
     pub outlook: Arc<OutlookRecords>,
-    /// Long work, and how far it has come.
+    /// The progress of long tasks, such as a compaction or a snapshot transfer.
     pub tasks: Tasks,
-    /// For systemd's watchdog.
+    /// Counters that show whether the raft thread and the connection threads still run, for systemd's watchdog.
     pub turns: Arc<Turns>,
 }
 
@@ -234,7 +240,7 @@ impl Signal {
     }
 }
 
-/// See [`Core::guard`].
+/// Stops the member if it is dropped during a panic. See [`Core::guard`].
 pub struct PanicGuard<'a>(&'a Core);
 
 impl Drop for PanicGuard<'_> {
@@ -297,16 +303,17 @@ impl Core {
         }
     }
 
+    /// The time since the core was created, rounded down to milliseconds. Raft and the lease timers use this clock.
     pub fn now(&self) -> MemberTime {
         self.exact_time(Instant::now()).rounded_down()
     }
 
-    /// This moment on the clock of [`Self::now`], as the [`Timeline`] needs it.
+    /// Converts `moment` to the clock of [`Self::now`] without rounding, as the [`Timeline`] needs it.
     pub fn exact_time(&self, moment: Instant) -> ExactTime {
         ExactTime::since_start(moment.saturating_duration_since(self.clock.started))
     }
 
-    /// The first millisecond on the clock of [`Self::now`] that is not before this moment.
+    /// Converts `moment` to the clock of [`Self::now`], rounded up so that a deadline never expires early.
     pub fn deadline_at(&self, moment: Instant) -> MemberTime {
         self.exact_time(moment).rounded_up()
     }
@@ -330,7 +337,7 @@ impl Core {
         })
     }
 
-    /// The same, with the revision that this member has applied.
+    /// The response header with the latest revision that this member has applied.
     pub fn current_header(&self) -> Option<ResponseHeader> {
         self.response_header(self.reader.revision())
     }
@@ -362,7 +369,7 @@ impl Core {
         self.records.activity.failures.lock().add(self.now(), error, caller, count);
     }
 
-    /// Locks the store's writer if nobody uses it.
+    /// Locks the store's writer without waiting; `None` if another thread holds the lock.
     pub fn idle_machine(&self) -> Option<RankedGuard<'_, Machine<Waiter>>> {
         self.locks.machine.try_lock()
     }
@@ -376,17 +383,18 @@ impl Core {
         self.locks.log.lock()
     }
 
-    /// `None` while the log is being written.
+    /// Locks the write-ahead log without waiting; `None` if another thread holds the lock.
     pub fn idle_log(&self) -> Option<RankedGuard<'_, Wal>> {
         self.locks.log.lock_if(false)
     }
 
-    /// The error for new proposals, if they must be refused now.
+    /// The error with which new proposals are refused while the member is stopping or has lost its files.
     pub fn refusal(&self) -> Option<EtcdError> {
         self.is_stopping().then_some(EtcdError::Stopped).or(self.files.are_lost().then_some(EtcdError::NoLeader))
     }
 
-    /// Like [`Self::refusal`], for a client's request to change keys, leases or users.
+    /// Like [`Self::refusal`], for a client's request to change keys, leases or users. A failing audit file can refuse
+    /// these requests too.
     pub fn write_refusal(&self) -> Option<EtcdError> {
         self.audit.as_ref().and_then(Audit::refusal).or_else(|| self.refusal())
     }
@@ -396,7 +404,8 @@ impl Core {
         self.lost_files_text().or_else(|| self.raft().stuck().map(|stuck| stuck.to_string()))
     }
 
-    /// What every caller may know about lost files: no path.
+    /// The message that this member's files were deleted or moved; `None` if they are intact. The message names no
+    /// path, so any client may see it.
     pub fn lost_files_text(&self) -> Option<String> {
         let text = "its files are no longer in its data directory; do not stop it, save its data with `kvorumctl snapshot \
                     save`, and see `kvorumctl why`";
@@ -416,7 +425,8 @@ impl Core {
         assert!(self.outgoing.set_peers(peers), "peers are set once");
     }
 
-    /// The caller holds the machine's lock, so that an older membership never replaces a newer one.
+    /// Updates the cached flag that says whether this member is a learner. The argument proves that the caller holds
+    /// the machine's lock, so that an older membership never overwrites a newer one.
     pub fn update_learner_status(&self, _: &Machine<Waiter>) {
         let membership = self.reader.members();
         let learner = membership.members.get(&self.config.member_id).is_some_and(|member| member.is_learner);
@@ -442,14 +452,15 @@ impl Core {
         self.outgoing.peers().is_some_and(|peers| peers.has_etcd_peer())
     }
 
-    /// The error for a proposal that has timed out and may still be applied. As in etcd, it tells whether the leader was
-    /// lost meanwhile, or the connection to it, or neither.
+    /// The error for a proposal that has timed out and may still be applied. As in etcd, the error says whether the
+    /// leader was lost meanwhile, or the connection to the leader, or neither.
     fn timeout_error(&self) -> EtcdError {
         let began = self.now() - self.config.request_timeout;
         let elected = self.status.leader_elected_at();
         if began > elected - 2 * self.config.election_timeout && began < elected {
             return EtcdError::TimeoutDueToLeaderFail;
         }
+
         let Some(peers) = self.outgoing.peers() else { return EtcdError::Timeout };
         let up_since = |id| peers.up_milliseconds(id).is_some_and(|up| Duration::from_millis(up) >= self.now() - began);
         let connected = match self.leader() {
@@ -477,7 +488,7 @@ impl Core {
         if !self.is_stopping() {
             self.with_raft(|raft, now, _| waiter.take().into_iter().for_each(|waiter| raft.read(now, waiter)));
         }
-        // A failed member does not start the read.
+        // Raft did not take the waiter, because the member is stopping or has failed.
         if let Some(waiter) = waiter {
             self.refuse_read(waiter);
         }
@@ -494,8 +505,8 @@ impl Core {
         }
     }
 
-    /// Proposes a request and waits for the result. It runs as no user: if it needs a permission, it is refused when
-    /// applied.
+    /// Proposes a request and waits for the result. The request runs as no user: if it needs a permission, it is
+    /// refused when applied.
     pub async fn propose(&self, request: InternalRaftRequest) -> Result<kvorum_store::Applied, EtcdError> {
         match self.refusal() {
             Some(error) => Err(error),
@@ -529,10 +540,11 @@ impl Core {
         if data.len() > self.config.max_request_bytes {
             return Err(EtcdError::RequestTooLarge);
         }
+
         let began = Instant::now();
         let outcome = self.submit(id, data).await;
         if let Some(kind) = kind {
-            // As in etcd, a request that was refused when it was applied has succeeded.
+            // As in etcd, the metric counts a request as successful even if the store refused it when it was applied.
             let has_succeeded = outcome.as_ref().err().is_none_or(|error| !is_proposal_failure(error.code()));
             self.metrics.durations.others.lock().observe(RequestType::Kind(kind), has_succeeded, began.elapsed());
         }
@@ -547,12 +559,13 @@ impl Core {
         task_waits::outcome(receiver).await.unwrap_or(Err(EtcdError::Stopped))
     }
 
-    /// A numbered request with the usual deadline.
+    /// Builds the proposal for an encoded request and its id. Its deadline is one request timeout from now.
     pub fn proposal(&self, (id, data): (u64, Bytes), waiter: Waiter) -> Proposal<Waiter> {
         Proposal { id, data, deadline: self.deadline_at(Instant::now() + self.config.request_timeout), waiter }
     }
 
-    /// Remembers for the audit file for which client the current task makes a request.
+    /// Records which client the current task works for, so that the audit file can attribute the request to that
+    /// client.
     pub fn note_requester(&self, request_id: u64) {
         if let Some(audit) = &self.audit
             && let Some(requester) = Requester::current()
@@ -561,12 +574,13 @@ impl Core {
         }
     }
 
-    /// Proposes a request of this member itself.
+    /// Proposes a request that the member makes itself, such as an alarm or an automatic compaction. Does not wait.
     pub fn propose_own(&self, request: InternalRaftRequest, waiter: Waiter) {
         self.propose_all(&mut vec![self.proposal(self.encode_with_id(request), waiter)]);
     }
 
-    /// For the progress of long tasks: one record for each key, and one for each revision since the last compaction.
+    /// Estimates the number of records in the database, as the total for the progress of long tasks: one record for
+    /// each key, and one for each revision since the last compaction.
     pub fn estimated_records(&self) -> u64 {
         let revisions = self.reader.revision() - self.reader.compact_revision().max(0);
         self.reader.statistics().keys + revisions.unsigned_abs()
@@ -577,13 +591,14 @@ impl Core {
         Duration::from_micros(self.clock.sync_microseconds.load(Ordering::Relaxed))
     }
 
-    /// The request that raises the NOSPACE alarm for this member.
+    /// Builds the request that raises the NOSPACE alarm for this member. Also records that the member asked for the
+    /// alarm itself, which allows it to disarm the alarm later.
     pub fn no_space_request(&self) -> InternalRaftRequest {
         self.quota_alarm.note_requested(self.now());
         quota_alarm::alarm_request(self.config.member_id, AlarmAction::Activate)
     }
 
-    /// Reports the new leader, or its loss, to the log and to tasks that wait for it.
+    /// Logs that a leader was elected or lost, and wakes the tasks that wait for a change of leader.
     fn note_leader_change(&self) {
         let leader = self.leader();
         let term = self.raft().consensus().term();
@@ -598,13 +613,15 @@ impl Core {
                 "no leader: writes wait until a majority of the members is connected and has elected one"
             );
         };
+
         self.metrics.leader_changes_seen_total.increment();
         self.status.note_election(term);
         let member = self.reader.members().describe(leader);
         tracing::info!(leader = %to_hex(leader), member, term = term.0, "elected leader");
     }
 
-    /// Cuts the member off from raft's messages and from clients, or ends that. An isolated member knows no leader.
+    /// Begins or ends the isolation of a member that has lost its files. An isolated member sends and handles no raft
+    /// messages, refuses clients, and reports that it has no leader.
     pub fn isolate(&self, is_isolated: bool) {
         self.status.set_isolated(is_isolated);
         self.status.note_leader_change(self.now());
@@ -619,16 +636,17 @@ impl Core {
         }
     }
 
-    /// Returns a guard that stops the member if the current thread or task panics: other threads would otherwise wait
-    /// forever, or continue from a half-made change. All code within raft, log and store holds one. A panic in any
-    /// other task of a connection only ends that connection.
+    /// Returns a guard that stops the member if the current thread or task panics.
+    ///
+    /// Other threads would otherwise wait forever, or continue from a half-made change. All code within raft, log and
+    /// store holds such a guard. A panic in any other task of a connection only ends that connection.
     pub fn guard(&self) -> PanicGuard<'_> {
         PanicGuard(self)
     }
 
-    /// Requests that wait for their entries to be applied, or for a leader.
+    /// The number of requests that wait for their entries to be applied, or for a leader.
     pub fn pending_proposals(&self) -> usize {
-        // Under raft's lock no request moves from one to the other.
+        // Read both counts under raft's lock, so that no request moves from one count to the other in between.
         let raft = self.raft();
         self.shared.expected() + raft.held_requests()
     }
@@ -641,6 +659,7 @@ impl Core {
         self.lifecycle.is_stopping()
     }
 
+    /// Tells all threads of the member to end, and does not wait for them.
     pub fn stop(&self) {
         self.lifecycle.begin_stop();
         self.clock.write_wanted.set();

@@ -1,12 +1,13 @@
 //! Corruption checks: do all members hold the same data? These are etcd's three comparisons
-//! (server/etcdserver/corrupt.go), with its rules for which member to blame. A restarting member compares itself with
-//! the others before it serves ([`check_at_start`]). The leader periodically compares all data, and the hashes that
-//! members computed while compacting ([`Checks`]).
+//! (`server/etcdserver/corrupt.go`), with its rules for which member to blame.
+//!
+//! A restarting member compares itself with the other members before it serves ([`check_at_start`]). The leader
+//! periodically compares all data, and the hashes that members computed while compacting ([`Checks`]).
 //!
 //! A false CORRUPT alarm stops a healthy cluster. So hashes are ignored if they may differ between healthy members
 //! ([`HashKv::is_comparable`]), and a member is blamed only if a second comparison, which asks all members again, finds
-//! the same. A member that does not answer is never blamed. This module opens no connection and reads no data itself;
-//! [`View`] does.
+//! the same difference. A member that does not answer is never blamed. This module opens no connection and reads no
+//! data itself; [`View`] does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -45,7 +46,7 @@ pub trait View {
     fn peers(&self) -> Vec<Member>;
     /// The hashes computed by finished compactions, in ascending order of revision.
     fn finished_hashes(&self) -> Vec<FinishedHash>;
-    /// This member's hash; 0 means the current revision.
+    /// The hash of this member's data up to `revision`; 0 means the current revision.
     fn own_hash(&self, revision: i64) -> impl Future<Output = Result<HashKv, String>>;
     fn peer_hash(
         &self,
@@ -64,8 +65,8 @@ struct Answer {
     result: Result<PeerHash, HashUnanswered>,
 }
 
-/// Asks all members at once, except those in `silent`, which did not answer an earlier question. Members without URLs
-/// are skipped, as in etcd.
+/// Asks all other members for their hashes at once. Members in `silent`, which did not answer an earlier request, count
+/// as unreachable without being asked. Members without URLs are skipped, as in etcd.
 async fn ask_all<V: View>(view: &V, question: HashKvQuestion, silent: &BTreeSet<MemberId>) -> Vec<Answer> {
     let peers = view.peers().into_iter().filter(|peer| !peer.peer_urls.is_empty());
     join_all(peers.map(async |peer| {
@@ -73,8 +74,9 @@ async fn ask_all<V: View>(view: &V, question: HashKvQuestion, silent: &BTreeSet<
             let reason = Unanswered::Unreachable("it did not answer an earlier question".to_owned());
             return Answer { member_id: peer.id, result: Err(HashUnanswered::Unanswered(reason)) };
         }
+
         let result = view.peer_hash(&peer, question).await;
-        // A member may not have finished its compaction yet, or have been restarted since.
+        // Two errors are normal and not logged: the peer has not finished the compaction yet, or has restarted since.
         let is_usual =
             question.of_compaction && matches!(result, Err(HashUnanswered::FutureRevision | HashUnanswered::Compacted));
         if let (Err(reason), false) = (&result, is_usual) {
@@ -93,7 +95,7 @@ async fn ask_all<V: View>(view: &V, question: HashKvQuestion, silent: &BTreeSet<
     .await
 }
 
-/// Whom etcd's alarm names if no data has a majority.
+/// The member id in the CORRUPT alarm if no hash has a majority. As in etcd, it stands for the whole cluster.
 const NO_MAJORITY: MemberId = MemberId(0);
 
 /// Describes a member for log lines.
@@ -106,12 +108,13 @@ fn describe<V: View>(view: &V, member_id: MemberId) -> String {
     }
 }
 
-/// Compares this member's data with all members that answer, before it serves. Returns an error if the data differs at
-/// the same compact revision; hashes that cannot be compared are only logged.
+/// Compares a starting member's data with those of all members that answer. Returns an error if the data differ at the
+/// same compact revision; hashes that cannot be compared are only logged.
 pub async fn check_at_start<V: View>(view: &V) -> Result<(), String> {
     let own_id = to_hex(view.member_id());
     tracing::info!(local_member_id = %own_id, "starting initial corruption check");
     let own = view.own_hash(0).await.map_err(|error| format!("{own_id} failed to fetch hash ({error})"))?;
+
     let mut differs = false;
     for Answer { member_id, result } in ask_all(view, HashKvQuestion::at(own.hash_revision), &BTreeSet::new()).await {
         let Ok(peer) = result else { continue };
@@ -134,6 +137,7 @@ pub async fn check_at_start<V: View>(view: &V) -> Result<(), String> {
             if is_same_compaction { "hash" } else { "compact revision" }
         );
     }
+
     if differs {
         return Err(format!("{own_id} found data inconsistency with peers"));
     }
@@ -141,10 +145,10 @@ pub async fn check_at_start<V: View>(view: &V) -> Result<(), String> {
     Ok(())
 }
 
-/// The leader's periodic checks.
+/// The leader's periodic corruption checks.
 pub struct Checks<V> {
     view: V,
-    /// The revision of the last compaction at which all members that can ever answer were found equal.
+    /// The revision of the newest compaction that needs no further check: all members that still have its hash agreed.
     latest_checked: Mutex<i64>,
     pause: Duration,
 }
@@ -152,13 +156,13 @@ pub struct Checks<V> {
 /// The result of comparing the members' hashes of one compaction.
 #[derive(Debug, PartialEq, Eq)]
 enum Compared {
-    /// All members hold the same.
+    /// All members have the same hash.
     Equal,
-    /// The same, except for members that have no hash of it and never will, as after a restart.
+    /// All members have the same hash, except those that have none and never will, as after a restart.
     EqualOrGone,
-    /// All members that could be compared hold the same.
+    /// The hashes that could be compared are equal, but some members did not answer or could not be compared.
     Partly,
-    /// These members differ from the majority; only 0 if there is no majority.
+    /// These members differ from the majority. If no hash has a majority, the set holds only `NO_MAJORITY`.
     Differing(BTreeSet<MemberId>),
 }
 
@@ -190,12 +194,14 @@ impl<V: View> Checks<V> {
         }
     }
 
+    /// Compares all data, and raises the CORRUPT alarm if two comparisons in a row suspect the same member.
     async fn check_all_data(&self) -> Result<(), String> {
         let Some(suspect) = self.suspect().await? else { return Ok(()) };
         tokio::time::sleep(self.pause).await;
         if !self.view.is_leader() {
             return Ok(());
         }
+
         if self.suspect().await? == Some(suspect) {
             let member = describe(&self.view, suspect);
             tracing::error!(
@@ -215,13 +221,16 @@ impl<V: View> Checks<V> {
         Ok(())
     }
 
-    /// Finds the first member with wrong data. The leader's own data is hashed before and after the other members'.
+    /// Compares all data once, and returns the first member whose data look wrong. The leader hashes its own data
+    /// before and after it asks the other members.
     async fn suspect(&self) -> Result<Option<MemberId>, String> {
         let own_id = self.view.member_id();
         let before = self.view.own_hash(0).await?;
         let answers = ask_all(&self.view, HashKvQuestion::at(before.hash_revision), &BTreeSet::new()).await;
         self.view.linearize().await?;
         let after = self.view.own_hash(0).await?;
+
+        // The leader suspects itself if it gets two different hashes for the same revisions.
         let mut suspect = None;
         let is_same_state =
             after.hash_revision == before.hash_revision && after.compact_revision == before.compact_revision;
@@ -234,6 +243,9 @@ impl<V: View> Checks<V> {
             );
             suspect = Some(own_id);
         }
+
+        // After the linearizable read, no healthy follower can have answered with a higher revision than the leader
+        // has.
         let mut checked = 0;
         for Answer { member_id, result } in answers {
             let Ok(peer) = result else { continue };
@@ -263,16 +275,18 @@ impl<V: View> Checks<V> {
             );
             suspect.get_or_insert(member_id);
         }
+
         tracing::info!(number_of_peers_checked = checked, "finished peer corruption check");
         Ok(suspect)
     }
 
-    /// Checks compactions from the newest to the oldest. The first one at which all members can be compared decides,
-    /// and older ones are never checked again.
+    /// Compares the hashes of compactions, from the newest to the oldest. The check ends at the first compaction for
+    /// which all members agree, or for which some differ. Compactions before an agreed one are never checked again.
     async fn check_compactions(&self) {
         let latest_checked = *self.latest_checked.lock();
         let mut silent = BTreeSet::new();
         let unchecked = self.view.finished_hashes().into_iter().rev().filter(|hash| hash.revision > latest_checked);
+
         let mut checked = 0;
         for hash in unchecked {
             checked += 1;
@@ -294,7 +308,8 @@ impl<V: View> Checks<V> {
                     }
                     break;
                 }
-                // In a large store, the next hash may be days away.
+                // Do not ask about this compaction again: in a large store, the next hashed compaction may be days
+                // away.
                 Some(Compared::EqualOrGone) => {
                     let mut latest_checked = self.latest_checked.lock();
                     *latest_checked = hash.revision.max(*latest_checked);
@@ -302,6 +317,7 @@ impl<V: View> Checks<V> {
                 Some(Compared::Partly) | None => {}
             }
         }
+
         if checked > 0 {
             tracing::info!(number_of_hashes_checked = checked, "finished compaction hash check");
         }
@@ -322,7 +338,8 @@ impl<V: View> Checks<V> {
         }
     }
 
-    /// Returns `None` if there is no member to compare with.
+    /// Compares the hashes of one compaction, and adds the members that do not answer to `silent`. Returns `None` if
+    /// there is no other member.
     async fn compare(&self, hash: &FinishedHash, silent: &mut BTreeSet<MemberId>) -> Option<Compared> {
         let question = HashKvQuestion { revision: hash.revision, of_compaction: true };
         let answers = ask_all(&self.view, question, silent).await;
@@ -354,6 +371,7 @@ fn compare<V: View>(view: &V, own: &FinishedHash, answers: &[Answer]) -> Compare
         checked += 1;
         holders.entry(peer.hash).or_default().insert(*member_id);
     }
+
     if holders.len() == 1 {
         let gone = answers.iter().filter(|answer| matches!(answer.result, Err(HashUnanswered::Compacted))).count();
         return match answers.len() - checked {
@@ -362,6 +380,7 @@ fn compare<V: View>(view: &V, own: &FinishedHash, answers: &[Answer]) -> Compare
             _ => Compared::Partly,
         };
     }
+
     let members = answers.len() + 1;
     let quorum = members / 2 + 1;
     let Some(right) = holders.iter().find(|(_, members)| members.len() >= quorum).map(|(hash, _)| *hash) else {

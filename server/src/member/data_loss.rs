@@ -1,6 +1,9 @@
-//! Stops a running member whose data are not those of its cluster: its data directory was emptied, replaced by an older copy,
-//! or restored without the others. With its vote, others could elect a leader that lacks acknowledged writes. A note in the
-//! member's folder keeps a supervisor from starting it again. See `docs/problems/lost-data.md`.
+//! Stops a running member whose data are not those of its cluster: its data directory was emptied, replaced by an older
+//! copy, or restored without the other members. With its vote, the cluster could elect a leader that lacks acknowledged
+//! writes.
+//!
+//! If a restart could serve wrong data before it notices the loss again, the member also leaves a *note*, the file
+//! `member/data-loss`. The note refuses later starts, for example by a supervisor. See `docs/problems/lost-data.md`.
 
 use std::io;
 use std::path::Path;
@@ -14,10 +17,10 @@ use kvorum_node::DataLoss;
 
 use crate::member::core::Core;
 
-/// File name of the note, next to the log and the backend.
+/// The name of the file in the member's folder that refuses later starts, and holds the reason.
 const NOTE: &str = "data-loss";
 
-/// What a running member knows without its transport.
+/// The evidence for a verdict that a running member has from its own state, without anything from the peer transport.
 pub fn evidence_of(core: &Core, flags: Flags) -> Evidence {
     let membership = core.reader.members();
     let data = Data {
@@ -38,7 +41,7 @@ pub fn evidence_of(core: &Core, flags: Flags) -> Evidence {
     Evidence { running: Some(running), ..Evidence::of_files(flags, Disk::Data(data)) }
 }
 
-/// The evidence after a raft message from `sender` has contradicted this member's log.
+/// The evidence for a verdict after a raft message from `sender` has contradicted this member's log.
 pub fn evidence_of_loss(core: &Core, flags: Flags, sender: MemberId, loss: DataLoss) -> Evidence {
     let evidence = evidence_of(core, flags);
     Evidence {
@@ -47,10 +50,12 @@ pub fn evidence_of_loss(core: &Core, flags: Flags, sender: MemberId, loss: DataL
     }
 }
 
-/// Stops the member because of this verdict.
+/// Stops the member with the verdict's explanation, and writes the file `data-loss` if the verdict must outlast a
+/// restart.
 pub fn stop(core: &Core, verdict: &Verdict, evidence: &Evidence) {
     let description = verdict.explain(evidence);
-    // The note comes second, because it waits for the disk. The member's stop waits for the calling thread.
+    // Stop first, because writing the file waits for the disk. The file still gets written: the member's shutdown waits
+    // for the calling thread.
     core.fail(description.clone());
     if verdict.must_outlast_restart() {
         let directory = MemberPaths::new(&evidence.flags.data_dir, None).member;
@@ -61,7 +66,7 @@ pub fn stop(core: &Core, verdict: &Verdict, evidence: &Evidence) {
     }
 }
 
-/// Writes a note that keeps the member from starting again with this data.
+/// Durably writes the file `data-loss`, which keeps the member from starting again on these data.
 fn write_note(file_system: &dyn FileSystem, member_directory: &Path, description: &str) -> io::Result<()> {
     let file = file_system.open(&member_directory.join(NOTE), OpenMode::CreateEmpty)?;
     file.write_at(0, description.as_bytes())?;
@@ -69,7 +74,7 @@ fn write_note(file_system: &dyn FileSystem, member_directory: &Path, description
     file_system.sync_directory(member_directory)
 }
 
-/// Reads the note, if an earlier run left one.
+/// Reads the file `data-loss`; `None` if no earlier run has left one.
 pub fn read_note(file_system: &dyn FileSystem, member_directory: &Path) -> io::Result<Option<String>> {
     let path = member_directory.join(NOTE);
     if !file_system.exists(&path)? {
@@ -79,7 +84,7 @@ pub fn read_note(file_system: &dyn FileSystem, member_directory: &Path) -> io::R
     Ok(Some(String::from_utf8_lossy(&note).into_owned()))
 }
 
-/// Removes the note, because the member starts a new cluster from the data it has.
+/// Removes the file `data-loss`, for a member that starts a new cluster from its data with `--force-new-cluster`.
 pub fn remove_note(file_system: &dyn FileSystem, member_directory: &Path) -> io::Result<()> {
     match file_system.remove_file(&member_directory.join(NOTE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

@@ -1,10 +1,11 @@
-//! Copies of the database, for operators and other members. A separate thread converts one read
-//! transaction while the receiver reads, so a copy is never stored. A connection thread never does this work, and holds
-//! only a few pieces at a time.
+//! Streams copies of the database, for `snapshot save` and for members that lag behind.
 //!
-//! While the transaction is open, writes cannot reuse freed pages, and the database file grows. So the number of
-//! concurrent copies for operators is limited, one whose client stops reading is aborted, and so is one during which the
-//! file takes the last free space.
+//! A separate thread converts one read transaction while the receiver reads, so a copy is never stored. A connection
+//! thread never does this work, and holds only a few pieces of the copy at a time.
+//!
+//! While the transaction is open, writes cannot reuse freed pages, and the database file grows. So only a few clients
+//! get copies at once. A client's copy is aborted if the client stops reading, or if the file's growth is about to fill
+//! the disk.
 
 use std::cell::Cell;
 use std::io::{self, Write};
@@ -27,20 +28,21 @@ use kvorum_config::limits::CopyLimits;
 /// How often free disk space is checked while a copy exists.
 const SPACE_CHECK: Duration = Duration::from_millis(250);
 
-/// Few enough that a copy of the largest values on a slow disk is seen to advance.
+/// A copy reports its progress after this many records. The number is small, so that progress shows even with the
+/// largest values on a slow disk.
 const RECORDS_PER_PROGRESS_NOTE: u64 = 16;
 
-/// Creates copies of the database.
+/// Creates copies of the database for clients, and enforces the limits on these copies.
 pub struct Databases {
     backend: Arc<LmdbBackend>,
     folder: PathBuf,
     limits: CopyLimits,
     turns: Semaphore,
-    /// Number of requests that wait for a turn.
+    /// The number of requests that wait because too many copies are running.
     waiting: watch::Sender<usize>,
 }
 
-/// Counts a request as waiting until it is dropped.
+/// Counts a request as waiting, until this guard is dropped.
 struct Waiting<'a>(&'a watch::Sender<usize>);
 
 impl Drop for Waiting<'_> {
@@ -61,13 +63,13 @@ pub enum CopyEvent {
 }
 
 impl Databases {
-    /// `folder` is on the disk of the database.
+    /// `folder` is any folder on the database's disk. It is used to measure the free space.
     pub fn new(backend: Arc<LmdbBackend>, folder: PathBuf, limits: CopyLimits) -> Self {
         let turns = Semaphore::new(DATABASE_COPIES_MAX);
         Self { backend, folder, limits, turns, waiting: watch::Sender::new(0) }
     }
 
-    /// Waits until another copy may be written.
+    /// Waits until fewer than `DATABASE_COPIES_MAX` copies are running. The caller holds the permit during its copy.
     pub async fn turn(&self) -> SemaphorePermit<'_> {
         if let Ok(free) = self.turns.try_acquire() {
             return free;
@@ -77,17 +79,18 @@ impl Databases {
         self.turns.acquire().await.expect("the semaphore is never closed")
     }
 
-    /// Completes when a client has stopped reading its copy for too long: sooner if other copies wait. Call this again
-    /// after each piece that the client reads.
+    /// Completes when a client has not read its copy for too long. The timeout is shorter while other copies wait. Call
+    /// this again after each piece that the client reads.
     pub async fn stalled(&self) {
         tokio::time::sleep(self.limits.stall_max_while_others_wait).await;
         let rest = self.limits.stall_max.saturating_sub(self.limits.stall_max_while_others_wait);
         let mut waiting = self.waiting.subscribe();
-        // The copy has stalled in either case.
+        // Both outcomes end the wait: another copy begins to wait, or the longer timeout expires.
         drop(tokio::time::timeout(rest, waiting.wait_for(|count| *count > 0)).await);
     }
 
-    /// Completes, with a text for the operator, when a copy that begins now must be aborted to leave space for the member.
+    /// Completes, with a text for the operator, when a copy that begins now must be aborted to leave disk space for the
+    /// member.
     pub async fn space_runs_out(&self) -> String {
         let initial_bytes = self.backend.size_bytes();
         loop {
@@ -95,7 +98,8 @@ impl Databases {
             let grown = self.backend.size_bytes().saturating_sub(initial_bytes);
             // If the file system does not report its free space, the copy continues.
             let free = available_bytes(&self.folder).unwrap_or(u64::MAX);
-            // Growth counts, and not only free space: a full disk is when a backup is needed most.
+            // Low free space alone aborts no copy, because a full disk is when a backup is needed most. The file must
+            // also have grown during the copy by more than is still free.
             if free < self.limits.free_bytes_min.min(grown) {
                 return format!(
                     "not enough disk space in {}: writes during this snapshot enlarged the database by {grown} bytes, and \
@@ -106,7 +110,8 @@ impl Databases {
         }
     }
 
-    /// Like [`copy`], and reports its progress. A copy reads all `records` twice, and sends nothing the first time.
+    /// Like [`copy`] in bbolt's format, and reports the progress to `task`. The total is twice `records`, because a
+    /// copy reads all records twice, and sends nothing in the first pass.
     pub fn copy(&self, task: Task, records: u64) -> mpsc::Receiver<CopyEvent> {
         let count = Cell::new(0_u64);
         copy_observed(&self.backend, DatabaseFormat::Bolt, move || {
@@ -118,13 +123,13 @@ impl Databases {
     }
 }
 
-/// Starts a copy of the backend's committed data. Dropping the receiver aborts it. If the events stop without `Ended` or
-/// `Failed`, the thread did not start.
+/// Starts a copy of the backend's committed data. Dropping the receiver aborts the copy. If the events stop without
+/// `Ended` or `Failed`, the copy's thread did not start.
 pub fn copy(backend: &LmdbBackend, format: DatabaseFormat) -> mpsc::Receiver<CopyEvent> {
     copy_observed(backend, format, || {})
 }
 
-/// `on_record` is called for each record of a copy in bbolt's format.
+/// Like `copy`, and calls `on_record` for each record that is read for a copy in bbolt's format.
 fn copy_observed(
     backend: &LmdbBackend,
     format: DatabaseFormat,
@@ -134,12 +139,13 @@ fn copy_observed(
     let generation = backend.generation();
     let work = move || {
         let mut pieces = Pieces { sender: &sender, piece: Vec::new() };
-        // An event cannot be sent if the receiver is gone, which cancels the copy.
+        // A failed send is ignored: it means that the receiver is gone, which also cancels the copy.
         let begin = &mut |exported| drop(sender.blocking_send(CopyEvent::Begun(exported)));
         let is_cancelled = || {
             on_record();
             sender.is_closed()
         };
+
         let streamed = match format {
             DatabaseFormat::Bolt => generation.stream_bolt(&is_cancelled, begin, &mut pieces),
             DatabaseFormat::Records => generation.stream_records(begin, &mut pieces),
@@ -150,6 +156,7 @@ fn copy_observed(
             Err(error) => pieces.send(CopyEvent::Failed(error.to_string())),
         });
     };
+
     if let Err(error) = std::thread::Builder::new().name("database-copy".to_owned()).spawn(work) {
         tracing::warn!(error = %error, "failed to start the thread that copies the database for a snapshot");
     }

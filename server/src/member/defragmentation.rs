@@ -1,7 +1,9 @@
 //! `Maintenance.Defragment`: copies the database without its free pages and replaces it with the copy, while the member
-//! keeps serving. There is one copy at a time; concurrent requests wait for the same one. It runs on its own thread, in
-//! slices with pauses, so that reads, writes and commits have priority. It never holds a lock of the member for longer
-//! than one short fsync.
+//! keeps serving.
+//!
+//! Only one defragmentation runs at a time, and concurrent requests wait for it. It runs on its own thread, in slices
+//! with pauses, so that reads, writes and commits have priority. It never holds a lock of the member for longer than
+//! one short fsync.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -48,6 +50,7 @@ impl Defragmentation {
                 );
                 core.lifecycle.send_clients_away(true);
             }
+
             let done = run(&core, &backend);
             if sends_clients_away {
                 core.lifecycle.send_clients_away(false);
@@ -73,6 +76,7 @@ fn run(core: &Core, backend: &Arc<LmdbBackend>) -> Result<(), String> {
         current_db_size_in_use_bytes = backend.size_in_use_bytes(),
         "defragmenting"
     );
+
     core.metrics.defrag_inflight.set(1);
     let task = core.records.tasks.begin(TaskKind::Defragmenting);
     let done = copy(core, backend, &task)
@@ -82,6 +86,7 @@ fn run(core: &Core, backend: &Arc<LmdbBackend>) -> Result<(), String> {
         tracing::warn!(error = %reason, "failed to defragment");
         return Err(reason);
     }
+
     core.metrics.backend_defrag_seconds.observe_duration(began.elapsed());
     let after = backend.size_bytes();
     tracing::info!(
@@ -95,13 +100,14 @@ fn run(core: &Core, backend: &Arc<LmdbBackend>) -> Result<(), String> {
     Ok(())
 }
 
-/// Copies the whole database and writes it to disk. Returns `None` if a snapshot from the leader replaced the database
-/// meanwhile: the new one has no free pages.
+/// Copies the whole database and syncs the copy. Returns `None` if a snapshot from the leader has replaced the database
+/// meanwhile: the new database has no free pages.
 fn copy(core: &Core, backend: &Arc<LmdbBackend>, task: &Task) -> Result<Option<Shrink>, String> {
     core.files.check().map_err(|loss| loss.to_string())?;
     let mut shrink = Shrink::begin(backend).map_err(|error| error.to_string())?;
     let mut pace = Pace::new(core.sync_time());
     let mut unwritten_from = 0;
+
     loop {
         if core.is_stopping() {
             return Err("this member is stopping".to_owned());
@@ -109,6 +115,7 @@ fn copy(core: &Core, backend: &Arc<LmdbBackend>, task: &Task) -> Result<Option<S
         if shrink.is_overtaken() {
             return Ok(None);
         }
+
         let began = Instant::now();
         let is_done = shrink.step(SHRINK_SLICE_BYTES).map_err(|error| error.to_string())?;
         let copied = shrink.copied_bytes();
@@ -117,11 +124,14 @@ fn copy(core: &Core, backend: &Arc<LmdbBackend>, task: &Task) -> Result<Option<S
             unwritten_from = copied;
             shrink.write_out().map_err(|error| error.to_string())?;
         }
+
         if is_done {
-            // Done in two parts, because an fsync of the log may have to wait for the second: little is left for it.
+            // Write the pages out before the sync, so that the sync has little to do: an fsync of the log may wait for
+            // it.
             shrink.write_out().and_then(|()| shrink.sync()).map_err(|error| error.to_string())?;
             return Ok(Some(shrink));
         }
+        // Pause only while the copy is clearly faster than the clients' writes. Otherwise it might never finish.
         if shrink.outruns_writes() {
             std::thread::sleep(pace.pause(began.elapsed(), core.sync_time()));
         }
@@ -129,14 +139,16 @@ fn copy(core: &Core, backend: &Arc<LmdbBackend>, task: &Task) -> Result<Option<S
 }
 
 /// Defragments the database before the member starts, if that frees at least `--bootstrap-defrag-threshold-megabytes`.
-/// If the copy fails, the member starts with the old database. An error means that it is unknown which database is
-/// live.
+///
+/// If the copy fails, the member starts with the old database. An error means that the switch to the copy failed, so
+/// that it is unknown which of the two databases is live.
 pub fn shrink_at_start(backend: &Arc<LmdbBackend>, threshold_megabytes: u64) -> Result<(), String> {
-    // Only free pages can be returned.
+    // Only wholly free pages count as space that a defragmentation would free.
     let size = backend.size_bytes();
     let in_use = backend.generation().page_bytes();
     let threshold = threshold_megabytes.saturating_mul(1024 * 1024);
-    // A database that was just received has a mark that the start still needs, and has no free pages.
+    // Skip a database that was just received from the leader. It has no free pages, and the start still needs the mark
+    // that says where it came from.
     if threshold == 0 || size.saturating_sub(in_use) < threshold || backend.has_received_mark() {
         if threshold > 0 {
             tracing::info!(
@@ -148,6 +160,7 @@ pub fn shrink_at_start(backend: &Arc<LmdbBackend>, threshold_megabytes: u64) -> 
         }
         return Ok(());
     }
+
     let began = Instant::now();
     let copied =
         copy_at_once(backend).and_then(|shrink| shrink.seal(backend.options()).map_err(|error| error.to_string()));
@@ -158,6 +171,7 @@ pub fn shrink_at_start(backend: &Arc<LmdbBackend>, threshold_megabytes: u64) -> 
             return Ok(());
         }
     };
+
     let retired = backend.switch(prepared).map_err(|error| error.to_string())?;
     if let Err(error) = retired.remove().map(drop) {
         tracing::warn!(error = %error, "failed to remove the old database after defragmenting; the next start removes it");
@@ -179,16 +193,17 @@ fn copy_at_once(backend: &Arc<LmdbBackend>) -> Result<Shrink, String> {
     Ok(shrink)
 }
 
-/// Replaces the database with the copy. Commits are blocked meanwhile; other threads continue.
+/// Replaces the database with the copy, and removes the old database. Only backend commits wait during the switch.
 fn switch(core: &Core, backend: &Arc<LmdbBackend>, shrink: Shrink, task: &Task) -> Result<(), String> {
     let no_commit = core.locks.commits.lock();
     if shrink.is_overtaken() {
         return Ok(());
     }
+
     let prepared = shrink.seal(backend.options()).map_err(|error| error.to_string())?;
     core.files.check().map_err(|loss| loss.to_string())?;
     let retired = backend.switch(prepared).map_err(|error| {
-        // Disk and memory may disagree about which database is live.
+        // Stop the member: after a failed switch, disk and memory may disagree about which database is live.
         core.fail(error.to_string());
         error.to_string()
     })?;
@@ -196,8 +211,9 @@ fn switch(core: &Core, backend: &Arc<LmdbBackend>, shrink: Shrink, task: &Task) 
     core.backend.note_size(sizes);
     core.machine().writer().set_backend_size(sizes.in_use_bytes);
     drop(no_commit);
+
     remove(retired, || {
-        // Each step that frees space of the old database is progress.
+        // Report each step that frees space of the old database, so that the task does not look stalled.
         task.advance(1, sizes.in_use_bytes);
         core.is_stopping()
     });
@@ -213,6 +229,7 @@ pub fn remove(retired: RetiredGeneration, is_stopping: impl Fn() -> bool) {
             return;
         }
     };
+
     let began = Instant::now();
     while !is_stopping() {
         match removed.free(FREED_SLICE_BYTES) {

@@ -1,5 +1,5 @@
-//! What this member can tell about itself: the answers of the gRPC service Diagnostics. The member that a client asks also asks
-//! the others, over their peer port.
+//! The answers of the gRPC service `Diagnostics`: what this member can tell about itself. The member that a client asks
+//! also asks the other members, over their peer ports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 /// How long an answer waits for the latest counts of a connection thread that is busy.
 const GATHER_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// The length of lists for a request without a limit.
+/// The length of the lists in an answer, if the request sets no limit.
 const LIST_DEFAULT: usize = 10;
 
 /// How long the lists of an answer may be.
@@ -40,9 +40,10 @@ pub fn list_limit(requested: u32) -> usize {
     if requested == 0 { LIST_DEFAULT } else { requested as usize }
 }
 
-/// What this member did in the period.
+/// This member's status, and its activity during the period that the request names.
 pub async fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity {
     let _ = tokio::time::timeout(GATHER_TIME_MAX, core.records.activity.gather()).await;
+
     let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     let members = core.reader.members();
     let own = members.members.get(&core.config.member_id);
@@ -70,7 +71,7 @@ pub async fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity 
     answer
 }
 
-/// Reads the counters for [`condition`] again and again, until the task is dropped.
+/// Samples the counters for [`condition`] periodically, and passes them to the outlook, until the task is dropped.
 pub async fn watch_condition(core: &Core) {
     loop {
         let reading = read_counters(core);
@@ -86,7 +87,7 @@ pub async fn watch_condition(core: &Core) {
     }
 }
 
-/// With the name of the member at its other end.
+/// The longest round trip to a connected member, and the name of that member.
 fn slowest_round_trip(core: &Core) -> Option<(Duration, String)> {
     let connected = links(core).into_iter().filter(|link| link.is_connected);
     let slowest = connected.max_by_key(|link| link.round_trip_microseconds)?;
@@ -103,7 +104,7 @@ fn read_counters(core: &Core) -> Reading {
     )
 }
 
-/// The last minute, and what is going on now.
+/// The member's condition: statistics of the last minute, and the maintenance that is running now.
 fn condition(core: &Core) -> Condition {
     Condition {
         is_compacting: core.backend.compactions_scheduled() > core.backend.compactions_finished(),
@@ -133,7 +134,7 @@ pub fn slow_requests(core: &Core, request: &SlowRequestsRequest) -> Vec<SlowRequ
     core.records.activity.slowest.lock().slowest(core.now(), since, list_limit(request.limit))
 }
 
-/// Answers another member. `None` for a method or request that is not known.
+/// Answers a diagnostics request of another member. `None` for an unknown method, or a request that cannot be decoded.
 pub async fn answer(core: &Core, method: &str, request: Bytes) -> Option<Vec<u8>> {
     let header = core.response_header(core.reader.revision());
     Some(match method {
@@ -170,7 +171,7 @@ impl NoAnswer {
         }
     }
 
-    /// What takes the place of the member's answer.
+    /// The placeholder for a member that gave no answer: its id and name, and the reason.
     pub fn activity_of(&self, member: &Member) -> MemberActivity {
         MemberActivity {
             member_id: member.id.0,
@@ -183,7 +184,7 @@ impl NoAnswer {
     }
 }
 
-/// Asks all other members at once.
+/// Sends a diagnostics request to all other members at once.
 pub async fn ask_others<A: Message + Default>(
     core: &Core,
     dialer: &Dialer,
@@ -195,7 +196,7 @@ pub async fn ask_others<A: Message + Default>(
     join_all(others.map(async |member| (member.clone(), ask(core, dialer, member, method, request).await))).await
 }
 
-/// Asks a member at all of its peer URLs at once.
+/// Sends a diagnostics request to all peer URLs of a member at once, and returns the first answer.
 pub async fn ask<A: Message + Default>(
     core: &Core,
     dialer: &Dialer,

@@ -1,4 +1,4 @@
-//! Why a member stops: after each of these, it could not be sure what it has stored or applied.
+//! The errors that stop a member. After any of them, the member could not be sure what it has stored or applied.
 
 use kvorum_api::LogIndex;
 use kvorum_disk::DiskError;

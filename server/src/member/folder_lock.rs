@@ -13,8 +13,8 @@ pub enum LockError {
     InUse { folder: PathBuf, process: Option<u32> },
 }
 
-/// Locks a data directory while it exists, even if the members' logs are elsewhere. The lock is on the directory
-/// itself, so it needs no lock file.
+/// An exclusive lock on a data directory, held until this value is dropped. It also keeps out a member whose
+/// `--wal-dir` is elsewhere. The lock is on the directory itself, so it needs no lock file.
 pub struct FolderLock {
     _folder: std::fs::File,
 }

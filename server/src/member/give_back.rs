@@ -1,5 +1,6 @@
-//! Gives the data directory back to etcd when the member stops during a downgrade of the cluster, so that the target
-//! version of etcd can be started on it with the same flags. `disk` does the work; this module decides and logs.
+//! Converts the data directory back to etcd's format when the member stops during a downgrade of the cluster. The
+//! target version of etcd can then start on it with the same flags. `kvorum_disk` does the work; this module decides
+//! and logs.
 
 use std::time::{Duration, Instant};
 
@@ -12,14 +13,14 @@ use crate::service_manager;
 /// Time between two log lines about the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Whether a stop converts the data directory.
+/// The state of a downgrade, which decides whether a stop converts the data directory for etcd.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Downgrade {
     /// There is no downgrade.
     None,
     /// The cluster is being downgraded to this version, but still has a newer one, so etcd would refuse the data.
     Pending { target: String },
-    /// Members can be replaced by etcd of this version.
+    /// The cluster version has been lowered to `target`, so members can be replaced by etcd of that version.
     Ready { target: Version },
 }
 
@@ -39,8 +40,10 @@ impl Downgrade {
     }
 }
 
-/// Converts the directory of a member that has stopped. Nothing writes to the backend any more, the log has a snapshot
-/// at its position, and the caller holds the directory's lock. If this fails, the directory remains Kvorum's.
+/// Converts the data directory of a stopped member for etcd. If the conversion fails, the directory remains Kvorum's.
+///
+/// The caller holds the directory's lock, and ensures that nothing writes to the backend any more, and that the log has
+/// a snapshot at the backend's position.
 pub fn give_back(backend: &LmdbBackend, places: &MemberPaths, target: &Version) {
     let began = Instant::now();
     let mut last_report = Instant::now();
@@ -50,6 +53,7 @@ pub fn give_back(backend: &LmdbBackend, places: &MemberPaths, target: &Version) 
         path = %places.member.display(),
         "the cluster is being downgraded: converting the data directory for etcd; starting Kvorum on it also remains possible"
     );
+
     service_manager::extend_timeout();
     let mut progress = |percent| {
         if last_report.elapsed() >= PROGRESS_INTERVAL {
@@ -58,6 +62,7 @@ pub fn give_back(backend: &LmdbBackend, places: &MemberPaths, target: &Version) 
             tracing::info!(percent, "converting the data directory for etcd");
         }
     };
+
     let request = GiveBack { file_system: &RealFileSystem, places, backend, progress: &mut progress };
     match directory::give_back(request) {
         Ok(exported) => tracing::info!(

@@ -1,6 +1,7 @@
-//! Hashes of the whole database, requested by clients or other members. Each reads all data, so only a few run at once,
-//! a few more wait, and a hash whose caller has given up is aborted. This member's own corruption checks do not use
-//! this limit.
+//! Limits the hashes of the whole database that clients or other members request.
+//!
+//! Each hash reads all data. So only a few run at once, a few more may wait, and a hash is aborted when its caller has
+//! given up. This member's own corruption checks are not limited here.
 
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use crate::limits::{HASHES_AT_ONCE_MAX, HASHES_WAITING_MAX};
 
 /// Limits concurrent hashes, for one connection thread or for the peer ports.
 pub struct HashTurns {
+    /// One permit for each running hash.
     turns: Arc<Semaphore>,
     /// One permit for each running or waiting hash.
     places: Semaphore,
@@ -27,8 +29,8 @@ impl Default for HashTurns {
 }
 
 impl HashTurns {
-    /// Runs `hash` on the runtime's thread pool when it is its turn. `hash` gets a function that tells whether the
-    /// caller still waits for the result, and should call it from time to time.
+    /// Runs `hash` on the runtime's thread pool, once few enough other hashes are running. `hash` gets a function that
+    /// tells whether the caller still waits for the result, and should call that function from time to time.
     ///
     /// # Errors
     /// `RequestTooManyRequests` if too many hashes already wait.
@@ -38,6 +40,8 @@ impl HashTurns {
     ) -> Result<Result<T, ReadError>, EtcdError> {
         let _place = self.places.try_acquire().map_err(|_| EtcdError::RequestTooManyRequests)?;
         let turn = Arc::clone(&self.turns).acquire_owned().await.expect("the semaphore is never closed");
+
+        // `caller` is dropped with this future, which tells the hash that nobody waits for it.
         let caller = Arc::new(());
         let waiting = Arc::downgrade(&caller);
         let hashed = tokio::task::spawn_blocking(move || {
@@ -46,6 +50,7 @@ impl HashTurns {
         });
         let hashed = hashed.await;
         drop(caller);
+
         // Pass a panic on to the caller. Any other error means that the runtime has shut down.
         hashed.map_err(|error| match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),

@@ -1,5 +1,8 @@
-//! Keeps what consensus knows about the member's history in its file, on a thread that nothing waits for but a stop,
-//! the installation of a database, and a lone member's first start.
+//! Saves the file `member/history`, with which members detect lost or foreign data. The file has the name of the
+//! cluster's history, how far each member has stored the log, and where recent terms began.
+//!
+//! A background thread writes the file, so that no request waits for it. Only a start, a stop and the installation of a
+//! database snapshot wait until the file is written.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -14,12 +17,13 @@ use crate::member::core::Core;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// Clones write the same file.
+/// Writes raft's record of the history to `member/history`. All clones write the same file.
 #[derive(Clone)]
 pub struct HistoryKeeper {
-    /// Locked before raft, so that nobody writes an older state over a newer one.
+    /// This lock is taken before raft's and held during the write, so that an older state never overwrites a newer one.
     file: Arc<Mutex<HistoryFile>>,
-    /// Otherwise every power loss would look like disks that were rolled back, so only the name is kept.
+    /// False with `--unsafe-no-fsync`. Only the history's name is saved then: a power loss may drop confirmed entries,
+    /// and saved log positions would make that look like disks that were rolled back.
     is_log_synced: bool,
 }
 
@@ -28,7 +32,8 @@ impl HistoryKeeper {
         Self { file: Arc::new(Mutex::new(file)), is_log_synced }
     }
 
-    /// Saves once more when the sender of `stop` is dropped.
+    /// Runs the history thread, which saves periodically. When the sender of `stop` is dropped, it saves once more and
+    /// ends.
     pub fn run(self, core: &Core, stop: &Receiver<()>) {
         loop {
             let is_last = stop.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout);
@@ -41,19 +46,20 @@ impl HistoryKeeper {
         }
     }
 
-    /// Before the member starts.
+    /// Saves the history during a start, before `consensus` is behind raft's lock.
     pub fn save(&self, consensus: &Consensus) {
         self.write(&mut self.file.lock(), consensus.history());
     }
 
-    /// Waits for the disk. The caller must not hold raft's lock.
+    /// Saves the current history, and waits for the disk. The caller must not hold raft's lock.
     pub fn save_now(&self, core: &Core) {
         let mut file = self.file.lock();
         let history = core.raft().consensus().history();
         self.write(&mut file, history);
     }
 
-    /// A member on a full disk must run, so that data can be deleted.
+    /// Writes the file. A failure is only logged: a member on a full disk must keep running, so that data can be
+    /// deleted.
     fn write(&self, file: &mut HistoryFile, mut history: kvorum_api::raftpb::History) {
         if !self.is_log_synced {
             history.confirmations.clear();

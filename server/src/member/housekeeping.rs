@@ -1,7 +1,8 @@
-//! Background tasks of a member that use the network. It publishes its name and URLs to the cluster, checks whether it
-//! runs where its data belongs, disarms its NOSPACE alarm once there is space, and reads counters for the diagnosis. As
-//! the leader it also maintains the cluster version, completes a downgrade, and checks the members for corruption. All
-//! tasks share one thread with its own runtime, which ends when the member stops.
+//! The background tasks of a member that use the network. They share one thread, which ends when the member stops.
+//!
+//! Every member publishes its name and URLs to the cluster, checks that it runs on the right data, disarms its NOSPACE
+//! alarm once there is space, and samples counters for `kvorumctl why`. The leader also maintains the cluster version,
+//! completes a downgrade, and checks the members for corruption.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,32 +25,37 @@ use kvorum_cluster::monitor::{CLUSTER_VERSION_INTERVAL, Monitor, Observer};
 use kvorum_peer::Dialer;
 use kvorum_peer::questions::HttpPeers;
 
-/// How often, and for how long, a newly started member checks whether other members have connected; as in etcd.
+/// How often a newly started member checks whether other members have connected; as in etcd.
 const CONNECTED_CHECK: Duration = Duration::from_millis(50);
+/// How long a newly started member waits for other members to connect before it gives up on skipping ticks; as in etcd.
 const CONNECTED_WAIT_MAX: Duration = Duration::from_secs(5);
 
 pub struct Housekeeping {
     pub core: Arc<Core>,
-    /// Sends questions to other members.
+    /// Connects to other members, to ask for their versions and hashes.
     pub dialer: Dialer,
-    /// This member's name and client URLs, to be published to the cluster.
+    /// The request that publishes this member's name and client URLs to the cluster.
     pub attributes: InternalRaftRequest,
-    /// Whether ticks may be skipped at start, and the number of ticks in an election timeout.
+    /// `--initial-election-tick-advance`, and the number of ticks in an election timeout.
     pub initial_ticks: (bool, u64),
     pub bridge: Arc<PeerBridge>,
     pub misplaced_data: MisplacedDataCheck,
-    /// Set in a lone member's first run. It stores the record of its first election before it serves, so that it
-    /// knows after a crash that it has founded this cluster.
+    /// Set in the first run of a cluster's only voter. That member saves the record of its first election before it
+    /// serves, so that it still knows after a crash that it has founded this cluster.
     pub first_history: Option<HistoryKeeper>,
 }
 
 impl Housekeeping {
-    /// `serve` is called once the member is published and has applied that; `None` if it already serves.
+    /// Runs all tasks until the member stops.
+    ///
+    /// `serve` opens the client ports. It is called once the member has applied its own publication, and the check for
+    /// misplaced data has passed. It is `None` if the member serves already.
     pub fn run(self, serve: Option<Box<dyn FnOnce() + Send>>) {
         let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
             Err(error) => return self.core.fail(format!("cannot start the housekeeping thread: {error}")),
         };
+
         let mut stop = self.core.lifecycle.watch_stop();
         runtime.block_on(async {
             tokio::select! {
@@ -72,6 +78,7 @@ impl Housekeeping {
                 }
             }
         };
+
         let versions = async { tokio::join!(self.watch_versions(), self.watch_downgrades()) };
         let hashes = async { tokio::join!(self.compare_all_data(), self.compare_compactions()) };
         let watches = async { tokio::join!(self.misplaced_data.watch(), quota_recovery::run(&self.core)) };
@@ -103,20 +110,23 @@ impl Housekeeping {
         }
     }
 
-    /// Publishes this member through the log, with retries, and waits until that is applied. If a restarted member is
-    /// already published with the same attributes, this only waits until it has caught up.
+    /// Publishes this member's name and client URLs through the log, with retries, and waits until that entry is
+    /// applied. If the member list already has the same attributes, as after most restarts, this only waits until the
+    /// member has caught up.
     async fn publish(&self) {
         let failures = RepeatLimit::per_minute(1);
         loop {
             let published = if self.is_published() {
                 self.core.linearize().await
             } else {
-                // The reply is lost if a snapshot replaces the log, so check the membership as well.
+                // The proposal gets no reply if its entry arrives inside a database snapshot, so also watch the member
+                // list.
                 tokio::select! {
                     proposed = self.core.propose(self.attributes.clone()) => proposed.map(drop),
                     () = self.become_published() => Ok(()),
                 }
             };
+
             match published {
                 Ok(()) => {
                     return tracing::info!(
@@ -149,7 +159,7 @@ impl Housekeeping {
         else {
             return false;
         };
-        // Other threads see the membership a moment before the status that follows from it.
+        // Also wait for the cached learner flag, which is updated a moment after the member list.
         member.is_learner == self.core.status.is_learner()
             && member.name == published.name
             && member.client_urls == published.client_urls
@@ -188,7 +198,8 @@ impl Housekeeping {
         }
     }
 
-    /// Hashing all data takes long in large stores, so members may take up to half the interval.
+    /// Runs the corruption check over all data, if it is enabled. Hashing takes long in a large store, so peers get at
+    /// least half of the check's interval to answer.
     async fn compare_all_data(&self) {
         let Some(interval) = self.core.config.corrupt_check_interval else { return };
         let deadline = self.core.config.request_timeout.max(interval / 2);

@@ -1,4 +1,5 @@
-//! Takes a question to whichever member leads. [`LeaderCall`] decides whom to ask and for how long; this module waits.
+//! Sends a request to whichever member leads, with retries across a failover. [`LeaderCall`] decides which member to
+//! ask and for how long; this module does the waiting.
 
 use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::clock::MemberTime;
@@ -7,14 +8,16 @@ use kvorum_replica::leader_call::{Attempt, LeaderCall};
 
 use crate::member::core::Core;
 
+/// Where the leader is.
 pub enum Leader {
+    /// This member leads.
     Here,
-    /// The peer URLs of another member; none if this member does not know it yet.
+    /// Another member leads, and has these peer URLs. The list is empty if this member does not know that member yet.
     At(Vec<Url>),
 }
 
-/// Calls `ask` until it has an answer, for at most the request timeout from `began` on. An attempt is dropped when it takes
-/// too long, or when another member leads.
+/// Calls `ask` until it returns an answer, for at most one request timeout from `began`. An attempt is cancelled when
+/// it takes too long, or when another member becomes leader.
 pub async fn ask_leader<T>(
     core: &Core,
     began: MemberTime,
@@ -23,6 +26,7 @@ pub async fn ask_leader<T>(
     let mut call = LeaderCall::new(began, core.raft().config());
     let mut stop = core.lifecycle.watch_stop();
     let mut attempts = 0;
+
     loop {
         let now = core.now();
         let leader = core.leader();
@@ -32,6 +36,7 @@ pub async fn ask_leader<T>(
             Attempt::GiveUp(error) => return Err(error),
         };
         attempts += usize::from(asked.is_some());
+
         let answer = async {
             match asked {
                 Some(leader) => ask(leader).await,
@@ -51,11 +56,12 @@ pub async fn ask_leader<T>(
 /// Waits until a leader other than `known` is known. The loss of a leader does not end the wait.
 pub async fn wait_for_other_leader(core: &Core, known: Option<MemberId>) {
     let mut changes = core.status.watch_leader();
-    // The sender lives as long as the core.
+    // The wait cannot fail, because the sender lives as long as the core.
     drop(changes.wait_for(|_| core.leader().is_some_and(|new| Some(new) != known)).await);
 }
 
-/// Each attempt begins with another URL, because one that is silent uses up all its time.
+/// Finds the leader's peer URLs. The list is rotated by the number of earlier `attempts`, because a URL that does not
+/// answer uses up the whole time of an attempt.
 pub fn locate(core: &Core, leader: MemberId, attempts: usize) -> Leader {
     if leader == core.config.member_id {
         return Leader::Here;

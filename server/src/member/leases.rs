@@ -1,5 +1,16 @@
-//! Lease renewals and remaining times. Only the leader knows them, from its timers; every other member asks it over the
-//! peer port. [`kvorum_replica::renewer`] decides how renewals are batched and repeated; this module sends and waits.
+//! Renews leases, and reports their remaining time. Only the leader has the lease timers, so every other member asks
+//! the leader over the peer port.
+//!
+//! A renewal takes these steps:
+//!
+//! 1. A keep-alive stream passes the lease ids that it has read to `Renewer::renew`.
+//! 2. On the leader, raft restarts the timers, and most renewals are answered right away. A lease is *undecided* if its
+//!    answer depends on an entry that is not committed or applied yet, such as its grant or its expiry.
+//! 3. Undecided renewals, and all renewals on a follower, go to one task for the whole member, `forward`. That task
+//!    sends them to the leader in batches, and retries until they are decided or time out.
+//! 4. Each answer returns to its stream with the renewal's sequence number.
+//!
+//! [`kvorum_replica::renewer`] decides how renewals are batched and retried; this module sends and waits.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -25,8 +36,8 @@ use tokio::sync::oneshot;
 use crate::member::core::{Core, Waiter};
 use crate::member::leader::{Leader, ask_leader, locate, wait_for_other_leader};
 
-/// Gets the number of each renewal of a stream with its TTL, which is 0 if the lease does not exist. The stream limits their
-/// number.
+/// The channel that returns answers to one keep-alive stream. It needs no bound, because the stream limits its
+/// unanswered renewals.
 #[derive(Clone)]
 pub struct RenewalAnswers {
     stream: StreamId,
@@ -34,26 +45,31 @@ pub struct RenewalAnswers {
 }
 
 impl RenewalAnswers {
+    /// Completes when the keep-alive stream has closed.
     async fn closed(self) -> StreamId {
         self.sender.closed().await;
         self.stream
     }
 }
 
+/// The sequence number of a renewal in its stream, and the lease's TTL in seconds, which is 0 if the lease does not
+/// exist.
 type RenewalAnswer = (u64, Result<i64, EtcdError>);
 
-/// Renews leases on any member. The renewals of all clients share a few requests to the leader, so neither the round trip
-/// nor the number of connections limits how many leases stay alive.
+/// Renews leases on any member. The renewals of all clients share a few requests to the leader, so neither the
+/// round-trip time nor the number of connections limits how many leases stay alive.
 pub struct Renewer {
     core: Arc<Core>,
     dialer: Dialer,
     forwarded: UnboundedSender<Forwarded>,
-    /// The first connection thread that needs it runs [`forward`].
+    /// The receiver for `forwarded`, until the first connection thread that forwards a renewal starts [`forward`] with
+    /// it.
     unclaimed: Mutex<Option<UnboundedReceiver<Forwarded>>>,
     streams: AtomicU64,
 }
 
-/// Renewals of one stream, by number and lease.
+/// Renewals of one stream that go to the leader, each as sequence number and lease id, and the channel for their
+/// answers.
 type Forwarded = (Vec<(u64, i64)>, RenewalAnswers);
 
 impl Renewer {
@@ -62,15 +78,18 @@ impl Renewer {
         Self { core, dialer, forwarded, unclaimed: Mutex::new(Some(receiver)), streams: AtomicU64::new(0) }
     }
 
-    /// When the receiver is dropped, the renewals of its stream are withdrawn.
+    /// Registers a keep-alive stream. When the returned receiver is dropped, the stream's queued renewals are
+    /// cancelled.
     pub fn open_stream(&self) -> (RenewalAnswers, UnboundedReceiver<RenewalAnswer>) {
         let (sender, receiver) = mpsc::unbounded_channel();
         let stream = StreamId(self.streams.fetch_add(1, Ordering::Relaxed));
         (RenewalAnswers { stream, sender }, receiver)
     }
 
-    /// Begins renewals, which are numbered from `first` on. Their stream reads on meanwhile: a renewal counts when it reaches the
-    /// leader. Must be called on a connection thread.
+    /// Begins to renew the leases `ids`, with sequence numbers from `first` on. Must be called on a connection thread.
+    ///
+    /// This does not wait, so the stream can read further renewals meanwhile. A lease is extended when its renewal
+    /// reaches the leader, so no renewal should wait for the answer to an earlier one.
     pub fn renew(self: &Arc<Self>, first: u64, ids: Vec<i64>, answers: &RenewalAnswers) {
         if !ids.is_empty() {
             tokio::task::spawn_local(Arc::clone(self).renew_or_forward(first, ids, answers.clone()));
@@ -85,6 +104,8 @@ impl Renewer {
             Err(error) => return answer(&answers, first, Err(error)),
         };
         ttls.resize(ids.len(), None);
+
+        // Answer what this member has decided as the leader. On a follower, that is nothing.
         let mut undecided = Vec::new();
         for ((number, id), ttl) in (first..).zip(ids).zip(ttls) {
             match ttl {
@@ -95,6 +116,8 @@ impl Renewer {
         if undecided.is_empty() {
             return;
         }
+
+        // Pass the rest to the forwarding task, which the first renewal that needs it starts.
         if let Some(receiver) = self.unclaimed.lock().take() {
             tokio::task::spawn_local(forward(Arc::clone(&self.core), self.dialer.clone(), receiver));
         }
@@ -109,7 +132,7 @@ fn answer(answers: &RenewalAnswers, number: u64, renewed: Result<i64, EtcdError>
     answers.sender.send((number, renewed)).ok();
 }
 
-/// Takes renewals to the leader until the member stops.
+/// Sends the renewals of all streams to the leader, and returns the answers to the streams, until the member stops.
 async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiver<Forwarded>) {
     let mut renewer = renewer::Renewer::<(RenewalAnswers, u64)>::new(*core.raft().config());
     let mut output = RenewerOutput::default();
@@ -118,7 +141,9 @@ async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiv
     let mut handles = HashMap::new();
     let mut streams = BTreeSet::new();
     let mut closing = FuturesUnordered::new();
+
     loop {
+        // Let the renewer decide what to do, and carry that out: answer streams, send requests, cancel requests.
         let now = core.now();
         let leader = core.leader();
         let wake_at = renewer.advance(now, leader, &mut output);
@@ -130,6 +155,8 @@ async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiv
             handles.insert(number, handle);
         }
         output.cancelled.drain(..).filter_map(|number| handles.remove(&number)).for_each(|handle| handle.abort());
+
+        // Wait for new renewals, a response, another leader, or the renewer's next deadline.
         let pause = wake_at.map_or(Duration::ZERO, |time| time - now);
         let mut responded = None;
         tokio::select! {
@@ -144,7 +171,7 @@ async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiv
                         renewer.renew(now, answers.stream, id, (answers.clone(), number));
                     }
                 }
-                // Other threads may never let the channel run empty, and this one has connections too.
+                // Let this thread serve its connections too: other threads may keep the channel full.
                 tokio::task::yield_now().await;
                 while let Some(Some(stream)) = closing.next().now_or_never() {
                     streams.remove(&stream);
@@ -155,15 +182,19 @@ async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiv
             () = wait_for_other_leader(&core, leader) => {}
             () = tokio::time::sleep(pause), if wake_at.is_some() => {}
         }
+
+        // Pass on every response that has arrived.
         for (number, response) in responded.into_iter().chain(std::iter::from_fn(|| requests.next().now_or_never()?)) {
             handles.remove(&number);
             renewer.handle_response(core.now(), number, response.unwrap_or(Response::Failed), &mut output);
         }
     }
+
     renewer.into_waiters().for_each(|(answers, number)| answer(&answers, number, Err(EtcdError::Stopped)));
 }
 
-/// `first` and what has arrived after it, up to about one list for the leader, without the renewals of closed streams.
+/// Returns `first` and the batches that are queued behind it, until they add up to `RENEWALS_PER_STEP_MAX` renewals.
+/// Batches of closed streams are dropped.
 fn take_arrived(first: Forwarded, forwarded: &mut UnboundedReceiver<Forwarded>) -> Vec<Forwarded> {
     let others = (0..forwarded.len()).map_while(|_| forwarded.try_recv().ok());
     let mut arrived = Vec::new();
@@ -178,6 +209,8 @@ fn take_arrived(first: Forwarded, forwarded: &mut UnboundedReceiver<Forwarded>) 
     arrived
 }
 
+/// Sends one request of the renewer to the leader, which may be this member. A leader that answers a list of leases
+/// with "not found" does not support lists, as etcd does not.
 async fn ask(core: &Core, dialer: &Dialer, question: Question) -> Response {
     const NOT_FOUND: LeaseUnanswered = LeaseUnanswered::Refused(LeaseRefusal::NotFound);
     let Question { leader, ids, is_list, failures, .. } = question;
@@ -197,7 +230,8 @@ async fn ask(core: &Core, dialer: &Dialer, question: Question) -> Response {
     }
 }
 
-/// Renews leases with this member's own timers; fails with "no leader" on a follower.
+/// Renews leases with this member's own timers. For each lease, returns its TTL, 0 if it does not exist, or `None` if
+/// the caller must ask again. Fails with "no leader" on a follower.
 pub async fn renew_as_leader(core: &Core, ids: &[i64]) -> Renewed {
     renew_for(core, ids, WhileUndecided::Continues).await
 }
@@ -211,10 +245,12 @@ async fn renew_for(core: &Core, ids: &[i64], caller: WhileUndecided) -> Renewed 
     Ok(ttls)
 }
 
-/// Like [`renew_as_leader`], for members that do not ask again: waits until every lease is decided.
+/// Like [`renew_as_leader`], but retries until every lease is decided, for at most one request timeout. This serves
+/// followers that cannot ask again, such as etcd.
 pub async fn renew_all_as_leader(core: &Core, ids: &[i64]) -> Result<Vec<i64>, EtcdError> {
     let began = tokio::time::Instant::now();
     let mut ttls = renew_for(core, ids, WhileUndecided::Blocks).await?;
+
     while ttls.contains(&None) {
         if began.elapsed() >= core.config.request_timeout {
             return Err(EtcdError::Timeout);
@@ -227,7 +263,8 @@ pub async fn renew_all_as_leader(core: &Core, ids: &[i64]) -> Result<Vec<i64>, E
     Ok(ttls.into_iter().flatten().collect())
 }
 
-/// Begins all renewals, in parts of limited size, and then waits for their answers.
+/// Calls `begin` for parts of at most `RENEWALS_PER_STEP_MAX` leases, and then waits for all answers. Other tasks run
+/// between the parts.
 async fn in_parts(ids: &[i64], begin: impl Fn(&[i64], oneshot::Sender<Renewed>)) -> Renewed {
     let mut answers = Vec::new();
     for part in ids.chunks(RENEWALS_PER_STEP_MAX) {
@@ -238,6 +275,7 @@ async fn in_parts(ids: &[i64], begin: impl Fn(&[i64], oneshot::Sender<Renewed>))
         begin(part, sender);
         answers.push(receiver);
     }
+
     let mut ttls = Vec::with_capacity(ids.len());
     for answer in answers {
         ttls.extend(answer.await.unwrap_or(Err(EtcdError::Stopped))?);
@@ -255,7 +293,8 @@ pub async fn times(
     ask_leader(core, core.now(), async |leader| match leader {
         Leader::Here => times_as_leader(core, request).await.ok(),
         Leader::At(urls) => match questions::lease_times(dialer, &urls, *request, core.config.request_timeout).await {
-            // A leader of etcd or of release 49e52aa5 counts below 0 before the lease is gone for certain.
+            // A leader that runs etcd or release 49e52aa5 reports a negative TTL for a lease that has run out but may
+            // not be revoked yet.
             Ok(response) => Some(Some(LeaseTimeToLiveResponse { ttl: response.ttl.max(0), ..response })),
             Err(LeaseUnanswered::Refused(LeaseRefusal::NotFound)) => Some(None),
             Err(_) => None,
@@ -273,16 +312,18 @@ pub async fn times_as_leader(
         return Err(EtcdError::NoLeader);
     }
     core.linearize().await?;
+
     let term = {
         let raft = core.raft();
         (raft.consensus().leader() == Some(core.config.member_id)).then(|| raft.consensus().term())
     };
     let found = {
         let timers = core.shared.leases();
-        // After a new election, the timers may still be those of an earlier term.
+        // Right after an election, the timers may still be those of an earlier term, whose remaining times are wrong.
         term.filter(|term| timers.run_in(*term)).ok_or(EtcdError::NoLeader)?;
         timers.time_to_live(core.now(), request.id)
     };
+
     let Some((granted_ttl, ttl)) = found else { return Ok(None) };
     let keys = match request.keys {
         true => core.reader.lease_keys(request.id).into_iter().map(Bytes::from).collect(),

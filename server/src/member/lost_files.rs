@@ -1,12 +1,13 @@
-//! What a member does when its files lose their paths, for example because its data directory is deleted.
+//! What a member does when its open files are deleted, moved or hidden by a mount.
 //!
-//! Whatever it confirmed from then on would be gone at its next start. But its open files may be the last copy of the
-//! data, so it must not simply exit. It pauses instead: to raft it looks like a member with a stalled disk and no
-//! network, and it serves only what an operator needs to save a snapshot. The pause ends in one of two ways:
+//! Suppose that the data directory is deleted. Every write that the member confirmed from then on would be gone at its
+//! next start. But its open files may be the last copy of the data, so the member must not simply exit. It pauses
+//! instead: to raft it looks like a member with a stalled disk and no network, and it serves only what an operator
+//! needs to save a snapshot. The pause ends in one of two ways:
 //!
 //! - The same files are back at their paths, as when a rename is undone. Nothing was lost, so the member continues.
-//! - The other members keep a leader without this one, so they have all data. The member stops, because clients that
-//!   balance their calls would otherwise keep failing here.
+//! - The other members keep a leader without this member, so they have all data. The member stops, because clients that
+//!   balance their calls over all members would otherwise keep failing here.
 
 use std::time::{Duration, Instant};
 
@@ -22,10 +23,11 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a paused member repeats its error in the log.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Time for other members whose files were lost at the same moment to notice that too.
+/// Extra time before a paused member trusts the leader's heartbeats. Other members may have lost their files at the
+/// same moment, and need this time to notice it.
 const NOTICING_TIME: Duration = Duration::from_secs(2);
 
-/// Runs until the member stops.
+/// Checks the member's files periodically, and pauses, resumes or stops the member. Runs until the member stops.
 pub fn watch(core: &Core) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let runtime = runtime.expect("without I/O it opens nothing");
@@ -61,10 +63,12 @@ fn check(core: &Core) -> Result<Paths, LostPath> {
     Ok(core.files.check()?.max(core.files.check_log(&core.log())?))
 }
 
+/// The state of a member that is paused because its files are lost.
 struct Pause {
     began: Instant,
     logged: Instant,
-    /// The count of a leader's messages at the time when a leader without a quorum would have stepped down.
+    /// The count of the leader's heartbeats at the time by which a leader without a quorum would have stepped down.
+    /// `None` until then.
     leader_messages: Option<u64>,
 }
 
@@ -76,7 +80,8 @@ impl Pause {
         Self { began: Instant::now(), logged: Instant::now(), leader_messages: None }
     }
 
-    /// Whether a leader has a quorum without this member. One that has none steps down within two election timeouts.
+    /// Whether a leader has a quorum without this member. A leader without a quorum steps down within two election
+    /// timeouts, so a heartbeat after that time proves a quorum.
     fn others_have_leader(&mut self, core: &Core) -> bool {
         let count = core.files.leader_messages();
         self.began.elapsed() >= 2 * core.config.election_timeout + NOTICING_TIME

@@ -10,10 +10,11 @@ use parking_lot::Mutex;
 
 /// The outcome of a waiting call.
 pub struct Reply {
-    /// The call keeps its slot until this reply arrives.
+    /// The call's position among the waiting calls of its connection thread. The slot is not reused before this reply
+    /// arrives.
     pub slot: usize,
     pub outcome: Outcome,
-    /// The log entry that was applied for it; 0 if there is none.
+    /// The index of the log entry that was applied for the call, if there is one.
     pub entry_index: Option<LogIndex>,
 }
 

@@ -17,11 +17,12 @@ use kvorum_cluster::reconfiguration::{self, Connections, Promotion};
 use kvorum_cluster::{monitor, versions};
 use kvorum_peer::{Dialer, questions};
 
-/// Adds a member. Returns it, and all members afterwards.
+/// Adds a member. Returns the new member, and the member list afterwards.
 pub async fn add(core: &Core, peer_urls: &[String], learner: bool) -> Result<(Member, Vec<Member>), EtcdError> {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = i64::try_from(since.as_secs()).unwrap_or(i64::MAX);
     let member = reconfiguration::new_member(peer_urls, learner, now)?;
+
     catch_up(core).await;
     if core.config.strict_reconfig_check {
         reconfiguration::check_add(&core.reader.members(), learner, &connections(core)).inspect_err(|error| {
@@ -60,6 +61,7 @@ pub async fn promote(
     catch_up(core).await;
     let is_learner = || core.reader.members().members.get(&id).map(|member| member.is_learner);
     let was_voter = is_learner() == Some(false);
+
     let mut attempts = 0;
     let promoted = ask_leader(core, core.now(), async |leader| {
         attempts += 1;
@@ -77,7 +79,9 @@ pub async fn promote(
         }
     })
     .await;
-    // A member can be promoted only once, so attempts do no harm. But one without an answer may have succeeded.
+
+    // Retries are safe, because a member can be promoted only once. But an attempt without an answer may have
+    // succeeded, and made the next attempt fail. So after a retry, the member list decides.
     match promoted {
         Ok(Err(_)) if attempts > 1 && !was_voter => {
             let is_promoted = core.linearize().await.is_ok() && is_learner() == Some(false);
@@ -100,8 +104,11 @@ pub async fn promote_here(core: &Core, id: MemberId) -> Result<Vec<Member>, Etcd
     configure(core, reconfiguration::promote_change(id)).await
 }
 
-/// Another member may have acknowledged a change that this one has not applied. The next change must be checked against
-/// it, and must not be sent to a leader that it has removed. Without a quorum, the checks say what is wrong.
+/// Waits briefly until this member has applied all committed changes of the membership.
+///
+/// Another member may have acknowledged a change that this member has not applied yet. The next change must be checked
+/// against that change, and must not be sent to a leader that it has removed. A failure is ignored: without a quorum,
+/// the checks that follow give the better error.
 async fn catch_up(core: &Core) {
     drop(tokio::time::timeout(CATCH_UP_TIME_MAX, core.linearize()).await);
 }
@@ -119,6 +126,7 @@ async fn configure(core: &Core, change: raftpb::ConfChange) -> Result<Vec<Member
     core.note_requester(id);
     core.with_raft(|raft, now, output| raft.propose_conf_change(now, id, change, Waiter::Channel(sender), output));
     task_waits::outcome(receiver).await.unwrap_or(Err(EtcdError::Stopped))?;
+
     let members = core.reader.members();
     tracing::info!(
         raft_conf_change = kind,
@@ -129,11 +137,12 @@ async fn configure(core: &Core, change: raftpb::ConfChange) -> Result<Vec<Member
     Ok(members.members.values().cloned().collect())
 }
 
-/// Transfers leadership to another voter, and returns once it leads.
+/// Transfers leadership to the voter `target`, and returns once `target` leads.
 pub async fn move_leader(core: &Core, target: MemberId) -> Result<(), EtcdError> {
     if core.leader() != Some(core.config.member_id) {
         return Err(EtcdError::NotLeader);
     }
+
     let began = Instant::now();
     let from = to_hex(core.config.member_id);
     let to = to_hex(target);
@@ -183,7 +192,8 @@ fn cluster_version(reader: &Reader) -> Result<Version, EtcdError> {
     version.ok_or(EtcdError::ClusterVersionUnavailable)
 }
 
-/// During shutdown, transfers leadership to a voter that has caught up, so that the cluster waits for no election timeout.
+/// During shutdown, transfers leadership to a voter that has caught up, so that the cluster need not wait for an
+/// election timeout.
 pub fn transfer_leadership_before_stop(core: &Core) {
     let own = core.config.member_id;
     if core.leader() != Some(own) || core.lifecycle.failure().is_some() {
@@ -193,15 +203,18 @@ pub fn transfer_leadership_before_stop(core: &Core) {
     if !membership.voters().any(|member| member.id != own && core.peer_up_milliseconds(member.id).is_some()) {
         return;
     }
+
     tracing::info!(current_leader_member_id = %to_hex(own), "leadership transfer starting");
     let mut transfer = begin_transfer(core, None);
     let deadline = std::time::Instant::now() + LEADER_TRANSFER_TIME_MAX.min(core.config.election_timeout);
-    // Requests that were forwarded to this member wait here until the election is over.
+    // Keep running until the election is over: requests that were forwarded to this member wait here for the new
+    // leader.
     while transfer.try_recv() == Err(oneshot::error::TryRecvError::Empty) && std::time::Instant::now() < deadline {
         std::thread::sleep(SHUTDOWN_CHECK);
     }
-    // Other members keep forwarding requests to this one until they learn about the new leader. It passes on
-    // those that are not bound to its term, which nobody would repeat.
+
+    // Other members keep forwarding requests to this member until they learn of the new leader. Their senders propose a
+    // lost request again only if it was bound to this member's term, so keep running to pass on the rest.
     std::thread::sleep(FORWARDING_TIME);
 }
 
@@ -217,22 +230,24 @@ pub fn wait_for_replies(core: &Arc<Core>) {
             std::thread::sleep(SHUTDOWN_CHECK);
         }
     };
+
     wait();
     core.raft().refuse_proposals();
-    // Raft may have taken more proposals in between.
+    // Wait again, for the proposals that raft accepted between the first wait and the refusal.
     wait();
 }
 
-/// Longest time that a change of the membership waits until this member has applied the earlier ones.
+/// How long a change of the membership waits at most for this member to apply the earlier changes.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Longest time that a shutdown waits for replies: on a busy machine they take a while.
+/// How long a shutdown waits at most for the replies to accepted requests. On a busy machine they take a while.
 const REPLIES_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The same for a member that knows no leader: without a quorum no replies will come.
+/// How long a shutdown waits at most for replies while the member knows no leader. Without a quorum, none will come.
 const REPLIES_TIME_WITHOUT_LEADER: Duration = Duration::from_secs(1);
 
-/// Longest time that a shutdown waits for another member to take over leadership, if the election timeout is longer.
+/// How long a shutdown waits at most for another member to take over leadership. A shorter election timeout lowers the
+/// limit.
 const LEADER_TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// How long a former leader keeps running to forward late requests.

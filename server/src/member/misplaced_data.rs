@@ -1,5 +1,11 @@
-//! Keeps checking whether a running member has the right disk: before it serves clients, every second afterwards, and at
-//! once when an unknown member calls. It gathers the evidence, and carries out what [`verdict::decide`] says.
+//! Keeps checking that a running member has the right data directory: before it serves clients, every second
+//! afterwards, and at once when an unknown member connects. This module gathers the evidence, and carries out what
+//! [`verdict::decide`] says.
+//!
+//! For example, a member of a cluster of three is started on a backup from the time when it was the only voter. Nothing
+//! in these files is wrong, and the member elects itself. Only the other two members, which keep connecting to its peer
+//! port, show that the cluster has gone on. The member then stops. Members that connect in this way are called
+//! *callers*.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -26,14 +32,16 @@ const LISTENING_INTERVAL: Duration = Duration::from_millis(20);
 /// How long an unknown caller may take to return its member list.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// What a start passes on to the checks of the running member.
+/// What the start has learned, and passes on to the checks of the running member.
 pub struct Inquiry {
     pub flags: Flags,
-    /// Since when calls have waited in the system's queue, if the transport can read them at once.
+    /// When the peer ports were bound. The time since then counts as listening for callers, because their connections
+    /// have queued in the kernel. `None` with peer TLS, where a queued connection has not identified its sender.
     pub calls_queued_since: Option<Instant>,
     /// How long the peer port listened for other members' connections before the transport started.
     pub listened: Duration,
-    /// Set if the cluster was founded before the archive answered.
+    /// The pending request to the archive, if the cluster was founded before the archive had said whether it holds
+    /// data.
     pub archive: Option<ArchiveQuestion>,
 }
 
@@ -64,18 +72,21 @@ impl MisplacedDataCheck {
         }
     }
 
-    /// Whether the member may serve without listening for other members any longer.
+    /// Whether the member may serve clients right now, without listening for callers any longer.
     pub fn may_serve_at_once(&self) -> bool {
         verdict::decide(&as_if_led(self.local_evidence(self.listened))) == Verdict::Serve
     }
 
-    /// Listens for other members for as long as the verdict needs. Returns whether the member may serve; otherwise it stops.
+    /// Listens for callers until the verdict is clear. Returns true if the member may serve clients. Otherwise stops
+    /// the member, and returns false.
     pub async fn wait_until_expected_here(&self) -> bool {
         if self.may_serve_at_once() {
             return true;
         }
+
         loop {
-            // The first pause lets the transport read the calls that have waited during the start.
+            // Sleep before the first check too, so that the transport can read the connections that queued during the
+            // start.
             tokio::time::sleep(LISTENING_INTERVAL).await;
             let evidence = as_if_led(self.gather().await);
             match verdict::decide(&evidence) {
@@ -89,12 +100,13 @@ impl MisplacedDataCheck {
         }
     }
 
-    /// Checks until the member stops.
+    /// Runs the periodic check and the check of new callers, until the member stops.
     pub async fn watch(&self) {
         tokio::join!(self.check_periodically(), self.check_new_callers());
     }
 
-    /// A problem must be found twice in a row, because it may be temporary, for example while other members start.
+    /// Obtains a verdict every second. The member stops or refuses clients only if two checks in a row find a problem,
+    /// because a problem may be temporary, for example while other members start.
     async fn check_periodically(&self) {
         let mut warned = BTreeMap::new();
         let mut is_suspected = false;
@@ -111,7 +123,8 @@ impl MisplacedDataCheck {
             let lifecycle = &self.core.lifecycle;
             let verdict = verdict::decide(&evidence);
             match &verdict {
-                // That members of the other cluster fall silent does not make this one's data current.
+                // Serve again only with a leader. The verdict also becomes `Serve` if the other cluster merely falls
+                // silent, which does not make this member's data current.
                 Verdict::Serve if has_leader && lifecycle.refuses_clients() => {
                     tracing::info!("this member's cluster has a leader; clients are no longer refused");
                     lifecycle.refuse_clients(false);
@@ -130,7 +143,8 @@ impl MisplacedDataCheck {
         }
     }
 
-    /// Stops a member that serves as a cluster of its own as soon as its real cluster calls.
+    /// Obtains a verdict whenever an unknown member connects. This stops a member that serves as a cluster of its own
+    /// as soon as its real cluster reaches it.
     async fn check_new_callers(&self) {
         while let Some(transport) = self.bridge.transport() {
             transport.new_stranger().await;
@@ -142,7 +156,10 @@ impl MisplacedDataCheck {
         }
     }
 
-    /// Takes the archive's late answer. This cluster's own timeline never reaches beyond a linearizable read.
+    /// Reads the archive's answer if it has arrived after the cluster was founded.
+    ///
+    /// This cluster cannot have archived a higher revision than a linearizable read returns. So a timeline with a
+    /// higher revision holds the data of an earlier cluster.
     async fn learn_from_archive(&self) {
         let is_answered = self.archive_question.borrow().as_ref().is_some_and(ArchiveQuestion::is_answered);
         if is_answered && self.core.linearize().await.is_ok() {
@@ -151,23 +168,26 @@ impl MisplacedDataCheck {
         }
     }
 
-    /// The evidence with the member lists of those who could contradict this member.
+    /// Gathers the evidence for a verdict, including the member lists of the peers that could contradict this member.
     async fn gather(&self) -> Evidence {
         let evidence = self.local_evidence(self.listening_since.elapsed().max(self.listened));
         let Some(transport) = self.bridge.transport() else { return evidence };
         let answers = questions::ask_for_evidence(transport.dialer(), evidence.urls_to_ask(), ANSWER_TIME_MAX).await;
 
-        // This member's own list must be at least as recent as the answers and calls, or a new member would look unknown.
+        // Catch up before the comparison: this member's own list must be at least as recent as the answers and the
+        // callers, or a member that was just added would look unknown.
         let has_list = answers.values().any(|answer| matches!(answer, Answer::Cluster(_)));
         let is_contradicted = has_list || evidence.unknown_members().next().is_some();
         if !is_contradicted || self.core.linearize().await.is_err() {
             return evidence;
         }
+
         let current = self.local_evidence(evidence.peer_port.listened);
         let running = current.running.map(|running| Running { knows_all_members: true, ..running });
         Evidence { answers, running, peer_port: evidence.peer_port, ..current }
     }
 
+    /// The evidence that needs no request to another member. `listened` is how long the peer port has recorded callers.
     fn local_evidence(&self, listened: Duration) -> Evidence {
         let mut evidence = data_loss::evidence_of(&self.core, self.flags.clone());
         evidence.archived = *self.archived.borrow();
@@ -179,6 +199,7 @@ impl MisplacedDataCheck {
         evidence
     }
 
+    /// The voters at whose peer URLs another cluster answers, each with the id of that cluster.
     fn taken_addresses(&self, transport: &PeerTransport) -> BTreeMap<MemberId, u64> {
         let membership = self.core.reader.members();
         let voters = membership.members.values().filter(|member| !member.is_learner);
@@ -201,8 +222,10 @@ impl MisplacedDataCheck {
     }
 }
 
-/// A member begins to serve just after it has had a leader. It would go on serving if that leader was lost meanwhile, so it is
-/// judged as a member with a leader.
+/// Changes the evidence to say that the member has a leader, for the check before it begins to serve.
+///
+/// That check runs just after the member has had a leader. A member that serves keeps serving when it loses its leader,
+/// so a loss during the check should not change the verdict either.
 fn as_if_led(evidence: Evidence) -> Evidence {
     Evidence { running: evidence.running.map(|running| Running { has_leader: true, ..running }), ..evidence }
 }

@@ -1,5 +1,7 @@
-//! Sends messages to peers in the order in which raft created them, even if several threads drive raft. If a peer
-//! received an append before the preceding one, it would refuse it, and everything since would be sent again.
+//! Sends messages to peers in the order in which raft created them, even if several threads drive raft.
+//!
+//! A peer refuses an append that overtakes the previous append, and the leader would have to send everything since then
+//! again.
 
 use std::sync::{Arc, OnceLock};
 
@@ -13,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::member::fatal::Fatal;
 
-/// Connects a member to its peers.
+/// What the core needs from the connections to other members. `PeerBridge` implements it.
 pub trait Peers: Send + Sync {
     /// Sends messages without blocking. Messages that cannot be queued are dropped, and the peer is later reported as
     /// unreachable.
@@ -23,7 +25,7 @@ pub trait Peers: Send + Sync {
     /// needs it.
     fn send_snapshot(&self, message: raftpb::Message);
 
-    /// Reads entries that are no longer in memory, for a member that catches up.
+    /// Begins to read entries that are only in the log files, for a follower that catches up.
     fn fetch_entries(&self, wanted: WantedEntries);
 
     /// Replaces store and log with a database from the leader. The caller holds the log's lock and no other.
@@ -48,7 +50,7 @@ pub trait Peers: Send + Sync {
 /// The queue of messages between raft and the transport.
 #[derive(Default)]
 pub struct Outgoing {
-    /// Messages in order. Raft's lock is held while they are added, which determines the order.
+    /// The messages to send. They are added under raft's lock, so their order is raft's.
     queued: Mutex<Vec<Message>>,
     /// Held by the thread that passes messages to the transport.
     sending: Mutex<()>,
@@ -72,7 +74,8 @@ impl Outgoing {
         }
     }
 
-    /// Passes all messages to `send`, in order. If another thread is already doing this, it sends the new ones too.
+    /// Passes all queued messages to `send`, in order. Returns at once if another thread is flushing, because that
+    /// thread then sends the new messages too.
     pub fn flush(&self, send: impl Fn(Vec<Message>)) {
         while !self.queued.lock().is_empty() {
             let Some(_sending) = self.sending.try_lock() else { return };

@@ -1,5 +1,9 @@
-//! Keeps a member's outlook up to date, on two threads. [`Observer`] reads only memory, so it notes a stalled disk while it lasts.
-//! [`Files`] does all that may wait for a disk; it holds no part of the member, and a stop does not wait for its measurements.
+//! Keeps a member's *outlook* up to date: its *reserves*, which are resources that may run out, such as disk space,
+//! quota or connections, and its *incidents* of the last hour, such as a time without a leader.
+//!
+//! Two threads do this. [`Observer`] reads only memory, so it can record a disk stall while the stall lasts. [`Files`]
+//! does everything that may wait for a disk. That thread holds no reference to the core, and a stop does not wait for
+//! its measurements.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -32,28 +36,32 @@ use crate::member::core::Core;
 use crate::member::peer_bridge::PeerBridge;
 use kvorum_telemetry::unix_now;
 
-/// How often states are observed, and reserves measured.
+/// How often the observer looks for incidents.
 const TICK: Duration = Duration::from_secs(1);
+/// How often the reserves are measured.
 pub const MEASURING_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Older measurements are reported as unchecked.
+/// If the last measurement of disks, memory and certificates is older than this, they are reported as unchecked.
 const MEASUREMENT_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// A tick that is this late says nothing about the disk or the leader.
+/// If the observer wakes this late, it was not running itself. It then restarts its timers for a stalled commit and a
+/// missing leader, because it knows nothing about the time in between.
 const LATE_TICK_MIN: Duration = Duration::from_secs(5);
 
-/// Shorter commits of the database are no incidents of the last hour.
+/// A backend commit that runs for at least this long is recorded as a disk stall.
 const COMMIT_STALL_MIN: Duration = Duration::from_secs(10);
 
-/// A member may wait this long without an incident for the others after its start, and for one that was added.
+/// How long a member may be without a leader before that is an incident, in two cases in which it waits for other
+/// members: after its own restart, and while a newly added voter has not started.
 const STARTING_TIME_MAX: Duration = Duration::from_secs(60);
 
 const SIZE_ERRORS: &[&str] = &[EtcdError::RequestTooLarge.text(), EtcdError::TooManyOps.text(), MESSAGE_TOO_LARGE];
 
-/// The name of the disk that holds the database.
+/// The name under which the disk of the database appears in the reserves.
 pub const DATA_DISK: &str = "--data-dir";
 
-/// What needs the file system.
+/// The part of the outlook that uses the file system: it measures disks, memory and certificates, and saves the
+/// incidents.
 pub struct Files {
     pub system: System,
     pub ports: SecurePorts,
@@ -64,7 +72,7 @@ pub struct Files {
 }
 
 impl Files {
-    /// Runs until the sender is dropped.
+    /// Measures periodically, until the sender of `stop` is dropped.
     pub fn run(&self, stop: &Receiver<()>) {
         while stop.recv_timeout(MEASURING_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             self.update();
@@ -85,21 +93,21 @@ impl Files {
     }
 }
 
-/// The limits that follow from the configuration.
+/// The configured limits against which the use of connections, watchers and buffers is measured.
 pub struct Limits {
     pub client_connections: usize,
     pub thread_watchers: usize,
     pub thread_buffer_bytes: usize,
 }
 
-/// Notes incidents, and judges all reserves.
+/// The part of the outlook that reads only memory: it records incidents, and evaluates all reserves.
 pub struct Observer {
     pub core: Arc<Core>,
     pub backend: Arc<LmdbBackend>,
     pub bridge: Arc<PeerBridge>,
     pub files: Arc<Files>,
     pub limits: Limits,
-    /// Whether the member has run before. A new one may wait for the others as long as it takes.
+    /// Whether the member has run before. For a new member, the wait for its first leader is never an incident.
     pub is_restart: bool,
     pub seen: Seen,
 }
@@ -111,15 +119,18 @@ pub struct Seen {
     leaderless_since: Option<Instant>,
     /// The number of the running commit, and when it was first seen.
     commit: Option<(u64, Instant)>,
-    /// The last leader that was known, and the tick at which this member was first seen not to lead any more.
+    /// The last leader that this member knew.
     leader: Option<MemberId>,
     is_leading: bool,
+    /// The Unix time in milliseconds at which the observer noticed that this member had stopped leading.
     led_until: Option<i64>,
-    /// What filled the database when the alarm NOSPACE was raised.
+    /// The largest key prefixes when the current NOSPACE alarm was raised.
     largest_at_alarm: Option<String>,
-    /// Values of counters.
+    /// The count of unplanned leader changes at the last tick.
     leader_changes: u64,
+    /// The count of requests that were refused for overload, at the last tick.
     overload_refusals: u64,
+    /// The count of requests that were refused as too large, at the last tick.
     size_refusals: u64,
 }
 
@@ -135,11 +146,13 @@ impl Observer {
                 if tokio::time::timeout(TICK, stop.wait_for(|stopping| *stopping)).await.is_ok() {
                     break;
                 }
+
                 let late = std::mem::replace(&mut ticked, Instant::now()).elapsed().saturating_sub(TICK);
                 if late >= LATE_TICK_MIN {
                     self.seen.commit = None;
                     self.seen.leaderless_since = None;
                 }
+
                 self.note_states();
                 self.note_alarm();
                 self.note_leader();
@@ -153,6 +166,7 @@ impl Observer {
         });
     }
 
+    /// Records an incident while the member has no leader for too long, and while its disk is stalled.
     fn note_states(&mut self) {
         let Self { core, seen, .. } = self;
         let now = unix_now();
@@ -167,6 +181,7 @@ impl Observer {
             _ => 2 * core.config.election_timeout,
         };
         let leaderless = seen.leaderless_since.map(|since| since.elapsed()).filter(|time| *time > tolerated);
+
         let same_commit = |number| seen.commit.filter(|(seen, _)| *seen == number).unwrap_or((number, Instant::now()));
         seen.commit = core.backend.running_commit().map(same_commit);
         let committing = seen.commit.map(|(_, since)| since.elapsed()).filter(|time| *time >= COMMIT_STALL_MIN);
@@ -176,6 +191,7 @@ impl Observer {
             }
             _ => committing.map(|time| (time, "a commit of the database did not complete")),
         };
+
         let unreachable = leaderless.and_then(|_| core.unreachable_members());
         let reason = unreachable.map_or(String::new(), |members| format!("it did not reach {members}"));
         let mut incidents = self.files.records.incidents.lock();
@@ -184,7 +200,10 @@ impl Observer {
         incidents.forget_old(now);
     }
 
-    /// While the alarm lasts, its reason is just its name, which 49e52aa5 compares.
+    /// Records an incident while an alarm is active.
+    ///
+    /// During the alarm, the incident's reason is only the alarm's name, because release 49e52aa5 compares that text.
+    /// The largest key prefixes are added when a NOSPACE alarm ends.
     fn note_alarm(&mut self) {
         let records = &self.files.records;
         let now = unix_now();
@@ -199,7 +218,8 @@ impl Observer {
         incidents.observe(incident::Kind::Alarm, now, alarm.map(|alarm| (now, alarm.as_str_name())));
     }
 
-    /// Notes elections with the leader that they replaced, and a long sync that may have caused one.
+    /// Records each unplanned election, with the leader that it replaced, and a long fsync that may have caused an
+    /// election.
     fn note_leader(&mut self) {
         let Self { core, seen, files, .. } = self;
         let now = unix_now();
@@ -209,7 +229,8 @@ impl Observer {
             seen.led_until = Some(now);
         }
         files.records.judge_long_sync(now, seen.led_until);
-        // The first leader that a process sees is no change.
+
+        // The first leader that this process sees does not count as a change of leader.
         for _ in 0..increase(&mut seen.leader_changes, core.status.unplanned_elections().saturating_sub(1)) {
             let detail = seen.leader.map_or(String::new(), |former| describe_former_leader(core, former));
             files.records.incidents.lock().add(incident::Kind::LeaderChange, (now, now), &detail);
@@ -232,6 +253,7 @@ impl Observer {
         self.files.records.others.lock().observe(core.now(), commit_index, followers.into_iter());
     }
 
+    /// Records incidents for refused requests, connections from other clusters, and failed TLS handshakes.
     fn note_counters(&mut self) {
         let Self { core, seen, files, .. } = self;
         let ports = &files.ports;
@@ -240,12 +262,14 @@ impl Observer {
         let too_large = increase(&mut seen.size_refusals, core.metrics.size_refusals_total.value());
         note_refusals(core, incident::Kind::Overload, overloads, &[EtcdError::RequestTooManyRequests.text()]);
         note_refusals(core, incident::Kind::LargeRequests, too_large, SIZE_ERRORS);
+
         let strangers = self.bridge.transport().map(|transport| transport.foreign_callers()).unwrap_or_default();
         let mut incidents = files.records.incidents.lock();
         if let Some(stranger) = strangers.first() {
             let detail = format!("{} of cluster {}", quote(&*stranger.peer_urls), to_hex(stranger.cluster_id));
             incidents.add_refusals(incident::Kind::Stranger, now, 1, &detail);
         }
+
         let clients = ports.clients.iter().map(|port| (incident::Kind::ClientTls, port));
         for (kind, port) in clients.chain(ports.peers.iter().map(|port| (incident::Kind::PeerTls, port))) {
             let (count, reason) = port.take_failures();
@@ -253,18 +277,23 @@ impl Observer {
         }
     }
 
-    /// Adds the member's own reserves to those that [`Files`] measured last, and publishes all with their time left.
+    /// Adds the reserves that are known in memory to those that [`Files`] measured last. Publishes all reserves, each
+    /// with a forecast of when it runs out.
     pub fn judge_reserves(&mut self) {
         let (mut measured, at) = self.files.measured.lock().clone();
         if at.elapsed() > MEASUREMENT_AGE_MAX {
             let age = units::time(at.elapsed());
             measured.unchecked.push(format!("disks, memory and certificates: the last measurement is {age} old"));
         }
+
         let of_database = self.database_reserves(&measured.reserves);
         measured.reserves.extend(of_database.into_iter().chain(self.client_reserves()));
         measured.reserves.extend(self.core.archive.iter().map(|archive| archive.reserve()));
         self.seen.forecast.update((self.core.now().as_millis() / 1000).cast_signed(), &mut measured.reserves);
-        // The quota has its alarm. Each port holds a place for its next connection, so a few of those are never taken.
+
+        // Record a shortage if a reserve is used up, except for the quota, which has its own alarm. A small rest counts
+        // as used up: each port sets aside a slot for its next connection, so the connection limit is never quite
+        // reached.
         let is_used_up = |one: &&Reserve| {
             let rest = (one.margin / 50).max(2).min(one.margin);
             reserves::is_consumed(one) && one.kind() != Kind::Quota && reserves::left(one) <= rest
@@ -285,6 +314,7 @@ impl Observer {
         let mut all = vec![file("address space", database.map_bytes())];
         all.extend(getrlimit(Resource::Fsize).current.map(|limit| file("ulimit -f", limit)));
         all.extend(quota.map(|quota| reserve(Kind::Quota, reserves::QUOTA, sizes.in_use_bytes(), quota)));
+
         if let Some(disk) = measured.iter().find(|one| one.kind() == Kind::DiskSpace && one.name == DATA_DISK) {
             let room = |kind, needed, bytes: i64, detail: &str| Reserve {
                 detail: detail.to_owned(),
@@ -292,7 +322,7 @@ impl Observer {
                 ..reserve(kind, DATA_DISK, needed, bytes.unsigned_abs())
             };
             all.extend(quota.map(|quota| room(Kind::DiskForQuota, quota, disk.limit, "in total")));
-            // During a defragmentation, the copy has taken its room.
+            // Skip the room for a second copy during a defragmentation, whose copy already occupies that room.
             if self.core.metrics.defrag_inflight.value() == 0 {
                 all.push(room(
                     Kind::DiskForCopy,
@@ -327,12 +357,13 @@ impl Observer {
     }
 }
 
-/// By how much a counter has risen since it was last seen.
+/// Returns by how much a counter has risen from `seen` to `total`, and stores `total` in `seen`.
 fn increase(seen: &mut u64, total: u64) -> u64 {
     total - std::mem::replace(seen, total)
 }
 
-/// Remembers refusals with their caller, whom the counts of failed calls know for only a minute.
+/// Records `count` refused requests as an incident, with their client. The client is copied from the statistics of
+/// failed calls, which keep it for only a minute.
 fn note_refusals(core: &Core, kind: incident::Kind, count: u64, errors: &[&str]) {
     if count > 0 {
         let failed = core.records.activity.failures.lock().of_last_minute(core.now());

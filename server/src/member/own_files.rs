@@ -1,5 +1,6 @@
-//! Checks that the files which a member has open still have their paths. A file that was deleted, renamed or hidden by
-//! a mount can still be written, but the next start does not find it. `lost_files` decides what follows from that.
+//! Checks that the files which a member has open are still at their paths. A file that was deleted, renamed or hidden
+//! by a mount can still be written, but the next start does not find it. `lost_files` decides what the member does
+//! then.
 
 use std::fs::File;
 use std::io;
@@ -11,7 +12,7 @@ use kvorum_disk::file::{FileId, PathState};
 use kvorum_disk::{LmdbBackend, Wal};
 use parking_lot::Mutex;
 
-/// A file or folder that has lost its path.
+/// An open file or folder that is no longer at its path.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LostPath {
     #[error("{0} was deleted, moved or unmounted while the member was running")]
@@ -24,7 +25,7 @@ pub enum LostPath {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Paths {
     Intact,
-    /// At least one could not be looked up, which is no evidence of a loss.
+    /// At least one path could not be looked up. That does not prove a loss.
     Unknown,
 }
 
@@ -32,21 +33,22 @@ pub enum Paths {
 pub struct OwnFiles {
     places: OnceLock<Places>,
     loss: Mutex<Option<LostPath>>,
-    /// Whether `loss` is set, for the paths that every write takes.
+    /// Whether `loss` is set. Every write checks this copy, which needs no lock.
     are_lost: AtomicBool,
-    /// Messages of a leader that the member has dropped because its files were lost.
+    /// The number of heartbeats from a leader that the member has dropped while its files were lost.
     leader_messages: AtomicU64,
 }
 
 struct Places {
-    /// Those in which the member creates files. They stay open, so that no new folder gets their ids.
+    /// The folders in which the member creates files. They stay open, so that no new folder can reuse their inode
+    /// numbers.
     folders: Vec<(PathBuf, File)>,
     /// Weak, because the database must close when the member stops.
     backend: Weak<LmdbBackend>,
 }
 
 impl OwnFiles {
-    /// Until this is called, every check finds the paths unknown.
+    /// Sets the folders and the database to check. Until this is called, `check` returns `Paths::Unknown`.
     pub fn begin(&self, folders: &[PathBuf], backend: &Arc<LmdbBackend>) -> io::Result<()> {
         let open = |path: &PathBuf| Ok((path.clone(), File::open(path)?));
         let folders = folders.iter().map(open).collect::<io::Result<_>>()?;
@@ -54,7 +56,7 @@ impl OwnFiles {
         Ok(())
     }
 
-    /// Checks the folders and the database, and records a loss. It may wait for the disk.
+    /// Checks the folders and the database, and records a loss. May wait for the disk.
     pub fn check(&self) -> Result<Paths, LostPath> {
         let Some(places) = self.places.get() else { return Ok(Paths::Unknown) };
         let folders = places.folders.iter().map(|(path, folder)| (&**path, FileId::of(folder).ok()));
@@ -64,18 +66,20 @@ impl OwnFiles {
         let database = backend.generation();
         match look_up(&database.path(), database.file_id()) {
             Ok(found) => Ok(paths.max(found)),
-            // The member removes a database itself, after a defragmented or received one has replaced it.
+            // No loss: a defragmented or received database has just replaced this one, and the member removed it
+            // itself.
             Err(_) if !Arc::ptr_eq(&database, &backend.generation()) => Ok(Paths::Unknown),
             Err(loss) => Err(self.record(loss)),
         }
     }
 
-    /// Like [`Self::check`], for the segments of the log. The log's lock keeps them from being released and purged.
+    /// Like [`Self::check`], for the segments of the log. The caller holds the log's lock, so none is purged meanwhile.
     pub fn check_log(&self, log: &Wal) -> Result<Paths, LostPath> {
         self.check_each(log.needed_segments().map(|(path, file)| (path, file.id().ok())))
     }
 
-    /// While this is true, the member writes no log and creates no file: the paths may lead to somebody else's data.
+    /// Whether a check has found a lost file. The member then writes no log and creates no file, because its paths may
+    /// lead to somebody else's data.
     pub fn are_lost(&self) -> bool {
         self.are_lost.load(Ordering::Acquire)
     }
@@ -84,7 +88,7 @@ impl OwnFiles {
         self.loss.lock().clone()
     }
 
-    /// All paths are intact again.
+    /// Clears the recorded loss, after all files are back at their paths.
     pub fn forget_loss(&self) {
         let mut loss = self.loss.lock();
         *loss = None;

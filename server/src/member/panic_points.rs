@@ -3,13 +3,13 @@
 
 use parking_lot::Mutex;
 
-/// Where the member panics, once.
+/// A place at which a test can make the member panic once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PanicPoint {
     RaftThread,
     LogThread,
     CompactionThread,
-    /// The task of a connection thread that commits the proposals of its connections.
+    /// The task of a connection thread that passes the proposals of its connections to raft.
     Flusher,
     /// The task of one connection.
     Connection,

@@ -1,5 +1,5 @@
-//! Connects the member to its peers. Passes raft's messages to the transport and received messages to raft, and answers
-//! the requests of other members. It makes no decisions of its own.
+//! Connects the member to its peers: passes raft's messages to the transport and received messages to raft, and answers
+//! the requests of other members. This module makes no decisions of its own.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -40,14 +40,15 @@ use kvorum_peer::{
     Answer, Arrival, HashKvQuestion, IncomingSnapshot, LeaseRefusal, PeerAnswers, PeerEvents, PeerTransport,
 };
 
-/// How long a removed member keeps running, so that the others learn that its removal is committed; as in etcd.
+/// How long a removed member keeps running, so that the other members learn that its removal is committed; as in etcd.
 const REMOVED_GRACE: Duration = Duration::from_secs(1);
 
 /// The connection between a member and its peers.
 pub struct PeerBridge {
     weak_self: Weak<PeerBridge>,
     core: Weak<Core>,
-    /// `None` before start and after shutdown. The transport holds a reference to this bridge.
+    /// `None` before `connect` and after `close`. The transport holds a reference to this bridge, and `close` breaks
+    /// that cycle.
     transport: RwLock<Option<PeerTransport>>,
     file_system: Arc<dyn FileSystem>,
     wal_directory: PathBuf,
@@ -85,7 +86,9 @@ impl PeerBridge {
         })
     }
 
-    /// Starts the transport. It delivers messages at once, and their answers wait until it knows the peers.
+    /// Starts the transport, and gives it the peers. The transport delivers messages at once, but the replies wait for
+    /// the lock that this function holds until the peers are known.
+    ///
     /// `initial_peers` are the members that a joining member knows before its log contains the member list.
     pub fn connect<E>(
         &self,
@@ -94,6 +97,7 @@ impl PeerBridge {
     ) -> Result<(), E> {
         let mut slot = self.transport.write();
         let transport = slot.insert(start()?);
+
         let own = self.core.upgrade().map(|core| core.config.member_id);
         for member in initial_peers.iter().filter(|member| Some(member.id) != own) {
             if let Err(reason) = transport.add_peer(member.id, &member.peer_urls) {
@@ -129,12 +133,15 @@ impl PeerBridge {
         let own = core.config.member_id;
         let membership = core.reader.members();
         let mut known_peers = self.known_peers.lock();
-        // Keep the initial peers that the log has not added yet.
+
+        // Drop only the members that were explicitly removed: an initial peer may be missing from the member list
+        // because the log has not added it yet.
         let gone: Vec<MemberId> = known_peers.keys().filter(|id| membership.removed.contains(id)).copied().collect();
         for id in gone {
             known_peers.remove(&id);
             transport.remove_peer(id);
         }
+
         for (id, member) in membership.members.iter().filter(|(id, _)| **id != own) {
             let done = match known_peers.get(id) {
                 Some(urls) if *urls == member.peer_urls => continue,
@@ -147,6 +154,7 @@ impl PeerBridge {
             known_peers.insert(*id, member.peer_urls.clone());
         }
         drop(known_peers);
+
         if membership.removed.contains(&own) {
             self.stop_removed(&core, REMOVED_GRACE);
         }
@@ -157,6 +165,7 @@ impl PeerBridge {
         if self.removed.swap(true, Ordering::AcqRel) {
             return;
         }
+
         let core = Arc::clone(core);
         let directory = MemberPaths::new(&self.flags.data_dir, None).member;
         let body = move || {
@@ -172,8 +181,10 @@ impl PeerBridge {
         }
     }
 
-    /// Stops the member after a message has shown that data was lost. Anybody could send a message in a
-    /// single POST request, so such a report is not trusted: if it is true, the sender's stream soon repeats it.
+    /// Stops the member after a raft message has shown that data were lost.
+    ///
+    /// A message that arrived in a single POST request is only logged, because anybody could have sent it. If the
+    /// message is genuine, its sender soon repeats it over its stream.
     fn stop_after_loss(&self, core: &Core, sender: MemberId, loss: DataLoss, arrival: Arrival) {
         let evidence = data_loss::evidence_of_loss(core, self.flags.clone(), sender, loss);
         let verdict = verdict::decide(&evidence);
@@ -187,11 +198,12 @@ impl PeerBridge {
         data_loss::stop(core, &verdict, &evidence);
     }
 
-    /// Whether every member could apply the proposals in a message received by POST.
+    /// Whether every member could apply the proposals in a message that arrived by POST. Logs a refusal.
     fn is_applicable(&self, message: &raftpb::Message) -> bool {
         let Some(core) = self.core.upgrade().filter(|_| message.r#type() == raftpb::MessageType::MsgProp) else {
             return true;
         };
+
         let members = core.reader.members();
         let normal = message.entries.iter().filter(|entry| entry.r#type() == raftpb::EntryType::EntryNormal);
         let checked =
@@ -206,8 +218,8 @@ impl PeerBridge {
         checked.is_ok()
     }
 
-    /// Reads log entries for a slow peer, for one request at a time. Raft asks again for entries that are still
-    /// missing.
+    /// Reads entries from the log files for a follower that lags behind, and hands them to raft. Only one read runs at
+    /// a time; raft asks again for entries that are still missing.
     fn fetch(&self, core: &Core, wanted: &WantedEntries) {
         let WantedEntries { low, high, .. } = *wanted;
         let term_of = |index| wanted.term_of(index);
@@ -227,9 +239,10 @@ impl PeerBridge {
                         );
             Vec::new()
         });
+
         core.with_raft(|raft, _, _| {
             raft.consensus_mut().provide_entries(low, &entries);
-            // This step may already ask for the next entries.
+            // Clear the flag inside the step, because this same step may ask for the next entries.
             self.fetching.store(false, Ordering::Release);
         });
     }
@@ -257,6 +270,7 @@ impl Peers for PeerBridge {
                 }
             }
         };
+
         if std::thread::Builder::new().name("snapshot-sender".to_owned()).spawn(body).is_err() {
             report.with_raft(|raft, _, _| raft.consensus_mut().report_snapshot(to, false));
         }
@@ -319,10 +333,11 @@ impl PeerEvents for PeerBridge {
         if let (Some(core), Some(bridge)) = (self.core.upgrade(), self.weak_self.upgrade()) {
             let body = move || {
                 let imported = bridge.snapshots.receive(&core, message, database).map_err(|error| error.to_string());
-                // The receiver is gone if the sender gave up. It sends the snapshot again if necessary.
+                // The send fails if the leader's request was given up. The leader sends the snapshot again if
+                // necessary.
                 sender.send(imported).ok();
             };
-            // If the thread does not start, the sender is dropped and the receiver reports the error.
+            // If the thread does not start, `sender` is dropped, and the future below returns an error.
             drop(std::thread::Builder::new().name("snapshot-receiver".to_owned()).spawn(body));
         }
         Box::pin(async { receiver.await.unwrap_or_else(|_| Err("this member is stopping".to_owned())) })
@@ -334,7 +349,8 @@ impl PeerEvents for PeerBridge {
 
     fn is_removed(&self, member_id: MemberId) -> bool {
         let core = self.core.upgrade().filter(|core| core.reader.members().removed.contains(&member_id));
-        // The transport asks this only about callers.
+        // The transport asks this only about a member that has contacted it, so record that a removed member still
+        // runs.
         core.inspect(|core| core.records.outlook.others.lock().note_removed_caller(core.now(), member_id)).is_some()
     }
 
@@ -422,8 +438,8 @@ impl PeerAnswers for PeerBridge {
         })
     }
 
-    /// Checks permissions as for a client. As in etcd, another member forwards its client's token and has no
-    /// permissions of its own.
+    /// Promotes a learner for another member, and checks permissions as for a client. As in etcd, the other member
+    /// forwards its client's token, and has no permissions of its own.
     fn promote(&self, member_id: MemberId, token: Option<String>) -> Answer<Result<Vec<Member>, EtcdError>> {
         let core = self.core.upgrade();
         Box::pin(async move {
@@ -448,6 +464,7 @@ impl PeerAnswers for PeerBridge {
         Box::pin(async move {
             let refused = |error: EtcdError| HashRefusal::Other(error.text().to_owned());
             let (core, bridge) = core.zip(bridge).ok_or_else(|| refused(EtcdError::Stopped))?;
+
             let hashing = Arc::clone(&core);
             let hash = move |is_wanted: &dyn Fn() -> bool| {
                 if of_compaction {
@@ -455,6 +472,7 @@ impl PeerAnswers for PeerBridge {
                 }
                 hashing.reader.hash_kv_while(revision, is_wanted)
             };
+
             let hashed = bridge.hashes.run(hash).await;
             let hashed = hashed.map_err(refused)?.map_err(|error| hash_refusal(&error))?;
             Ok(HashKvResponse {

@@ -1,5 +1,5 @@
-//! Tracks this member's own NOSPACE alarm. A request over quota raises it, either on arrival or when applied;
-//! [`super::quota_recovery`] disarms it, and the alarms of members that are gone.
+//! Tracks this member's own NOSPACE alarm. A request over the quota raises the alarm, either on arrival or when it is
+//! applied. [`super::quota_recovery`] disarms this alarm, and the alarms of members that have left the cluster.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use kvorum_base::clock::MemberTime;
 use kvorum_store::Membership;
 use parking_lot::Mutex;
 
-/// If a requested alarm is not raised within this time, it never will be.
+/// If an alarm that this member has proposed is not active after this time, the proposal counts as lost.
 const RAISING_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Member ids are hashes of 64 bits. An alarm for a lower id, such as 0 or 123, was activated by hand.
@@ -28,13 +28,14 @@ pub struct QuotaAlarm {
     requested_milliseconds: AtomicU64,
     /// Size of the largest refused request: the alarm stays until there is room for it.
     refused_bytes: AtomicU64,
+    /// The key prefixes that use the most space, as text for the operator.
     largest: Mutex<Option<String>>,
-    /// The alarms from before this member served clients.
+    /// The alarms that were active before this member began to serve clients, and so come from an earlier run.
     inherited: Mutex<Vec<AlarmMember>>,
 }
 
 impl QuotaAlarm {
-    /// The state of a member that found these alarms in its database.
+    /// The state of a member that found the alarms `opened` in its database at its start.
     pub fn from_opened(opened: &[AlarmMember], member_id: MemberId) -> Self {
         let space = Self { inherited: Mutex::new(opened.to_vec()), ..Self::default() };
         if opened.contains(&own_alarm(member_id)) {
@@ -48,7 +49,8 @@ impl QuotaAlarm {
         self.is_serving.store(true, Ordering::Release);
     }
 
-    /// Called for each raised alarm.
+    /// Called for each alarm that an applied entry raises. Before the member serves clients, the alarm counts as one
+    /// from an earlier run, which the member may disarm.
     pub fn note_raised(&self, alarm: &AlarmMember, member_id: MemberId, now: MemberTime) {
         if self.is_serving.load(Ordering::Acquire) {
             return;
@@ -59,8 +61,11 @@ impl QuotaAlarm {
         }
     }
 
-    /// Whether this is the NOSPACE alarm of a member that was removed, or belonged to the cluster whose snapshot was
-    /// restored. A restore forgets those members, so only the alarm's age and id tell it from an operator's.
+    /// Whether `alarm` is the NOSPACE alarm of a member that was removed, or of a member of the cluster whose snapshot
+    /// was restored.
+    ///
+    /// A restore forgets the old members. Their alarms differ from those that an operator has activated only in two
+    /// ways: they were there before this member served, and their ids look like hashes.
     pub fn is_orphaned(&self, alarm: &AlarmMember, membership: &Membership) -> bool {
         let id = MemberId(alarm.member_id);
         let is_restored = || id.0 >= HASHED_ID_MIN && self.inherited.lock().contains(alarm);
@@ -83,7 +88,7 @@ impl QuotaAlarm {
         self.largest.lock().clone()
     }
 
-    /// `None`: this member is no longer short of space.
+    /// Sets the text about the largest key prefixes; `None` if this member is not short of space.
     pub fn set_largest_prefixes(&self, text: Option<String>) {
         *self.largest.lock() = text;
     }

@@ -1,6 +1,8 @@
 //! Disarms this member's NOSPACE alarm once there is enough space again, and finds out which keys use the most space.
-//! It also disarms that of a member that is gone, but never that of another present member, or CORRUPT. All of this goes
-//! through the log, like `alarm disarm`, so etcd members apply it too.
+//!
+//! The member also disarms the NOSPACE alarm of a member that has left the cluster. It never disarms the alarm of
+//! another current member, or a CORRUPT alarm. Disarming goes through the log, like `alarm disarm`, so members that run
+//! etcd apply it too.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -21,13 +23,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The alarm is disarmed below this percentage of the quota. The margin keeps it from being raised again at once.
 const DISARM_BELOW_PERCENT: u64 = 90;
 
-/// While the alarm is raised or the quota is low, the largest prefixes are determined once in this many checks.
+/// While the alarm is active or the quota is nearly used up, the largest prefixes are determined once in this many
+/// checks.
 const CHECKS_PER_SAMPLE: u32 = 60;
 
 /// Longest prefix shown, in characters.
 const PREFIX_CHARACTERS_MAX: usize = 80;
 
-/// Checks every second, until the task is dropped.
+/// Checks the alarms and the free space every second, until the task is dropped.
 pub async fn run(core: &Arc<Core>) {
     let mut checks = 0;
     let mut sampled_bytes = 0;
@@ -40,6 +43,8 @@ pub async fn run(core: &Arc<Core>) {
     }
 }
 
+/// Disarms this member's own NOSPACE alarm if there is room again. Otherwise keeps the list of the largest prefixes
+/// current.
 async fn check(core: &Arc<Core>, checks: u32) {
     let alarm = &core.quota_alarm;
     if !core.reader.alarms().contains(&own_alarm(core.config.member_id)) {
@@ -50,6 +55,7 @@ async fn check(core: &Arc<Core>, checks: u32) {
     if !alarm.is_requested() {
         return;
     }
+
     let refused = alarm.refused_bytes();
     if has_room(core.backend.in_use_bytes(), refused, core.config.quota_bytes) {
         tracing::info!(
@@ -66,14 +72,17 @@ async fn check(core: &Arc<Core>, checks: u32) {
         }
         return;
     }
+
     let is_first = alarm.largest_prefixes().is_none();
     if is_first || checks.is_multiple_of(CHECKS_PER_SAMPLE) {
         find_largest_prefixes(core, is_first).await;
     }
 }
 
-/// Any member with room does this, since the leader may be etcd. A member without room raises its own alarm with the
-/// next write.
+/// Disarms the NOSPACE alarms of members that have left the cluster.
+///
+/// Every member with room does this, and not only the leader, because the leader may run etcd. If another member has no
+/// room, it raises its own alarm with the next write.
 async fn disarm_orphaned(core: &Core) {
     for alarm in core.reader.alarms() {
         let membership = core.reader.members();
@@ -84,6 +93,7 @@ async fn disarm_orphaned(core: &Core) {
         {
             continue;
         }
+
         let from = kvorum_base::ids::to_hex(alarm.member_id);
         match core.propose(alarm_request(MemberId(alarm.member_id), AlarmAction::Deactivate)).await {
             Ok(_) => tracing::info!(from, "disarmed the NOSPACE alarm of a member that is no longer in the cluster"),
@@ -100,8 +110,11 @@ fn has_room(in_use_bytes: u64, refused_bytes: u64, quota_bytes: Option<u64>) -> 
     })
 }
 
-/// Keeps a sample for the diagnosis while a quarter of the quota is used, or its end is in sight. `sampled_bytes` is the size of
-/// the data at the last sample; there is a new one when that has changed by a tenth.
+/// Keeps the largest key prefixes current for `kvorumctl why`, while a quarter of the quota is used or the outlook
+/// warns of the quota.
+///
+/// `sampled_bytes` is the size of the data at the last sample. A new sample is taken when the size has changed by a
+/// tenth, and every `CHECKS_PER_SAMPLE` checks during a warning.
 async fn follow_largest_prefixes(core: &Core, checks: u32, sampled_bytes: &mut u64) {
     let in_use = core.backend.in_use_bytes();
     let outlook = &core.records.outlook;
@@ -118,7 +131,8 @@ async fn follow_largest_prefixes(core: &Core, checks: u32, sampled_bytes: &mut u
     }
 }
 
-/// Finds the largest prefixes by sampling the history, on a thread that may wait for the disk, and keeps them for the diagnosis.
+/// Finds the largest prefixes by sampling the history, on a thread that may wait for the disk. Keeps the result for
+/// `kvorumctl why`.
 async fn sample(core: &Core) -> Option<SpaceUse> {
     let reader = core.reader.clone();
     // The thread fails only during shutdown.
@@ -148,7 +162,7 @@ async fn find_largest_prefixes(core: &Core, is_logged: bool) {
     core.quota_alarm.set_largest_prefixes(Some(text));
 }
 
-/// `"/registry/events/" 61%, ...`
+/// Lists the largest prefixes with their shares, for example `"/registry/events/" 61%, "/registry/pods/" 20%`.
 fn describe(used: &SpaceUse) -> String {
     let mut text = String::new();
     for part in &used.largest {

@@ -1,5 +1,8 @@
-//! The reports from which the cluster is diagnosed: this member's own, and those of the others. A member that this one
-//! does not reach is asked through the others, so that the diagnosis does not depend on who makes it.
+//! Collects the reports from which `kvorumctl why` diagnoses the cluster: this member's own, and those of the other
+//! members.
+//!
+//! If this member cannot reach another member, it asks the remaining members to relay the request. So the diagnosis
+//! does not depend on which member makes it.
 
 use std::time::Duration;
 
@@ -21,11 +24,12 @@ use prost::Message as _;
 use crate::member::core::Core;
 use crate::member::diagnostics::{self, ANSWER_TIME_MAX, NoAnswer};
 
-/// When the other members are asked to pass on a question that is still unanswered.
+/// How long a member may take to send its report before the other members are asked to relay the request.
 const RELAY_DELAY: Duration = Duration::from_millis(300);
 
-/// A connection that ended, and a probe, count for this long.
+/// A report counts the connections to a peer that ended within this time.
 const DISCONNECTIONS_AGE_MAX: Duration = Duration::from_secs(300);
+/// A report counts the probes of a peer within this time.
 const PROBES_AGE_MAX: Duration = Duration::from_secs(60);
 
 const POSITION_ATTEMPTS_MAX: usize = 20;
@@ -37,14 +41,15 @@ const SLOW_REQUESTS: SlowRequestsRequest = SlowRequestsRequest {
     accept_recent: false,
 };
 
-/// The request of the peer method `Relay`: the report of this member is wanted. The answer is a [`ReportResponse`].
+/// The request of the peer method `Relay`, which asks its recipient to fetch the report of `member_id`. The answer is a
+/// [`ReportResponse`].
 #[derive(prost::Message)]
 struct RelayRequest {
     #[prost(uint64, tag = "1")]
     member_id: u64,
 }
 
-/// What this member knows by itself.
+/// This member's own report. No other member is asked.
 pub async fn own(core: &Core) -> MemberReport {
     let mut activity = diagnostics::activity(core, &ActivityRequest::default()).await;
     let position = position(core).await;
@@ -59,6 +64,7 @@ pub async fn own(core: &Core) -> MemberReport {
     };
     let period = Duration::from_millis(activity.condition.map_or(0, |condition| condition.milliseconds.into()));
     let (database_commits, database_commit_microseconds) = core.records.readings.commits_since_oldest(&core.metrics);
+
     let mut report = MemberReport {
         cluster_id: core.config.cluster_id,
         activity: Some(activity),
@@ -98,13 +104,17 @@ pub async fn own(core: &Core) -> MemberReport {
         tasks: core.records.tasks.report(),
         ..MemberReport::default()
     };
+
     core.peer_metrics().iter().for_each(|peer| add_contact(&mut report, peer));
     core.records.activity.fill_watchers(&mut report);
     core.records.outlook.others.lock().fill(core.now(), &mut report);
     report
 }
 
-/// Index and revision belong together only between two entries. A report must not wait for a long one.
+/// The applied index and the revision that belongs to it.
+///
+/// The two match only between entries, so they are read under the machine's lock. A report must not wait for a slow
+/// entry, so this returns `None` if the lock stays busy.
 async fn position(core: &Core) -> Option<Position> {
     for _ in 0..POSITION_ATTEMPTS_MAX {
         if let Some(_machine) = core.idle_machine() {
@@ -115,7 +125,7 @@ async fn position(core: &Core) -> Option<Position> {
     None
 }
 
-/// 0 while authentication is disabled.
+/// The revision of the users and roles; 0 while authentication is disabled.
 pub fn auth_revision(core: &Core) -> u64 {
     let auth = core.reader.auth();
     if auth.is_enabled() { auth.revision() } else { 0 }
@@ -151,23 +161,27 @@ fn stall(core: &Core) -> Stall {
     }
 }
 
-/// Adds a report for each member that has none yet. That of a member which does not answer has only the reason.
+/// Adds a report for each member that has none in `reports` yet. For a member that does not answer, the report has only
+/// the reason.
 pub async fn complete(core: &Core, dialer: &Dialer, reports: &mut Vec<MemberReport>) {
     let is_missing = |id: MemberId| {
         let ours = reports.iter().filter(|report| report.cluster_id == core.config.cluster_id);
         ours.filter_map(|report| report.activity.as_ref()).all(|activity| activity.member_id != id.0)
     };
+
     let membership = core.reader.members();
     let others: Vec<&Member> = membership.members.values().filter(|other| other.id != core.config.member_id).collect();
     let missing = others.iter().filter(|member| is_missing(member.id));
     let mut added = join_all(missing.map(|member| ask_any_way(core, dialer, member, &others))).await;
-    // Last, since the others may take seconds.
+
+    // Make the own report last, so that it is fresh: the other members may take seconds to answer.
     if is_missing(core.config.member_id) {
         added.push(own(core).await);
     }
     reports.extend(added);
 }
 
+/// Fetches the report of `member`: directly, and after `RELAY_DELAY` also through `others`. The first report wins.
 async fn ask_any_way(core: &Core, dialer: &Dialer, member: &Member, others: &[&Member]) -> MemberReport {
     let request = RelayRequest { member_id: member.id.0 };
     let through = async |other: &Member| {
@@ -180,6 +194,7 @@ async fn ask_any_way(core: &Core, dialer: &Dialer, member: &Member, others: &[&M
         let relays: Vec<_> = relays.map(|other| Box::pin(through(other))).collect();
         if relays.is_empty() { None } else { select_ok(relays).await.ok().map(|(report, _)| report) }
     };
+
     let mut relayed = std::pin::pin!(tokio::time::timeout(ANSWER_TIME_MAX, relayed));
     let mut is_relay_over = false;
     let mut direct = std::pin::pin!(ask(core, dialer, member));
@@ -192,6 +207,7 @@ async fn ask_any_way(core: &Core, dialer: &Dialer, member: &Member, others: &[&M
             },
         }
     };
+
     match direct {
         Ok(report) => report,
         Err(reason) if is_relay_over => without_answer(core, member, &reason),
@@ -199,7 +215,8 @@ async fn ask_any_way(core: &Core, dialer: &Dialer, member: &Member, others: &[&M
     }
 }
 
-/// Fails only if the member cannot be reached.
+/// Fetches a member's report directly. Fails only if the member cannot be reached, or another member answers at its
+/// URL.
 async fn ask(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberReport, NoAnswer> {
     let report = match diagnostics::ask(core, dialer, member, "Report", &ReportRequest {}).await {
         Ok(ReportResponse { mut reports, .. }) => reports.pop().unwrap_or_default(),
@@ -215,7 +232,7 @@ async fn ask(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberRepo
     Ok(report)
 }
 
-/// Makes a report from what a member without the method `Report` tells.
+/// Builds a partial report for a member that lacks the peer method `Report`, from its activity and slow requests.
 async fn ask_older(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberReport, NoAnswer> {
     let (activity, slow) = join(
         diagnostics::ask(core, dialer, member, "Activity", &ActivityRequest::default()),
@@ -246,7 +263,9 @@ fn without_answer(core: &Core, member: &Member, reason: &NoAnswer) -> MemberRepo
     }
 }
 
-/// Answers another member; there is no dialer while this one starts or stops. `None` for a method or request that is not known.
+/// Answers a diagnostics request of another member. `None` for an unknown method or an invalid request.
+///
+/// `dialer` is `None` while this member starts or stops; it then relays no request.
 pub async fn answer(core: &Core, dialer: Option<&Dialer>, method: &str, request: bytes::Bytes) -> Option<Vec<u8>> {
     let reports = match method {
         "Report" => vec![own(core).await],

@@ -37,8 +37,9 @@ impl SharedJob {
         {
             return Ok(outcome.clone());
         }
+
         let (sender, outcome) = watch::channel(None);
-        // Everything that the job owns is dropped before its callers are notified.
+        // `work` returns, and so drops everything that it owns, before the callers are notified.
         let thread =
             std::thread::Builder::new().name(name.to_owned()).spawn(move || drop(sender.send_replace(Some(work()))));
         let thread = thread.map_err(|error| format!("starting the thread {name}: {error}"))?;

@@ -1,10 +1,12 @@
 //! Snapshot transfer: sends the whole database to a peer that needs entries which the log no longer holds, and installs
-//! a database that the leader sends. Files are read, written and compared on separate threads; the member only pauses
-//! for the moment in which the new database replaces the old one.
+//! a database that the leader sends.
 //!
-//! That replacement is one rename, which happens before it is recorded in the log. The new database carries a mark,
-//! which tells the next start that the log record may be missing and must be written first (see
-//! [`crate::start::recovery`]).
+//! Files are read, written and verified on separate threads. The member pauses only for the moment in which the new
+//! database replaces the old one.
+//!
+//! That replacement is one rename, and the log records the snapshot only afterwards. A crash in between would leave a
+//! database that is ahead of its log. So the new database carries a *mark* until the log's record is durable. A start
+//! that finds the mark writes the missing record first (see [`crate::start::recovery`]).
 
 mod receiving;
 
@@ -32,7 +34,7 @@ use crate::member::history::HistoryKeeper;
 use kvorum_peer::{DatabaseFormat, SnapshotSource};
 use kvorum_telemetry::progress::{Task, TaskKind};
 
-/// How often the sender checks for a stop while the size of a copy is computed.
+/// How often the sender checks for a stop while it waits for the size of a database copy.
 const STOP_CHECK: Duration = Duration::from_millis(10);
 
 const INTERRUPTED: &str = "the copy of the database was interrupted";
@@ -42,24 +44,24 @@ pub struct Snapshots {
     pub backend: Arc<LmdbBackend>,
     pub file_system: Arc<dyn FileSystem>,
     pub directory: SnapDirectory,
-    /// Its path.
+    /// The path of `directory`.
     pub folder: PathBuf,
     pub lease_checkpoint_interval: Option<Duration>,
     pub history: HistoryKeeper,
-    /// Whether a database is being received; only one at a time is allowed.
+    /// Whether a received database is being imported. Only one import runs at a time.
     pub receiving: AtomicBool,
-    /// The received database that raft is deciding about.
+    /// The imported database, from the moment its `MsgSnap` goes to raft until it is installed or refused.
     pub prepared: Mutex<Option<Prepared>>,
 }
 
-/// A received database, on disk and in memory, that has not replaced the store yet.
+/// A received database with its key index, ready to replace the store.
 pub struct Prepared {
     generation: PreparedGeneration,
     received: Received,
 }
 
 impl Snapshots {
-    /// Starts a copy of the database, and adds its position and members to the message.
+    /// Starts a copy of the database for a follower, and writes the copy's log position and members into the `MsgSnap`.
     pub fn export(
         &self,
         core: &Arc<Core>,
@@ -67,6 +69,8 @@ impl Snapshots {
         format: DatabaseFormat,
     ) -> Result<SnapshotSource, String> {
         let wanted_index = index_of(message);
+
+        // A copy has only committed data, so first commit everything that is applied.
         if !core.backend.wait_for_commit_blocking(|| core.is_stopping()) {
             return Err("this member is stopping".to_owned());
         }
@@ -85,6 +89,7 @@ impl Snapshots {
                 exported.consistent_index
             ));
         }
+
         message.snapshot = Some(raftpb::Snapshot {
             data: Some(membership_v2_json(&exported.membership).into()),
             metadata: Some(metadata(&exported)?),
@@ -95,13 +100,15 @@ impl Snapshots {
             member = core.reader.members().describe(message.recipient()),
             "exported a database snapshot for a member that lags behind"
         );
+
         let reader = CopyReader {
             core: Arc::downgrade(core),
             term: Term(message.term()),
             events,
             piece: Bytes::new(),
             has_ended: false,
-            // How many bytes compressed records have is unknown, and their receiver shows its own progress.
+            // Progress is shown only for bbolt's format. The size of compressed records is unknown in advance, and
+            // their receiver shows its own progress.
             task: (format == DatabaseFormat::Bolt).then(|| core.records.tasks.begin(TaskKind::Sending)),
             sent_bytes: 0,
             total_bytes: exported.file_bytes,
@@ -109,8 +116,8 @@ impl Snapshots {
         Ok(SnapshotSource::new(reader, exported.file_bytes).in_format(format))
     }
 
-    /// Replaces the store with the database that raft has accepted. The caller holds the log's lock, and commits are
-    /// blocked meanwhile.
+    /// Replaces the store with the database that raft has accepted. The caller holds the log's lock. Backend commits
+    /// wait meanwhile.
     pub fn install(&self, core: &Core, log: &mut Wal, install: Install) -> Result<Append, Fatal> {
         let wanted = install.position().index;
         let prepared = self.prepared.lock().take().ok_or(Fatal::SnapshotMissing)?;
@@ -119,13 +126,19 @@ impl Snapshots {
         if index != wanted {
             return Err(Fatal::OtherSnapshot { accepted: wanted, prepared: index });
         }
-        // After a crash, the database must not be found without the name of its history.
+
+        // Save the history first, so that a start after a crash never finds the new database without its history's
+        // name.
         self.history.save_now(core);
-        // A commit of the old store must not reach the new one.
+
+        // Block backend commits: changes of the old store must not be written to the new database.
         let no_commit = core.locks.commits.lock();
         assert!(core.reader.applied_index() <= index, "raft accepts no database that is older than the store");
-        // Before the store is locked: its readers must not wait for the disk.
+
+        // Rename the files before the store is locked, so that its readers do not wait for the disk.
         let activate = self.backend.switch_on_disk(generation)?;
+
+        // Switch the store in memory, and reset what was derived from the old store: lease timers, watches and logins.
         let mut retired = None;
         let file = {
             let mut machine = core.machine();
@@ -148,11 +161,14 @@ impl Snapshots {
             }
             file
         };
+
+        // Record the snapshot in the log. The caller syncs the log, and then removes the database's mark.
         let members = membership_v2_json(&core.reader.members()).into();
         let record = file.save(&self.directory, members)?;
         let append = record.record(log).map_err(Fatal::Log)?;
         core.backend.note_size(self.backend.generation().sizes());
         drop(no_commit);
+
         tracing::info!(snapshot_index = index.0, revision = core.reader.revision(), "applied snapshot");
         if let Some(retired) = retired {
             // Removing a large database takes a while, and needs nothing from the member.
@@ -162,13 +178,14 @@ impl Snapshots {
         Ok(append)
     }
 
-    /// Removes the mark, because the log now contains the record and the next start need not check.
+    /// Removes the mark of a received database. Called once the log's record of the snapshot is durable, so that the
+    /// next start need not write that record.
     pub fn forget_mark(&self) -> Result<(), Fatal> {
         Ok(self.backend.clear_received_mark()?)
     }
 }
 
-/// The entry up to which a `MsgSnap` is to bring its receiver.
+/// The log index of the snapshot in a `MsgSnap`; 0 if the message has none.
 fn index_of(message: &raftpb::Message) -> LogIndex {
     let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
     LogIndex(metadata.and_then(|metadata| metadata.index).unwrap_or(0))
@@ -186,10 +203,11 @@ fn metadata(exported: &Exported) -> Result<raftpb::SnapshotMetadata, String> {
 /// Reads the pieces of a copy, on a thread that may wait for them.
 struct CopyReader {
     core: Weak<Core>,
-    /// The receiver would ignore the database in a later term, in which the new leader sends its own.
+    /// The term in which the transfer began. The transfer is aborted when the term changes: the follower would ignore
+    /// this database, and the new leader sends its own.
     term: Term,
     events: mpsc::Receiver<CopyEvent>,
-    /// The rest of the last piece.
+    /// The unread rest of the last piece.
     piece: Bytes,
     has_ended: bool,
     task: Option<Task>,
@@ -202,6 +220,7 @@ impl Read for CopyReader {
         if self.core.upgrade().is_none_or(|core| core.term() != self.term) {
             return Err(io::Error::other("the leader has changed"));
         }
+
         if self.piece.is_empty() && !self.has_ended {
             self.piece = match self.events.blocking_recv() {
                 Some(CopyEvent::Piece(piece)) => piece,
@@ -213,6 +232,7 @@ impl Read for CopyReader {
                 Some(CopyEvent::Begun(_)) | None => return Err(io::Error::other(INTERRUPTED)),
             };
         }
+
         let length = buffer.len().min(self.piece.len());
         buffer[..length].copy_from_slice(&self.piece.split_to(length));
         self.sent_bytes += length as u64;

@@ -1,4 +1,4 @@
-//! What a task waited for, so that a slow call can tell.
+//! Records what a task has waited for, so that the report of a slow call can name the cause.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -10,9 +10,9 @@ use tokio::sync::oneshot::error::RecvError;
 #[derive(Clone, Copy, Default)]
 pub struct TaskWaits {
     pub has_proposed: bool,
-    /// The last log entry that the task proposed, once it is applied.
+    /// The index of the last log entry that the task proposed, once that entry is applied.
     pub entry: Option<LogIndex>,
-    /// Until the leader was confirmed, for linearizable reads.
+    /// How long the task's linearizable reads waited for the leader's confirmation.
     pub confirmation: Duration,
 }
 
@@ -20,7 +20,7 @@ tokio::task_local! {
     static WAITS: Cell<TaskWaits>;
 }
 
-/// Runs `work`, and returns also what it waited for.
+/// Runs `work`, and returns its result together with what it waited for.
 pub async fn observe<T>(work: impl Future<Output = T>) -> (T, TaskWaits) {
     let observed = async {
         let result = work.await;
@@ -29,7 +29,7 @@ pub async fn observe<T>(work: impl Future<Output = T>) -> (T, TaskWaits) {
     WAITS.scope(Cell::default(), observed).await
 }
 
-/// Waits for the outcome of an entry that the current task proposed, which comes with the entry's index.
+/// Waits for the outcome of a proposal of the current task, and records the index of the proposal's entry.
 pub async fn outcome<T>(receiver: Receiver<(T, Option<LogIndex>)>) -> Result<T, RecvError> {
     note(|waits| TaskWaits { has_proposed: true, entry: None, ..waits });
     let (outcome, entry) = receiver.await?;
@@ -42,7 +42,8 @@ pub fn has_proposed() -> bool {
     WAITS.try_with(|waits| waits.get().has_proposed).unwrap_or(false)
 }
 
-/// Counts the time until it is dropped as a wait for the leader's confirmation, even if the call gives up.
+/// A timer for a linearizable read. When it is dropped, it adds its time to the task's wait for the leader's
+/// confirmation, even if the call was cancelled.
 pub struct Confirming(pub Instant);
 
 impl Drop for Confirming {
@@ -52,6 +53,6 @@ impl Drop for Confirming {
 }
 
 fn note(change: impl FnOnce(TaskWaits) -> TaskWaits) {
-    // Not every task is observed.
+    // A task that does not run inside `observe` has no `WAITS`, and records nothing.
     let _ = WAITS.try_with(|waits| waits.update(change));
 }

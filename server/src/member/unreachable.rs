@@ -3,7 +3,8 @@
 use kvorum_api::MemberId;
 use kvorum_store::Membership;
 
-/// For example `b (http://10.0.0.2:2380), c (http://10.0.0.3:2380)`; `None` if all others are connected.
+/// Lists the unreachable members, for example `b (http://10.0.0.2:2380), c (http://10.0.0.3:2380)`. `None` if all
+/// members are reachable.
 pub fn unreachable_members(membership: &Membership, is_reachable: impl Fn(MemberId) -> bool) -> Option<String> {
     let others = membership.members.iter().filter(|(id, _)| !is_reachable(**id));
     let described: Vec<String> = others.map(|(_, member)| member.to_string()).collect();

@@ -13,10 +13,11 @@ use tokio::sync::Notify;
 use super::Signal;
 use super::commit_schedule::{AppliedWork, CommitSchedule};
 
-/// How often a waiting task checks by itself: the longest delay that a missed notification can cause.
+/// How often a waiting task checks its condition without being notified. This bounds the delay of a missed
+/// notification.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// About the memory of an operation without its key and value.
+/// The estimated memory of one uncommitted operation, without its key and value.
 const OPERATION_BYTES: usize = 64;
 
 #[derive(Default)]
@@ -25,28 +26,30 @@ pub struct BackendProgress {
     file_bytes: AtomicU64,
     total_bytes: AtomicU64,
     in_use_bytes: AtomicU64,
-    /// About the memory of the changes that were applied since the last commit began.
+    /// The estimated memory of the changes that were applied since the last commit began.
     backlog_bytes: AtomicUsize,
     is_committing: AtomicBool,
     commit_began: Mutex<Option<Instant>>,
     commits: AtomicU64,
     /// Notifies tasks that wait for a commit.
     committed: Notify,
-    /// The backend thread sleeps on this.
+    /// Wakes the backend thread.
     work: Signal,
-    /// The applied index at raft's last tick, and the last one that the log was given as its commit index.
+    /// The applied index at raft's last tick. If the applied index is still the same, writes have paused.
     index_at_tick: AtomicU64,
+    /// The last applied index that the backend thread has written to the log as the commit index.
     recorded_index: AtomicU64,
     /// Bytes written to the log since the last snapshot.
     log_bytes: AtomicU64,
-    /// The applied index, and the bytes of the log, from which a commit is followed by a snapshot.
+    /// A snapshot follows the first commit that reaches this applied index.
     snapshot_index: AtomicU64,
+    /// A snapshot also follows a commit once `log_bytes` has reached this value.
     snapshot_log_bytes: AtomicU64,
     /// The next commit must be followed by a snapshot.
     snapshot_forced: AtomicBool,
     compactions_scheduled: AtomicU64,
     compactions_finished: AtomicU64,
-    /// The compaction thread sleeps on this.
+    /// Wakes the compaction thread.
     compaction_requested: Signal,
     /// Notifies tasks that wait for a compaction.
     compaction_progress: Notify,
@@ -76,8 +79,10 @@ impl BackendProgress {
         self.in_use_bytes.store(sizes.in_use_bytes, Ordering::Relaxed);
     }
 
-    /// Updates the applied changes that are not part of a commit yet. Writes wait if they are too many, so a commit is
-    /// due before that, whatever the flags say.
+    /// Updates the size of the backlog: the applied changes that no commit includes yet.
+    ///
+    /// Writes stall when the backlog exceeds its limit. So a commit is requested at half of the limit, whatever
+    /// `--backend-batch-interval` and `--backend-batch-limit` say.
     pub fn note_backlog(&self, operations: usize, bytes: usize) {
         let backlog = bytes + operations * OPERATION_BYTES;
         self.backlog_bytes.store(backlog, Ordering::Relaxed);
@@ -119,7 +124,8 @@ impl BackendProgress {
         }
     }
 
-    /// Wakes the backend thread when writes pause: no further entries will carry the commit index into the log.
+    /// Called at each raft tick. If writes have paused, wakes the backend thread to write the commit index to the log:
+    /// raft writes that index only together with further entries.
     pub fn note_tick(&self, applied_index: LogIndex) {
         if self.is_unrecorded(applied_index) {
             self.work.set();
@@ -127,7 +133,8 @@ impl BackendProgress {
         self.index_at_tick.store(applied_index.0, Ordering::Relaxed);
     }
 
-    /// Whether writes have paused at this index, and the log may not know that it is committed.
+    /// Whether no entry was applied since the last tick, and the log may not record yet that `applied_index` is
+    /// committed.
     pub fn is_unrecorded(&self, applied_index: LogIndex) -> bool {
         self.index_at_tick.load(Ordering::Relaxed) == applied_index.0
             && self.recorded_index.load(Ordering::Relaxed) < applied_index.0
@@ -137,19 +144,20 @@ impl BackendProgress {
         self.recorded_index.store(index.0, Ordering::Relaxed);
     }
 
-    /// Marks the start of a commit, which includes everything applied so far. Returns whether writes may have waited for it.
+    /// Marks the start of a commit, which includes everything applied so far. Returns whether the backlog was over its
+    /// limit, so that writes may be stalled.
     pub fn begin_commit(&self) -> bool {
         self.is_committing.store(true, Ordering::Relaxed);
         *self.commit_began.lock() = Some(Instant::now());
         self.backlog_bytes.swap(0, Ordering::Relaxed) > DATABASE_BACKLOG_BYTES_MAX
     }
 
-    /// How long the commit that has begun and not ended has been running.
+    /// How long the current commit has been running; `None` if no commit is running.
     pub fn commit_time(&self) -> Option<Duration> {
         self.commit_began.lock().map(|began| began.elapsed())
     }
 
-    /// The number of the commit that has begun and not ended.
+    /// The sequence number of the current commit; `None` if no commit is running.
     pub fn running_commit(&self) -> Option<u64> {
         self.is_committing.load(Ordering::Relaxed).then(|| self.commits.load(Ordering::Acquire))
     }
@@ -161,8 +169,8 @@ impl BackendProgress {
         self.committed.notify_waiters();
     }
 
-    /// Number of the commit after which everything applied until now is durable. The next commit to finish may have
-    /// begun earlier, so this is the one after it.
+    /// The count of finished commits at which everything applied until now is durable. That is two more than at
+    /// present, because a commit that is already running may lack the latest changes.
     fn awaited_commit(&self) -> u64 {
         self.commits.load(Ordering::Acquire) + 2
     }
@@ -171,7 +179,7 @@ impl BackendProgress {
         self.commits.load(Ordering::Acquire) >= commit
     }
 
-    /// Waits until the backend has committed everything applied so far. Fails at a stop.
+    /// Waits until the backend has committed everything applied so far. Fails if the member stops first.
     pub async fn wait_for_commit(&self, is_stopping: impl Fn() -> bool) -> Result<(), EtcdError> {
         let wanted = self.awaited_commit();
         while !self.is_committed(wanted) {
@@ -204,7 +212,7 @@ impl BackendProgress {
         self.log_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// The next snapshot is due at this index, or after this many bytes of entries since [`Self::reset_log_bytes`].
+    /// Makes the next snapshot due at `index`, or after `log_bytes` bytes of entries since [`Self::reset_log_bytes`].
     pub fn plan_snapshot(&self, index: LogIndex, log_bytes: u64) {
         self.snapshot_index.store(index.0, Ordering::Relaxed);
         self.snapshot_log_bytes.store(log_bytes, Ordering::Relaxed);
@@ -215,7 +223,7 @@ impl BackendProgress {
             || self.log_bytes.load(Ordering::Relaxed) >= self.snapshot_log_bytes.load(Ordering::Relaxed)
     }
 
-    /// Resets the counter when a snapshot is taken, because the log before it may be purged.
+    /// Restarts the count of log bytes. Called at each snapshot, because the log before a snapshot may be purged.
     pub fn reset_log_bytes(&self) {
         self.log_bytes.store(0, Ordering::Relaxed);
     }
@@ -237,7 +245,7 @@ impl BackendProgress {
         self.compaction_requested.set();
     }
 
-    /// Sleeps until a compaction is scheduled.
+    /// Sleeps until a compaction is scheduled, for at most `interval`.
     pub fn wait_for_compaction_work(&self, interval: Duration) {
         self.compaction_requested.wait(interval);
     }
@@ -256,7 +264,8 @@ impl BackendProgress {
         self.compaction_progress.notify_waiters();
     }
 
-    /// Waits until all compactions scheduled so far are finished and their deletions durable. Fails at a stop.
+    /// Waits until all compactions scheduled so far are finished and their deletions durable. Fails if the member stops
+    /// first.
     pub async fn wait_for_compaction(&self, is_stopping: impl Fn() -> bool) -> Result<(), EtcdError> {
         let scheduled = self.compactions_scheduled();
         while self.compactions_finished() < scheduled {
@@ -269,7 +278,7 @@ impl BackendProgress {
         Ok(())
     }
 
-    /// Wakes the threads that sleep here, so that they notice a stop.
+    /// Wakes the backend thread and the compaction thread, so that they notice a stop.
     pub fn wake(&self) {
         self.request_commit();
         self.compaction_requested.set();

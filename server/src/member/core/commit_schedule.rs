@@ -1,6 +1,8 @@
-//! When the backend commits. The log makes a write durable, and a commit costs about ten pages and two syncs however
-//! little it contains. So by default changes accumulate, within limits on their memory and on the time that a start
-//! after a crash needs to apply them again. Time is an argument.
+//! Decides when the backend commits. This module reads no clock: time is an argument.
+//!
+//! The write-ahead log already makes a write durable, and a commit costs about ten pages and two syncs however little
+//! it contains. So by default changes accumulate, within two limits: their memory, and the time that a start after a
+//! crash needs to apply them again.
 
 use std::time::{Duration, Instant};
 
@@ -9,41 +11,45 @@ use kvorum_store::RequestKind;
 
 use crate::limits::{UNCOMMITTED_APPLY_TIME_MAX, UNCOMMITTED_BYTES_MAX};
 
-/// The delay of a commit that something depends on. It is etcd's interval.
+/// The longest delay of a commit with urgent changes, such as a change of members. etcd commits at this interval.
 pub const PROMPT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Entries that were applied.
+/// What a batch of applied entries has added to the next commit.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AppliedWork {
     pub bytes: u64,
     pub time: Duration,
     /// Operations that wait for a commit, including those of earlier entries.
     pub operations: usize,
-    /// Something depends on their commit.
+    /// Whether the changes should be committed within `PROMPT_INTERVAL`, and not only after the batch interval.
     pub is_urgent: bool,
 }
 
-/// Whether an entry may change what a start or a tool reads from the database before it reads the log: members,
-/// versions, alarms, users, the compacted revision.
+/// Whether a request of this kind should be committed promptly. That is so if it may change what a start or a tool
+/// reads from the database before it reads the log: members, versions, alarms, users, the compacted revision.
 pub fn is_urgent(request: Option<RequestKind>) -> bool {
     use RequestKind::{Authenticate, DeleteRange, LeaseCheckpoint, LeaseGrant, LeaseRevoke, Put, Txn};
     !matches!(request, Some(Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke | LeaseCheckpoint | Authenticate))
 }
 
-/// The methods that move the next commit return whether it has become earlier.
+/// The deadline of the next backend commit. Each method that can move the deadline returns whether it has become
+/// earlier, so that the caller can wake the backend thread.
 #[derive(Debug, Default)]
 pub struct CommitSchedule {
     interval: Duration,
     operations_max: usize,
     due: Option<Instant>,
-    /// Applied since the last commit was due.
+    /// The size of the changes applied since the last commit was due.
     bytes: u64,
+    /// The time that it took to apply these changes, which a start after a crash would need again.
     time: Duration,
 }
 
 impl CommitSchedule {
-    /// The arguments are `--backend-batch-interval` and `--backend-batch-limit`. With another interval than the default,
-    /// only these two and [`Self::commit_by`] decide.
+    /// The arguments are `--backend-batch-interval` and `--backend-batch-limit`.
+    ///
+    /// If the operator has changed the interval, the size and the urgency of changes are ignored: only the two flags
+    /// and [`Self::commit_by`] make a commit due.
     pub fn new(interval: Duration, operations_max: usize) -> Self {
         Self { interval, operations_max, due: None, bytes: 0, time: Duration::ZERO }
     }
@@ -55,11 +61,12 @@ impl CommitSchedule {
         if work.operations >= self.operations_max || (is_much && self.is_default()) {
             return self.commit_by(now);
         }
+
         let is_first = now.checked_add(self.interval).is_some_and(|latest| self.commit_by(latest));
         is_first | (work.is_urgent && self.hurry(now))
     }
 
-    /// Limits the wait of the changes so far to [`PROMPT_INTERVAL`].
+    /// Makes uncommitted changes due within [`PROMPT_INTERVAL`], unless the operator has changed the batch interval.
     pub fn hurry(&mut self, now: Instant) -> bool {
         self.due.is_some() && self.is_default() && self.commit_by(now + PROMPT_INTERVAL)
     }
@@ -72,12 +79,12 @@ impl CommitSchedule {
         is_earlier
     }
 
-    /// `None` if there is nothing to commit.
+    /// When the next commit is due; `None` if there is nothing to commit.
     pub fn due(&self) -> Option<Instant> {
         self.due
     }
 
-    /// Whether a commit is due. If so, the caller must make it.
+    /// Returns whether a commit is due. If so, the schedule is reset, and the caller must commit.
     pub fn take_due(&mut self, now: Instant) -> bool {
         let is_due = self.due.is_some_and(|due| due <= now);
         if is_due {

@@ -1,4 +1,5 @@
-//! Passes the results of raft and the machine on: to waiters, peers, metrics and the log. It never waits for any of them.
+//! Passes the results of raft and of the state machine on to waiting calls, peers, metrics and the log output. Delivery
+//! never waits for a receiver.
 
 use kvorum_api::etcdserverpb::AlarmType;
 use kvorum_api::{EtcdError, MemberId};
@@ -10,7 +11,7 @@ use kvorum_replica::{Answer, InDoubt, MachineOutput, NotExecuted, RaftOutput};
 use super::{Core, Waiter};
 use crate::member::mailbox::{Mail, Reply};
 
-/// Results to be handled once no lock is held.
+/// The results of raft and of the state machine. They are collected under the locks, and delivered after their release.
 #[derive(Default)]
 pub(super) struct Outputs {
     pub raft: RaftOutput<Waiter>,
@@ -18,13 +19,16 @@ pub(super) struct Outputs {
 }
 
 impl Core {
-    /// Delivers replies; to connection threads through their mailboxes, once per batch. The caller holds no lock.
+    /// Delivers all results to their waiters. A connection thread gets its results in one batch, through its mailbox.
+    /// The caller holds no lock.
     pub(super) fn deliver(&self, Outputs { mut raft, machine }: Outputs) {
-        // Schedule this before sending replies: a client that requested a physical compaction waits for it after the
-        // reply.
+        // Schedule the compaction before the replies are sent: after its reply, a physical compaction waits for all
+        // compactions that are scheduled by then.
         if machine.compaction_scheduled {
             self.backend.schedule_compaction();
         }
+
+        // Answer the proposals, both applied and failed.
         let mut mail: Vec<Mail> = Vec::new();
         let refused = self.take_failed_proposals(&mut raft).into_iter();
         let refused = refused.map(|(waiter, error)| Answer { waiter, outcome: Err(error), entry_index: None });
@@ -42,7 +46,10 @@ impl Core {
                 Waiter::Nobody => {}
             }
         }
+
         self.metrics.lease_expired_total.add(raft.expired_leases as u64);
+
+        // Answer linearizable reads, renewals and leadership transfers.
         for (waiter, confirmed) in raft.reads {
             if confirmed.is_err() {
                 self.metrics.read_indexes_failed_total.increment();
@@ -65,11 +72,14 @@ impl Core {
             let Waiter::Transfer(sender) = waiter else { unreachable!("`raft.transfers` only contains transfers") };
             sender.send(moved).ok();
         }
+
+        // Wake each connection thread once, for all of its results.
         for (worker, mail) in mail.into_iter().enumerate() {
             if !mail.is_empty() {
                 self.mailboxes[worker].put(mail);
             }
         }
+
         self.note_messages(&raft.refused_messages, &raft.withheld_messages);
         if let Some((successor, reason)) = raft.handed_over {
             let member = self.reader.members().describe(successor);
@@ -100,6 +110,7 @@ impl Core {
         failed
     }
 
+    /// Logs the invalid raft messages that this member has refused to accept, or has withheld from sending.
     fn note_messages(&self, refused: &[(MemberId, InvalidMessage)], withheld: &[(MemberId, InvalidMessage)]) {
         static REFUSED: RepeatLimit = RepeatLimit::per_minute(10);
         for (from, reason) in refused {
@@ -131,6 +142,7 @@ impl Core {
         if let (true, Some(peers)) = (output.membership_changed, self.outgoing.peers()) {
             peers.membership_changed();
         }
+
         for alarm in &output.alarms_raised {
             self.quota_alarm.note_raised(alarm, self.config.member_id, self.now());
         }
@@ -156,12 +168,13 @@ impl Core {
                 );
             }
         }
+
         if output.space_exceeded {
             self.propose_own(self.no_space_request(), Waiter::Nobody);
         }
     }
 
-    /// Sends messages to peers, as soon as they may leave.
+    /// Sends raft's queued messages and snapshots to the peers. An isolated member drops the messages.
     pub(super) fn send(&self, output: &mut RaftOutput<Waiter>) {
         let Some(peers) = self.outgoing.peers() else { return };
         self.outgoing.flush(|messages| {

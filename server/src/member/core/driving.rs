@@ -1,7 +1,7 @@
 //! The threads that drive the member: they step raft, write the log and apply entries.
 //!
-//! Raft's lock is never held while an entry is applied. The log thread and the thread for peers apply entries themselves
-//! if they are few and fast and no other thread uses the store; the apply thread does the rest.
+//! Raft's lock is never held while an entry is applied. The log thread and the thread for peers apply entries
+//! themselves if the entries are few and fast, and no other thread uses the store. The apply thread applies the rest.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,14 +31,14 @@ use kvorum_telemetry::unix_now;
 /// How long the log thread and the apply thread sleep if nothing wakes them.
 const IDLE_TIME: Duration = Duration::from_secs(1);
 
-/// Entries after which the apply thread delivers replies.
+/// The most entries that the apply thread applies before it delivers their replies.
 const ENTRIES_APPLIED_MAX: usize = 1_000;
 
 impl Core {
-    /// Passes all proposals to raft, which answers each of them by its deadline.
+    /// Passes all proposals to raft. The waiter of each proposal gets an answer by the proposal's deadline.
     pub fn propose_all(&self, proposals: &mut Vec<Proposal<Waiter>>) {
         self.with_raft(|raft, _, output| raft.propose(proposals.drain(..), output));
-        // A failed member takes no step.
+        // Proposals are left over if the member has failed, because it then runs no raft step.
         if !proposals.is_empty() {
             let mut outputs = Outputs::default();
             outputs.raft.in_doubt.extend(proposals.drain(..).map(|proposal| (proposal.waiter, InDoubt::Stopped)));
@@ -46,7 +46,8 @@ impl Core {
         }
     }
 
-    /// Keeps the requests of clients that have left from going to a later leader.
+    /// Cancels the requests whose clients have left, so that they are not proposed to a later leader. This concerns
+    /// requests that wait for a leader, and requests that would be proposed again after a failover.
     pub fn withdraw(
         &self,
         raft: &mut Raft<Waiter>,
@@ -59,20 +60,23 @@ impl Core {
         }
     }
 
-    /// Passes messages from a peer to raft, in order. If one shows that data was lost, returns its sender
-    /// and the loss.
+    /// Passes messages from a peer to raft, in order. If a message shows that a member has lost data, returns the
+    /// sender of that message and the loss.
     pub fn receive(&self, messages: Vec<raftpb::Message>) -> Option<(MemberId, DataLoss)> {
         if self.is_stopping() {
             return None;
         }
+        // An isolated member drops all messages. It counts heartbeats, to learn whether the others still have a leader.
         if self.status.is_isolated() {
             if messages.iter().any(|message| message.r#type() == raftpb::MessageType::MsgHeartbeat) {
                 self.files.count_leader_message();
             }
             return None;
         }
+
         let mut loss = None;
-        // Applying writes the audit file, for which no heartbeat may wait.
+        // With an audit file, leave the entries to the apply thread: applying writes that file, and heartbeats, which
+        // this thread handles too, must not wait for a disk.
         self.drive(self.audit.is_none().then_some(ApplyBudget::Inline), |raft, _, output| {
             for message in messages {
                 self.status.note_message(&message);
@@ -83,12 +87,13 @@ impl Core {
         loss
     }
 
-    /// Runs `act` on raft and handles the results. Leaves the disk and the store to other threads.
+    /// Runs `act` on raft, and delivers the results. The calling thread neither writes the log nor applies entries.
     pub fn with_raft(&self, act: impl FnOnce(&mut Raft<Waiter>, MemberTime, &mut RaftOutput<Waiter>)) {
         self.drive(None, act);
     }
 
-    /// Runs `act` on raft, applies up to `budget`, and delivers the results.
+    /// Runs `act` on raft, applies committed entries within `budget`, and delivers the results. Entries beyond the
+    /// budget, or all if there is no budget, are left to the apply thread.
     fn drive(
         &self,
         budget: Option<ApplyBudget>,
@@ -107,23 +112,26 @@ impl Core {
         self.deliver(outputs);
     }
 
-    /// Runs one step of raft under its lock, wakes the log thread if necessary, and sends the messages. Returns whether
-    /// the step has given the machine work.
+    /// Runs one step of raft under its lock, wakes the log thread if necessary, and sends raft's messages. Returns
+    /// whether the state machine has new work.
     fn step(
         &self,
         output: &mut RaftOutput<Waiter>,
         act: impl FnOnce(&mut Raft<Waiter>, MemberTime, &mut RaftOutput<Waiter>),
     ) -> Result<bool, Fatal> {
-        // Needed here because some callers' panics would otherwise only end a connection.
+        // A panic in raft must stop the member, even if the caller is a task whose panic would only end a connection.
         let _guard = self.guard();
         let mut raft = self.locks.raft.lock();
         if self.lifecycle.failure().is_some() {
             return Ok(false);
         }
+
         let moment = self.exact_time(Instant::now());
         let now = moment.rounded_down();
         raft.note_database_backlog(self.backend.backlog_bytes());
         raft.step(now, &self.shared, output, |raft, output| act(raft, now, output))?;
+
+        // Publish raft's new state. Messages are queued under raft's lock, which fixes their order.
         let consensus = raft.consensus();
         self.status.update(consensus, raft.leader_contact());
         self.records.timeline.note(
@@ -138,6 +146,8 @@ impl Core {
         let must_write = raft.has_writes();
         self.outgoing.push(&mut output.messages);
         drop(raft);
+
+        // Wake other threads and use the network only after the lock is released.
         if must_write {
             self.clock.write_wanted.set();
         }
@@ -155,14 +165,15 @@ impl Core {
         self.with_raft(|raft, now, output| {
             self.withdraw(raft, |waiter| matches!(waiter, Waiter::Channel(sender) if sender.is_closed()), output);
             raft.note_database_commit(self.backend.running_commit());
-            // The clock rounds down. Without this correction, a lease renewed late in a millisecond could expire a
-            // fraction of a millisecond too early.
+            // `now` is rounded down. Subtract a millisecond, or a lease that was renewed late in a millisecond could
+            // expire a fraction of a millisecond too early.
             raft.handle_tick(now - Duration::from_millis(1), &self.shared, root, output);
             self.publish_left_behind(raft.is_left_behind());
         });
     }
 
-    /// Tells the watch streams whether the cluster has left this member behind, and logs each change.
+    /// Tells the watch streams whether this member's disk is stalled while the cluster goes on without it. Logs each
+    /// change.
     fn publish_left_behind(&self, is_left_behind: bool) {
         if !self.status.set_left_behind(is_left_behind) {
             return;
@@ -177,21 +188,22 @@ impl Core {
         }
     }
 
-    /// Applies committed entries. Returns whether work is left that no other thread sees to.
+    /// Applies committed entries within `budget`. Returns whether work is left for which the apply thread must be
+    /// woken.
     fn apply(&self, budget: ApplyBudget, outputs: &mut Outputs) -> Result<bool, Fatal> {
         if !self.shared.has_work() {
             return Ok(false);
         }
         let may_wait = budget != ApplyBudget::Inline;
-        // Its holder looks for new work afterwards.
+        // If another thread holds the `applying` lock, that thread checks for new work after it releases the lock.
         let Some(applying) = self.locks.applying.lock_if(may_wait) else { return Ok(false) };
         self.apply_now(budget, outputs)?;
         drop(applying);
         Ok(self.shared.has_work())
     }
 
-    /// Applies entries; the caller holds the `applying` lock. Events are published under the machine's lock, so that
-    /// every thread sees them in order of revision.
+    /// Applies committed entries; the caller holds the `applying` lock. Watch events are published under the machine's
+    /// lock, so that every connection thread sees them in order of revision.
     fn apply_now(&self, budget: ApplyBudget, outputs: &mut Outputs) -> Result<(), Fatal> {
         // A panic would leave the store half changed.
         let _guard = self.guard();
@@ -199,6 +211,8 @@ impl Core {
         if self.lifecycle.failure().is_some() {
             return Ok(());
         }
+
+        // Apply the entries. After each one, record what the metrics, the archive and the audit file need.
         let now = self.now();
         let output = &mut outputs.machine;
         let mut timing = ApplyTiming::new(&self.metrics, self.config.warning_apply_duration);
@@ -221,6 +235,8 @@ impl Core {
             },
         );
         let progress = applied?;
+
+        // Pass the effects on while the machine is still locked.
         if let Some(archive) = &self.archive {
             archive.note(machine.writer().take_changes(), &fingerprints);
         }
@@ -228,7 +244,8 @@ impl Core {
         self.records.timeline.note(moment, &[(Stage::Applied, self.reader.applied_index())]);
         self.authenticator.note_applied(now, &self.reader, std::mem::take(&mut output.tokens));
         if output.membership_changed {
-            // Before anybody gets a reply: a learner that has published itself begins to serve clients.
+            // Update the flag before any reply is sent: a learner begins to serve clients when its publication is
+            // answered.
             self.update_learner_status(&machine);
         }
         if output.auth_changed {
@@ -237,17 +254,21 @@ impl Core {
         if !output.events.is_empty() {
             self.publisher.publish_pinned(Arc::from(std::mem::take(&mut output.events)), &self.reader);
         }
+
         let operations = machine.writer().pending_operations();
         let bytes = machine.writer().pending_bytes() - bytes_before;
-        // Updated before the next commit can begin, because that one takes the whole backlog.
+        // Report the backlog under the machine's lock: a commit that begins afterwards takes all of it, and resets the
+        // count.
         self.backend.note_backlog(operations, machine.writer().pending_bytes());
         drop(machine);
-        // The quota is compared with the size after the last commit.
+
+        // Commit promptly near the quota, because the quota is checked against the database's size at the last commit.
         is_urgent |=
             !self.has_room(2 * UNCOMMITTED_BYTES_MAX) || self.backend.is_snapshot_due(self.reader.applied_index());
         let work = AppliedWork { bytes: bytes as u64, time: timing.last() - began, operations, is_urgent };
         self.backend.note_applied(timing.last(), work);
         timing.log_slow(moment, &self.records.timeline);
+
         if progress.raft_waits {
             self.step(&mut outputs.raft, |_, _, _| {})?;
         }
@@ -262,21 +283,24 @@ impl Core {
         }
     }
 
-    /// One round of the log: makes durable what raft has to write, applies up to `budget`, and delivers the replies.
+    /// Writes and syncs what raft wants persisted. Then applies committed entries within `budget`, and delivers the
+    /// replies.
     pub fn write_round(&self, budget: ApplyBudget) {
         let _guard = self.guard();
         let mut log = self.locks.log.lock();
         if !self.may_write_log() {
             return;
         }
+
         let writes = self.raft().take_writes();
         match self.write(&mut log, writes) {
             Ok(synced) => {
                 drop(log);
                 self.drive(Some(budget), |raft, _, _| synced.iter().for_each(|synced| raft.handle_synced(synced)));
             }
-            // A new segment cannot be created in a folder that is gone. The member must keep running, so that its data
-            // can be saved. If the folder comes back, the next write fails with the same error.
+            // The write failed because the log's folder is gone, so that no new segment can be created. Keep running,
+            // so that the operator can save a snapshot. If the folder comes back, the next write fails with the same
+            // error.
             Err(Fatal::Log(_)) if self.files.check().is_err() => {}
             Err(failure) => self.fail(failure.to_string()),
         }
@@ -291,6 +315,7 @@ impl Core {
         let mut appended: Option<Appended> = None;
         let began = Instant::now();
         let before = log.statistics().record_bytes;
+
         for write in writes {
             let bytes: usize = write.persist().entries.iter().map(|entry| entry.data.len()).sum();
             self.backend.add_log_bytes(bytes as u64);
@@ -306,10 +331,12 @@ impl Core {
             };
             appended = Some(append.append(log).map_err(Fatal::Log)?.after(appended));
         }
+
         let Some(appended) = appended else { return Ok(None) };
         self.metrics.wal_write_seconds.observe_duration(began.elapsed());
         let written = log.statistics().record_bytes - before;
         self.metrics.wal_write_bytes_total.add(i64::try_from(written).unwrap_or(i64::MAX));
+
         let synced = appended.sync(log).map_err(Fatal::Log)?;
         if let Some(took) = synced.took() {
             self.metrics.wal_fsync_seconds.observe_duration(took);
@@ -322,15 +349,15 @@ impl Core {
         Ok(Some(synced))
     }
 
-    /// Updates the moving average of fsync times, which decides whether connection threads may write the log.
+    /// Updates the moving average of fsync times, which paces defragmentation and appears in the member's reports.
     fn note_sync(&self, took: Duration) {
         let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let before = self.clock.sync_microseconds.load(Ordering::Relaxed);
         self.clock.sync_microseconds.store((before * 15 + took) / 16, Ordering::Relaxed);
     }
 
-    /// Runs raft and the store on the calling thread until nothing is left to do: at start, before other threads run,
-    /// and during shutdown.
+    /// Runs raft, the log and the store on the calling thread until nothing is left to do. Used during a start, before
+    /// the other threads run, and during shutdown.
     pub fn run_until_idle(&self) {
         loop {
             self.write_round(ApplyBudget::All);
@@ -357,7 +384,8 @@ impl Core {
         }
     }
 
-    /// Waking much too late means that the process did not run. Only the sleep is timed: a tick may wait for a lock.
+    /// Sleeps towards `until`, for at most `BEAT`, and records a pause of the process if the thread wakes much too
+    /// late. Only the sleep is timed, because a tick may also be late from waiting for a lock.
     fn sleep_and_note_pause(&self, until: Instant) {
         let asleep = Instant::now();
         let time = until.saturating_duration_since(asleep).min(BEAT);
@@ -375,6 +403,7 @@ impl Core {
         if late <= interval || self.status.is_alone() || self.leader() != Some(self.config.member_id) {
             return;
         }
+
         let followers = self.reader.members().members.len() - 1;
         self.metrics.heartbeat_send_failures_total.add(followers as u64);
         LIMIT.report(|repeated| {
@@ -388,7 +417,7 @@ impl Core {
         });
     }
 
-    /// Runs the log thread. What arrives during one sync shares the next.
+    /// Runs the log thread. Entries that arrive during one fsync are written together, and share the next fsync.
     pub fn run_log_thread(&self) {
         while !self.is_stopping() {
             self.clock.write_wanted.wait(IDLE_TIME);
@@ -399,11 +428,13 @@ impl Core {
         self.finish_log();
     }
 
-    /// Finishes the log thread: commits the proposals that were accepted, and refuses the rest because the member is
-    /// stopping.
+    /// Ends the log thread during a stop: completes the accepted proposals as far as possible, and fails the other
+    /// requests.
     fn finish_log(&self) {
         self.raft().refuse_proposals();
         self.run_until_idle();
+
+        // Write the last hard state, if the log does not have it yet.
         let mut log = self.locks.log.lock();
         let last = self.locks.raft.lock().take_last_write();
         if let Some(append) = last.filter(|_| self.may_write_log()) {
@@ -413,7 +444,9 @@ impl Core {
             }
         }
         drop(log);
-        // Entries that another thread is applying get their outcome.
+
+        // Wait for any thread that is applying entries, so that their proposals get their real outcome instead of an
+        // error.
         drop(self.locks.applying.lock());
         let mut outputs = Outputs::default();
         self.raft().stop(&self.shared, &mut outputs.raft);

@@ -1,4 +1,4 @@
-//! The state of a member between start and end, and notifications about its changes.
+//! Whether a member is ready, draining, stopping or has failed, and notifications when that changes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
-/// How long a stop waits for calls that clean up.
+/// How long a stop waits for the calls that have asked for time with `delay_stop`.
 const CLEANUP_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -17,14 +17,14 @@ pub struct Lifecycle {
     became_ready: Condvar,
     /// True once connections should accept no further requests.
     draining: watch::Sender<bool>,
-    /// Counts the calls that must write something when draining begins.
+    /// Each clone of this `Arc` stands for a call that must still delete its keys before the member stops.
     cleanups: Arc<()>,
-    /// True while clients should use other members, although this one answers.
+    /// True while the gRPC health service tells clients to use other members. This member may still answer them.
     sends_clients_away: watch::Sender<bool>,
-    /// True while the member answers no requests for data, because another cluster has replaced its own.
+    /// True while the member answers no requests for data: another cluster has replaced its own, or its files are lost.
     refuses_clients: watch::Sender<bool>,
     stopping: AtomicBool,
-    /// The same as `stopping`, for async tasks.
+    /// Mirrors `stopping`, for async tasks that wait for the stop.
     stopped: watch::Sender<bool>,
     failure: OnceLock<String>,
 }
@@ -50,7 +50,8 @@ impl Lifecycle {
         *ready
     }
 
-    /// Becomes true when connections should accept no further requests, some time before a requested stop.
+    /// Returns a receiver that becomes true when connections should accept no further requests. In a requested stop,
+    /// that is some time before the member's threads end.
     pub fn watch_leaving(&self) -> watch::Receiver<bool> {
         self.draining.subscribe()
     }
@@ -60,12 +61,13 @@ impl Lifecycle {
         self.draining.send_replace(true);
     }
 
-    /// While the result exists, a requested stop waits a little, so that the caller can delete its keys.
+    /// Makes a requested stop wait, for at most `CLEANUP_TIME_MAX`, until the returned value is dropped. A call that
+    /// waits for a lock or an election uses the time to delete its key.
     pub fn delay_stop(&self) -> Arc<()> {
         Arc::clone(&self.cleanups)
     }
 
-    /// See [`Self::delay_stop`].
+    /// Waits until all results of [`Self::delay_stop`] are dropped, for at most `CLEANUP_TIME_MAX`.
     pub fn wait_for_cleanups(&self) {
         let until = Instant::now() + CLEANUP_TIME_MAX;
         while Arc::strong_count(&self.cleanups) > 1 && !self.is_stopping() && Instant::now() < until {
@@ -73,7 +75,7 @@ impl Lifecycle {
         }
     }
 
-    /// While this is set, the gRPC health service reports NOT_SERVING.
+    /// Sets whether the gRPC health service reports `NOT_SERVING`.
     pub fn send_clients_away(&self, sends_away: bool) {
         self.sends_clients_away.send_replace(sends_away);
     }
@@ -82,7 +84,7 @@ impl Lifecycle {
         self.sends_clients_away.subscribe()
     }
 
-    /// While this is set, calls for data fail and their streams end.
+    /// Sets whether calls for data fail and their streams end. The gRPC health service follows this setting.
     pub fn refuse_clients(&self, refuses: bool) {
         self.refuses_clients.send_replace(refuses);
         self.send_clients_away(refuses);
@@ -109,7 +111,7 @@ impl Lifecycle {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// Becomes true at a stop.
+    /// Returns a receiver that becomes true when the member stops.
     pub fn watch_stop(&self) -> watch::Receiver<bool> {
         self.stopped.subscribe()
     }
@@ -119,7 +121,7 @@ impl Lifecycle {
         self.stopping.store(true, Ordering::Release);
     }
 
-    /// Notifies all tasks and threads that wait here.
+    /// Wakes all tasks and threads that wait for the member to become ready, to drain or to stop.
     pub fn notify_stop(&self) {
         self.draining.send_replace(true);
         self.stopped.send_replace(true);

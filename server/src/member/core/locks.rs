@@ -9,7 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rank {
     Log,
-    /// Commits of the backend, and its replacement by another database.
+    /// Held while the backend commits, and while the database is replaced.
     Commits,
     /// Held by the thread that applies entries.
     Applying,
@@ -51,7 +51,7 @@ impl<T> Ranked<T> {
         self.mutex.try_lock().map(|guard| self.guard(guard))
     }
 
-    /// Locks if the lock is free, or if the caller may wait.
+    /// Takes the lock. If `may_wait` is false and another thread holds the lock, returns `None` instead of waiting.
     pub fn lock_if(&self, may_wait: bool) -> Option<RankedGuard<'_, T>> {
         if may_wait { Some(self.lock()) } else { self.try_lock() }
     }

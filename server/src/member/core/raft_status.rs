@@ -11,7 +11,7 @@ use kvorum_replica::failover::LeaderContact;
 use tokio::sync::watch;
 
 pub struct RaftStatus {
-    /// The durable term: clients must not see one that a crash takes back.
+    /// The last term that is synced to the log. Clients must not see a term that a crash could take back.
     term: AtomicU64,
     leader: AtomicU64,
     commit_index: AtomicU64,
@@ -19,25 +19,26 @@ pub struct RaftStatus {
     /// final decision.
     is_alone: AtomicBool,
     is_learner: AtomicBool,
-    /// See `Core::isolate`.
+    /// Whether the member is cut off from peers and clients because its files are lost. See `Core::isolate`.
     is_isolated: AtomicBool,
-    /// See `Raft::is_left_behind`.
+    /// Whether this member's disk is stalled while the cluster goes on without it. See `Raft::is_left_behind`.
     is_left_behind: watch::Sender<bool>,
-    /// For tasks that wait for a change.
+    /// The leader as last announced, for tasks that wait for a change of leader.
     leader_seen: watch::Sender<Option<MemberId>>,
     leader_contact: watch::Sender<LeaderContact>,
-    /// Whether `leader_contact` is `Present`. Calls and steps read this, which takes no lock.
+    /// Whether `leader_contact` is `Present`. Calls and raft steps read this copy, which needs no lock.
     has_live_leader: AtomicBool,
     /// When the current leader was first seen.
     leader_elected_milliseconds: AtomicU64,
-    /// When the last leader was lost; `u64::MAX` while there is one.
+    /// When the last leader was lost; `u64::MAX` while there is a leader.
     leader_lost_milliseconds: AtomicU64,
-    /// Elections that a leader asked for.
+    /// The recent leadership transfers that this member has seen.
     pub transfers: RecentEvents,
-    /// The term of the latest one.
+    /// The term that the latest leadership transfer began.
     transfer_term: AtomicU64,
-    /// The last term whose leader was seen, and how many such terms there were.
+    /// The last term in which this member has seen a leader.
     led_term: AtomicU64,
+    /// The number of terms in which this member has seen a leader.
     elections: AtomicU64,
     unplanned_elections: AtomicU64,
 }
@@ -71,7 +72,7 @@ impl RaftStatus {
     pub fn update(&self, consensus: &Consensus, contact: LeaderContact) {
         self.term.store(consensus.durable_term().0, Ordering::Relaxed);
         self.leader.store(MemberId::to_wire(consensus.leader()), Ordering::Relaxed);
-        // After the leader, which the tasks that this wakes will read.
+        // Set the contact after the leader: this wakes tasks, which then read the leader.
         self.set_leader_contact(contact);
         self.commit_index.store(consensus.commit_index().0, Ordering::Relaxed);
         self.is_alone.store(consensus.is_single_voter(), Ordering::Relaxed);
@@ -112,7 +113,7 @@ impl RaftStatus {
         self.is_isolated.store(is_isolated, Ordering::Relaxed);
     }
 
-    /// Returns whether the value has changed.
+    /// Sets whether the cluster has left this member behind. Returns whether the value has changed.
     pub fn set_left_behind(&self, is_left_behind: bool) -> bool {
         self.is_left_behind.send_if_modified(|known| std::mem::replace(known, is_left_behind) != is_left_behind)
     }
@@ -149,7 +150,8 @@ impl RaftStatus {
         self.leader_seen.send_replace(leader)
     }
 
-    /// The leader and 0, or else for how many milliseconds there has been none.
+    /// Returns the leader and 0. Without a leader, returns `None` and the milliseconds without one, which are at least
+    /// 1.
     pub fn leader_or_time_without(&self, now: MemberTime) -> (Option<MemberId>, u64) {
         match self.leader() {
             None => {
@@ -159,7 +161,8 @@ impl RaftStatus {
         }
     }
 
-    /// Counts a handover: its successor gets the order to campaign, and the other voters its request for their vote.
+    /// Records a leadership transfer if `message` belongs to one. The successor receives `MsgTimeoutNow`, and the other
+    /// voters receive its vote request with the context `CampaignTransfer`.
     pub fn note_message(&self, message: &Message) {
         let term = match message.r#type() {
             MessageType::MsgTimeoutNow => message.term().saturating_add(1),
@@ -170,7 +173,8 @@ impl RaftStatus {
         self.transfer_term.store(term, Ordering::Relaxed);
     }
 
-    /// Notes that this member has learnt the leader of a term. To find the same one again is no election.
+    /// Counts an election when this member learns the leader of a new term. Regaining contact with the leader of the
+    /// same term does not count.
     pub fn note_election(&self, Term(term): Term) {
         if self.led_term.swap(term, Ordering::Relaxed) == term {
             return;
@@ -185,7 +189,7 @@ impl RaftStatus {
         self.elections.load(Ordering::Relaxed)
     }
 
-    /// How many leaders this member has seen that were not handed their office.
+    /// The number of elections that this member has seen, without leadership transfers.
     pub fn unplanned_elections(&self) -> u64 {
         self.unplanned_elections.load(Ordering::Relaxed)
     }

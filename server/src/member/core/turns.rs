@@ -1,14 +1,16 @@
-//! Counts how often the threads that every member needs have completed a turn of their work: raft's thread, and those that
-//! serve clients. Nothing here depends on the disk or on other members. A thread that hangs no longer counts.
+//! Liveness counters for systemd's watchdog. The raft thread and each connection thread count their *turns*, the rounds
+//! of their periodic work, so the counter of a thread that hangs stands still.
+//!
+//! No turn depends on the disk or on other members.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A thread whose turns are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CountedThread {
-    /// Counts its ticks: one in each heartbeat interval.
+    /// The raft thread, which counts its ticks: one in each heartbeat interval.
     Raft,
-    /// Counts its searches for calls that have timed out: two in a second.
+    /// A connection thread, which counts its searches for calls that have timed out: two in a second.
     Connections(usize),
 }
 
@@ -37,7 +39,7 @@ impl std::fmt::Display for CountedThread {
 
 pub struct Turns(Vec<AtomicU64>);
 
-/// The counts at one moment.
+/// The turn counts of all threads at one moment.
 pub struct SeenTurns(Vec<u64>);
 
 impl Turns {
@@ -53,7 +55,8 @@ impl Turns {
         SeenTurns(self.0.iter().map(|count| count.load(Ordering::Relaxed)).collect())
     }
 
-    /// The first thread that has not completed a turn since `seen`. If all have, updates `seen`.
+    /// Returns the first thread that has not completed a turn since `seen`. If all threads have, updates `seen`
+    /// instead.
     pub fn idle_since(&self, seen: &mut SeenTurns) -> Option<CountedThread> {
         let now = self.seen();
         let idle = now.0.iter().zip(&seen.0).position(|(now, before)| now == before);

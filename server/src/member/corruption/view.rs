@@ -15,15 +15,17 @@ use kvorum_base::urls::Url;
 use kvorum_peer::questions::{self, HashUnanswered, Unanswered};
 use kvorum_peer::{Dialer, HashKvQuestion};
 
-/// A peer may have a slower disk, or fewer pages in memory.
+/// A peer gets this many times the duration of this member's own hash as extra time. The peer may have a slower disk,
+/// or fewer pages in memory.
 const SLOWER_PEER_FACTOR: u32 = 4;
 
 pub struct CoreView {
     core: Arc<Core>,
     dialer: Dialer,
-    /// How long the request to one URL of a peer may take.
+    /// The timeout of a request to one URL of a peer, without the extra time for hashing.
     deadline: Duration,
-    /// How long this member's last hash took. It comes first, and shows how much longer a peer may need.
+    /// How long this member's last hash took. The member hashes before it asks its peers, and extends their timeout by
+    /// a multiple of this time.
     own_hash_time: Mutex<Duration>,
 }
 

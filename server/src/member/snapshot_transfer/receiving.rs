@@ -1,5 +1,7 @@
-//! Turns a database that the leader sends into a prepared one. Records are imported as they arrive; a bbolt file can be read
-//! only when it is complete, so it is saved first.
+//! Receives a database from the leader, and prepares it for installation.
+//!
+//! A stream of records is imported as it arrives. A bbolt file can be read only when it is complete, so it is saved to
+//! disk first.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -23,7 +25,7 @@ use crate::index_workers::IndexWorkers;
 use crate::member::core::Core;
 
 impl Snapshots {
-    /// Imports a database and passes its message to raft, which installs or refuses it. Blocks until then.
+    /// Imports a database and passes its `MsgSnap` to raft. Blocks until raft has installed or refused the database.
     pub fn receive(&self, core: &Core, message: raftpb::Message, mut database: IncomingSnapshot) -> anyhow::Result<()> {
         let bytes = database.length;
         let began = Instant::now();
@@ -35,6 +37,7 @@ impl Snapshots {
                 Ok(prepared)
             });
         }
+
         let (file, bytes) = self.save(core, &message, &mut database)?;
         let imported = self.import(core, message, |_| {
             let records = BoltFile::open(&*self.file_system, &file)?;
@@ -44,7 +47,7 @@ impl Snapshots {
         imported
     }
 
-    /// Returns the file and its length.
+    /// Saves an incoming bbolt file to the snapshot folder. Returns the file's path and length.
     fn save(
         &self,
         core: &Core,
@@ -54,6 +57,7 @@ impl Snapshots {
         let began = Instant::now();
         let task = core.records.tasks.begin(TaskKind::Receiving);
         let mut file = IncomingDatabase::create(Arc::clone(&self.file_system), &self.folder)?;
+
         let mut piece = vec![0; PEER_SNAPSHOT_PIECE_BYTES];
         let mut bytes = 0;
         while let count @ 1.. = database.read(&mut piece)? {
@@ -61,6 +65,7 @@ impl Snapshots {
             bytes += count as u64;
             task.note(bytes, database.length);
         }
+
         let written = Instant::now();
         let saved = file.finish(index_of(message))?;
         note_saved(core, message, bytes, began, written.elapsed());
@@ -73,7 +78,8 @@ impl Snapshots {
         }
     }
 
-    /// Calls `prepare` if raft needs the database.
+    /// Imports a database with `prepare`, and lets raft install it. Skips the import if raft does not need the
+    /// database.
     fn import(
         &self,
         core: &Core,
@@ -82,8 +88,10 @@ impl Snapshots {
     ) -> anyhow::Result<()> {
         anyhow::ensure!(!self.receiving.swap(true, Ordering::AcqRel), "another database snapshot is being received");
         let _receiving = Receiving(self);
+
         let index = index_of(&message);
-        // If the leader did not get the reply to an earlier one, raft replies now. It also tells a former leader of its end.
+        // If raft does not need the database, it answers the message right away. That answer helps a leader that missed
+        // the reply to an earlier snapshot, and tells a deposed leader of the newer term.
         let mut needed = None;
         core.with_raft(|raft, _, output| needed = raft.offer_database(message, output));
         let Some(message) = needed else {
@@ -93,20 +101,23 @@ impl Snapshots {
             );
             return Ok(());
         };
+
         let prepared = prepare(&message)?;
         let held = prepared.received.applied().index;
         anyhow::ensure!(held == index, "it was announced with entries up to {index}, but holds those up to {held}");
+
+        // Mark the database before raft can install it, so that a start after a crash knows where it came from.
         prepared.generation.mark_received()?;
         *self.prepared.lock() = Some(prepared);
         core.with_raft(|raft, _, output| raft.handle_message(message, output));
-        // If raft accepts it, it is installed right here, or by the thread that is writing the log.
+        // If raft has accepted the snapshot, this round installs it, unless the log thread has already done so.
         core.write_round(ApplyBudget::All);
         anyhow::ensure!(self.prepared.lock().take().is_none(), "snapshot at entry {index} is obsolete");
         Ok(())
     }
 
-    /// Writes records of about `total` bytes, and builds their index while they are read back. Also returns the time between
-    /// both, which is that of the sync.
+    /// Writes `records`, of about `total` bytes, into a new database. Then reads them back, to verify them and to build
+    /// the key index. Also returns the time between writing and reading, which is the time of the sync.
     fn prepare(
         &self,
         core: &Core,
@@ -121,6 +132,7 @@ impl Snapshots {
         let mut written = Instant::now();
         let mut sync = None;
         let mut verified = 0;
+
         let generation = self.backend.prepare(records, &mut |step| match step {
             ImportStep::Copied { bytes } => {
                 task.note(bytes, total);
@@ -136,13 +148,14 @@ impl Snapshots {
                 task.note(verified, total);
             }
         })?;
+
         let sync = sync.unwrap_or_else(|| written.elapsed());
         let received = Received::with(&config, &*generation.received(), revisions)?;
         Ok((Prepared { generation, received }, sync))
     }
 }
 
-/// Lets the next database in when it is dropped.
+/// Clears `Snapshots::receiving` when it is dropped, so that the next database can be imported.
 struct Receiving<'s>(&'s Snapshots);
 
 impl Drop for Receiving<'_> {
