@@ -25,8 +25,11 @@ const TRANSLATIONS: &str = "docs/zh";
 const ONLY: &str = "KVORUM_TEST_PAGE";
 
 /// These pages are about other machines.
-const NOT_TYPED: [(&str, &str); 2] =
-    [("docs/kubernetes.md", "it needs Kubernetes"), ("docs/packages.md", "it needs packages")];
+const NOT_TYPED: [(&str, &str); 3] = [
+    ("docs/kubernetes.md", "it needs Kubernetes"),
+    ("docs/packages.md", "it needs packages"),
+    ("docs/production.md", "it needs three machines"),
+];
 
 /// Pages that run at the same time. They mostly wait for disks and elections.
 const PAGES_AT_ONCE: usize = 6;
