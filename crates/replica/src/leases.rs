@@ -22,8 +22,8 @@
 //! - **Postponement** (`LeaseKeeper::expired_until`). Renewals may not reach a leader that has heard from no quorum for
 //!   a tick plus E/2, that was paused for as long, or that has just inherited deadlines. During that time and for E
 //!   afterwards, a lease expires only if it is overdue by 3 E. The stored deadlines do not change.
-//! - **Credit** (`hold`). A renewal that waits for a log entry may block other renewals behind it. The duration of such
-//!   a stall is added to every lease, up to 10 E since the lease's last renewal. A renewal resets the credit.
+//! - **Credit** (`stall`). A renewal that waits for a log entry may block other renewals behind it. The duration of
+//!   such a stall is added to every lease, up to 10 E since the lease's last renewal. A renewal resets the credit.
 //! - **Inheritance** (`remaining_times`). A new leader restarts every timer with the TTL plus E, as in etcd. After a
 //!   leadership transfer, however, the old leader sends its deadlines and credit, and the new leader shortens its
 //!   timers to them. Inherited deadlines grow only by the message's transit time, and by any time beyond E/2 until the
@@ -43,8 +43,8 @@
 //! | 11.8 s | B hears from a quorum again. | postponed to 12.8 s |
 //! | 12.8 s | No renewal has arrived, so B proposes the revocation. | expired |
 
-mod hold;
 mod remaining_times;
+mod stall;
 mod unapplied;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -58,9 +58,9 @@ use kvorum_node::lease_timers::Renewal;
 use kvorum_node::{Consensus, LeaseTimers, RequestIds};
 use kvorum_store::{Caller, LeaseRules};
 
-use self::hold::Hold;
 use self::remaining_times::Inherited;
 pub(crate) use self::remaining_times::RemainingTimes;
+use self::stall::Hold;
 use self::unapplied::{Change, Unapplied};
 use crate::shared::SharedReplica;
 use crate::{Renewed, ReplicaConfig, WhileUndecided, requests};

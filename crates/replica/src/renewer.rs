@@ -11,7 +11,7 @@
 //! Each client renewal gets its own answer. A response answers all renewals of its leases that arrived before the
 //! request was made, so the renewals of one lease are answered in order.
 
-mod turns;
+mod fair_queue;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::clock::MemberTime;
 
-use self::turns::Turns;
+use self::fair_queue::Turns;
 use crate::ReplicaConfig;
 use crate::leader_call::PAUSE;
 use crate::limits::{RENEWAL_LISTS_MAX, RENEWALS_PER_STEP_MAX, SINGLE_RENEWALS_MAX};

@@ -18,7 +18,7 @@ use crate::error::ReadError;
 use crate::kv::hash::FinishedHashes;
 use crate::kv::index::Index;
 use crate::kv::overlay::{Overlay, RecordOverlay};
-use crate::kv::patience::READ_PATIENCE;
+use crate::kv::reader_wait::READ_PATIENCE;
 use crate::lease::Leases;
 use crate::member::Membership;
 use crate::operations::OperationTotals;

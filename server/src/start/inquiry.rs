@@ -27,8 +27,8 @@ use tokio::time::Instant;
 use crate::member::archived_data::ArchiveQuestion;
 use crate::member::misplaced_data::Inquiry;
 use crate::start::blocking::wait_for;
-use crate::start::reception::WaitReason;
 use crate::start::srv_records::find_members;
+use crate::start::startup_listener::WaitReason;
 use crate::start::{StartError, archive, discovery_service};
 
 /// How long a peer may take to return its member list.

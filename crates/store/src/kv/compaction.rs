@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::hash::{FinishedHash, KeyHasher, any_key};
-use super::patience::Wait;
+use super::reader_wait::Wait;
 use super::records::visit_records;
 use super::write::Uncommitted;
 use crate::backend::{BackendError, Operation};
