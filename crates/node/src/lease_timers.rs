@@ -42,8 +42,8 @@ struct Timer {
     remaining_ttl_seconds: i64,
     /// When the lease expires, not counting its credit. `None` while this member is not the leader.
     deadline: Option<MemberTime>,
-    /// The value of `Waits::total` when the deadline was set. Only later stalls give this lease credit.
-    waited_before: Duration,
+    /// The value of `StallTime::total` when the deadline was set. Only later stalls give this lease credit.
+    stalled_before: Duration,
     /// The credit that the lease had at the previous leader.
     inherited_credit: Duration,
     /// When `take_expired` next checks the lease. Later than the deadline while the lease has credit, or while its
@@ -59,25 +59,25 @@ struct Timer {
 /// The total time during which renewals were stalled at this member. The stall time since a lease's last renewal is
 /// that lease's credit, up to `credit_max`: the lease expires that much later.
 #[derive(Clone, Copy, Debug, Default)]
-struct Waits {
+struct StallTime {
     total: Duration,
     credit_max: Duration,
 }
 
 impl Timer {
-    fn credit(&self, waits: Waits) -> Duration {
-        (self.inherited_credit + (waits.total - self.waited_before)).min(waits.credit_max)
+    fn credit(&self, stall_time: StallTime) -> Duration {
+        (self.inherited_credit + (stall_time.total - self.stalled_before)).min(stall_time.credit_max)
     }
 
     /// When the lease expires: its deadline plus its credit. `None` while the timers are stopped.
-    fn end(&self, waits: Waits) -> Option<MemberTime> {
-        Some(self.deadline? + self.credit(waits))
+    fn end(&self, stall_time: StallTime) -> Option<MemberTime> {
+        Some(self.deadline? + self.credit(stall_time))
     }
 
-    fn set_deadline(&mut self, deadline: MemberTime, inherited_credit: Duration, waits: Waits) {
+    fn set_deadline(&mut self, deadline: MemberTime, inherited_credit: Duration, stall_time: StallTime) {
         self.deadline = Some(deadline);
         self.due = self.deadline;
-        self.waited_before = waits.total;
+        self.stalled_before = stall_time.total;
         self.inherited_credit = inherited_credit;
     }
 }
@@ -116,7 +116,7 @@ pub struct LeaseTimers {
     term: Option<Term>,
     /// `None` if checkpoints are off.
     checkpoint_interval: Option<Duration>,
-    waits: Waits,
+    stall_time: StallTime,
     /// How many timers [`Self::demote`] has stopped.
     #[cfg(test)]
     stopped: usize,
@@ -136,7 +136,7 @@ impl LeaseTimers {
             ttl_seconds,
             remaining_ttl_seconds,
             deadline: None,
-            waited_before: self.waits.total,
+            stalled_before: self.stall_time.total,
             inherited_credit: Duration::ZERO,
             due: None,
             checkpoint_due: None,
@@ -183,13 +183,13 @@ impl LeaseTimers {
             return;
         }
 
-        self.waits.credit_max = LEASE_CREDIT_ELECTION_TIMEOUTS_MAX * election_timeout;
+        self.stall_time.credit_max = LEASE_CREDIT_ELECTION_TIMEOUTS_MAX * election_timeout;
         let interval = self.checkpoint_interval;
         for timer in self.timers.values_mut() {
             let left =
                 if timer.renewed_in_term == Some(term) { timer.ttl_seconds } else { remaining_ttl_seconds(timer) };
             let left = duration_of(left);
-            timer.set_deadline(now + left + election_timeout, Duration::ZERO, self.waits);
+            timer.set_deadline(now + left + election_timeout, Duration::ZERO, self.stall_time);
             timer.is_expired = false;
             timer.checkpoint_due = interval.filter(|interval| left > *interval).map(|interval| now + interval);
         }
@@ -203,8 +203,8 @@ impl LeaseTimers {
 
     /// Records that renewals were stalled for `time`. Every lease gets that time as credit, up to
     /// [`LEASE_CREDIT_ELECTION_TIMEOUTS_MAX`] election timeouts since its last renewal.
-    pub fn add_wait(&mut self, time: Duration) {
-        self.waits.total += time;
+    pub fn add_stall(&mut self, time: Duration) {
+        self.stall_time.total += time;
     }
 
     /// Applies the previous leader's deadlines and credit to the running timers. A deadline only moves earlier. Leases
@@ -216,7 +216,7 @@ impl LeaseTimers {
                 && !timer.is_expired
                 && let Some(own) = timer.deadline
             {
-                timer.set_deadline(own.min(*at), *credit, self.waits);
+                timer.set_deadline(own.min(*at), *credit, self.stall_time);
             }
         }
         self.rebuild_due_sets();
@@ -236,7 +236,7 @@ impl LeaseTimers {
         }
 
         let deadline = |(id, timer): (&i64, &Timer)| {
-            Some(Deadline { id: *id, at: timer.deadline?, credit: timer.credit(self.waits) })
+            Some(Deadline { id: *id, at: timer.deadline?, credit: timer.credit(self.stall_time) })
         };
         self.timers.iter().filter_map(deadline).collect()
     }
@@ -271,9 +271,9 @@ impl LeaseTimers {
 
     /// Renews a lease as the leader of `term`, which restarts its full TTL.
     ///
-    /// A lease whose deadline plus credit is at or before `expired_until` has expired and is not renewed. If the timers
+    /// A lease whose deadline plus credit is at or before `expiry_cutoff` has expired and is not renewed. If the timers
     /// do not run in `term` yet, the full TTL starts when they do.
-    pub fn renew(&mut self, term: Term, now: MemberTime, expired_until: MemberTime, id: i64) -> Renewal {
+    pub fn renew(&mut self, term: Term, now: MemberTime, expiry_cutoff: MemberTime, id: i64) -> Renewal {
         let Some(timer) = self.timers.get_mut(&id) else { return Renewal::NotFound };
         let ttl_seconds = timer.ttl_seconds;
         let renewed = Renewal::Renewed { ttl_seconds, has_checkpoint: timer.remaining_ttl_seconds > 0 };
@@ -283,7 +283,7 @@ impl LeaseTimers {
             return renewed;
         }
 
-        if !timer.is_expired && timer.end(self.waits).is_some_and(|end| end <= expired_until) {
+        if !timer.is_expired && timer.end(self.stall_time).is_some_and(|end| end <= expiry_cutoff) {
             // Move the lease to the front of the expiry queue, because its holder waits for the revocation.
             timer.is_expired = true;
             self.expiries.remove_due(timer.due.replace(MemberTime::START), id);
@@ -304,7 +304,7 @@ impl LeaseTimers {
     /// is gone only once its revocation is committed.
     pub fn time_to_live(&self, now: MemberTime, id: i64) -> Option<(i64, i64)> {
         let timer = self.timers.get(&id)?;
-        Some((timer.ttl_seconds, timer.end(self.waits).map_or(timer.ttl_seconds, |end| whole_seconds(end - now))))
+        Some((timer.ttl_seconds, timer.end(self.stall_time).map_or(timer.ttl_seconds, |end| whole_seconds(end - now))))
     }
 
     /// Takes the expired leases whose revocation must be proposed, the longest overdue first and at most
@@ -319,7 +319,7 @@ impl LeaseTimers {
             self.expiries.pop_first();
             let timer = self.timers.get_mut(&id).expect("an expiry belongs to a timer");
             // A lease with credit left is checked again when the credit ends, an expired lease after `REVOKE_RETRY`.
-            let later_end = timer.end(self.waits).filter(|end| *end > now && !timer.is_expired);
+            let later_end = timer.end(self.stall_time).filter(|end| *end > now && !timer.is_expired);
             let again = later_end.unwrap_or(now + REVOKE_RETRY);
             self.expiries.insert((again, id));
             timer.due = Some(again);
@@ -342,7 +342,7 @@ impl LeaseTimers {
             self.checkpoints.pop_first();
             let timer = self.timers.get_mut(&id).expect("a checkpoint belongs to a timer");
             timer.checkpoint_due = None;
-            let left = timer.end(self.waits).map_or(Duration::ZERO, |end| end - now);
+            let left = timer.end(self.stall_time).map_or(Duration::ZERO, |end| end - now);
             let remaining = whole_seconds(left) + i64::from(left.subsec_nanos() > 0);
             if !left.is_zero() && remaining < timer.ttl_seconds {
                 checkpoints.push(LeaseCheckpoint { id, remaining_ttl: remaining });
@@ -361,7 +361,7 @@ impl LeaseTimers {
     fn set_deadline(&mut self, id: i64, deadline: MemberTime) {
         let timer = self.timers.get_mut(&id).expect("the caller checked that the lease exists");
         let previous = timer.due;
-        timer.set_deadline(deadline, Duration::ZERO, self.waits);
+        timer.set_deadline(deadline, Duration::ZERO, self.stall_time);
         self.expiries.remove_due(previous, id);
         self.expiries.insert((deadline, id));
     }

@@ -59,8 +59,8 @@ impl Handover {
 
         let since_last = self.last.map_or(Duration::MAX, |last| now - last);
         let is_cautious = since_last < HANDOVER_CAUTION_ELECTION_TIMEOUTS * timeout;
-        let patience = if is_cautious { config.request_timeout } else { timeout };
-        let reason = stalls.of_leader(patience, config).filter(|_| since_last >= patience)?;
+        let stall_duration_min = if is_cautious { config.request_timeout } else { timeout };
+        let reason = stalls.of_leader(stall_duration_min, config).filter(|_| since_last >= stall_duration_min)?;
 
         // The leader is stalled. Start a trial, unless one is running.
         let Some(trial) = trial else {

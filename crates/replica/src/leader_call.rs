@@ -35,7 +35,7 @@ pub struct LeaderCall {
     deadline: MemberTime,
     /// The timeout of the next attempt. It starts short, since the connection may have stalled, and doubles with each
     /// attempt, since the network may be slow.
-    patience: Duration,
+    attempt_timeout: Duration,
     /// The leader that the previous attempt went to. A pause precedes the next attempt at the same leader.
     asked: Option<MemberId>,
 }
@@ -43,7 +43,7 @@ pub struct LeaderCall {
 impl LeaderCall {
     pub fn new(now: MemberTime, config: &ReplicaConfig) -> Self {
         let deadline = now + config.request_timeout;
-        Self { deadline, patience: 2 * config.election_timeout, asked: None }
+        Self { deadline, attempt_timeout: 2 * config.election_timeout, asked: None }
     }
 
     pub fn next(&mut self, now: MemberTime, leader: Option<MemberId>) -> Attempt {
@@ -57,8 +57,8 @@ impl LeaderCall {
             return Attempt::Wait { until: self.deadline.min(now + PAUSE) };
         }
 
-        let until = self.deadline.min(now + self.patience);
-        self.patience = 2 * (until - now);
+        let until = self.deadline.min(now + self.attempt_timeout);
+        self.attempt_timeout = 2 * (until - now);
         self.asked = Some(leader);
         Attempt::Ask { leader, until }
     }

@@ -19,7 +19,7 @@
 //!
 //! A lease should not expire because the cluster kept its holder from renewing it. Below, E is the election timeout.
 //!
-//! - **Postponement** (`LeaseKeeper::expired_until`). Renewals may not reach a leader that has heard from no quorum for
+//! - **Postponement** (`LeaseKeeper::expiry_cutoff`). Renewals may not reach a leader that has heard from no quorum for
 //!   a tick plus E/2, that was paused for as long, or that has just inherited deadlines. During that time and for E
 //!   afterwards, a lease expires only if it is overdue by 3 E. The stored deadlines do not change.
 //! - **Credit** (`stall`). A renewal that waits for a log entry may block other renewals behind it. The duration of
@@ -60,7 +60,7 @@ use kvorum_store::{Caller, LeaseRules};
 
 use self::remaining_times::Inherited;
 pub(crate) use self::remaining_times::RemainingTimes;
-use self::stall::Hold;
+use self::stall::RenewalStall;
 use self::unapplied::{Change, Unapplied};
 use crate::shared::SharedReplica;
 use crate::{Renewed, ReplicaConfig, WhileUndecided, requests};
@@ -95,14 +95,14 @@ pub(crate) struct LeaseKeeper<W> {
     contact: (u64, MemberTime),
     /// Expiries are postponed until this time, so that renewals which could not reach this leader have time to arrive.
     postponed_until: MemberTime,
-    hold: Hold,
+    stall: RenewalStall,
     /// The previous leader's message with its lease deadlines, until `advance` decodes it.
     received: Option<raftpb::Message>,
     /// The previous leader's lease deadlines, kept until this leader's timers run.
     inherited: Option<Inherited>,
     /// Set during a leadership transfer. A change of leader before this time counts as the result of that transfer, so
     /// the successor inherits the deadlines.
-    handing_over_until: MemberTime,
+    transfer_deadline: MemberTime,
 }
 
 /// The answer to one renewal request, held back until a quorum has confirmed the leader.
@@ -127,7 +127,7 @@ struct Unconfirmed<W> {
 impl<W> Unconfirmed<W> {
     /// How long this request may wait for a log entry before the wait counts as a stall, which puts the leases of the
     /// renewals queued behind it at risk. `None` if the request waits for no entry.
-    fn harmless_wait(&self, consensus: &Consensus, election_timeout: Duration) -> Option<Duration> {
+    fn stall_threshold(&self, consensus: &Consensus, election_timeout: Duration) -> Option<Duration> {
         let is_undecided = self.ttls.contains(&None);
         if is_undecided && self.caller == WhileUndecided::Blocks {
             // The caller blocks its later renewals, and pauses before it retries, however soon the entry is applied.
@@ -154,10 +154,10 @@ impl<W> LeaseKeeper<W> {
             requested_round: 0,
             contact: (0, now),
             postponed_until: MemberTime::START,
-            hold: Hold::default(),
+            stall: RenewalStall::default(),
             received: None,
             inherited: None,
-            handing_over_until: MemberTime::START,
+            transfer_deadline: MemberTime::START,
         }
     }
 
@@ -177,14 +177,14 @@ impl<W> LeaseKeeper<W> {
         answers: &mut Vec<(W, Renewed)>,
     ) -> bool {
         if consensus.transferee().is_some() {
-            self.handing_over_until = now + TRANSFER_MAX * self.config.election_timeout;
+            self.transfer_deadline = now + TRANSFER_MAX * self.config.election_timeout;
         }
 
         // Inherit the previous leader's deadlines. They are kept aside, and up to date, until the timers run.
         if let Some(message) = self.received.take() {
             self.inherited = Inherited::from_message(now, &message);
         }
-        self.credit_waits(now, || shared.leases());
+        self.credit_stalls(now, || shared.leases());
         if let Some(inherited) = &mut self.inherited {
             self.arrived.iter().flat_map(|(_, ids, _)| ids).for_each(|id| inherited.note_renewal(*id));
             if !consensus.has_committed_in_term() {
@@ -206,8 +206,8 @@ impl<W> LeaseKeeper<W> {
         let confirmed = consensus.confirmed_round();
         let newest = self.unconfirmed.iter().rev().take(arrivals.max(1));
         let election_timeout = self.config.election_timeout;
-        if let Some(harmless) = newest.filter_map(|call| call.harmless_wait(consensus, election_timeout)).min() {
-            self.hold.note_waiting(now, harmless, consensus, election_timeout);
+        if let Some(threshold) = newest.filter_map(|call| call.stall_threshold(consensus, election_timeout)).min() {
+            self.stall.note_waiting(now, threshold, consensus, election_timeout);
         }
 
         // Answer the requests that are confirmed.
@@ -215,12 +215,12 @@ impl<W> LeaseKeeper<W> {
             call.round <= confirmed && call.index <= consensus.applied_index() && consensus.has_committed_in_term()
         };
         let due = self.unconfirmed.iter().take_while(|call| is_due(call)).count();
-        let expired_until = self.expired_until(now, consensus);
+        let expiry_cutoff = self.expiry_cutoff(now, consensus);
         for mut call in self.unconfirmed.drain(..due) {
             // A lease may have expired while the request waited for the store, so renew it again. If that fails, the
             // lease is undecided.
             for (id, ttl) in call.renewed_again.iter().zip(&mut call.ttls).filter(|(_, ttl)| **ttl > Some(0)) {
-                let renewal = shared.leases().renew(self.term, now, expired_until, *id);
+                let renewal = shared.leases().renew(self.term, now, expiry_cutoff, *id);
                 *ttl = ttl.filter(|_| matches!(renewal, Renewal::Renewed { .. }));
             }
             answers.push((call.waiter, Ok(call.ttls)));
@@ -243,7 +243,7 @@ impl<W> LeaseKeeper<W> {
         ids: &RequestIds,
         shared: &SharedReplica<W>,
     ) {
-        let expired_until = self.expired_until(now, consensus);
+        let expiry_cutoff = self.expiry_cutoff(now, consensus);
         let commit_index = consensus.commit_index();
         let known_until = if consensus.has_committed_in_term() { commit_index } else { LogIndex::MAX };
         let lease_rules = *shared.lease_rules();
@@ -257,7 +257,7 @@ impl<W> LeaseKeeper<W> {
         let mut log = LogEnd { unapplied, commit_index, known_until, lease_rules, to_clear: BTreeSet::new() };
 
         for (waiter, leases, caller) in self.arrived.drain(..) {
-            let renew = |id| log.ttl_seconds(id, timers.renew(self.term, now, expired_until, id));
+            let renew = |id| log.ttl_seconds(id, timers.renew(self.term, now, expiry_cutoff, id));
             self.unconfirmed.push_back(Unconfirmed {
                 waiter,
                 caller,
@@ -304,12 +304,12 @@ impl<W> LeaseKeeper<W> {
         timers: &mut LeaseTimers,
         revoker: Caller<'_>,
     ) -> usize {
-        self.credit_waits(now, || &mut *timers);
+        self.credit_stalls(now, || &mut *timers);
         if !timers.run_in(self.term) || timers.next_due().is_none_or(|due| due > now) {
             return 0;
         }
 
-        let mut expired = timers.take_expired(self.expired_until(now, consensus));
+        let mut expired = timers.take_expired(self.expiry_cutoff(now, consensus));
         let mut checkpoints = timers.take_checkpoints(now);
 
         // Skip leases with a revocation in the log. An entry appended after that revocation could hit a new lease with
@@ -335,17 +335,17 @@ impl<W> LeaseKeeper<W> {
 
     /// Credits all leases with the time for which renewals were stalled since the last call. `timers` takes a lock, so
     /// it is called only if there was a stall.
-    fn credit_waits<T: DerefMut<Target = LeaseTimers>>(&mut self, now: MemberTime, timers: impl FnOnce() -> T) {
-        let waited = self.hold.take_waited(now);
+    fn credit_stalls<T: DerefMut<Target = LeaseTimers>>(&mut self, now: MemberTime, timers: impl FnOnce() -> T) {
+        let waited = self.stall.take_waited(now);
         if !waited.is_zero() {
-            timers().add_wait(waited);
+            timers().add_stall(waited);
             self.inherited.iter_mut().for_each(|inherited| inherited.waited += waited);
         }
     }
 
     /// The cutoff for expiry: a lease has expired if its deadline plus credit is at or before the returned time. The
     /// cutoff is `now`, or `POSTPONEMENT_MAX` election timeouts earlier while expiries are postponed.
-    fn expired_until(&self, now: MemberTime, consensus: &Consensus) -> MemberTime {
+    fn expiry_cutoff(&self, now: MemberTime, consensus: &Consensus) -> MemberTime {
         let is_postponed = now < self.postponed_until || self.has_lost_contact(now, consensus);
         let postponement = if is_postponed { POSTPONEMENT_MAX * self.config.election_timeout } else { Duration::ZERO };
         now - postponement
@@ -382,12 +382,12 @@ impl<W> LeaseKeeper<W> {
 
         // Holders could not renew since this member's last contact with a quorum. If that is too long ago, the
         // successor must restart the timers.
-        let until = self.handing_over_until.min(self.contact.1 + TRANSFER_MAX * self.config.election_timeout);
+        let until = self.transfer_deadline.min(self.contact.1 + TRANSFER_MAX * self.config.election_timeout);
         if now >= until {
             return None;
         }
 
-        self.credit_waits(now, || shared.leases());
+        self.credit_stalls(now, || shared.leases());
         let unapplied = self.unapplied.update(consensus)?;
         let inherited = self.inherited.map(Inherited::into_deadlines).unwrap_or_default();
         let mut deadlines = shared.leases().final_deadlines(self.term, inherited);

@@ -200,7 +200,7 @@ impl<W> Raft<W> {
         self.propose_kept(now, output);
         self.propose_changes(now, output);
         self.advance_transfers(now, output);
-        if self.consensus.leader().is_some() && self.reads.needs_round() {
+        if self.consensus.leader().is_some() && self.reads.needs_batch() {
             self.reads.begin();
             self.request_read_index();
         }

@@ -1,11 +1,11 @@
 //! Linearizable reads that wait until a quorum confirms the leader.
 //!
-//! Reads are batched into *rounds*. One round is in flight at a time, and the reads that arrive meanwhile share the
-//! next round. A round asks for a read index, and its reads are served once that index is applied.
+//! Reads are grouped into batches. One batch is in flight at a time, and the reads that arrive meanwhile share the next
+//! batch. A batch asks for a read index, and its reads are served once that index is applied.
 //!
 //! If no answer comes, the request is repeated, also to a new leader, until the reads time out. Each request has a
-//! context of its own. The answer to any of a round's requests confirms the round, because all of them were sent after
-//! the round's reads arrived.
+//! context of its own. The answer to any of a batch's requests confirms the batch, because all of them were sent after
+//! the batch's reads arrived.
 
 use std::collections::VecDeque;
 
@@ -17,16 +17,16 @@ struct Waiting<W> {
     waiter: W,
 }
 
-struct Round<W> {
+struct ReadBatch<W> {
     first_context: u64,
     reads: Vec<Waiting<W>>,
 }
 
 /// The reads of one member.
 pub(crate) struct Reads<W> {
-    /// The reads that wait for the next round.
+    /// The reads that wait for the next batch.
     next: Vec<Waiting<W>>,
-    round: Option<Round<W>>,
+    batch: Option<ReadBatch<W>>,
     /// Confirmed reads that wait for their index to be applied, by rising index.
     confirmed: VecDeque<(LogIndex, Vec<Waiting<W>>)>,
     next_context: u64,
@@ -35,42 +35,42 @@ pub(crate) struct Reads<W> {
 impl<W> Reads<W> {
     /// Contexts count up from `first_context`, which must be far from those of other members and of earlier runs.
     pub(crate) fn new(first_context: u64) -> Self {
-        Self { next: Vec::new(), round: None, confirmed: VecDeque::new(), next_context: first_context }
+        Self { next: Vec::new(), batch: None, confirmed: VecDeque::new(), next_context: first_context }
     }
 
     pub(crate) fn push(&mut self, deadline: MemberTime, waiter: W) {
         self.next.push(Waiting { deadline, waiter });
     }
 
-    /// Whether reads are waiting and no round is in flight.
-    pub(crate) fn needs_round(&self) -> bool {
-        self.round.is_none() && !self.next.is_empty()
+    /// Whether reads are waiting and no batch is in flight.
+    pub(crate) fn needs_batch(&self) -> bool {
+        self.batch.is_none() && !self.next.is_empty()
     }
 
-    /// Starts a round for all waiting reads.
+    /// Starts a batch for all waiting reads.
     pub(crate) fn begin(&mut self) {
-        self.round = Some(Round { first_context: self.next_context, reads: std::mem::take(&mut self.next) });
+        self.batch = Some(ReadBatch { first_context: self.next_context, reads: std::mem::take(&mut self.next) });
     }
 
-    /// Allocates the context for another request of the round in flight; `None` if no round is in flight.
+    /// Allocates the context for another request of the batch in flight; `None` if no batch is in flight.
     pub(crate) fn take_context(&mut self) -> Option<u64> {
-        self.round.as_ref()?;
+        self.batch.as_ref()?;
         let context = self.next_context;
         self.next_context = context.wrapping_add(1);
         Some(context)
     }
 
-    /// Handles the read index for the request `context`, which confirms the round in flight. An answer to a request of
-    /// another round is ignored.
+    /// Handles the read index for the request `context`, which confirms the batch in flight. An answer to a request of
+    /// another batch is ignored.
     pub(crate) fn confirm(&mut self, context: u64, index: LogIndex) {
-        let is_answered = |round: &mut Round<W>| {
-            context.wrapping_sub(round.first_context) < self.next_context.wrapping_sub(round.first_context)
+        let is_answered = |batch: &mut ReadBatch<W>| {
+            context.wrapping_sub(batch.first_context) < self.next_context.wrapping_sub(batch.first_context)
         };
-        let Some(round) = self.round.take_if(is_answered) else { return };
+        let Some(batch) = self.batch.take_if(is_answered) else { return };
         match self.confirmed.back_mut() {
             // Keep `confirmed` sorted: if the last group waits for at least this index, join that group.
-            Some((last, reads)) if *last >= index => reads.extend(round.reads),
-            _ => self.confirmed.push_back((index, round.reads)),
+            Some((last, reads)) if *last >= index => reads.extend(batch.reads),
+            _ => self.confirmed.push_back((index, batch.reads)),
         }
     }
 
@@ -89,14 +89,14 @@ impl<W> Reads<W> {
 
     /// Removes the reads whose deadline has passed.
     pub(crate) fn take_expired(&mut self, now: MemberTime, mut time_out: impl FnMut(W)) {
-        let round = self.round.iter_mut().map(|round| &mut round.reads);
+        let batch = self.batch.iter_mut().map(|batch| &mut batch.reads);
         let confirmed = self.confirmed.iter_mut().map(|(_, reads)| reads);
-        for reads in round.chain(confirmed).chain(std::iter::once(&mut self.next)) {
+        for reads in batch.chain(confirmed).chain(std::iter::once(&mut self.next)) {
             for expired in reads.extract_if(.., |read| read.deadline <= now) {
                 time_out(expired.waiter);
             }
         }
-        self.round.take_if(|round| round.reads.is_empty());
+        self.batch.take_if(|batch| batch.reads.is_empty());
         self.confirmed.retain(|(_, reads)| !reads.is_empty());
     }
 }
@@ -119,17 +119,17 @@ mod tests {
     fn reads_share_rounds_and_wait_for_their_index() {
         let mut reads = Reads::new(70);
         reads.push(at(100), 1);
-        assert!(reads.needs_round());
+        assert!(reads.needs_batch());
         reads.begin();
         assert_eq!(reads.take_context(), Some(70));
         reads.push(at(100), 2);
-        assert!(!reads.needs_round(), "one round at a time");
+        assert!(!reads.needs_batch(), "one round at a time");
         reads.confirm(69, LogIndex(9));
         assert_eq!(reads.take_context(), Some(71), "an old answer changes nothing");
         reads.confirm(70, LogIndex(9));
         assert!(served(&mut reads, 8).is_empty());
         assert_eq!(served(&mut reads, 9), [1]);
-        assert!(reads.needs_round(), "the second read came after the first round began");
+        assert!(reads.needs_batch(), "the second read came after the first round began");
         reads.begin();
         assert_eq!(reads.take_context(), Some(72));
         reads.confirm(71, LogIndex(9));
@@ -154,6 +154,6 @@ mod tests {
             reads.take_expired(at(now), |waiter| timed_out.push((now, waiter)));
         }
         assert_eq!(timed_out, [(10, 1), (20, 2), (30, 3)]);
-        assert!(reads.next.is_empty() && reads.round.is_none() && reads.confirmed.is_empty());
+        assert!(reads.next.is_empty() && reads.batch.is_none() && reads.confirmed.is_empty());
     }
 }

@@ -1,9 +1,9 @@
 //! The sending side of lease renewals: batches the renewals of a member's clients into requests to the leader, and
 //! retries them. The module `leases` describes the leader's side and the whole path.
 //!
-//! A request to the leader is a `Question`. A leader that accepts lists gets many leases in one request. It reports
-//! without waiting which leases it cannot decide yet, and those are retried after a pause. Any other leader, such as
-//! etcd, delays its response until the lease is decided, so it gets one request for each lease.
+//! A leader that accepts lists gets many leases in one request. It reports without waiting which leases it cannot
+//! decide yet, and those are retried after a pause. Any other leader, such as etcd, delays its response until the lease
+//! is decided, so it gets one request for each lease.
 //!
 //! The number of requests in flight is limited. Retries may use only half of these slots, and a slow first attempt is
 //! cancelled if new renewals need its slot. So a few undecided leases cannot starve the others.
@@ -19,7 +19,7 @@ use std::time::Duration;
 use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::clock::MemberTime;
 
-use self::fair_queue::Turns;
+use self::fair_queue::FairQueue;
 use crate::ReplicaConfig;
 use crate::leader_call::PAUSE;
 use crate::limits::{RENEWAL_LISTS_MAX, RENEWALS_PER_STEP_MAX, SINGLE_RENEWALS_MAX};
@@ -30,7 +30,7 @@ pub struct StreamId(pub u64);
 
 /// A renewal request that the host (the server or the simulator) must send to the leader, which may be this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Question {
+pub struct RenewalRequest {
     /// Identifies the request in `Renewer::handle_response`. Numbers increase with each request.
     pub number: u64,
     pub leader: MemberId,
@@ -42,7 +42,7 @@ pub struct Question {
     pub failures: usize,
 }
 
-/// The result of sending a `Question` to the leader.
+/// The result of sending a `RenewalRequest` to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
     /// One result for each lease of the request, as in [`Renewed`](crate::Renewed): the TTL in seconds, 0 if the lease
@@ -56,7 +56,7 @@ pub enum Response {
 /// What the host (the server or the simulator) must do after calling the `Renewer`.
 #[derive(Debug)]
 pub struct RenewerOutput<W> {
-    pub questions: Vec<Question>,
+    pub requests: Vec<RenewalRequest>,
     /// The numbers of cancelled requests, whose connections must be closed.
     pub cancelled: Vec<u64>,
     /// Answers for clients: the lease's TTL in seconds, or 0 if the lease does not exist.
@@ -65,7 +65,7 @@ pub struct RenewerOutput<W> {
 
 impl<W> Default for RenewerOutput<W> {
     fn default() -> Self {
-        Self { questions: Vec::new(), cancelled: Vec::new(), answers: Vec::new() }
+        Self { requests: Vec::new(), cancelled: Vec::new(), answers: Vec::new() }
     }
 }
 
@@ -75,14 +75,14 @@ pub struct Renewer<W> {
     config: ReplicaConfig,
     /// The leases with unanswered renewals, by lease id.
     leases: BTreeMap<i64, Lease<W>>,
-    /// The leases that wait for a first attempt. An id in this queue is stale, and skipped, unless the lease's `place`
-    /// is `Fresh`.
-    fresh: Turns,
+    /// The leases that wait for a first attempt. An id in this queue is stale, and skipped, unless the lease's `state`
+    /// is `New`.
+    new_queue: FairQueue,
     /// The leases that wait for a retry, each with the end of its backoff. An id in this queue is stale, and skipped,
-    /// unless the lease's `place` is `Repeated`.
-    repeated: VecDeque<(MemberTime, i64)>,
+    /// unless the lease's `state` is `Retry`.
+    retry_queue: VecDeque<(MemberTime, i64)>,
     /// The requests in flight, by number.
-    open: BTreeMap<u64, OpenQuestion>,
+    open: BTreeMap<u64, InFlightRequest>,
     next_number: u64,
     /// The last known leader. It is kept while the member has no leader.
     leader: Option<MemberId>,
@@ -99,15 +99,15 @@ pub struct Renewer<W> {
 
 struct Lease<W> {
     waiters: VecDeque<Waiting<W>>,
-    place: Place,
+    state: QueueState,
     /// How many attempts have failed or come back undecided since the leader last decided this lease.
     failures: usize,
 }
 
 impl<W> Lease<W> {
-    fn queue_as_fresh(&mut self, id: i64, fresh: &mut Turns) {
-        self.place = Place::Fresh;
-        self.waiters.iter().for_each(|waiting| fresh.push(waiting.stream, id));
+    fn queue_as_new(&mut self, id: i64, new_queue: &mut FairQueue) {
+        self.state = QueueState::New;
+        self.waiters.iter().for_each(|waiting| new_queue.push(waiting.stream, id));
     }
 }
 
@@ -118,24 +118,24 @@ struct Waiting<W> {
     arrived: MemberTime,
     /// The number of the first request made after this renewal arrived. A response to an earlier request must not
     /// answer the renewal.
-    question: u64,
+    request: u64,
 }
 
 /// Where a lease with unanswered renewals is: in one of the two queues, or in a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum QueueState {
     /// Queued for a first attempt.
-    Fresh,
+    New,
     /// Queued for a retry.
-    Repeated,
+    Retry,
     /// In flight. The number is that of the latest request that contains the lease.
-    Asked(u64),
+    InFlight(u64),
 }
 
 /// A request in flight to the leader.
-struct OpenQuestion {
+struct InFlightRequest {
     ids: Vec<i64>,
-    is_repeated: bool,
+    is_retry: bool,
     began: MemberTime,
 }
 
@@ -144,8 +144,8 @@ impl<W> Renewer<W> {
         Self {
             config,
             leases: BTreeMap::new(),
-            fresh: Turns::default(),
-            repeated: VecDeque::new(),
+            new_queue: FairQueue::default(),
+            retry_queue: VecDeque::new(),
             open: BTreeMap::new(),
             next_number: 0,
             leader: None,
@@ -164,25 +164,25 @@ impl<W> Renewer<W> {
             self.next_timeout = now + self.config.request_timeout;
         }
 
-        let new = || Lease { waiters: VecDeque::with_capacity(1), place: Place::Repeated, failures: 0 };
+        let new = || Lease { waiters: VecDeque::with_capacity(1), state: QueueState::Retry, failures: 0 };
         let lease = self.leases.entry(id).or_insert_with(new);
-        lease.waiters.push_back(Waiting { waiter, stream, arrived: now, question: self.next_number });
+        lease.waiters.push_back(Waiting { waiter, stream, arrived: now, request: self.next_number });
         // Queue the lease even if a request for it is in flight, because that request may be lost.
-        lease.place = Place::Fresh;
-        self.fresh.push(stream, id);
+        lease.state = QueueState::New;
+        self.new_queue.push(stream, id);
     }
 
     /// Drops the queued renewals of a closed stream, because the stream's limits do not bound them any more. Renewals
     /// that have already been sent stay until they are answered or time out.
     pub fn withdraw(&mut self, stream: StreamId) {
-        for id in self.fresh.remove(stream) {
+        for id in self.new_queue.remove(stream) {
             let Some(lease) = self.leases.get_mut(&id) else { continue };
             lease.waiters.retain(|waiting| waiting.stream != stream);
             match lease.waiters.front() {
                 None => drop(self.leases.remove(&id)),
                 // Other streams still wait for the lease, and the closed stream may have held its only place in the
                 // queue.
-                Some(waiting) if lease.place == Place::Fresh => self.fresh.push(waiting.stream, id),
+                Some(waiting) if lease.state == QueueState::New => self.new_queue.push(waiting.stream, id),
                 Some(_) => {}
             }
         }
@@ -191,10 +191,10 @@ impl<W> Renewer<W> {
     /// Handles the result of request `number`: answers the renewals of decided leases, and queues the other leases
     /// again. A response to a cancelled request is ignored.
     pub fn handle_response(&mut self, now: MemberTime, number: u64, response: Response, output: &mut RenewerOutput<W>) {
-        let Some(question) = self.open.remove(&number) else { return };
+        let Some(request) = self.open.remove(&number) else { return };
 
-        if response != Response::Failed && (!question.is_repeated || self.refused_list_at.is_none()) {
-            self.note_response_time(now - question.began);
+        if response != Response::Failed && (!request.is_retry || self.refused_list_at.is_none()) {
+            self.note_response_time(now - request.began);
         }
         let is_refused = response == Response::TakesNoLists;
         if is_refused {
@@ -202,24 +202,24 @@ impl<W> Renewer<W> {
         }
 
         let mut ttls = if let Response::Ttls(ttls) = response { ttls } else { Vec::new() }.into_iter();
-        for id in question.ids {
+        for id in request.ids {
             let ttl = ttls.next().flatten();
             let Some(lease) = self.leases.get_mut(&id) else { continue };
             if let Some(ttl_seconds) = ttl {
-                let asked = lease.waiters.partition_point(|waiting| waiting.question <= number);
+                let asked = lease.waiters.partition_point(|waiting| waiting.request <= number);
                 output.answers.extend(lease.waiters.drain(..asked).map(|waiting| (waiting.waiter, Ok(ttl_seconds))));
                 lease.failures = 0;
                 self.decided_at = now;
                 if lease.waiters.is_empty() {
                     self.leases.remove(&id);
                 }
-            } else if lease.place == Place::Asked(number) && is_refused {
-                lease.queue_as_fresh(id, &mut self.fresh);
+            } else if lease.state == QueueState::InFlight(number) && is_refused {
+                lease.queue_as_new(id, &mut self.new_queue);
             } else if !is_refused {
                 lease.failures += 1;
-                if lease.place == Place::Asked(number) {
-                    lease.place = Place::Repeated;
-                    self.repeated.push_back((now + PAUSE, id));
+                if lease.state == QueueState::InFlight(number) {
+                    lease.state = QueueState::Retry;
+                    self.retry_queue.push_back((now + PAUSE, id));
                 }
             }
         }
@@ -239,20 +239,20 @@ impl<W> Renewer<W> {
             self.leader = leader;
             self.refused_list_at = None;
             output.cancelled.extend(std::mem::take(&mut self.open).into_keys());
-            self.repeated.clear();
-            self.fresh = Turns::default();
-            self.leases.iter_mut().for_each(|(id, lease)| lease.queue_as_fresh(*id, &mut self.fresh));
+            self.retry_queue.clear();
+            self.new_queue = FairQueue::default();
+            self.leases.iter_mut().for_each(|(id, lease)| lease.queue_as_new(*id, &mut self.new_queue));
         }
 
         if self.next_timeout <= now {
             self.time_out(now, if leader.is_none() { EtcdError::NoLeader } else { EtcdError::Timeout }, output);
         }
-        let overdue = self.open.iter().filter(|(_, question)| self.patience_ends(question) <= now);
+        let overdue = self.open.iter().filter(|(_, request)| self.times_out_at(request) <= now);
         for number in overdue.map(|(number, _)| *number).collect::<Vec<_>>() {
             // The leader may be slow for every request. Then later requests need a longer timeout, or none would ever
             // be answered.
-            if let Some(question) = self.open.get(&number).filter(|question| !question.is_repeated) {
-                self.note_response_time(now - question.began);
+            if let Some(request) = self.open.get(&number).filter(|request| !request.is_retry) {
+                self.note_response_time(now - request.began);
             }
             output.cancelled.push(number);
             self.handle_response(now, number, Response::Failed, output);
@@ -262,10 +262,10 @@ impl<W> Renewer<W> {
             self.ask(now, leader, output);
         }
 
-        let pause = self.repeated.front().map(|(until, _)| *until).filter(|until| *until > now);
-        let patience = self.open.values().map(|question| self.patience_ends(question));
+        let pause = self.retry_queue.front().map(|(until, _)| *until).filter(|until| *until > now);
+        let request_timeouts = self.open.values().map(|request| self.times_out_at(request));
         let timeout = (!self.leases.is_empty()).then_some(self.next_timeout);
-        patience.chain(pause).chain(timeout).min().map(|time| time.max(now + Duration::from_millis(1)))
+        request_timeouts.chain(pause).chain(timeout).min().map(|time| time.max(now + Duration::from_millis(1)))
     }
 
     /// Returns the waiters of all unanswered renewals. Called when the member stops.
@@ -282,15 +282,15 @@ impl<W> Renewer<W> {
     /// A first attempt gets two election timeouts, since its connection may have stalled. A retry gets four, since the
     /// network may be slow. If new renewals wait for a slot, a first attempt is cancelled as soon as it takes much
     /// longer than recent responses: it is lost, or the leader holds it back.
-    fn patience_ends(&self, question: &OpenQuestion) -> MemberTime {
+    fn times_out_at(&self, request: &InFlightRequest) -> MemberTime {
         let timeout = self.config.election_timeout;
-        let is_crowded = self.open.len() >= self.capacity().0 && !self.fresh.is_empty();
-        let patience = match question.is_repeated {
+        let is_crowded = self.open.len() >= self.capacity().0 && !self.new_queue.is_empty();
+        let attempt_timeout = match request.is_retry {
             true => 4 * timeout,
             false if is_crowded => (2 * timeout).min(timeout / 4 + 2 * self.response_time),
             false => 2 * timeout,
         };
-        question.began + patience
+        request.began + attempt_timeout
     }
 
     /// How many requests may be in flight, and how many leases each request may contain.
@@ -304,39 +304,39 @@ impl<W> Renewer<W> {
     /// Fills the free slots with requests. Retries that are due come first, but get at most half of the slots.
     fn ask(&mut self, now: MemberTime, leader: MemberId, output: &mut RenewerOutput<W>) {
         let (slots, ids_max) = self.capacity();
-        let mut repetitions = self.open.values().filter(|question| question.is_repeated).count();
+        let mut retries = self.open.values().filter(|request| request.is_retry).count();
         while self.open.len() < slots {
-            let due = self.repeated.partition_point(|(until, _)| *until <= now);
-            let (place, ids) = if due > 0 && repetitions < slots / 2 {
-                (Place::Repeated, self.repeated.drain(..due.min(ids_max)).map(|(_, id)| id).collect())
-            } else if !self.fresh.is_empty() {
-                (Place::Fresh, std::iter::from_fn(|| self.fresh.pop()).take(ids_max).collect())
+            let due = self.retry_queue.partition_point(|(until, _)| *until <= now);
+            let (state, ids) = if due > 0 && retries < slots / 2 {
+                (QueueState::Retry, self.retry_queue.drain(..due.min(ids_max)).map(|(_, id)| id).collect())
+            } else if !self.new_queue.is_empty() {
+                (QueueState::New, std::iter::from_fn(|| self.new_queue.pop()).take(ids_max).collect())
             } else {
                 return;
             };
 
-            let Some(question) = self.question(leader, place, ids) else { continue };
-            let is_repeated = place == Place::Repeated;
-            repetitions += usize::from(is_repeated);
-            self.open.insert(question.number, OpenQuestion { ids: question.ids.clone(), is_repeated, began: now });
-            output.questions.push(question);
+            let Some(request) = self.request(leader, state, ids) else { continue };
+            let is_retry = state == QueueState::Retry;
+            retries += usize::from(is_retry);
+            self.open.insert(request.number, InFlightRequest { ids: request.ids.clone(), is_retry, began: now });
+            output.requests.push(request);
         }
     }
 
-    /// Builds a request for the leases in `ids` that are still in the queue `place`, and marks them as in flight.
+    /// Builds a request for the leases in `ids` that are still in the queue `state`, and marks them as in flight.
     /// `None` if all the ids are stale.
-    fn question(&mut self, leader: MemberId, place: Place, mut ids: Vec<i64>) -> Option<Question> {
+    fn request(&mut self, leader: MemberId, state: QueueState, mut ids: Vec<i64>) -> Option<RenewalRequest> {
         let number = self.next_number;
         let mut failures = 0;
         ids.retain(|id| {
-            let Some(lease) = self.leases.get_mut(id).filter(|lease| lease.place == place) else { return false };
-            lease.place = Place::Asked(number);
+            let Some(lease) = self.leases.get_mut(id).filter(|lease| lease.state == state) else { return false };
+            lease.state = QueueState::InFlight(number);
             failures = lease.failures.max(failures);
             true
         });
         self.next_number += 1;
         let is_list = self.refused_list_at.is_none();
-        (!ids.is_empty()).then_some(Question { number, leader, ids, is_list, failures })
+        (!ids.is_empty()).then_some(RenewalRequest { number, leader, ids, is_list, failures })
     }
 
     /// Fails the renewals that have waited for the request timeout.
@@ -353,8 +353,8 @@ impl<W> Renewer<W> {
             lease.waiters.front().inspect(|waiting| oldest = oldest.min(waiting.arrived)).is_some()
         });
 
-        self.fresh.retain(|id| self.leases.contains_key(id));
-        self.repeated.retain(|(_, id)| self.leases.contains_key(id));
+        self.new_queue.retain(|id| self.leases.contains_key(id));
+        self.retry_queue.retain(|(_, id)| self.leases.contains_key(id));
         // This check scans every lease, so leave a minimum interval before the next check.
         self.next_timeout = (oldest + timeout).max(now + 2 * PAUSE);
     }

@@ -126,9 +126,9 @@ impl Stalls {
         first_stuck(&stages, Duration::ZERO)
     }
 
-    /// The leader's own stage that has stalled long enough to justify resigning: for `patience`, and for longer than
-    /// that stage may normally take. `None` unless this member leads.
-    pub(crate) fn of_leader(&self, patience: Duration, config: &ReplicaConfig) -> Option<Stuck> {
+    /// The leader's own stage that has stalled long enough to justify resigning: for `stall_duration_min`, and for
+    /// longer than that stage may normally take. `None` unless this member leads.
+    pub(crate) fn of_leader(&self, stall_duration_min: Duration, config: &ReplicaConfig) -> Option<Stuck> {
         let timeout = config.request_timeout;
         let stages = [
             (self.log.lasted, Duration::ZERO, Stuck::Log),
@@ -136,10 +136,10 @@ impl Stalls {
             (self.export.lasted, timeout, Stuck::Database),
             (self.leader_apply.lasted, 2 * timeout, Stuck::Apply),
         ];
-        first_stuck(&stages, patience).filter(|_| self.leads)
+        first_stuck(&stages, stall_duration_min).filter(|_| self.leads)
     }
 }
 
-fn first_stuck(stages: &[(Duration, Duration, Stuck)], patience: Duration) -> Option<Stuck> {
-    stages.iter().find(|(lasted, limit, _)| *lasted >= patience.max(*limit)).map(|(.., stuck)| *stuck)
+fn first_stuck(stages: &[(Duration, Duration, Stuck)], stall_duration_min: Duration) -> Option<Stuck> {
+    stages.iter().find(|(lasted, limit, _)| *lasted >= stall_duration_min.max(*limit)).map(|(.., stuck)| *stuck)
 }

@@ -27,7 +27,7 @@ use kvorum_peer::questions::{self, LeaseUnanswered};
 use kvorum_peer::{Dialer, LeaseRefusal};
 use kvorum_replica::leader_call::PAUSE;
 use kvorum_replica::limits::RENEWALS_PER_STEP_MAX;
-use kvorum_replica::renewer::{self, Question, RenewerOutput, Response, StreamId};
+use kvorum_replica::renewer::{self, RenewalRequest, RenewerOutput, Response, StreamId};
 use kvorum_replica::{Renewed, WhileUndecided};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
@@ -148,10 +148,10 @@ async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiv
         let leader = core.leader();
         let wake_at = renewer.advance(now, leader, &mut output);
         output.answers.drain(..).for_each(|((answers, number), renewed)| answer(&answers, number, renewed));
-        for question in output.questions.drain(..) {
-            let number = question.number;
-            let (request, handle) = abortable(ask(&core, &dialer, question));
-            requests.push(request.map(move |response| (number, response)));
+        for request in output.requests.drain(..) {
+            let number = request.number;
+            let (response, handle) = abortable(ask(&core, &dialer, request));
+            requests.push(response.map(move |response| (number, response)));
             handles.insert(number, handle);
         }
         output.cancelled.drain(..).filter_map(|number| handles.remove(&number)).for_each(|handle| handle.abort());
@@ -211,9 +211,9 @@ fn take_arrived(first: Forwarded, forwarded: &mut UnboundedReceiver<Forwarded>) 
 
 /// Sends one request of the renewer to the leader, which may be this member. A leader that answers a list of leases
 /// with "not found" does not support lists, as etcd does not.
-async fn ask(core: &Core, dialer: &Dialer, question: Question) -> Response {
+async fn ask(core: &Core, dialer: &Dialer, request: RenewalRequest) -> Response {
     const NOT_FOUND: LeaseUnanswered = LeaseUnanswered::Refused(LeaseRefusal::NotFound);
-    let Question { leader, ids, is_list, failures, .. } = question;
+    let RenewalRequest { leader, ids, is_list, failures, .. } = request;
     let timeout = core.config.request_timeout;
     match locate(core, leader, failures) {
         Leader::Here => renew_as_leader(core, &ids).await.map_or(Response::Failed, Response::Ttls),

@@ -13,7 +13,7 @@ use kvorum_node::Consensus;
 
 /// Measures renewal stalls: periods in which a renewal waits for a log entry and may block other renewals.
 #[derive(Default)]
-pub(super) struct Hold {
+pub(super) struct RenewalStall {
     /// When the latest wait for log entries began.
     began: MemberTime,
     /// The last index of the log at `began`. The wait lasts until this entry is applied.
@@ -24,13 +24,13 @@ pub(super) struct Hold {
     counted: MemberTime,
 }
 
-impl Hold {
-    /// Records that a renewal waits for a log entry. Once the wait has lasted for `harmless`, it counts as a stall,
+impl RenewalStall {
+    /// Records that a renewal waits for a log entry. Once the wait has lasted for `threshold`, it counts as a stall,
     /// including that first part.
     pub(super) fn note_waiting(
         &mut self,
         now: MemberTime,
-        harmless: Duration,
+        threshold: Duration,
         consensus: &Consensus,
         election_timeout: Duration,
     ) {
@@ -39,11 +39,11 @@ impl Hold {
             self.index = consensus.last_index();
         }
 
-        if now >= self.began + harmless {
+        if now >= self.began + threshold {
             if now > self.until {
-                // A new stall reaches back by at most `harmless`: the entry may have been unapplied for longer, while
+                // A new stall reaches back by at most `threshold`: the entry may have been unapplied for longer, while
                 // no renewal waited for it.
-                self.counted = self.counted.max(now - harmless);
+                self.counted = self.counted.max(now - threshold);
             }
             // A caller that still waits retries within this time, and so extends the stall.
             self.until = now + election_timeout / 5;

@@ -25,7 +25,7 @@ pub(super) struct Change<W> {
 }
 
 /// What to do with a queued change now.
-enum Turn {
+enum ChangeAction {
     Wait,
     Propose,
     Refuse(EtcdError),
@@ -81,12 +81,15 @@ impl<W> Raft<W> {
     /// Proposes the queued changes that may proceed, and discards those that are refused or have timed out.
     pub(super) fn propose_changes(&mut self, now: MemberTime, output: &mut RaftOutput<W>) {
         for mut change in std::mem::take(&mut self.changes) {
-            let turn =
-                if change.deadline <= now { Turn::Refuse(self.too_late(&change)) } else { self.turn(now, &mut change) };
-            match turn {
-                Turn::Wait => self.changes.push(change),
-                Turn::Refuse(error) => change.discard(NotExecuted::Refused(error), output),
-                Turn::Propose => {
+            let action = if change.deadline <= now {
+                ChangeAction::Refuse(self.too_late(&change))
+            } else {
+                self.next_action(now, &mut change)
+            };
+            match action {
+                ChangeAction::Wait => self.changes.push(change),
+                ChangeAction::Refuse(error) => change.discard(NotExecuted::Refused(error), output),
+                ChangeAction::Propose => {
                     let deadline = change.deadline;
                     // A change is never retried under a new leader, because its caller validated it against the cluster
                     // as it was under this leader.
@@ -122,7 +125,7 @@ impl<W> Raft<W> {
     }
 
     /// Decides whether a queued change is proposed now, keeps waiting, or is refused.
-    fn turn(&mut self, now: MemberTime, change: &mut Change<W>) -> Turn {
+    fn next_action(&mut self, now: MemberTime, change: &mut Change<W>) -> ChangeAction {
         let subject = MemberId(change.change.node_id());
         let is_promotion = change.caller.is_some()
             && matches!(MemberChange::from_conf_change(&change.change), Ok(MemberChange::Promote { .. }));
@@ -132,19 +135,20 @@ impl<W> Raft<W> {
         let earlier_round = change.round.take();
 
         if !self.can_propose() {
-            return Turn::Wait;
+            return ChangeAction::Wait;
         }
         if !leads {
-            return if is_promotion { Turn::Refuse(EtcdError::NotLeader) } else { Turn::Propose };
+            return if is_promotion { ChangeAction::Refuse(EtcdError::NotLeader) } else { ChangeAction::Propose };
         }
         if self.consensus.has_pending_change() || !self.consensus.has_committed_in_term() {
-            return Turn::Wait;
+            return ChangeAction::Wait;
         }
 
         let before = self.consensus.conf_state();
         let voters = conf_state::after(&before, &change.change).voters;
-        if is_promotion && let turn @ (Turn::Wait | Turn::Refuse(_)) = self.turn_of_promotion(subject) {
-            return turn;
+        if is_promotion && let action @ (ChangeAction::Wait | ChangeAction::Refuse(_)) = self.promotion_action(subject)
+        {
+            return action;
         }
 
         // Require a live majority of the resulting voters. The caller has checked this too, but another change may have
@@ -154,7 +158,7 @@ impl<W> Raft<W> {
             let round = earlier_round.unwrap_or_else(|| self.consensus.request_round());
             if !self.has_answers(&voters, round) {
                 change.round = Some(round);
-                return Turn::Wait;
+                return ChangeAction::Wait;
             }
         }
 
@@ -164,10 +168,10 @@ impl<W> Raft<W> {
             if self.transfers.is_empty() {
                 self.begin_transfer(None, now + self.config.election_timeout, None);
             }
-            return Turn::Wait;
+            return ChangeAction::Wait;
         }
 
-        Turn::Propose
+        ChangeAction::Propose
     }
 
     /// Whether a majority of `voters` has answered the round of heartbeats.
@@ -177,19 +181,19 @@ impl<W> Raft<W> {
         answering.len() > voters.len() / 2
     }
 
-    fn turn_of_promotion(&self, learner: MemberId) -> Turn {
+    fn promotion_action(&self, learner: MemberId) -> ChangeAction {
         let progress = self.consensus.progress();
         let matched = |id| progress.iter().find(|peer| peer.member_id == id).map(|peer| peer.matched);
-        let Some(stored) = matched(learner) else { return Turn::Refuse(EtcdError::MemberNotFound) };
+        let Some(stored) = matched(learner) else { return ChangeAction::Refuse(EtcdError::MemberNotFound) };
         // Compare the learner with the committed entries only, because the voters may lack the uncommitted entries too.
         let expected = matched(self.consensus.id()).unwrap_or_default().min(self.consensus.commit_index());
         if is_ready(stored, expected) {
-            Turn::Propose
+            ChangeAction::Propose
         } else if stored == LogIndex::default() && self.ticks_as_leader < self.consensus.election_ticks() {
             // A new leader does not know yet how much of the log the learner has.
-            Turn::Wait
+            ChangeAction::Wait
         } else {
-            Turn::Refuse(EtcdError::LearnerNotReady)
+            ChangeAction::Refuse(EtcdError::LearnerNotReady)
         }
     }
 }

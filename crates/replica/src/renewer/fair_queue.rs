@@ -7,7 +7,7 @@ use super::StreamId;
 
 /// A round-robin queue of lease ids, with one FIFO queue for each client stream.
 #[derive(Default)]
-pub(super) struct Turns {
+pub(super) struct FairQueue {
     /// The streams with queued leases, keyed by their turn. The lowest turn is served next.
     order: BTreeMap<u64, StreamId>,
     queues: BTreeMap<StreamId, Queue>,
@@ -15,7 +15,7 @@ pub(super) struct Turns {
 
 #[derive(Default)]
 struct Queue {
-    /// This stream's key in `Turns::order`.
+    /// This stream's key in `FairQueue::order`.
     turn: u64,
     /// The stream's queued lease ids in order of arrival, without duplicates.
     leases: VecDeque<i64>,
@@ -23,7 +23,7 @@ struct Queue {
     queued: BTreeSet<i64>,
 }
 
-impl Turns {
+impl FairQueue {
     pub(super) fn is_empty(&self) -> bool {
         self.order.is_empty()
     }

@@ -7,7 +7,7 @@ use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_replica::ReplicaConfig;
 use kvorum_replica::limits::{RENEWAL_LISTS_MAX, RENEWALS_PER_STEP_MAX, SINGLE_RENEWALS_MAX};
-use kvorum_replica::renewer::{Question, Renewer, RenewerOutput, Response, StreamId};
+use kvorum_replica::renewer::{RenewalRequest, Renewer, RenewerOutput, Response, StreamId};
 
 const TIMELY: i64 = -7;
 
@@ -29,31 +29,31 @@ impl Follower {
         }
     }
 
-    fn renew(&mut self, ids: impl IntoIterator<Item = i64>) -> Vec<Question> {
+    fn renew(&mut self, ids: impl IntoIterator<Item = i64>) -> Vec<RenewalRequest> {
         self.renew_on(StreamId(0), ids)
     }
 
-    fn renew_on(&mut self, stream: StreamId, ids: impl IntoIterator<Item = i64>) -> Vec<Question> {
+    fn renew_on(&mut self, stream: StreamId, ids: impl IntoIterator<Item = i64>) -> Vec<RenewalRequest> {
         ids.into_iter().for_each(|id| self.renewer.renew(self.now, stream, id, id));
         self.pass(0)
     }
 
-    fn respond(&mut self, question: &Question, response: Response) -> Vec<Question> {
-        self.renewer.handle_response(self.now, question.number, response, &mut self.output);
+    fn respond(&mut self, request: &RenewalRequest, response: Response) -> Vec<RenewalRequest> {
+        self.renewer.handle_response(self.now, request.number, response, &mut self.output);
         self.pass(0)
     }
 
-    /// The questions that a leader of etcd gets first for these renewals.
-    fn renew_at_etcd(&mut self, ids: impl IntoIterator<Item = i64>) -> Vec<Question> {
+    /// The requests that a leader of etcd gets first for these renewals.
+    fn renew_at_etcd(&mut self, ids: impl IntoIterator<Item = i64>) -> Vec<RenewalRequest> {
         let lists = self.renew(ids);
         lists.iter().flat_map(|list| self.respond(list, Response::TakesNoLists)).collect()
     }
 
-    /// Returns the new questions.
-    fn pass(&mut self, milliseconds: u64) -> Vec<Question> {
+    /// Returns the new requests.
+    fn pass(&mut self, milliseconds: u64) -> Vec<RenewalRequest> {
         self.now += Duration::from_millis(milliseconds);
         self.renewer.advance(self.now, MemberId::from_wire(self.leader), &mut self.output);
-        std::mem::take(&mut self.output.questions)
+        std::mem::take(&mut self.output.requests)
     }
 }
 
@@ -90,7 +90,7 @@ fn renewals_that_wait_at_a_leader_of_etcd_give_up_their_slots() {
     for _ in 0..10 {
         let mut asked = follower.renew([TIMELY]);
         asked.extend((0..6).flat_map(|_| follower.pass(50)));
-        let timely = asked.iter().find(|question| question.ids == [TIMELY]).expect("it has got a slot");
+        let timely = asked.iter().find(|request| request.ids == [TIMELY]).expect("it has got a slot");
         follower.respond(timely, Response::Ttls(vec![Some(5)]));
     }
     assert_eq!(follower.output.answers, [(TIMELY, Ok(5)); 10]);

@@ -1,11 +1,11 @@
 //! Lease renewals, driven as by the server: a member's [`Renewer`] says what it asks the leader and when, and the leader's
-//! replica answers. Leaders that behave like Go's etcd take no lists, and answer a question only once it is decided.
+//! replica answers. Leaders that behave like Go's etcd take no lists, and answer a request only once it is decided.
 
 use std::collections::BTreeMap;
 
 use kvorum_base::clock::MemberTime;
 use kvorum_replica::leader_call::PAUSE;
-use kvorum_replica::renewer::{Question, Renewer, RenewerOutput, Response, StreamId};
+use kvorum_replica::renewer::{RenewalRequest, Renewer, RenewerOutput, Response, StreamId};
 use kvorum_replica::{Renewed, ReplicaConfig, WhileUndecided};
 
 use super::timing::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS};
@@ -28,15 +28,15 @@ pub struct Renewals {
     renewer: Renewer<(Waiter, usize)>,
     /// When the renewer is called next.
     wake_at: Option<MemberTime>,
-    /// The questions that this member's replica is answering.
-    asked: BTreeMap<Asker, Question>,
+    /// The requests that this member's replica is answering.
+    asked: BTreeMap<Asker, RenewalRequest>,
     /// A millisecond, and the number of steps in it.
     steps: (MemberTime, u64),
 }
 
 pub enum RenewalStep {
-    /// The question reaches the member that was asked.
-    Asked(Asker, Question),
+    /// The request reaches the member that was asked.
+    Asked(Asker, RenewalRequest),
     Answered(u64, Response),
     Wake(MemberTime),
 }
@@ -75,7 +75,7 @@ impl World {
         }
         let mut output = RenewerOutput::default();
         match step {
-            RenewalStep::Asked(asker, question) => return self.take_question(machine, asker, question),
+            RenewalStep::Asked(asker, request) => return self.take_renewal_request(machine, asker, request),
             RenewalStep::Answered(number, response) => {
                 renewals.renewer.handle_response(now, number, response, &mut output);
             }
@@ -105,7 +105,7 @@ impl World {
         if let Some(time) = running.renewals.renewer.advance(now, running.raft.consensus().leader(), &mut output) {
             self.wake_renewer(machine, time);
         }
-        output.questions.into_iter().for_each(|question| self.ask(machine, question));
+        output.requests.into_iter().for_each(|request| self.ask(machine, request));
         for ((waiter, operation), renewed) in output.answers {
             let waiting = self.take_waiter(machine, waiter)?.expect("the member runs");
             let revision = self.running(machine).reader.revision();
@@ -119,12 +119,12 @@ impl World {
         Ok(())
     }
 
-    fn ask(&mut self, machine: usize, question: Question) {
-        let asker = Asker { machine, start: self.machines[machine].start, question: question.number };
-        let leader = self.machine_of(question.leader).expect("every leader has a machine");
+    fn ask(&mut self, machine: usize, request: RenewalRequest) {
+        let asker = Asker { machine, start: self.machines[machine].start, request: request.number };
+        let leader = self.machine_of(request.leader).expect("every leader has a machine");
         let asked = &self.machines[leader];
         if asked.running.is_some() {
-            let step = Step::Renewal(RenewalStep::Asked(asker, question));
+            let step = Step::Renewal(RenewalStep::Asked(asker, request));
             self.carry(machine, leader, Event::Process { machine: leader, start: asked.start, step });
         } else if asked.refuses_from <= self.now {
             self.respond(leader, asker, Response::Failed);
@@ -132,23 +132,23 @@ impl World {
     }
 
     fn respond(&mut self, machine: usize, asker: Asker, response: Response) {
-        let step = Step::Renewal(RenewalStep::Answered(asker.question, response));
+        let step = Step::Renewal(RenewalStep::Answered(asker.request, response));
         self.carry(machine, asker.machine, Event::Process { machine: asker.machine, start: asker.start, step });
     }
 
-    fn take_question(&mut self, machine: usize, asker: Asker, question: Question) -> Result<(), Violation> {
+    fn take_renewal_request(&mut self, machine: usize, asker: Asker, request: RenewalRequest) -> Result<(), Violation> {
         let running = self.running(machine);
         let leads = running.leads();
         let has_timers = running.shared.leases().run_in(running.raft.consensus().term());
         if self.has(Bug::RenewalSpins) && leads && !has_timers {
-            self.step_after(0, machine, Step::Renewal(RenewalStep::Asked(asker, question)));
+            self.step_after(0, machine, Step::Renewal(RenewalStep::Asked(asker, request)));
             return Ok(());
         }
-        if self.machines[machine].is_go && question.is_list && asker.machine != machine {
+        if self.machines[machine].is_go && request.is_list && asker.machine != machine {
             self.respond(machine, asker, Response::TakesNoLists);
             return Ok(());
         }
-        self.running(machine).renewals.asked.insert(asker, question);
+        self.running(machine).renewals.asked.insert(asker, request);
         if self.has(Bug::RenewalNeedsRecentRead) && leads {
             return self.linearize(machine, Purpose::Renewal(asker));
         }
@@ -168,7 +168,7 @@ impl World {
     }
 
     fn renew_as_leader(&mut self, machine: usize, asker: Asker) -> Result<(), Violation> {
-        let Question { ids, is_list, .. } = self.running(machine).renewals.asked[&asker].clone();
+        let RenewalRequest { ids, is_list, .. } = self.running(machine).renewals.asked[&asker].clone();
         let caller = self.caller_of(asker, is_list);
         for id in &ids {
             self.trace("renewal", machine, id.unsigned_abs());
@@ -179,19 +179,19 @@ impl World {
         self.step_raft(machine, |raft, _, output| raft.renew(&ids, caller, waiter, output))
     }
 
-    /// The replica has answered a question.
+    /// The replica has answered a request.
     pub(super) fn renewal_ended(&mut self, machine: usize, waiter: Waiter, renewed: Renewed) -> Result<(), Violation> {
         let waiting = self.take_waiter(machine, waiter)?;
         let Some(Waiting { purpose: Purpose::Renewal(asker), began, .. }) = waiting else { return Ok(()) };
-        let question = self.running(machine).renewals.asked.remove(&asker).expect("the question is open");
+        let request = self.running(machine).renewals.asked.remove(&asker).expect("the question is open");
         let is_undecided = renewed.as_ref().is_ok_and(|ttls| ttls.contains(&None));
         let may_await_store =
             !self.options.fast_lease_keep_alive && self.now >= milliseconds(began) + ELECTION_MILLISECONDS / 10;
-        if may_await_store || (is_undecided && self.caller_of(asker, question.is_list) == WhileUndecided::Blocks) {
+        if may_await_store || (is_undecided && self.caller_of(asker, request.is_list) == WhileUndecided::Blocks) {
             self.leases.note_wait(milliseconds(began), self.now);
         }
-        if !question.is_list && is_undecided {
-            self.step_after(PAUSE.as_millis() as u64, machine, Step::Renewal(RenewalStep::Asked(asker, question)));
+        if !request.is_list && is_undecided {
+            self.step_after(PAUSE.as_millis() as u64, machine, Step::Renewal(RenewalStep::Asked(asker, request)));
         } else {
             self.respond(machine, asker, renewed.map_or(Response::Failed, Response::Ttls));
         }

@@ -45,12 +45,12 @@ pub enum Purpose {
     Script,
 }
 
-/// A question of a member about renewals, which is where the leader's answer goes.
+/// Identifies a renewal request of a member, so that the leader's answer finds its way back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Asker {
     pub machine: usize,
     pub start: u64,
-    pub question: u64,
+    pub request: u64,
 }
 
 /// How a proposal ended.
