@@ -31,7 +31,7 @@ use self::pending_changes::PendingChanges;
 pub use self::pending_changes::removed_member;
 use self::persistence::{BOOTSTRAP_NUMBER, Unpersisted};
 pub use self::replication::WantedEntries;
-use self::replication::{Flow, Transfers};
+use self::replication::{Flow, SnapshotSendState};
 pub use self::start::Start;
 use crate::limits::{
     APPEND_MESSAGE_BYTES_MAX, APPEND_MESSAGES_INFLIGHT_MAX, APPLY_STEP_BYTES_MAX, LOG_WINDOW_ELECTION_TIMEOUTS,
@@ -145,7 +145,7 @@ pub struct Consensus {
     /// On the leader: the flow control of appends, by follower id.
     flows: BTreeMap<u64, Flow>,
     /// The state of database transfers, by follower id.
-    transfers: BTreeMap<u64, Transfers>,
+    transfers: BTreeMap<u64, SnapshotSendState>,
     /// A `MsgTimeoutNow` that told this member to take over leadership, and for how many more ticks it is retried.
     order: Option<(Message, usize)>,
     outbox: Vec<raftpb::Message>,
@@ -338,7 +338,7 @@ impl Consensus {
         }
 
         self.learn_history(&message);
-        let Some(message) = self.insist_on_database(message) else { return Ok(()) };
+        let Some(message) = self.force_snapshot(message) else { return Ok(()) };
         let message = to_raft_message(message, kind);
 
         if kind == MessageType::MsgTimeoutNow && message.term == self.raw.raft.term {

@@ -50,15 +50,15 @@ use crate::limits::TERM_STARTS_MAX;
 /// The marks are dropped once a program that keeps no history, such as etcd, takes part: that program does not report
 /// to whom it has replicated entries. A member learns marks only together with the name, so a late message cannot bring
 /// them back.
-const NOTHING: LogIndex = LogIndex(0);
+const NO_ENTRY_STORED: LogIndex = LogIndex(0);
 
 /// What this member knows about the history of its data: the name, the confirmations and the term starts.
 pub(super) struct History {
     /// The id of the history. `None` in a member that joins, and in data of etcd or an earlier release, until a leader
     /// provides the name.
     name: Option<HistoryName>,
-    /// For each member, the highest committed index that it is known to have stored. [`NOTHING`] marks a founder of a
-    /// restored cluster that has stored no entry of that cluster.
+    /// For each member, the highest committed index that it is known to have stored. [`NO_ENTRY_STORED`] marks a
+    /// founder of a restored cluster that has stored no entry of that cluster.
     confirmed: BTreeMap<MemberId, LogIndex>,
     /// Where each of the most recent terms with a committed entry began.
     terms: BTreeMap<Term, TermStart>,
@@ -124,7 +124,7 @@ impl History {
     }
 
     fn confirm(&mut self, member_id: MemberId, index: LogIndex) {
-        if index > self.confirmed.get(&member_id).copied().unwrap_or(NOTHING) {
+        if index > self.confirmed.get(&member_id).copied().unwrap_or(NO_ENTRY_STORED) {
             self.confirmed.insert(member_id, index);
         }
     }
@@ -167,7 +167,7 @@ impl Consensus {
             let name = name_of_data(store)?;
             self.history.name = Some(name);
             let founders = self.voters().into_iter().filter(|_| name != HistoryName::ORIGINAL);
-            self.history.confirmed = founders.map(|founder| (founder, NOTHING)).collect();
+            self.history.confirmed = founders.map(|founder| (founder, NO_ENTRY_STORED)).collect();
             return Ok(());
         }
 
@@ -297,12 +297,17 @@ impl Consensus {
     /// voter: if a member that it knows as a learner leads, the voter's disk is a copy from before that learner's
     /// promotion.
     pub(super) fn check_history(&self, message: &raftpb::Message) -> Result<(), Refusal> {
-        let Some(told) = message.history.as_ref().filter(|told| !told.not_kept()) else { return Ok(()) };
-        let Some(loss) = self.other_name(message, told).or_else(|| self.contradiction(told)) else { return Ok(()) };
+        let Some(sender_history) = message.history.as_ref().filter(|sender_history| !sender_history.not_kept()) else {
+            return Ok(());
+        };
+        let Some(loss) = self.other_name(message, sender_history).or_else(|| self.contradiction(sender_history)) else {
+            return Ok(());
+        };
 
         // A sender without a name may belong to the history before a restore, so its confirmations prove nothing to a
         // restored member.
-        let shares_history = told.name.is_some() || self.history.name.is_none_or(|name| name == HistoryName::ORIGINAL);
+        let shares_history =
+            sender_history.name.is_some() || self.history.name.is_none_or(|name| name == HistoryName::ORIGINAL);
         let is_proof = is_from_leader(message.r#type()) || (shares_history && matches!(loss, DataLoss::Here { .. }));
         let is_outgrown = is_from_leader(message.r#type()) && self.is_single_voter();
 
@@ -328,16 +333,18 @@ impl Consensus {
 
     /// Returns the conflict if the sender's history has a different name than this member's. A side without a name
     /// counts as `ORIGINAL` if it has entries although the restored cluster never gave it any.
-    fn other_name(&self, message: &raftpb::Message, told: &raftpb::History) -> Option<DataLoss> {
+    fn other_name(&self, message: &raftpb::Message, sender_history: &raftpb::History) -> Option<DataLoss> {
         let kind = message.r#type();
         let sender_has_entries = is_from_leader(kind) || matches!(kind, MessageType::MsgPreVote | MessageType::MsgVote);
-        let (own, other) = match (self.history.name, told.name.map(HistoryName)) {
-            (Some(own), Some(other)) if own == other || self.is_invited(message, told) => return None,
+        let (own, other) = match (self.history.name, sender_history.name.map(HistoryName)) {
+            (Some(own), Some(other)) if own == other || self.is_invited(message, sender_history) => return None,
             (Some(own), Some(other)) => (own, other),
             (Some(own), None) if sender_has_entries && self.has_never_taken_part(message.sender()) => {
                 (own, HistoryName::ORIGINAL)
             }
-            (None, Some(other)) if self.is_missed_in(told) && self.has_entries() => (HistoryName::ORIGINAL, other),
+            (None, Some(other)) if self.is_missed_in(sender_history) && self.has_entries() => {
+                (HistoryName::ORIGINAL, other)
+            }
             _ => return None,
         };
         (own != other).then_some(DataLoss::OtherHistory { own, other })
@@ -350,18 +357,19 @@ impl Consensus {
     fn has_never_taken_part(&self, member_id: MemberId) -> bool {
         let confirmed = &self.history.confirmed;
         let is_unknown = self.raw.raft.prs().get(member_id.0).is_none();
-        confirmed.get(&member_id) == Some(&NOTHING) || (is_unknown && confirmed.values().any(|index| *index == NOTHING))
+        confirmed.get(&member_id) == Some(&NO_ENTRY_STORED)
+            || (is_unknown && confirmed.values().any(|index| *index == NO_ENTRY_STORED))
     }
 
-    /// Whether the sender's history, `told`, marks this member as a founder of a restored cluster that has stored none
-    /// of that cluster's entries.
-    fn is_missed_in(&self, told: &raftpb::History) -> bool {
-        confirmations_in(told).any(|row| row == (self.id(), NOTHING))
+    /// Whether `sender_history` marks this member as a founder of a restored cluster that has stored none of that
+    /// cluster's entries.
+    fn is_missed_in(&self, sender_history: &raftpb::History) -> bool {
+        confirmations_in(sender_history).any(|row| row == (self.id(), NO_ENTRY_STORED))
     }
 
     /// Whether this member is blank, and the message is from the leader of the restored cluster that it belongs to.
-    fn is_invited(&self, message: &raftpb::Message, told: &raftpb::History) -> bool {
-        self.is_blank() && is_from_leader(message.r#type()) && self.is_missed_in(told)
+    fn is_invited(&self, message: &raftpb::Message, sender_history: &raftpb::History) -> bool {
+        self.is_blank() && is_from_leader(message.r#type()) && self.is_missed_in(sender_history)
     }
 
     /// Whether the log has an entry beyond the bootstrap entries.
@@ -385,7 +393,7 @@ impl Consensus {
     ///
     /// Raft would acknowledge the bootstrap entries, which match the leader's. So each append is altered to make raft
     /// reject it. The leader then backs up to the beginning of its log, and sends a snapshot.
-    pub(super) fn insist_on_database(&self, mut message: raftpb::Message) -> Option<raftpb::Message> {
+    pub(super) fn force_snapshot(&self, mut message: raftpb::Message) -> Option<raftpb::Message> {
         if !self.lacks_restored_data() {
             return Some(message);
         }
@@ -405,7 +413,7 @@ impl Consensus {
 
     /// Returns the data loss that the sender's term starts or confirmations reveal: a term start conflicts with what is
     /// committed here, or this member once confirmed entries that its log lacks.
-    fn contradiction(&self, told: &raftpb::History) -> Option<DataLoss> {
+    fn contradiction(&self, sender_history: &raftpb::History) -> Option<DataLoss> {
         let committed = self.commit_index();
         let committed_term = self.term_of_entry(committed).unwrap_or_default();
         let differs = |(term, start): (Term, TermStart)| {
@@ -419,43 +427,46 @@ impl Consensus {
         // An uncommitted term start counts only if no later term is known: only the latest leader is sure to have all
         // committed entries.
         let latest = self.history.terms.keys().next_back().map_or(self.term(), |term| self.term().max(*term));
-        let uncommitted = told.uncommitted_term.iter().map(TermStart::from_row).filter(|(term, _)| *term >= latest);
-        if terms_in(told).chain(uncommitted).any(differs) {
+        let uncommitted =
+            sender_history.uncommitted_term.iter().map(TermStart::from_row).filter(|(term, _)| *term >= latest);
+        if terms_in(sender_history).chain(uncommitted).any(differs) {
             return Some(DataLoss::AtTheLeader { index: committed });
         }
 
         let last = self.last_index();
-        let own = confirmations_in(told).find(|(member_id, index)| *member_id == self.id() && *index > last);
+        let own = confirmations_in(sender_history).find(|(member_id, index)| *member_id == self.id() && *index > last);
         own.map(|(_, confirmed)| DataLoss::Here { confirmed, last })
     }
 
     /// Adopts the name, confirmations and term starts from a message that has passed all checks.
     pub(super) fn learn_history(&mut self, message: &raftpb::Message) {
-        let Some(told) = &message.history else { return };
+        let Some(sender_history) = &message.history else { return };
 
         // An `unverified` message was posted to the peer port, so anybody could have sent it. If it carries entries or
         // a database, it is believed about their history: a sender that can supply the data can also name them.
         let carries_data = matches!(message.r#type(), MessageType::MsgApp | MessageType::MsgSnap);
-        let is_believed = !told.unverified() || carries_data;
-        if told.not_kept() {
+        let is_believed = !sender_history.unverified() || carries_data;
+        if sender_history.not_kept() {
             if is_believed {
-                self.history.confirmed.retain(|_, index| *index != NOTHING);
+                self.history.confirmed.retain(|_, index| *index != NO_ENTRY_STORED);
             }
             return;
         }
 
         if is_believed {
-            self.take_name(message, told);
+            self.take_name(message, sender_history);
         }
-        if told.unverified() {
+        if sender_history.unverified() {
             return;
         }
 
-        let name = told.name.map(HistoryName);
+        let name = sender_history.name.map(HistoryName);
         // A sender without this member's history name may belong to another history, so its confirmations count only if
         // it leads.
         if self.history.name.is_none() || self.history.name == name || is_from_leader(message.r#type()) {
-            for (member_id, index) in confirmations_in(told).filter(|(id, _)| self.raw.raft.prs().get(id.0).is_some()) {
+            for (member_id, index) in
+                confirmations_in(sender_history).filter(|(id, _)| self.raw.raft.prs().get(id.0).is_some())
+            {
                 self.history.confirm(member_id, index);
             }
         }
@@ -464,7 +475,7 @@ impl Consensus {
             return;
         }
         if is_from_leader(message.r#type()) {
-            self.history.add_terms(terms_in(told));
+            self.history.add_terms(terms_in(sender_history));
         } else if self.history.name.is_none()
             && message.r#type() == MessageType::MsgHeartbeatResp
             && name.is_none_or(|name| name == HistoryName::ORIGINAL)
@@ -476,22 +487,22 @@ impl Consensus {
 
     /// Adopts the leader's history name, if this member has no name yet or is a blank founder of the leader's restored
     /// cluster.
-    fn take_name(&mut self, message: &raftpb::Message, told: &raftpb::History) {
-        let name = told.name.map(HistoryName);
-        let is_open = self.history.name.is_none() || self.is_invited(message, told);
+    fn take_name(&mut self, message: &raftpb::Message, sender_history: &raftpb::History) {
+        let name = sender_history.name.map(HistoryName);
+        let is_open = self.history.name.is_none() || self.is_invited(message, sender_history);
         let is_from_own_leader = is_from_leader(message.r#type()) && Term(message.term()) >= self.term();
         if name.is_none() || name == self.history.name || !is_open || !is_from_own_leader {
             return;
         }
 
         // An unverified message may name only the data that it brings, not data that this member already has.
-        if told.unverified() && self.has_entries() && !self.needs_database(message) {
+        if sender_history.unverified() && self.has_entries() && !self.needs_database(message) {
             return;
         }
 
         self.history.name = name;
-        for (founder, _) in confirmations_in(told).filter(|(_, index)| *index == NOTHING) {
-            self.history.confirmed.entry(founder).or_insert(NOTHING);
+        for (founder, _) in confirmations_in(sender_history).filter(|(_, index)| *index == NO_ENTRY_STORED) {
+            self.history.confirmed.entry(founder).or_insert(NO_ENTRY_STORED);
         }
     }
 }

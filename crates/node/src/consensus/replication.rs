@@ -67,7 +67,7 @@ pub(super) struct Flow {
 
 /// The state of the database transfers to one follower. Unlike a [`Flow`], this state outlasts a term.
 #[derive(Default)]
-pub(super) struct Transfers {
+pub(super) struct SnapshotSendState {
     is_running: bool,
     /// The backoff after the last failed transfer. It doubles with each failure.
     pause_ticks: usize,
@@ -155,7 +155,7 @@ impl Consensus {
         // that, it may still respond to older appends, and such a response would look like the response to an immediate
         // probe.
         let pause_ticks_left = if arrived { self.election_ticks } else { pause_ticks };
-        *transfers = Transfers { is_running: false, pause_ticks, pause_ticks_left };
+        *transfers = SnapshotSendState { is_running: false, pause_ticks, pause_ticks_left };
     }
 
     /// Whether this follower would replace its store by the database of this `MsgSnap`. A database of another history

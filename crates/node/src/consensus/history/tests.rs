@@ -28,7 +28,7 @@ fn restored_founder() -> Consensus {
     let founder = |id| BootstrapMember { id: MemberId(id), name: String::new(), peer_urls: Vec::new() };
     let mut restored = member(Start::Bootstrap { members: [1, LEADER, ABSENT].map(founder).into() });
     restored.history.name = Some(RESTORED);
-    restored.history.confirmed = restored.voters().into_iter().map(|founder| (founder, NOTHING)).collect();
+    restored.history.confirmed = restored.voters().into_iter().map(|founder| (founder, NO_ENTRY_STORED)).collect();
     restored
 }
 
