@@ -205,7 +205,7 @@ impl Writer {
 
     pub fn lease_rules(&self) -> LeaseRules {
         LeaseRules {
-            alarms: self.check_gates(check::LEASE_COST_BYTES),
+            alarms: self.check_alarms(check::LEASE_COST_BYTES),
             is_corrupt: self.check_corrupt().is_err(),
             has_authentication: self.shared.auth_generation() != 0,
             ttl_seconds_min: self.config.lease_ttl_seconds_min,
@@ -445,7 +445,7 @@ impl Writer {
         effects: &mut Effects,
     ) -> Result<Reply, EntryError> {
         let cost = check::put_cost(request);
-        self.check_gates(cost)?;
+        self.check_alarms(cost)?;
         self.check_permission(|auth| auth.check_put(caller, &self.shared.leases.read(), request))?;
         check_put(&self.shared, request)?;
 
@@ -480,7 +480,7 @@ impl Writer {
         effects: &mut Effects,
     ) -> Result<Reply, EntryError> {
         let cost = check::txn_cost(request);
-        self.check_gates(cost)?;
+        self.check_alarms(cost)?;
         self.check_permission(|auth| auth.check_txn(caller, &self.shared.leases.read(), request))?;
         let path = prepare(&self.shared, request)?;
 
@@ -686,7 +686,7 @@ impl Writer {
 
     /// Fails if the CORRUPT alarm is raised, or if the NOSPACE alarm is raised and the request would store `cost`
     /// bytes.
-    fn check_gates(&self, cost: u64) -> Result<(), EtcdError> {
+    fn check_alarms(&self, cost: u64) -> Result<(), EtcdError> {
         let alarms = self.shared.alarms.read();
         alarms.check_corrupt()?;
         alarms.check_space(cost)

@@ -59,7 +59,7 @@ pub use kv::key_entry::KeyRevision;
 pub use kv::measure::RangeMeasurement;
 pub use kv::pending::{PendingReply, ReplyPieces};
 pub use kv::range::{Progress, RangeCursor};
-pub use kv::reader_wait::READ_PATIENCE;
+pub use kv::reader_wait::READ_IDLE_TIMEOUT;
 pub use kv::usage::{PrefixUse, SpaceUse};
 pub use kv::write::bulk::BulkLimits;
 pub use kvorum_api::Position;

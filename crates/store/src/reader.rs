@@ -53,15 +53,15 @@ impl Reader {
     /// Returns a reader that pins `revision`: its [`Self::history`] and [`Self::value_before`] still work after a
     /// compaction above that revision.
     ///
-    /// Compactions wait for the returned reader and its clones, until `patience` (an idle timeout) has passed without a
-    /// call of [`Self::note_progress`]. The pin is then cut off, and the reader behaves like an unpinned reader.
+    /// Compactions wait for the returned reader and its clones, until `idle_timeout` has passed without a call of
+    /// [`Self::note_progress`]. The pin is then cut off, and the reader behaves like an unpinned reader.
     ///
     /// The pin has no effect if a compaction above `revision` has already begun to remove data. That cannot be the case
     /// if the caller holds a valid pin on the same or a lower revision, or has held the writer since the store was at
     /// `revision`.
     #[must_use]
-    pub fn pinned(&self, revision: i64, patience: Duration) -> Self {
-        let pin = Pin::with_patience(&self.shared, revision, patience);
+    pub fn pinned(&self, revision: i64, idle_timeout: Duration) -> Self {
+        let pin = Pin::with_idle_timeout(&self.shared, revision, idle_timeout);
         Self { shared: self.shared.clone(), pin: Some(Arc::new(pin)) }
     }
 

@@ -18,7 +18,7 @@ use crate::error::ReadError;
 use crate::kv::hash::FinishedHashes;
 use crate::kv::index::Index;
 use crate::kv::overlay::{Overlay, RecordOverlay};
-use crate::kv::reader_wait::READ_PATIENCE;
+use crate::kv::reader_wait::READ_IDLE_TIMEOUT;
 use crate::lease::Leases;
 use crate::member::Membership;
 use crate::operations::OperationTotals;
@@ -52,7 +52,7 @@ pub(crate) struct SharedStore {
 /// The revisions that unfinished reads have pinned against compaction. The number of such reads bounds the size.
 #[derive(Default)]
 pub(crate) struct Pins {
-    /// The number of pins for each pair of revision and idle timeout (`Pin::patience`).
+    /// The number of pins for each pair of revision and idle timeout.
     held: BTreeMap<(i64, Duration), usize>,
     /// The lowest pinned revision whose reader has reported progress since a waiting compaction last took this value.
     pub(crate) progressed: Option<i64>,
@@ -60,9 +60,9 @@ pub(crate) struct Pins {
 
 impl Pins {
     /// The longest idle timeout among the pins on these revisions; `None` if none of the revisions is pinned.
-    pub(crate) fn patience(&self, revisions: Range<i64>) -> Option<Duration> {
+    pub(crate) fn idle_timeout(&self, revisions: Range<i64>) -> Option<Duration> {
         let from_start = self.held.range((revisions.start, Duration::ZERO)..).map(|(pin, _)| *pin);
-        from_start.take_while(|(revision, _)| *revision < revisions.end).map(|(_, patience)| patience).max()
+        from_start.take_while(|(revision, _)| *revision < revisions.end).map(|(_, idle_timeout)| idle_timeout).max()
     }
 }
 
@@ -76,7 +76,7 @@ impl Pins {
 pub(crate) struct Pin {
     shared: Arc<SharedStore>,
     pub(crate) revision: i64,
-    patience: Duration,
+    idle_timeout: Duration,
 }
 
 impl Pin {
@@ -85,14 +85,13 @@ impl Pin {
     /// The new pin is certain to be valid in two cases: the caller holds the index lock or the writer, and the revision
     /// is not compacted; or the caller holds a valid pin on the same or a lower revision.
     pub(crate) fn hold(shared: &Arc<SharedStore>, revision: i64) -> Self {
-        Self::with_patience(shared, revision, READ_PATIENCE)
+        Self::with_idle_timeout(shared, revision, READ_IDLE_TIMEOUT)
     }
 
-    /// Pins `revision`. `patience` is the pin's idle timeout: how long a compaction waits without a call of
-    /// [`Self::note_progress`].
-    pub(crate) fn with_patience(shared: &Arc<SharedStore>, revision: i64, patience: Duration) -> Self {
-        *shared.pins.lock().held.entry((revision, patience)).or_default() += 1;
-        Self { shared: shared.clone(), revision, patience }
+    /// Pins `revision`. `idle_timeout` is how long a compaction waits without a call of [`Self::note_progress`].
+    pub(crate) fn with_idle_timeout(shared: &Arc<SharedStore>, revision: i64, idle_timeout: Duration) -> Self {
+        *shared.pins.lock().held.entry((revision, idle_timeout)).or_default() += 1;
+        Self { shared: shared.clone(), revision, idle_timeout }
     }
 
     pub(crate) fn check(&self) -> Result<(), ReadError> {
@@ -116,7 +115,7 @@ impl Pin {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        let key = (self.revision, self.patience);
+        let key = (self.revision, self.idle_timeout);
         let mut pins = self.shared.pins.lock();
         let count = pins.held.get_mut(&key).expect("every pin is counted");
         *count -= 1;

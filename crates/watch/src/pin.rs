@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use kvorum_store::{READ_PATIENCE, Reader};
+use kvorum_store::{READ_IDLE_TIMEOUT, Reader};
 
 use super::store_history::StoreHistory;
 
@@ -17,7 +17,7 @@ use super::store_history::StoreHistory;
 ///
 /// The timeout is short, because such a client is not keeping up, and so that a physical compaction is still answered
 /// within etcdctl's default timeout.
-const PARKED_PATIENCE: Duration = Duration::from_secs(3);
+const PARKED_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A pin that keeps the events from some revision on readable, together with their previous values; see
 /// [`Reader::pinned`].
@@ -29,7 +29,7 @@ pub(super) struct PinnedHistory {
 impl PinnedHistory {
     /// Pins the events from revision `next` on. The pin is on `next - 1`, which has their previous values.
     pub(super) fn new(reader: &Reader, next: i64) -> Self {
-        Self { source: StoreHistory(reader.pinned(next - 1, READ_PATIENCE)) }
+        Self { source: StoreHistory(reader.pinned(next - 1, READ_IDLE_TIMEOUT)) }
     }
 
     /// Creates a new pin for a group of unsynced watchers that needs revision `next`. Counts as progress for this pin.
@@ -38,10 +38,10 @@ impl PinnedHistory {
         Self::new(&self.source.0, next)
     }
 
-    /// Creates a new pin, with the short idle timeout `PARKED_PATIENCE`, for parked watchers that need revision `next`.
+    /// Creates a new pin, with the short `PARKED_IDLE_TIMEOUT`, for parked watchers that need revision `next`.
     pub(super) fn for_parked(&self, next: i64) -> Self {
         self.note_progress();
-        Self { source: StoreHistory(self.source.0.pinned(next - 1, PARKED_PATIENCE)) }
+        Self { source: StoreHistory(self.source.0.pinned(next - 1, PARKED_IDLE_TIMEOUT)) }
     }
 
     /// Creates a pin on the same revision with the normal idle timeout, for parked watchers whose outbox has room

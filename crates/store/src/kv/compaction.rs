@@ -302,12 +302,12 @@ impl Compactions {
                 // target.
                 let purged = shared.purged_revision();
                 if purged < target {
-                    let patience = shared.pins.lock().patience(purged..target);
-                    if patience.is_some_and(|patience| compaction.wait.continues(patience)) {
+                    let idle_timeout = shared.pins.lock().idle_timeout(purged..target);
+                    if idle_timeout.is_some_and(|idle_timeout| compaction.wait.continues(idle_timeout)) {
                         return Ok((Blocked, None));
                     }
                     shared.publish_purged_revision(target);
-                    if patience.is_some() {
+                    if idle_timeout.is_some() {
                         return Ok((CutOff, None));
                     }
                 }

@@ -7,7 +7,7 @@ pub(crate) use super::stamps::Stamp;
 
 use super::key_entry::Compacted;
 use super::key_order::key_order;
-use super::key_table::{Counted, Entries, KeyTable, Verdict};
+use super::key_table::{Counted, Entries, KeyTable, Retention};
 use crate::keyspace::key_value::put_frame;
 use crate::revision::{KvBytes, Revision};
 
@@ -235,10 +235,10 @@ impl Index {
             match entry.compact(at, limit, on_dropped) {
                 Compacted::Complete(dropped) => {
                     effort += dropped;
-                    Some(Verdict::Keep)
+                    Some(Retention::Keep)
                 }
                 Compacted::Partial => None,
-                Compacted::Removed => Some(Verdict::Remove),
+                Compacted::Removed => Some(Retention::Remove),
             }
         })
     }

@@ -63,7 +63,7 @@ pub(crate) struct KeyTable {
 
 /// What [`KeyTable::retain_from`] does with an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Retention {
     Keep,
     Remove,
 }
@@ -219,7 +219,7 @@ impl KeyTable {
         &mut self,
         from: &[u8],
         at: i64,
-        mut visit: impl FnMut(&mut KeyEntry) -> Option<Verdict>,
+        mut visit: impl FnMut(&mut KeyEntry) -> Option<Retention>,
     ) -> Option<Box<[u8]>> {
         let mut stopped = None;
         let mut sparse = Vec::new();
@@ -242,7 +242,7 @@ impl KeyTable {
                     return true;
                 }
                 match visit(entry) {
-                    Some(verdict) => verdict == Verdict::Keep,
+                    Some(retention) => retention == Retention::Keep,
                     None => {
                         stopped = Some(entry.key().into());
                         true
@@ -566,7 +566,7 @@ mod tests {
                         |key: &[u8]| !key.iter().map(|byte| u16::from(*byte)).sum::<u16>().is_multiple_of(keep);
                     let stopped = table.retain_from(&from, i64::MAX, |entry| {
                         (entry.key() < &*until)
-                            .then(|| if is_removed(entry.key()) { Verdict::Remove } else { Verdict::Keep })
+                            .then(|| if is_removed(entry.key()) { Retention::Remove } else { Retention::Keep })
                     });
                     let expected = model.iter().find(|key| **key >= from && **key >= until);
                     assert_eq!(stopped.as_deref(), expected.map(Vec::as_slice));
@@ -608,7 +608,7 @@ mod tests {
                 next = table.retain_from(&from, at, |entry| {
                     visited += 1;
                     entry.compact(at, usize::MAX, &mut |_| dropped += 1);
-                    Some(Verdict::Keep)
+                    Some(Retention::Keep)
                 });
             }
             assert_eq!((visited, dropped, steps), (chunks * CHUNK_KEYS, chunks, 2), "at {at}");

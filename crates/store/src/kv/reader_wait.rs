@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The default idle timeout of a pin: how long a compaction waits for a read that makes no progress.
 ///
 /// The timeout is generous because a slow client seems to read in bursts, each as large as the network buffers.
-pub const READ_PATIENCE: Duration = Duration::from_secs(30);
+pub const READ_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a compaction waits at most, even if its readers make progress.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
@@ -47,8 +47,8 @@ impl Wait {
         };
     }
 
-    /// Whether the compaction should keep waiting for a pin whose idle timeout is `patience`.
-    pub(crate) fn continues(&self, patience: Duration) -> bool {
-        !self.is_over && self.idle < patience
+    /// Whether the compaction should keep waiting for a pin with this `idle_timeout`.
+    pub(crate) fn continues(&self, idle_timeout: Duration) -> bool {
+        !self.is_over && self.idle < idle_timeout
     }
 }

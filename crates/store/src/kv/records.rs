@@ -8,21 +8,21 @@ use crate::shared::SharedStore;
 
 /// A stored `KeyValue`, either shared with the overlay or borrowed from the backend.
 pub(crate) enum Stored<'a> {
-    SharedStore(&'a KvBytes),
+    Shared(&'a KvBytes),
     Borrowed(&'a [u8]),
 }
 
 impl Stored<'_> {
     pub(crate) fn bytes(&self) -> &[u8] {
         match self {
-            Self::SharedStore(value) => value,
+            Self::Shared(value) => value,
             Self::Borrowed(value) => value,
         }
     }
 
     pub(crate) fn to_kv(&self) -> KvBytes {
         match self {
-            Self::SharedStore(value) => (*value).clone(),
+            Self::Shared(value) => (*value).clone(),
             Self::Borrowed(value) => (*value).into(),
         }
     }
@@ -73,7 +73,7 @@ pub(crate) fn visit_records(
         }
         last = Some(item.revision);
         left -= 1;
-        broken = visit(item.revision, item.tombstone, Stored::SharedStore(&item.value)).is_break();
+        broken = visit(item.revision, item.tombstone, Stored::Shared(&item.value)).is_break();
     }
 
     if broken || left > 0 {

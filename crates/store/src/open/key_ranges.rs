@@ -1,6 +1,5 @@
-//! Builds the index from revisions in any order, with a sample sort. The revisions are distributed ("dealt") into
-//! ranges of keys, and each range is sorted by itself. A range fits into the CPU cache, and ranges can be sorted in
-//! parallel.
+//! Builds the index from revisions in any order, with a sample sort. The revisions are partitioned into ranges of keys,
+//! and each range is sorted by itself. A range fits into the CPU cache, and ranges can be sorted in parallel.
 
 use std::sync::Arc;
 
@@ -22,15 +21,16 @@ pub(super) fn build_index(workers: &mut dyn Workers, mut batches: Vec<Vec<KeyEnt
     let bounds = Arc::new(bounds_of(&batches));
     let ranges = bounds.len() + 1;
     let batches_per_job = batches.len().div_ceil(ranges.min(PIECES_MAX)).max(1);
-    let dealing = batches.chunks_mut(batches_per_job).map(|share| {
+    let partitioning = batches.chunks_mut(batches_per_job).map(|share| {
         let share: Vec<Vec<KeyEntry>> = share.iter_mut().map(std::mem::take).collect();
         let bounds = Arc::clone(&bounds);
-        move || deal(share, &bounds)
+        move || partition(share, &bounds)
     });
-    let mut dealt = run_all(workers, dealing);
+    let mut partitioned = run_all(workers, partitioning);
 
     let sorting = (0..ranges).map(|range| {
-        let pieces: Vec<Vec<KeyEntry>> = dealt.iter_mut().map(|pieces| std::mem::take(&mut pieces[range])).collect();
+        let pieces: Vec<Vec<KeyEntry>> =
+            partitioned.iter_mut().map(|pieces| std::mem::take(&mut pieces[range])).collect();
         move || Index::from_revisions(pieces.into_iter().flatten(), value_bytes_max)
     });
     Index::join(run_all(workers, sorting), value_bytes_max)
@@ -46,7 +46,7 @@ fn bounds_of(batches: &[Vec<KeyEntry>]) -> Vec<Box<[u8]>> {
 }
 
 /// Distributes the entries into one list per range. The entries are counted first, so that no list has unused capacity.
-fn deal(batches: Vec<Vec<KeyEntry>>, bounds: &[Box<[u8]>]) -> Vec<Vec<KeyEntry>> {
+fn partition(batches: Vec<Vec<KeyEntry>>, bounds: &[Box<[u8]>]) -> Vec<Vec<KeyEntry>> {
     let range_of = |key: &[u8]| bounds.partition_point(|bound| **bound <= *key);
     let mut destinations = Vec::new();
     for batch in &batches {

@@ -13,8 +13,8 @@ use kvorum_api::etcdserverpb::*;
 use kvorum_base::random::Random;
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{
-    Applied, Backend, CompactionStep, Effects, Header, PendingReply, Position, Progress, READ_PATIENCE, RangeCursor,
-    ReadError, Reader, Reply, ReplyPieces, ReplyTo, StoreConfig, Writer, open,
+    Applied, Backend, CompactionStep, Effects, Header, PendingReply, Position, Progress, READ_IDLE_TIMEOUT,
+    RangeCursor, ReadError, Reader, Reply, ReplyPieces, ReplyTo, StoreConfig, Writer, open,
 };
 
 use crate::support::config;
@@ -257,7 +257,7 @@ fn run_seed(seed: u64) {
                 let bytes = random.between(1, 100 * value_bytes as u64) as usize;
                 let advance = |reader: SlowReader| if reader.stalls { Some(reader) } else { reader.advance(bytes) };
                 readers = readers.into_iter().filter_map(advance).collect();
-                member.finishes_compaction(random.below(READ_PATIENCE.as_secs()));
+                member.finishes_compaction(random.below(READ_IDLE_TIMEOUT.as_secs()));
             }
         }
     }

@@ -21,12 +21,12 @@ const MATCHED_EVENTS_MAX: usize = 64;
 const ENCODED_EVENTS_MAX: usize = 1024;
 
 /// Counts processed events, and yields to the thread's other tasks after every `events_per_turn` of them.
-struct Turns {
+struct YieldBudget {
     events_per_turn: usize,
     done: usize,
 }
 
-impl Turns {
+impl YieldBudget {
     fn new(inner: &Inner) -> Self {
         Self { events_per_turn: inner.outbox.limits.deliveries_per_turn, done: 0 }
     }
@@ -48,8 +48,8 @@ pub(super) async fn deliver(
     group: usize,
     batch: &EventBatch,
 ) -> Result<(), HistoryFailure> {
-    let mut turns = Turns::new(inner);
-    for (watcher, runs) in match_events(inner, group, batch, &mut turns).await {
+    let mut budget = YieldBudget::new(inner);
+    for (watcher, runs) in match_events(inner, group, batch, &mut budget).await {
         let (mut response, wants_previous) = {
             let mut state = inner.state.borrow_mut();
             if !state.is_in_group(watcher, group) {
@@ -64,12 +64,12 @@ pub(super) async fn deliver(
 
         let mut events = runs.into_iter().flat_map(|run| &batch.events[run]).peekable();
         while events.peek().is_some() && inner.state.borrow().is_in_group(watcher, group) {
-            let part: Vec<&Event> = events.by_ref().take(ENCODED_EVENTS_MAX.min(turns.events_per_turn)).collect();
+            let part: Vec<&Event> = events.by_ref().take(ENCODED_EVENTS_MAX.min(budget.events_per_turn)).collect();
             encode(&part, wants_previous.then_some(history), &mut response).await?;
             if let Some(pin) = &inner.state.borrow().groups[group].pin {
                 pin.note_progress();
             }
-            turns.spend(part.len()).await;
+            budget.spend(part.len()).await;
         }
 
         // Encoding took several turns, in which the watcher may have been canceled or lost its permission.
@@ -84,11 +84,11 @@ pub(super) async fn deliver(
 
 /// Drops the batches, over several turns if they have many events: freeing millions at once would block the thread.
 pub(super) async fn free(inner: &Inner, batches: Vec<EventBatch>) {
-    let mut turns = Turns::new(inner);
+    let mut budget = YieldBudget::new(inner);
     for mut batch in batches {
-        while let Some(rest) = batch.events.len().checked_sub(turns.events_per_turn) {
+        while let Some(rest) = batch.events.len().checked_sub(budget.events_per_turn) {
             batch.events.truncate(rest);
-            turns.spend(turns.events_per_turn).await;
+            budget.spend(budget.events_per_turn).await;
         }
     }
 }
@@ -98,11 +98,11 @@ async fn match_events(
     inner: &Inner,
     group: usize,
     batch: &EventBatch,
-    turns: &mut Turns,
+    budget: &mut YieldBudget,
 ) -> BTreeMap<u32, Vec<Range<usize>>> {
     let mut matched: BTreeMap<u32, Vec<Range<usize>>> = BTreeMap::new();
     let mut deliveries = Deliveries::default();
-    let step = MATCHED_EVENTS_MAX.min(turns.events_per_turn);
+    let step = MATCHED_EVENTS_MAX.min(budget.events_per_turn);
     for start in (0..batch.events.len()).step_by(step) {
         let part = start..batch.events.len().min(start + step);
         deliveries.clear();
@@ -116,7 +116,7 @@ async fn match_events(
                 }
             }
         }
-        turns.spend(step + deliveries.len()).await;
+        budget.spend(step + deliveries.len()).await;
     }
     matched
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
-use kvorum_store::{PendingReply, Progress, READ_PATIENCE, ReadError, Reply};
+use kvorum_store::{PendingReply, Progress, READ_IDLE_TIMEOUT, ReadError, Reply};
 
 use super::{Step, World};
 use kvorum_history::convert;
@@ -16,11 +16,11 @@ const GUARANTEE: &str = "replies are right or an error";
 /// How often a compaction that waits for readers checks them.
 const READER_CHECK_MILLISECONDS: u64 = 100;
 
-/// A run is shorter than a compaction's patience, so the time that it waits counts this many times.
+/// A run is shorter than a pin's idle timeout, so the time that it waits counts this many times.
 const WAIT_FACTOR: u64 = 10;
 
 /// The pause of a reader that the compaction must wait for is at most this long.
-const PAUSE_MILLISECONDS_MAX: u64 = READ_PATIENCE.as_millis() as u64 / WAIT_FACTOR / 2;
+const PAUSE_MILLISECONDS_MAX: u64 = READ_IDLE_TIMEOUT.as_millis() as u64 / WAIT_FACTOR / 2;
 
 /// One reply in progress.
 pub struct SlowReader {
