@@ -30,7 +30,7 @@ use crate::wal::WalOpenError;
 use crate::{DiskError, ExchangeError};
 
 pub use export::export;
-pub use give_back::{GiveBack, Settled, give_back, is_given_back, settle};
+pub use give_back::{GiveBack, Settled, give_back, is_given_back, recover_give_back};
 pub use old_restore::CompletedDatabase;
 pub use rewrite::{StorageVersion, rewrite};
 pub use staging::{INCOMPLETE_SUFFIX, StagedMember, is_vacant};

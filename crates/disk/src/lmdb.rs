@@ -51,7 +51,7 @@ use crate::{DiskError, FileSystem};
 
 pub use damage::{Damage, find_damage};
 pub use exchange::{ExchangeError, Exported, ImportStep, Records, import};
-pub(crate) use generations::Obsolete;
+pub(crate) use generations::GivenBackBackend;
 pub use generations::{LiveDatabase, PreparedGeneration, ReclaimStatus, RemovedGeneration, RetiredGeneration};
 pub use map_size::ADDRESS_SPACE_SHARES;
 pub use record_stream::RecordStream;
@@ -554,7 +554,7 @@ fn delete(database: BucketDatabase, transaction: &mut RwTxn<'_>, key: &[u8]) -> 
 const CLOSING_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Opens an LMDB environment. The kernel's read-ahead stays on, since hashes and copies need it. Reads of single values
-/// avoid its cost with [`mapped_pages::announce`].
+/// avoid its cost with [`mapped_pages::prefetch`].
 fn open_environment(directory: &Path, options: LmdbOptions) -> Result<Env<WithoutTls>, heed::Error> {
     // If a program restarts an embedded member immediately, a thread of the previous member may still be reading.
     if let Some(closing) = heed::env_closing_event(directory) {
@@ -639,7 +639,7 @@ impl ReadTransaction for Reader<'_> {
         let key = stored_key(key);
         let value = self.generation.database(bucket).get(&self.transaction, &key).map_err(|error| self.error(error))?;
         if let Some(value) = value {
-            mapped_pages::announce(value);
+            mapped_pages::prefetch(value);
             receive(original_record(&key, value).1);
         }
         Ok(value.is_some())

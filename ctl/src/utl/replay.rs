@@ -8,7 +8,7 @@ use kvorum_api::raftpb::{Entry, EntryType};
 use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_disk::database_file::{DatabaseFile, Format};
 use kvorum_disk::directory::MemberPaths;
-use kvorum_disk::directory::pair::{Pair, UnfitLog};
+use kvorum_disk::directory::pair::{DatabaseAndLog, UnfitLog};
 use kvorum_disk::{Generation, Inspected, RealFileSystem, ReopenError, wal};
 use kvorum_node::{RecoveredLog, RecoveryError, restart};
 use kvorum_store::{Backend, Effects, OpenError, Position, ReplyTo, StoreConfig, Writer, decode_deep_request};
@@ -106,7 +106,7 @@ fn continued_log(
     places: &MemberPaths,
     database: &Generation,
     is_received: bool,
-) -> Result<(RecoveredLog, Pair), NoLog> {
+) -> Result<(RecoveredLog, DatabaseAndLog), NoLog> {
     let Inspected { recovered, snapshot, conf_state } = kvorum_disk::inspect(places)?;
     let restored = restart::read_position(database)?;
     let applied = restored.consistent_index;
@@ -118,7 +118,8 @@ fn continued_log(
     log.continue_backend(owner, &restored, || wal::read_since(&RealFileSystem, &places.wal, applied))?;
     let ends_in_bootstrap = log.ends_in_bootstrap(&restored);
     let synced = if log.is_only_voter(owner, applied) { recovered.commit_after_end } else { LogIndex(0) };
-    let pair = Pair { owner, applied, last: log.last_index(), synced, has_run: log.has_run(), ends_in_bootstrap };
+    let pair =
+        DatabaseAndLog { owner, applied, last: log.last_index(), synced, has_run: log.has_run(), ends_in_bootstrap };
     Ok((log, pair))
 }
 

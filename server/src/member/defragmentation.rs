@@ -112,7 +112,7 @@ fn copy(core: &Core, backend: &Arc<LmdbBackend>, task: &Task) -> Result<Option<S
         if core.is_stopping() {
             return Err("this member is stopping".to_owned());
         }
-        if shrink.is_overtaken() {
+        if shrink.is_source_replaced() {
             return Ok(None);
         }
 
@@ -196,7 +196,7 @@ fn copy_at_once(backend: &Arc<LmdbBackend>) -> Result<Shrink, String> {
 /// Replaces the database with the copy, and removes the old database. Only backend commits wait during the switch.
 fn switch(core: &Core, backend: &Arc<LmdbBackend>, shrink: Shrink, task: &Task) -> Result<(), String> {
     let no_commit = core.locks.commits.lock();
-    if shrink.is_overtaken() {
+    if shrink.is_source_replaced() {
         return Ok(());
     }
 
@@ -234,8 +234,8 @@ pub fn remove(retired: RetiredGeneration, is_stopping: impl Fn() -> bool) {
     while !is_stopping() {
         match removed.free(FREED_SLICE_BYTES) {
             // If a reader keeps the file open for too long, its space is freed all at once when the reader is done.
-            Ok(ReclaimStatus::Read) if began.elapsed() >= FREED_PATIENCE => return,
-            Ok(ReclaimStatus::Read | ReclaimStatus::More) => std::thread::sleep(FREED_PAUSE),
+            Ok(ReclaimStatus::HasReaders) if began.elapsed() >= FREED_PATIENCE => return,
+            Ok(ReclaimStatus::HasReaders | ReclaimStatus::More) => std::thread::sleep(FREED_PAUSE),
             Ok(ReclaimStatus::Done) => return,
             Err(error) => {
                 tracing::warn!(error = %error, "failed to free the space of a removed database in steps; it is freed at once");

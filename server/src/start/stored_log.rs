@@ -4,7 +4,7 @@ use kvorum_api::LogIndex;
 use kvorum_cluster::flags::{self, FlagsDiffer};
 use kvorum_cluster::verdict::{Data, Disk, REMOVED};
 use kvorum_config::Config;
-use kvorum_disk::directory::pair::{Pair, UnfitLog};
+use kvorum_disk::directory::pair::{DatabaseAndLog, UnfitLog};
 use kvorum_disk::{Inspected, RealFileSystem, ReopenError, wal};
 use kvorum_node::{RecoveredLog, RecoveryError};
 use kvorum_store::{Backend, OpenError, Restored};
@@ -91,7 +91,7 @@ pub fn judge(
     // Look for lost entries. The only voter commits an entry only after it has synced it. So if a record behind a
     // damaged block has a higher commit index, the log has lost synced entries, and not just a torn last write.
     let commits_what_is_synced = log.is_only_voter(own_id, applied) && !config.files.unsafe_no_fsync;
-    let pair = Pair {
+    let pair = DatabaseAndLog {
         owner: own_id,
         applied,
         last: log.last_index(),

@@ -31,7 +31,7 @@ pub fn take_over_if_etcd(config: &Config, tasks: &Tasks) -> Result<(), StartErro
     let places = config.member_paths();
 
     // The last stop may have been interrupted while it converted the data back for etcd. Complete or undo that first.
-    match directory::settle(&RealFileSystem, &places).map_err(failed)? {
+    match directory::recover_give_back(&RealFileSystem, &places).map_err(failed)? {
         Settled::Nothing => {}
         Settled::Undone => {
             tracing::info!(

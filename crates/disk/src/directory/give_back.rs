@@ -7,15 +7,15 @@
 //! 3. Rename the bbolt file to `db`. From this switch on, the directory is etcd's.
 //! 4. Remove the file `data-format`, and the backend.
 //!
-//! After a crash, the next start calls [`settle`], which undoes the give-back or completes it, depending on whether the
-//! rename happened.
+//! After a crash, the next start calls [`recover_give_back`], which undoes the give-back or completes it, depending on
+//! whether the rename happened.
 
 use kvorum_api::LogIndex;
 
 use super::etcd_meta::consistent_index;
 use super::{DirectoryError, MemberPaths};
 use crate::bolt::BoltFile;
-use crate::lmdb::{Exported, LmdbBackend, Obsolete};
+use crate::lmdb::{Exported, GivenBackBackend, LmdbBackend};
 use crate::{DiskError, FileSystem};
 
 /// The parameters of [`give_back`].
@@ -28,7 +28,7 @@ pub struct GiveBack<'a> {
     pub progress: &'a mut dyn FnMut(u8),
 }
 
-/// What [`settle`] found.
+/// What [`recover_give_back`] found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settled {
     /// No give-back was interrupted.
@@ -45,7 +45,7 @@ pub enum Settled {
 /// Converts Kvorum's data directory to etcd's, in place. The caller must hold the directory's lock.
 ///
 /// After an error, the directory is still Kvorum's, unless etcd's database already got its final name and only the
-/// cleanup failed. [`settle`] distinguishes the two cases.
+/// cleanup failed. [`recover_give_back`] distinguishes the two cases.
 pub fn give_back(request: GiveBack<'_>) -> Result<Exported, DirectoryError> {
     let GiveBack { file_system, places, backend, progress } = request;
     if backend.has_received_mark() {
@@ -71,13 +71,13 @@ pub fn give_back(request: GiveBack<'_>) -> Result<Exported, DirectoryError> {
     })?;
 
     let first = places.backend();
-    let obsolete = Obsolete { file_system, first: &first };
-    obsolete.mark(exported.consistent_index.0)?;
+    let given_back = GivenBackBackend { file_system, first: &first };
+    given_back.mark(exported.consistent_index.0)?;
     file_system.rename(&temporary, &database).map_err(DiskError::at("rename", &temporary))?;
     file_system.sync_directory(&folder).map_err(DiskError::at("sync", &folder))?;
 
     crate::format::remove(file_system, &places.member)?;
-    obsolete.remove()?;
+    given_back.remove()?;
     Ok(exported)
 }
 
@@ -89,7 +89,7 @@ pub fn give_back(request: GiveBack<'_>) -> Result<Exported, DirectoryError> {
 pub fn is_given_back(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<bool, DirectoryError> {
     let first = places.backend();
     let database = places.database();
-    let Some(marked) = (Obsolete { file_system, first: &first }).marked_index()? else { return Ok(false) };
+    let Some(marked) = (GivenBackBackend { file_system, first: &first }).marked_index()? else { return Ok(false) };
     if !file_system.exists(&database).map_err(DiskError::at("look for", &database))? {
         return Ok(false);
     }
@@ -108,19 +108,19 @@ pub fn is_given_back(file_system: &dyn FileSystem, places: &MemberPaths) -> Resu
 }
 
 /// Completes or undoes an interrupted [`give_back`]. The caller holds the directory's lock.
-pub fn settle(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<Settled, DirectoryError> {
+pub fn recover_give_back(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<Settled, DirectoryError> {
     let first = places.backend();
-    let obsolete = Obsolete { file_system, first: &first };
-    let had_empty_database = obsolete.exists()? && remove_empty_database(file_system, places)?;
-    if obsolete.marked_index()?.is_none() {
+    let given_back = GivenBackBackend { file_system, first: &first };
+    let had_empty_database = given_back.exists()? && remove_empty_database(file_system, places)?;
+    if given_back.marked_index()?.is_none() {
         return Ok(if had_empty_database { Settled::EmptyDatabaseRemoved } else { Settled::Nothing });
     }
     if is_given_back(file_system, places)? {
         crate::format::remove(file_system, &places.member)?;
-        obsolete.remove()?;
+        given_back.remove()?;
         return Ok(Settled::Completed);
     }
-    obsolete.unmark()?;
+    given_back.unmark()?;
     Ok(Settled::Undone)
 }
 

@@ -14,7 +14,7 @@ use crate::{DiskError, FileSystem, OpenMode};
 pub(super) const FILE: &str = "log-id";
 
 #[derive(Clone, Copy)]
-struct Mark {
+struct LogId {
     /// The time of the member's first start, in nanoseconds since the Unix epoch.
     id: u128,
     /// How often the member has started with this log. 0 means that the first start has marked the data directory, but
@@ -43,14 +43,14 @@ pub fn write(file_system: &dyn FileSystem, places: &MemberPaths, start: SystemTi
         Some(mark) => mark,
         None => {
             let time = start.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
-            let first = Mark { id: read(&places.wal).map_or(time, |log| log.id), starts: 0 };
+            let first = LogId { id: read(&places.wal).map_or(time, |log| log.id), starts: 0 };
             write_mark(file_system, &places.member, first)?;
             first
         }
     };
     let starts = read(&places.wal).map_or(0, |log| log.starts).max(mark.starts).saturating_add(1);
-    write_mark(file_system, &places.wal, Mark { starts, ..mark })?;
-    write_mark(file_system, &places.member, Mark { starts, ..mark })
+    write_mark(file_system, &places.wal, LogId { starts, ..mark })?;
+    write_mark(file_system, &places.member, LogId { starts, ..mark })
 }
 
 /// Checks that the log has the data directory's id, and has seen at least as many starts. So the data directory may be
@@ -73,7 +73,7 @@ pub(super) fn has_unused_log(places: &MemberPaths) -> bool {
 
 /// Overwrites the mark in place, always with the same length, so that neither a crash nor a full disk destroys the
 /// previous mark.
-fn write_mark(file_system: &dyn FileSystem, folder: &Path, Mark { id, starts }: Mark) -> Result<(), DiskError> {
+fn write_mark(file_system: &dyn FileSystem, folder: &Path, LogId { id, starts }: LogId) -> Result<(), DiskError> {
     let path = folder.join(FILE);
     let write = || {
         let mode = if file_system.exists(&path)? { OpenMode::ReadWrite } else { OpenMode::CreateEmpty };
@@ -85,8 +85,8 @@ fn write_mark(file_system: &dyn FileSystem, folder: &Path, Mark { id, starts }: 
     write().map_err(DiskError::at("write", &path))
 }
 
-fn read(folder: &Path) -> Option<Mark> {
+fn read(folder: &Path) -> Option<LogId> {
     let text = std::fs::read_to_string(folder.join(FILE)).ok()?;
     let (id, starts) = text.trim_end().split_once(' ')?;
-    Some(Mark { id: id.parse().ok()?, starts: starts.parse().ok()? })
+    Some(LogId { id: id.parse().ok()?, starts: starts.parse().ok()? })
 }

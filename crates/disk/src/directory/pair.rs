@@ -10,8 +10,8 @@ use super::log_id::{self, OtherLog};
 use crate::RealFileSystem;
 use crate::history::HistoryFile;
 
-/// The facts about a database and a log that `Pair::check` needs.
-pub struct Pair {
+/// The facts about a database and a log that `DatabaseAndLog::check` needs.
+pub struct DatabaseAndLog {
     pub owner: MemberId,
     /// The index of the last entry that the database includes.
     pub applied: LogIndex,
@@ -46,7 +46,7 @@ pub enum UnfitLog {
     LostEntries { stored: LogIndex, last: LogIndex },
 }
 
-impl Pair {
+impl DatabaseAndLog {
     /// Checks that the log may be replayed onto the database. [`UnfitLog::LostEntries`] is returned only if all other
     /// checks have passed, so a caller may choose to accept the loss.
     pub fn check(&self, places: &MemberPaths) -> Result<(), UnfitLog> {

@@ -69,7 +69,8 @@ pub struct Source {
     pub release: &'static str,
 }
 
-/// Determines what a directory contains, or will contain after [`settle`](super::settle). Changes nothing.
+/// Determines what a directory contains, or will contain after [`recover_give_back`](super::recover_give_back). Changes
+/// nothing.
 ///
 /// # Errors
 /// If both etcd's and Kvorum's database exist, since either could be the current one; or if etcd's database has no log.

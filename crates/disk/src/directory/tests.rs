@@ -405,8 +405,8 @@ fn a_give_back_survives_a_power_failure_at_every_call() {
         disk.forget_faults();
         for seed in 0..20 {
             let disk = disk.crash(seed);
-            let settled = settle(&disk, &places).unwrap();
-            assert_eq!(settle(&disk, &places).unwrap(), Settled::Nothing, "settled once and for all");
+            let settled = recover_give_back(&disk, &places).unwrap();
+            assert_eq!(recover_give_back(&disk, &places).unwrap(), Settled::Nothing, "settled once and for all");
             let store = disk.open(&places.member.join("backend.3/data.mdb"), OpenMode::Read);
             let database = disk.open(&places.database(), OpenMode::Read);
             assert_eq!(disk.exists(&places.member.join(crate::format::FILE)).unwrap(), store.is_ok());
@@ -443,7 +443,7 @@ fn a_give_back_that_fails_leaves_the_store() {
     let request = GiveBack { file_system: &disk, places: &places, backend: &backend, progress: &mut |_| {} };
     let error = give_back(request).unwrap_err().to_string();
     assert!(error.contains("tmp-db"), "{error}");
-    assert_eq!(settle(&disk, &places).unwrap(), Settled::Nothing);
+    assert_eq!(recover_give_back(&disk, &places).unwrap(), Settled::Nothing);
     assert!(disk.list(&places.snapshots()).unwrap().is_empty());
     assert!(disk.exists(&places.member.join("backend.3/data.mdb")).unwrap());
 }
@@ -487,14 +487,14 @@ fn a_database_without_the_members_data_does_not_replace_them() {
     let places = member(&folder.path().join("ours"), LogIndex(7));
     fs::write(places.backend().join("given-back"), "7").unwrap();
     with_meta(&places.database(), Some("3.6.0"), LogIndex(3), true);
-    let error = settle(&RealFileSystem, &places).unwrap_err().to_string();
+    let error = recover_give_back(&RealFileSystem, &places).unwrap_err().to_string();
     assert!(error.contains("snap/db") && error.contains("up to 3 only") && error.contains("up to 7"), "{error}");
     with_meta(&places.database(), None, LogIndex(0), false);
-    assert_eq!(settle(&RealFileSystem, &places).unwrap(), Settled::Undone);
+    assert_eq!(recover_give_back(&RealFileSystem, &places).unwrap(), Settled::Undone);
     assert_eq!(find(&places).unwrap(), DirectoryContents::Nothing);
     // The same without an interrupted give-back.
     with_meta(&places.database(), None, LogIndex(0), false);
-    assert_eq!(settle(&RealFileSystem, &places).unwrap(), Settled::EmptyDatabaseRemoved);
+    assert_eq!(recover_give_back(&RealFileSystem, &places).unwrap(), Settled::EmptyDatabaseRemoved);
     assert_eq!(find(&places).unwrap(), DirectoryContents::Nothing);
 }
 

@@ -133,7 +133,7 @@ pub struct RemovedGeneration {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReclaimStatus {
     /// Nothing was freed: the environment still has readers.
-    Read,
+    HasReaders,
     /// There is more to free.
     More,
     Done,
@@ -150,7 +150,7 @@ impl RemovedGeneration {
                 Ok(generation) => generation.close(),
                 Err(shared) => {
                     self.generation = Some(shared);
-                    return Ok(ReclaimStatus::Read);
+                    return Ok(ReclaimStatus::HasReaders);
                 }
             }
         }
@@ -309,13 +309,13 @@ impl LmdbBackend {
 }
 
 /// The environments of a directory that is being given back to etcd. See [`crate::directory::give_back`].
-pub(crate) struct Obsolete<'a> {
+pub(crate) struct GivenBackBackend<'a> {
     pub file_system: &'a dyn FileSystem,
     /// The folder of the first environment.
     pub first: &'a Path,
 }
 
-impl Obsolete<'_> {
+impl GivenBackBackend<'_> {
     pub fn exists(&self) -> Result<bool, BackendError> {
         Ok(newest_in(self.file_system, self.first)?.is_some())
     }

@@ -17,7 +17,7 @@ const MAPPED_BYTES_MAX: usize = 2 << 20;
 /// the first page fault would load the whole read-ahead window around the value. With a read-ahead of 512 KiB, that is
 /// 40 times the size of a Kubernetes pod.
 #[allow(unsafe_code)]
-pub(super) fn announce(value: &[u8]) {
+pub(super) fn prefetch(value: &[u8]) {
     let page_bytes = rustix::param::page_size();
     if value.len() > page_bytes / 2 {
         let offset = value.as_ptr().addr() % page_bytes;

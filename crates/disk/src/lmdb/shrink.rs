@@ -296,7 +296,7 @@ impl Shrink {
 
     /// Whether another environment, such as a snapshot from the leader, has replaced the one that is being copied. The
     /// copy is useless then.
-    pub fn is_overtaken(&self) -> bool {
+    pub fn is_source_replaced(&self) -> bool {
         !Arc::ptr_eq(&self.backend.generation(), &self.mirror.source)
     }
 
@@ -326,7 +326,7 @@ impl Shrink {
             }
             assert_eq!(progress.position.database, Bucket::ALL.len() + 1, "only a complete copy can be sealed");
         }
-        if self.is_overtaken() {
+        if self.is_source_replaced() {
             return Err(BackendError("the database was replaced while it was copied".to_owned()));
         }
 

@@ -31,7 +31,7 @@ pub(super) fn sweep<T, E: From<io::Error>>(
     loop {
         while planned.len() < READS_AHEAD && !unplanned.is_empty() {
             let (read, count) = next_read(unplanned.iter().map(&piece));
-            announce(file, &read);
+            prefetch(file, &read);
             let (covered, rest) = unplanned.split_at(count);
             planned.push_back((read, covered));
             unplanned = rest;
@@ -78,14 +78,14 @@ fn read_up_to_end<'b>(file: &File, read: &Range<u64>, buffer: &'b mut Vec<u8>) -
 }
 
 #[cfg(target_os = "linux")]
-fn announce(file: &File, read: &Range<u64>) {
+fn prefetch(file: &File, read: &Range<u64>) {
     let length = std::num::NonZero::new(read.end - read.start);
     // An error is ignored: without prefetching, the read is only slower.
     rustix::fs::fadvise(file, read.start, length, rustix::fs::Advice::WillNeed).ok();
 }
 
 #[cfg(not(target_os = "linux"))]
-fn announce(_: &File, _: &Range<u64>) {}
+fn prefetch(_: &File, _: &Range<u64>) {}
 
 #[cfg(test)]
 mod tests {

@@ -269,7 +269,7 @@ fn a_received_database_makes_a_running_shrink_obsolete() {
         backend.prepare(&crate::bolt::BoltFile::open(&crate::RealFileSystem, &file).unwrap(), &mut |_| {}).unwrap();
     backend.switch(prepared).unwrap().remove().unwrap();
     commit(&backend, vec![append(1_000, 10)]);
-    assert!(shrink.is_overtaken());
+    assert!(shrink.is_source_replaced());
     while !shrink.step(SLICE_BYTES).unwrap() {}
     let expected = content(&backend);
     assert!(shrink.seal(LmdbOptions::default()).is_err());
@@ -288,7 +288,7 @@ fn space_with_readers_is_not_freed() {
     let prepared = shrink.seal(LmdbOptions::default()).unwrap();
     let before = backend.generation();
     let mut removed = backend.switch(prepared).unwrap().remove().unwrap();
-    assert_eq!(removed.free(u64::MAX).unwrap(), ReclaimStatus::Read);
+    assert_eq!(removed.free(u64::MAX).unwrap(), ReclaimStatus::HasReaders);
     let mut found = false;
     let read = before.read(&mut |transaction| {
         transaction.fetch(Bucket::Meta, b"consistent_index", &mut |_| found = true)?;
