@@ -98,7 +98,7 @@ impl Archiver {
             if (is_archived && is_enough(&status)) || (!status.is_leading && status.timeline.is_none()) {
                 return;
             }
-            context.nudge();
+            context.wake_writer();
             context.member.sleep(PAUSE * 10).await;
         }
     }

@@ -126,6 +126,6 @@ impl Objects for Bucket {
 }
 
 fn failed(action: &str, name: &str, error: &Error) -> StoreError {
-    let StoreError { trouble, text } = failure::describe(error);
-    StoreError { trouble, text: format!("cannot {action} {name}: {text}") }
+    let StoreError { kind, text } = failure::describe(error);
+    StoreError { kind, text: format!("cannot {action} {name}: {text}") }
 }

@@ -17,7 +17,7 @@ use futures_util::future::BoxFuture;
 use kvorum_disk::{DiskError, FileSystem, RealFileSystem, create_durable_directories};
 
 use crate::names::{self, Name};
-use crate::objects::{Creation, ListRequest, Listed, OBJECT_BYTES_MAX, Objects, Page, StoreError, Trouble};
+use crate::objects::{Creation, FailureKind, ListRequest, Listed, OBJECT_BYTES_MAX, Objects, Page, StoreError};
 
 /// The subfolder that holds objects under temporary names while they are written.
 const INCOMING: &str = ".incoming";
@@ -201,18 +201,18 @@ fn to_store_error(error: DiskError) -> StoreError {
     use ErrorKind::{
         HostUnreachable, NetworkUnreachable, NotConnected, PermissionDenied, StaleNetworkFileHandle, TimedOut,
     };
-    let (trouble, remedy) = match error.cause.kind() {
+    let (kind, remedy) = match error.cause.kind() {
         // NFS also reports a stale handle when another machine removes a file during a read, so a retry may succeed.
-        StaleNetworkFileHandle => (Trouble::Busy, ""),
-        HostUnreachable | NetworkUnreachable | NotConnected | TimedOut => (Trouble::Unreachable, ""),
-        _ if error.cause.raw_os_error() == Some(EIO) => (Trouble::Unreachable, ""),
+        StaleNetworkFileHandle => (FailureKind::Busy, ""),
+        HostUnreachable | NetworkUnreachable | NotConnected | TimedOut => (FailureKind::Unreachable, ""),
+        _ if error.cause.raw_os_error() == Some(EIO) => (FailureKind::Unreachable, ""),
         PermissionDenied => (
-            Trouble::Refused,
+            FailureKind::Refused,
             "; users with different ids need a common group: run `chgrp -R GROUP` and `chmod -R g+rwX` on the archive",
         ),
-        _ => (Trouble::Refused, ""),
+        _ => (FailureKind::Refused, ""),
     };
-    StoreError { trouble, text: format!("{error}{remedy}") }
+    StoreError { kind, text: format!("{error}{remedy}") }
 }
 
 #[cfg(test)]
@@ -221,9 +221,9 @@ mod tests {
 
     #[test]
     fn errors_of_a_network_file_system_are_worth_waiting_for() {
-        let trouble = |error: io::Error| to_store_error(DiskError::new("read", Path::new("a"), error)).trouble;
-        assert_eq!(trouble(ErrorKind::StaleNetworkFileHandle.into()), Trouble::Busy);
-        assert_eq!(trouble(io::Error::from_raw_os_error(EIO)), Trouble::Unreachable);
-        assert_eq!(trouble(ErrorKind::PermissionDenied.into()), Trouble::Refused);
+        let kind_of = |error: io::Error| to_store_error(DiskError::new("read", Path::new("a"), error)).kind;
+        assert_eq!(kind_of(ErrorKind::StaleNetworkFileHandle.into()), FailureKind::Busy);
+        assert_eq!(kind_of(io::Error::from_raw_os_error(EIO)), FailureKind::Unreachable);
+        assert_eq!(kind_of(ErrorKind::PermissionDenied.into()), FailureKind::Refused);
     }
 }

@@ -22,7 +22,7 @@ const MERGED_BYTES_MAX: u64 = 16 << 20;
 const REQUESTS_MAX: usize = 8;
 
 /// A segment that could not be merged because it is missing, damaged or foreign. The merger leaves its object alone.
-pub(crate) struct Unsound {
+pub(crate) struct UnmergeableSegment {
     pub(crate) sequence: u64,
     pub(crate) error: ObjectError,
 }
@@ -35,12 +35,12 @@ pub(crate) struct Merger<'a> {
     /// `u64::MAX` if there are no leftovers.
     leftover_sequence: u64,
     /// The most recent segment that could not be merged.
-    pub(crate) unsound: Option<Unsound>,
+    pub(crate) unmergeable: Option<UnmergeableSegment>,
 }
 
 impl<'a> Merger<'a> {
     pub(crate) fn new(identity: &'a Identity, count: usize) -> Self {
-        Self { identity, count, leftover_sequence: u64::MAX, unsound: None }
+        Self { identity, count, leftover_sequence: u64::MAX, unmergeable: None }
     }
 
     /// Merges each complete run of single segments into one object, and then removes the merged singles.
@@ -60,7 +60,7 @@ impl<'a> Merger<'a> {
             // read may come from a paused writer that used the names again.
             listing.add_merged(objects).await?;
             if listing.merged.iter().any(|span| span.last >= first) {
-                self.unsound = None;
+                self.unmergeable = None;
                 return Ok(());
             }
 
@@ -90,7 +90,8 @@ impl<'a> Merger<'a> {
                 match check_single(bytes, span, self.identity, &mut previous) {
                     Ok(bytes) => content.extend_from_slice(&bytes),
                     Err(fault) => {
-                        self.unsound = Some(Unsound { sequence: span.first, error: fault.of(&span.object.name) });
+                        self.unmergeable =
+                            Some(UnmergeableSegment { sequence: span.first, error: fault.of(&span.object.name) });
                         return Ok((content, span.first - run[0].first));
                     }
                 }
@@ -108,7 +109,7 @@ impl<'a> Merger<'a> {
 
         // Read the merged object back before removing the single segments that it replaces.
         if let Err(error) = Unreadable::split(Segments::check(objects, merged, self.identity).await)? {
-            self.unsound = Some(Unsound { sequence: merged.last, error });
+            self.unmergeable = Some(UnmergeableSegment { sequence: merged.last, error });
             return Ok(());
         }
 

@@ -23,19 +23,19 @@ pub(crate) fn transfer_time(bytes: u64) -> Duration {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct StoreError {
-    pub trouble: Trouble,
+    pub kind: FailureKind,
     pub text: String,
 }
 
 impl StoreError {
     pub fn refused(text: impl Into<String>) -> Self {
-        Self { trouble: Trouble::Refused, text: text.into() }
+        Self { kind: FailureKind::Refused, text: text.into() }
     }
 }
 
 /// The kind of a failed request, which tells whether a retry may help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum FailureKind {
     /// The same request will fail again until an operator fixes the cause.
     Refused,
     /// The object store did not answer: it is down, or its address is wrong.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use kvorum_archive::{Creation, ListRequest, Objects, Page, StoreError, Trouble};
+use kvorum_archive::{Creation, FailureKind, ListRequest, Objects, Page, StoreError};
 use kvorum_base::golang;
 use tokio::time::Instant;
 
@@ -36,11 +36,11 @@ impl Patient {
         let mut pause = PAUSE_MIN;
         loop {
             let result = request().await;
-            let is_answer = result.as_ref().err().is_none_or(|error| error.trouble != Trouble::Unreachable);
+            let is_answer = result.as_ref().err().is_none_or(|error| error.kind != FailureKind::Unreachable);
             let has_answered = self.has_answered.fetch_or(is_answer, Ordering::Relaxed) || is_answer;
             let left = if has_answered { PATIENCE } else { FIRST_PATIENCE }.saturating_sub(began.elapsed());
             match result {
-                Err(error) if error.trouble != Trouble::Refused && !left.is_zero() => warn(&error, left),
+                Err(error) if error.kind != FailureKind::Refused && !left.is_zero() => warn(&error, left),
                 result => return result,
             }
             tokio::time::sleep(pause.min(left)).await;
@@ -82,14 +82,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_request_is_repeated_while_waiting_may_help() {
-        for (has_answered, trouble, outage_seconds, expected) in [
-            (false, Trouble::Busy, 3, Ok(3)),
-            (false, Trouble::Busy, 999, Err(300)),
-            (false, Trouble::Unreachable, 5, Ok(7)),
-            (false, Trouble::Unreachable, 999, Err(10)),
-            (true, Trouble::Unreachable, 120, Ok(122)),
-            (true, Trouble::Unreachable, 999, Err(300)),
-            (true, Trouble::Refused, 999, Err(0)),
+        for (has_answered, kind, outage_seconds, expected) in [
+            (false, FailureKind::Busy, 3, Ok(3)),
+            (false, FailureKind::Busy, 999, Err(300)),
+            (false, FailureKind::Unreachable, 5, Ok(7)),
+            (false, FailureKind::Unreachable, 999, Err(10)),
+            (true, FailureKind::Unreachable, 120, Ok(122)),
+            (true, FailureKind::Unreachable, 999, Err(300)),
+            (true, FailureKind::Refused, 999, Err(0)),
         ] {
             let patient = Patient::new(Arc::new(MemoryObjects::default()));
             if has_answered {
@@ -98,11 +98,11 @@ mod tests {
             let began = Instant::now();
             let request = || {
                 let is_over = began.elapsed().as_secs() >= outage_seconds;
-                std::future::ready(is_over.then_some(()).ok_or(StoreError { trouble, text: "down".into() })).boxed()
+                std::future::ready(is_over.then_some(()).ok_or(StoreError { kind, text: "down".into() })).boxed()
             };
             let result = patient.repeat(request).await;
             let seconds = began.elapsed().as_secs();
-            assert_eq!(result.map(|()| seconds).map_err(|_| seconds), expected, "{trouble:?}");
+            assert_eq!(result.map(|()| seconds).map_err(|_| seconds), expected, "{kind:?}");
         }
     }
 }

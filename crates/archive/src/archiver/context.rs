@@ -19,7 +19,7 @@ use crate::cipher::Cipher;
 use crate::headers::Witness;
 use crate::member::{Event, Member};
 use crate::names::Listing;
-use crate::objects::{Creation, ListRequest, Objects, Page, StoreError, Trouble, transfer_time};
+use crate::objects::{Creation, FailureKind, ListRequest, Objects, Page, StoreError, transfer_time};
 use crate::origin::Origin;
 use crate::point::{Gap, Point, from_microseconds, to_microseconds};
 use crate::probe::probe;
@@ -153,7 +153,7 @@ pub(super) struct Context {
     /// its timeout allows for this many bytes.
     largest_bytes: AtomicU64,
     observed: Mutex<Observed>,
-    is_nudged: AtomicBool,
+    is_wake_requested: AtomicBool,
     waker: AtomicWaker,
 }
 
@@ -184,7 +184,7 @@ impl Context {
             objects,
             largest_bytes: AtomicU64::new(0),
             observed: Mutex::default(),
-            is_nudged: AtomicBool::new(false),
+            is_wake_requested: AtomicBool::new(false),
             waker: AtomicWaker::new(),
         }
     }
@@ -267,18 +267,18 @@ impl Context {
     }
 
     /// Wakes the segment writer from its current or next [`Self::rest`].
-    pub(super) fn nudge(&self) {
-        self.is_nudged.store(true, Ordering::SeqCst);
+    pub(super) fn wake_writer(&self) {
+        self.is_wake_requested.store(true, Ordering::SeqCst);
         self.waker.wake();
     }
 
-    /// Sleeps for the interval between two segments, or until `nudge` is called.
+    /// Sleeps for the interval between two segments, or until `wake_writer` is called.
     pub(super) async fn rest(&self) {
-        let nudged = poll_fn(|task| {
+        let woken = poll_fn(|task| {
             self.waker.register(task.waker());
-            if self.is_nudged.swap(false, Ordering::SeqCst) { Poll::Ready(()) } else { Poll::Pending }
+            if self.is_wake_requested.swap(false, Ordering::SeqCst) { Poll::Ready(()) } else { Poll::Pending }
         });
-        select(pin!(nudged), self.member.sleep(self.config.interval)).await;
+        select(pin!(woken), self.member.sleep(self.config.interval)).await;
     }
 
     /// Makes a linearizable read, waits until the member has applied the read index, and returns that index.
@@ -347,7 +347,7 @@ impl Context {
             Either::Left((result, _)) => result,
             Either::Right(_) => {
                 let text = format!("the store did not answer within {timeout:?}");
-                Err(StoreError { trouble: Trouble::Unreachable, text })
+                Err(StoreError { kind: FailureKind::Unreachable, text })
             }
         };
         result.inspect_err(|_| self.update(|status| status.failed_requests += 1))

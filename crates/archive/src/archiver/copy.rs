@@ -100,7 +100,7 @@ pub(super) async fn record_hashes(context: &Context, session: &Session, index: L
         exchange.hashes = hashes;
         exchange.wanted_index = view.index;
     }
-    context.nudge();
+    context.wake_writer();
 
     loop {
         {

@@ -12,12 +12,12 @@ use crate::point::{Point, to_microseconds};
 
 /// The wall clock and the monotonic clock, read together at the last comparison. If the two clocks have advanced by
 /// different amounts since then, the wall clock has jumped.
-pub(super) struct Dating {
+pub(super) struct Timestamper {
     time: SystemTime,
     uptime: MemberTime,
 }
 
-impl Dating {
+impl Timestamper {
     pub(super) fn new(context: &Context) -> Self {
         Self { time: context.now(), uptime: context.member.uptime() }
     }
@@ -37,14 +37,14 @@ impl Dating {
     }
 
     /// Returns whether this member's wall clock has jumped since the last comparison, and records a jump in `segment`.
-    pub(super) fn has_stepped(&mut self, context: &Context, segment: &mut Segment) -> bool {
+    pub(super) fn detect_clock_jump(&mut self, context: &Context, segment: &mut Segment) -> bool {
         let earlier = std::mem::replace(self, Self::new(context));
         let expected = earlier.time + (self.uptime - earlier.uptime);
-        let has_stepped = distance(expected, self.time) > CLOCK_TOLERANCE;
-        if has_stepped {
+        let has_jumped = distance(expected, self.time) > CLOCK_TOLERANCE;
+        if has_jumped {
             self.note(context, segment, expected, self.time);
         }
-        has_stepped
+        has_jumped
     }
 
     fn note(&mut self, context: &Context, segment: &mut Segment, from: SystemTime, to: SystemTime) {

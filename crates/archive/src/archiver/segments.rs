@@ -9,7 +9,7 @@ use kvorum_base::clock::MemberTime;
 use kvorum_store::{Operation, Revision};
 
 use super::context::{Context, PAUSE, Stop, Task};
-use super::dating::Dating;
+use super::dating::Timestamper;
 use super::session::Session;
 use crate::clock::{Readings, SteadyTime};
 use crate::frame;
@@ -28,7 +28,7 @@ pub(super) struct SegmentWriter<'a> {
     body: Vec<u8>,
     /// The number of entries that end in `body`.
     entries: usize,
-    dating: Dating,
+    timestamper: Timestamper,
     /// The witness including the entry that is being added. It is copied to `next` when that entry is complete.
     witness: Witness,
     /// From this index on, the chain has each entry individually. A catch-up skips indexes, and so raises this value.
@@ -84,7 +84,7 @@ impl<'a> SegmentWriter<'a> {
             session: Arc::new(Session::new(context, next.timeline.clone(), term, steady_time)),
             body: Vec::new(),
             entries: 0,
-            dating: Dating::new(context),
+            timestamper: Timestamper::new(context),
             witness: next.witness,
             exact_index: next.end.index,
             written_at: context.member.uptime(),
@@ -111,9 +111,9 @@ impl<'a> SegmentWriter<'a> {
 
             if is_asked || context.tail.summary().last_change.index > self.next.end.index {
                 self.add_applied().await?;
-                self.dating.has_stepped(context, &mut self.next);
+                self.timestamper.detect_clock_jump(context, &mut self.next);
                 self.write(true).await?;
-            } else if self.dating.has_stepped(context, &mut self.next)
+            } else if self.timestamper.detect_clock_jump(context, &mut self.next)
                 || context.has_passed(context.config.idle_interval, self.written_at)
             {
                 // Record that nothing changed up to `time`. The linearizable read proves that this member has seen
@@ -220,7 +220,7 @@ impl<'a> SegmentWriter<'a> {
     }
 
     async fn end_entry(&mut self, point: Point, is_late: bool, replaces_buckets: bool) -> Result<(), Stop> {
-        let point = self.dating.date(self.context, &mut self.next, point);
+        let point = self.timestamper.date(self.context, &mut self.next, point);
         self.next.readings.add(self.entries, &point);
         self.entries += 1;
         put_end(&End { point, is_late, replaces_buckets }, &mut self.body);

@@ -114,7 +114,7 @@ impl Session {
         let mut exchange = self.exchange.lock();
         exchange.is_outdated = true;
         exchange.checked_at = None;
-        context.nudge();
+        context.wake_writer();
         Stop::Outdated
     }
 }

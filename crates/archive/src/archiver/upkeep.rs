@@ -99,8 +99,10 @@ impl Upkeep<'_> {
         loop {
             let mut result = merger.merge(context).await.map_err(Stop::from);
             let anchor = self.findings.lock().newest.as_ref().map(|copy| copy.anchor.sequence);
-            if let Some(unsound) = merger.unsound.take_if(|unsound| anchor.is_some_and(|it| unsound.sequence > it)) {
-                result = Err(self.note_loss(&unsound.error));
+            if let Some(unmergeable) =
+                merger.unmergeable.take_if(|unmergeable| anchor.is_some_and(|it| unmergeable.sequence > it))
+            {
+                result = Err(self.note_loss(&unmergeable.error));
             }
             self.rest(Task::Merge, result, context.config.upkeep_interval).await;
         }

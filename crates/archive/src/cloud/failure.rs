@@ -7,20 +7,20 @@ use http::{HeaderMap, StatusCode};
 use object_store::client::{HttpError, HttpErrorKind};
 
 use super::dial::Origin;
-use crate::objects::{StoreError, Trouble};
+use crate::objects::{FailureKind, StoreError};
 
 /// An error code or region from a response is shown only if it has at most this many bytes.
 const WORD_BYTES_MAX: usize = 64;
 
-/// Wraps a failure for `object_store`, which retries the request a few times unless `trouble` is `Refused`.
-pub fn failure(trouble: Trouble, text: String) -> HttpError {
-    let kind = if trouble == Trouble::Refused { HttpErrorKind::Unknown } else { HttpErrorKind::Request };
-    HttpError::new(kind, StoreError { trouble, text })
+/// Wraps a failure for `object_store`, which retries the request a few times unless `kind` is `Refused`.
+pub fn failure(kind: FailureKind, text: String) -> HttpError {
+    let http_kind = if kind == FailureKind::Refused { HttpErrorKind::Unknown } else { HttpErrorKind::Request };
+    HttpError::new(http_kind, StoreError { kind, text })
 }
 
 /// Wraps a timeout so that `object_store` does not retry the request, which has already taken long enough.
 pub fn timed_out(text: String) -> HttpError {
-    HttpError::new(HttpErrorKind::Unknown, StoreError { trouble: Trouble::Unreachable, text })
+    HttpError::new(HttpErrorKind::Unknown, StoreError { kind: FailureKind::Unreachable, text })
 }
 
 /// Extracts the [`failure`] that an error of `object_store` wraps. Any other error counts as a refusal, with the
@@ -88,7 +88,7 @@ pub fn judge(
     let is_busy = matches!(status.as_u16(), 408 | 409 | 429 | 500 | 502..) || code == Some("RequestTimeout");
     let code = code.map(|code| format!(" ({code})")).unwrap_or_default();
     Err(failure(
-        if is_busy { Trouble::Busy } else { Trouble::Refused },
+        if is_busy { FailureKind::Busy } else { FailureKind::Refused },
         format!("{origin} answered {status}{code}{remedy}"),
     ))
 }

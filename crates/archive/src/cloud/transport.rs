@@ -25,7 +25,7 @@ use super::dial::{Dial, Origin, Trust};
 use super::error::OpenError;
 use super::failure::{failure, judge, timed_out};
 use super::foreign::without_foreign_keys;
-use crate::objects::{OBJECT_BYTES_MAX, Trouble, transfer_time};
+use crate::objects::{FailureKind, OBJECT_BYTES_MAX, transfer_time};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -88,7 +88,7 @@ impl Transport {
         let failed = |reason: &dyn fmt::Display| format!("cannot connect to {origin}: {reason}");
         let stream = timeout(CONNECT_TIMEOUT, self.0.dial.dial(origin, trust)).await;
         let stream = stream.map_err(|_| timed_out(failed(&"timed out")))?;
-        let stream = stream.map_err(|error| failure(Trouble::Unreachable, failed(&error)))?;
+        let stream = stream.map_err(|error| failure(FailureKind::Unreachable, failed(&error)))?;
         let (sender, driver) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| broken(origin, &error))?;
         Ok(Connection { origin: origin.clone(), thread, sender, task: tokio::spawn(driver).abort_handle() })
     }
@@ -117,7 +117,7 @@ impl HttpService for Transport {
         let Some(place) = self.0.origins.iter().position(|(origin, _)| Some(origin) == wanted.as_ref()) else {
             let host = request.uri().host().unwrap_or_default();
             return Err(failure(
-                Trouble::Refused,
+                FailureKind::Refused,
                 format!("refused to contact {host}, which was not configured: check the archive's endpoint and region"),
             ));
         };
@@ -163,7 +163,7 @@ async fn receive(origin: &Origin, mut body: Incoming, bytes_max: u64) -> Result<
     loop {
         let announced = body.size_hint().lower();
         if announced.saturating_add(content.len() as u64) > bytes_max {
-            return Err(failure(Trouble::Refused, format!("{origin} answered with more than {bytes_max} bytes")));
+            return Err(failure(FailureKind::Refused, format!("{origin} answered with more than {bytes_max} bytes")));
         }
         content.reserve(announced as usize);
         let deadline =
@@ -184,7 +184,7 @@ fn too_slow(origin: &Origin) -> HttpError {
 /// succeeded, the retry finds its own object.
 fn broken(origin: &Origin, error: &hyper::Error) -> HttpError {
     let cause = std::error::Error::source(error).map(|cause| format!(": {cause}")).unwrap_or_default();
-    failure(Trouble::Unreachable, format!("the connection to {origin} failed: {error}{cause}"))
+    failure(FailureKind::Unreachable, format!("the connection to {origin} failed: {error}{cause}"))
 }
 
 impl HttpConnector for Transport {

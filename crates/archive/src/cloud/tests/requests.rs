@@ -5,7 +5,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::cloud::transport::Transport;
-use crate::objects::Trouble;
+use crate::objects::FailureKind;
 
 #[test]
 fn malformed_urls_are_refused_without_repeating_them() {
@@ -217,18 +217,18 @@ async fn uploads_to_any_endpoint_have_a_checksum() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failure_says_whether_waiting_may_help() {
-    let cases: [(fn() -> Answer, Trouble); 7] = [
-        (|| refusal(503, "SlowDown"), Trouble::Busy),
-        (|| refusal(429, "TooManyRequests"), Trouble::Busy),
-        (|| refusal(400, "RequestTimeout"), Trouble::Busy),
-        (|| Answer::HangUp, Trouble::Unreachable),
-        (|| Answer::Silence, Trouble::Unreachable),
-        (|| refusal(403, "AccessDenied"), Trouble::Refused),
-        (|| refusal(501, "NotImplemented"), Trouble::Refused),
+    let cases: [(fn() -> Answer, FailureKind); 7] = [
+        (|| refusal(503, "SlowDown"), FailureKind::Busy),
+        (|| refusal(429, "TooManyRequests"), FailureKind::Busy),
+        (|| refusal(400, "RequestTimeout"), FailureKind::Busy),
+        (|| Answer::HangUp, FailureKind::Unreachable),
+        (|| Answer::Silence, FailureKind::Unreachable),
+        (|| refusal(403, "AccessDenied"), FailureKind::Refused),
+        (|| refusal(501, "NotImplemented"), FailureKind::Refused),
     ];
-    for (answer, trouble) in cases {
+    for (answer, kind) in cases {
         let bucket = FakeNetwork::new(move |_, _| answer()).s3();
-        assert_eq!(bucket.read("a").await.unwrap_err().trouble, trouble);
-        assert_eq!(bucket.list(below("")).await.unwrap_err().trouble, trouble);
+        assert_eq!(bucket.read("a").await.unwrap_err().kind, kind);
+        assert_eq!(bucket.list(below("")).await.unwrap_err().kind, kind);
     }
 }
