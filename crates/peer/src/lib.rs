@@ -66,7 +66,7 @@ pub use database::{DatabaseFormat, IncomingSnapshot, SnapshotSource};
 pub use dialer::Dialer;
 pub use identity::Dialect;
 pub use startup::StartupPort;
-pub use status::ProbeResult;
+pub use status::Reachability;
 
 use crate::limits::{PEER_BLOCKING_THREADS_MAX, PEER_REMOTES_MAX};
 use callers::Callers;
@@ -390,8 +390,8 @@ impl PeerTransport {
     }
 
     /// Who answers at a peer's address: the peer, a member of another cluster, or nobody.
-    pub fn contact(&self, member_id: MemberId) -> ProbeResult {
-        self.shared.peer(member_id).map_or(ProbeResult::Silent, |peer| peer.contact())
+    pub fn contact(&self, member_id: MemberId) -> Reachability {
+        self.shared.peer(member_id).map_or(Reachability::Silent, |peer| peer.contact())
     }
 
     /// Reports who has connected to the peer port. `listened`, the time for which the port has been recording callers,

@@ -55,7 +55,7 @@ pub const PEER_IDLE_CONNECTIONS_MAX: usize = 256;
 /// connection's previous response time, the request is also sent over a new connection.
 ///
 /// The delay is short because the shortest lease has less than a second to spare.
-pub const PEER_LEASE_PATIENCE: Duration = Duration::from_millis(300);
+pub const PEER_LEASE_HEDGE_DELAY: Duration = Duration::from_millis(300);
 
 /// The most URLs for which idle connections are kept. Connections to further URLs are closed after their request.
 pub const PEER_IDLE_URLS_MAX: usize = 256;

@@ -32,7 +32,7 @@ use super::dialer::Dialer;
 use super::http_client::{collect, request};
 use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH, EMPTY_DISK, FIRST_ELECTION, HISTORY, RAFT_TO};
 use super::idle_connections::{RequestConnection, is_closed_by_peer};
-use crate::limits::{PEER_ANSWER_BYTES_MAX, PEER_LEASE_PATIENCE};
+use crate::limits::{PEER_ANSWER_BYTES_MAX, PEER_LEASE_HEDGE_DELAY};
 use kvorum_base::golang;
 use kvorum_base::urls::Url;
 use kvorum_cluster::reconfiguration::{Promotion, read_promotion_page};
@@ -305,8 +305,8 @@ async fn post_lease_request(
     let mut last = LeaseUnanswered::Unanswered(Unanswered::Unreachable("no URLs".to_owned()));
     for url in urls {
         let body = body.clone();
-        let patience = PEER_LEASE_PATIENCE;
-        let mut peer_request = PeerRequest { method: Method::POST, body, patience, ..PeerRequest::get(path) };
+        let hedge_delay = PEER_LEASE_HEDGE_DELAY;
+        let mut peer_request = PeerRequest { method: Method::POST, body, hedge_delay, ..PeerRequest::get(path) };
         peer_request.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/protobuf"));
         last = match send_request(dialer, url, peer_request, deadline).await {
             Err(unanswered) => LeaseUnanswered::Unanswered(unanswered),
@@ -332,16 +332,16 @@ struct PeerRequest<'a> {
     /// Whether the request may be sent again when it is unknown if the first attempt arrived. Only a repeatable request
     /// may use an idle connection, which the peer may have closed.
     repeatable: bool,
-    /// The hedging delay: how long to wait on a reused connection, beyond twice its previous response time, before also
-    /// sending the request over a new connection. See [`PEER_LEASE_PATIENCE`].
-    patience: Duration,
+    /// How long to wait on a reused connection, beyond twice its previous response time, before also sending the
+    /// request over a new connection. See [`PEER_LEASE_HEDGE_DELAY`].
+    hedge_delay: Duration,
 }
 
 impl<'a> PeerRequest<'a> {
     fn get(path: &'a str) -> PeerRequest<'a> {
         let headers = HeaderMap::new();
         let body = Bytes::new();
-        PeerRequest { method: Method::GET, path, headers, body, repeatable: true, patience: Duration::MAX }
+        PeerRequest { method: Method::GET, path, headers, body, repeatable: true, hedge_delay: Duration::MAX }
     }
 
     fn request(&self, url: &Url) -> io::Result<Request<Full<Bytes>>> {
@@ -408,8 +408,8 @@ async fn exchange(
         Ok(Responded { connection, response, took: began.elapsed() })
     });
 
-    let patience = peer_request.patience.saturating_add(2 * last_took);
-    let responded = match tokio::time::timeout(patience, &mut over_idle).await {
+    let hedge_delay = peer_request.hedge_delay.saturating_add(2 * last_took);
+    let responded = match tokio::time::timeout(hedge_delay, &mut over_idle).await {
         Ok(Err(error)) if is_closed_by_peer(&error) => over_new.await?,
         Ok(responded) => responded?,
         // Race a new connection against the first attempt, which continues because the peer may only be slow.

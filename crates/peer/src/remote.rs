@@ -23,7 +23,7 @@ use super::framing::{Decoder, StreamKind};
 use super::http_client::{self, Connection, arrived_piece, collect, next_piece, request};
 use super::identity::{self, CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION};
 use super::outbox::{Outbox, Queue, SendOutcome};
-use super::status::{PeerStatus, ProbeResult};
+use super::status::{PeerStatus, Reachability};
 use super::{Arrival, DIAL_INTERVAL, SharedTransport, SnapshotSource, snapshot};
 use super::{Dialect, origin};
 use crate::limits::{PEER_PIPELINE_CONNECTIONS, PEER_PIPELINE_MESSAGES_MAX, PEER_READ_BYTES, PEER_REQUEST_BYTES_MAX};
@@ -143,12 +143,12 @@ impl Remote {
 
     /// Who answers at this peer's address. A peer that reads one of the local member's streams counts as connected,
     /// even if its own address is unreachable.
-    pub fn contact(&self) -> ProbeResult {
+    pub fn contact(&self) -> Reachability {
         let reads = self
             .streams
             .as_ref()
             .is_some_and(|streams| streams.appends.is_attached() || streams.messages.is_attached());
-        if reads { ProbeResult::Connected } else { self.status.contact() }
+        if reads { Reachability::Connected } else { self.status.contact() }
     }
 
     /// The send queue of the stream of this kind, which the peer opens with a GET request. `None` if the peer is not in

@@ -19,7 +19,7 @@ const OTHER_CLUSTER_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Who answers at the address of a peer in the member list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ProbeResult {
+pub enum Reachability {
     Silent,
     Connected,
     /// A member of a different cluster, with this cluster id, answers at the peer's address.
@@ -92,12 +92,12 @@ impl PeerStatus {
         *self.other_cluster.lock() = Some((cluster_id, Instant::now()));
     }
 
-    pub fn contact(&self) -> ProbeResult {
+    pub fn contact(&self) -> Reachability {
         let other_cluster = self.other_cluster.lock().filter(|(_, at)| at.elapsed() < OTHER_CLUSTER_TIME_MAX);
         match other_cluster {
-            _ if self.active_since().is_some() => ProbeResult::Connected,
-            Some((cluster_id, _)) => ProbeResult::OtherCluster(cluster_id),
-            None => ProbeResult::Silent,
+            _ if self.active_since().is_some() => Reachability::Connected,
+            Some((cluster_id, _)) => Reachability::OtherCluster(cluster_id),
+            None => Reachability::Silent,
         }
     }
 

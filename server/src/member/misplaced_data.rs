@@ -15,7 +15,7 @@ use std::time::Duration;
 use kvorum_api::MemberId;
 use kvorum_base::ids::to_hex;
 use kvorum_cluster::verdict::{self, Answer, Archived, Evidence, Flags, Pending, Running, Verdict};
-use kvorum_peer::{PeerTransport, ProbeResult, questions};
+use kvorum_peer::{PeerTransport, Reachability, questions};
 use tokio::time::Instant;
 
 use crate::member::archived_data::ArchiveQuestion;
@@ -204,8 +204,8 @@ impl MisplacedDataCheck {
         let membership = self.core.reader.members();
         let voters = membership.members.values().filter(|member| !member.is_learner);
         let taken = voters.filter_map(|voter| match transport.contact(voter.id) {
-            ProbeResult::OtherCluster(cluster_id) => Some((voter.id, cluster_id)),
-            ProbeResult::Silent | ProbeResult::Connected => None,
+            Reachability::OtherCluster(cluster_id) => Some((voter.id, cluster_id)),
+            Reachability::Silent | Reachability::Connected => None,
         });
         taken.collect()
     }
