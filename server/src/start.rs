@@ -68,7 +68,7 @@ use crate::member::database_copies::Databases;
 use crate::member::defragmentation::Defragmentation;
 use crate::member::history::HistoryKeeper;
 use crate::member::housekeeping::Housekeeping;
-use crate::member::leases::Renewer;
+use crate::member::leases::RenewalForwarder;
 use crate::member::misplaced_data::MisplacedDataCheck;
 use crate::member::outgoing::Peers;
 use crate::member::peer_bridge::PeerBridge;
@@ -77,7 +77,7 @@ use crate::start::client_port::{PendingClientPort, worker_count, worker_options}
 use crate::start::inquiry::Network;
 use crate::start::ports::Ports;
 use crate::start::recovery::{checkpoint_interval, open};
-use crate::start::startup_listener::Reception;
+use crate::start::startup_listener::StartupListener;
 use kvorum_auth::Authenticator;
 use kvorum_base::golang::io_error_text;
 use kvorum_base::urls::Url;
@@ -176,12 +176,12 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     // certificates into that directory.
     stored_versions::check_format(config)?;
 
-    // Bind all ports. Until the connection threads run, the reception answers health probes and `kvorumctl why` on the
-    // client and metrics ports, and keeps all other connections waiting.
+    // Bind all ports. Until the connection threads run, the startup listener answers health probes and `kvorumctl why`
+    // on the client and metrics ports, and keeps all other connections waiting.
     let Ports { urls, clients, metrics, peers, dialer, secure } = Ports::open(config)?;
     let ports_opened = tokio::time::Instant::now();
     let tasks = Arc::new(Tasks::default());
-    let reception = Reception::open(metrics.into_iter().chain(clients).collect(), &tasks, shares.clients)
+    let startup_listener = StartupListener::open(metrics.into_iter().chain(clients).collect(), &tasks, shares.clients)
         .map_err(|error| StartError::new("cannot listen on the client ports", error))?;
 
     let authenticator =
@@ -194,8 +194,12 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     }
 
     // Decide whether the member may start on this disk. If so, open or create its database and log.
-    let network =
-        Network { dialer: &dialer, peer_ports: &peers, opened: ports_opened, wait_reason: reception.wait_reason() };
+    let network = Network {
+        dialer: &dialer,
+        peer_ports: &peers,
+        opened: ports_opened,
+        wait_reason: startup_listener.wait_reason(),
+    };
     let opened = open(config, &network, &tasks)?;
     // Lock memory after the database is open, so that a limit too low for the database is reported here.
     if config.store.memory_mlock {
@@ -273,7 +277,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
 
     // Hand the ports, with the connections that have waited, to the connection threads. These serve the metrics ports
     // at once, and the client ports after `start_serving`.
-    let open = running.start_workers(&workers, worker_count(config), reception.close())?;
+    let open = running.start_workers(&workers, worker_count(config), startup_listener.close())?;
     let client_port = PendingClientPort { core: Arc::clone(&core), open, urls: urls.clone() };
 
     let housekeeping = Housekeeping {
@@ -331,7 +335,7 @@ fn resources(
         databases: Databases::new(Arc::clone(backend), config.snapshot_dir(), config.requests.copy_limits),
         defragmentation: Defragmentation::new(Arc::clone(core), Arc::clone(backend)),
         dialer: dialer.clone(),
-        renewer: Arc::new(Renewer::new(Arc::clone(core), dialer.clone())),
+        renewal_forwarder: Arc::new(RenewalForwarder::new(Arc::clone(core), dialer.clone())),
         answers: SharedAnswers::default(),
         traces: start_traces(config, core),
     }))

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use kvorum_server::log::{self, Level, Value};
 use kvorum_server::member::core::lifecycle::Lifecycle;
-use kvorum_server::member::core::turns::Turns;
+use kvorum_server::member::core::turns::LivenessCounters;
 use kvorum_server::service_manager;
 
 /// How often the watchdog looks at the member within systemd's timeout.
 const CHECKS_PER_TIMEOUT: u32 = 4;
 
 /// Notifies systemd once the member is ready, if systemd has started it.
-pub fn notify_when_ready(lifecycle: Arc<Lifecycle>, turns: Arc<Turns>) {
+pub fn notify_when_ready(lifecycle: Arc<Lifecycle>, turns: Arc<LivenessCounters>) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
     }
@@ -47,7 +47,7 @@ fn report(error: &io::Error) {
 
 /// Sends a sign of life whenever all threads that the member needs have completed a turn since the last one, until the
 /// member stops. A slow disk or a lost majority does not keep them from that: a restart would help against neither.
-fn run_watchdog(lifecycle: &Lifecycle, turns: &Turns, timeout: Duration) {
+fn run_watchdog(lifecycle: &Lifecycle, turns: &LivenessCounters, timeout: Duration) {
     let mut seen = turns.seen();
     let mut last = Instant::now();
     let mut is_reported = false;

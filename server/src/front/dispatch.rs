@@ -23,7 +23,7 @@ use crate::front::services::{auth, cluster, election, health, keys, lock, mainte
 use crate::front::thread::{CallContext, LeaderCheck};
 use crate::front::transport::{BufferedBytesGuard, Call, MessageReader, Responder, Status, add_wait, deadline_reached};
 use crate::member::core::Core;
-use crate::member::hashes::HashTurns;
+use crate::member::hashes::HashLimiter;
 use crate::member::task_waits;
 
 type M = GrpcMethod;
@@ -35,7 +35,7 @@ pub struct Dispatcher {
     pub kv: Rc<Kv>,
     pub watch: Rc<Watch>,
     pub keep_alive: KeepAlive,
-    pub hashes: HashTurns,
+    pub hashes: HashLimiter,
 }
 
 impl Dispatcher {

@@ -8,7 +8,7 @@ use kvorum_telemetry::traces::Traces;
 use crate::front::services::shared_answers::SharedAnswers;
 use crate::member::database_copies::Databases;
 use crate::member::defragmentation::Defragmentation;
-use crate::member::leases::Renewer;
+use crate::member::leases::RenewalForwarder;
 
 pub struct Resources {
     /// Copies of the database for clients.
@@ -18,6 +18,6 @@ pub struct Resources {
     pub traces: Option<Traces>,
     /// Sends questions to other members.
     pub dialer: Dialer,
-    pub renewer: Arc<Renewer>,
+    pub renewal_forwarder: Arc<RenewalForwarder>,
     pub answers: SharedAnswers,
 }

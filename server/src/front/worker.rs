@@ -18,7 +18,7 @@ use crate::front::transport::Status;
 use crate::limits::RENEWAL_GROUPS_PER_THREAD;
 use crate::member::core::Core;
 use crate::member::core::turns::CountedThread;
-use crate::member::hashes::HashTurns;
+use crate::member::hashes::HashLimiter;
 use crate::member::mailbox::{Mailbox, Reply};
 
 /// How often the thread looks for calls whose deadline has passed.
@@ -42,10 +42,10 @@ pub fn start(core: &Arc<Core>, resources: Arc<Resources>, worker: usize, watch: 
     spawn(core, report_when_wanted(Rc::clone(&context), Rc::clone(&hub)));
 
     let watch = Rc::new(Watch { context: Rc::clone(&context), hub });
-    let renewer = Arc::clone(&resources.renewer);
+    let renewal_forwarder = Arc::clone(&resources.renewal_forwarder);
     let groups = Semaphore::new(RENEWAL_GROUPS_PER_THREAD);
-    let keep_alive = KeepAlive { context: Rc::clone(&context), renewer, groups };
-    Rc::new(Dispatcher { context, resources, kv, watch, keep_alive, hashes: HashTurns::default() })
+    let keep_alive = KeepAlive { context: Rc::clone(&context), renewal_forwarder, groups };
+    Rc::new(Dispatcher { context, resources, kv, watch, keep_alive, hashes: HashLimiter::default() })
 }
 
 /// Starts a task that the thread needs. If it panics, the member stops.

@@ -15,7 +15,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A background request for the last revision of each timeline in the archive. The request is retried until the archive
 /// answers, or until this value is dropped.
-pub struct ArchiveQuestion(watch::Receiver<Outcome>);
+pub struct ArchiveLookup(watch::Receiver<Outcome>);
 
 enum Outcome {
     Pending,
@@ -24,7 +24,7 @@ enum Outcome {
     Answered(Vec<Archived>),
 }
 
-impl ArchiveQuestion {
+impl ArchiveLookup {
     /// Starts the request on a thread of its own, because a folder on a network file system may block that thread
     /// forever.
     pub fn ask(objects: Arc<dyn Objects>) -> std::io::Result<Self> {

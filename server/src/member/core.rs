@@ -66,7 +66,7 @@ use backend_progress::BackendProgress;
 use commit_schedule::CommitSchedule;
 use lifecycle::Lifecycle;
 use raft_status::RaftStatus;
-use turns::Turns;
+use turns::LivenessCounters;
 
 /// Where the result of a proposal, a linearizable read, a renewal or a transfer of leadership is sent.
 #[derive(Debug)]
@@ -193,7 +193,7 @@ pub struct Records {
     /// The progress of long tasks, such as a compaction or a snapshot transfer.
     pub tasks: Tasks,
     /// Counters that show whether the raft thread and the connection threads still run, for systemd's watchdog.
-    pub turns: Arc<Turns>,
+    pub turns: Arc<LivenessCounters>,
 }
 
 /// The member's locks, in the order in which they are taken.
@@ -295,7 +295,7 @@ impl Core {
                 readings: Readings::begin(),
                 outlook: Arc::new(OutlookRecords::new(workers)),
                 tasks: Tasks::default(),
-                turns: Arc::new(Turns::new(workers)),
+                turns: Arc::new(LivenessCounters::new(workers)),
             },
             lifecycle: Arc::default(),
             #[cfg(test)]

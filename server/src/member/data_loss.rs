@@ -59,7 +59,7 @@ pub fn stop(core: &Core, verdict: &Verdict, evidence: &Evidence) {
     core.fail(description.clone());
     if verdict.must_outlast_restart() {
         let directory = MemberPaths::new(&evidence.flags.data_dir, None).member;
-        if let Err(error) = write_note(&RealFileSystem, &directory, &description) {
+        if let Err(error) = write_data_loss_file(&RealFileSystem, &directory, &description) {
             let directory = directory.display();
             tracing::error!(%error, %directory, "failed to write the data-loss file; do not start this member on this directory again");
         }
@@ -67,7 +67,7 @@ pub fn stop(core: &Core, verdict: &Verdict, evidence: &Evidence) {
 }
 
 /// Durably writes the file `data-loss`, which keeps the member from starting again on these data.
-fn write_note(file_system: &dyn FileSystem, member_directory: &Path, description: &str) -> io::Result<()> {
+fn write_data_loss_file(file_system: &dyn FileSystem, member_directory: &Path, description: &str) -> io::Result<()> {
     let file = file_system.open(&member_directory.join(NOTE), OpenMode::CreateEmpty)?;
     file.write_at(0, description.as_bytes())?;
     file.sync_all()?;
@@ -75,7 +75,7 @@ fn write_note(file_system: &dyn FileSystem, member_directory: &Path, description
 }
 
 /// Reads the file `data-loss`; `None` if no earlier run has left one.
-pub fn read_note(file_system: &dyn FileSystem, member_directory: &Path) -> io::Result<Option<String>> {
+pub fn read_data_loss_file(file_system: &dyn FileSystem, member_directory: &Path) -> io::Result<Option<String>> {
     let path = member_directory.join(NOTE);
     if !file_system.exists(&path)? {
         return Ok(None);
@@ -85,7 +85,7 @@ pub fn read_note(file_system: &dyn FileSystem, member_directory: &Path) -> io::R
 }
 
 /// Removes the file `data-loss`, for a member that starts a new cluster from its data with `--force-new-cluster`.
-pub fn remove_note(file_system: &dyn FileSystem, member_directory: &Path) -> io::Result<()> {
+pub fn remove_data_loss_file(file_system: &dyn FileSystem, member_directory: &Path) -> io::Result<()> {
     match file_system.remove_file(&member_directory.join(NOTE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed.and_then(|()| file_system.sync_directory(member_directory)),

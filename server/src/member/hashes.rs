@@ -12,14 +12,14 @@ use tokio::sync::Semaphore;
 use crate::limits::{HASHES_AT_ONCE_MAX, HASHES_WAITING_MAX};
 
 /// Limits concurrent hashes, for one connection thread or for the peer ports.
-pub struct HashTurns {
+pub struct HashLimiter {
     /// One permit for each running hash.
     turns: Arc<Semaphore>,
     /// One permit for each running or waiting hash.
     places: Semaphore,
 }
 
-impl Default for HashTurns {
+impl Default for HashLimiter {
     fn default() -> Self {
         Self {
             turns: Arc::new(Semaphore::new(HASHES_AT_ONCE_MAX)),
@@ -28,7 +28,7 @@ impl Default for HashTurns {
     }
 }
 
-impl HashTurns {
+impl HashLimiter {
     /// Runs `hash` on the runtime's thread pool, once few enough other hashes are running. `hash` gets a function that
     /// tells whether the caller still waits for the result, and should call that function from time to time.
     ///
@@ -69,13 +69,13 @@ mod tests {
     /// Abandoned hashes once kept running one after the other, and blocked all other reads.
     #[tokio::test]
     async fn a_hash_that_nobody_waits_for_stops_and_others_have_their_turn() {
-        let turns = HashTurns::default();
+        let limiter = HashLimiter::default();
         let mut context = Context::from_waker(Waker::noop());
         let (stopped, stops) = mpsc::channel();
         let mut running = Vec::new();
         for _ in 0..HASHES_AT_ONCE_MAX + HASHES_WAITING_MAX {
             let stopped = stopped.clone();
-            let mut hash = Box::pin(turns.run(move |is_wanted| {
+            let mut hash = Box::pin(limiter.run(move |is_wanted| {
                 while is_wanted() {
                     std::thread::yield_now();
                 }
@@ -85,13 +85,13 @@ mod tests {
             assert!(hash.as_mut().poll(&mut context).is_pending());
             running.push(hash);
         }
-        let refused = turns.run(|_| Ok(())).await.expect_err("too many wait");
+        let refused = limiter.run(|_| Ok(())).await.expect_err("too many wait");
         assert_eq!(refused, EtcdError::RequestTooManyRequests);
         // Those that still wait are dropped without having started.
         running.truncate(HASHES_AT_ONCE_MAX);
         assert!(stops.try_recv().is_err());
         drop(running);
-        assert!(matches!(turns.run(|_| Ok(7)).await, Ok(Ok(7))));
+        assert!(matches!(limiter.run(|_| Ok(7)).await, Ok(Ok(7))));
         for _ in 0..HASHES_AT_ONCE_MAX {
             stops.recv().expect("the hash stops");
         }

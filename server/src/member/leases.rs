@@ -3,7 +3,7 @@
 //!
 //! A renewal takes these steps:
 //!
-//! 1. A keep-alive stream passes the lease ids that it has read to `Renewer::renew`.
+//! 1. A keep-alive stream passes the lease ids that it has read to `RenewalForwarder::renew`.
 //! 2. On the leader, raft restarts the timers, and most renewals are answered right away. A lease is *undecided* if its
 //!    answer depends on an entry that is not committed or applied yet, such as its grant or its expiry.
 //! 3. Undecided renewals, and all renewals on a follower, go to one task for the whole member, `forward`. That task
@@ -58,7 +58,7 @@ type RenewalAnswer = (u64, Result<i64, EtcdError>);
 
 /// Renews leases on any member. The renewals of all clients share a few requests to the leader, so neither the
 /// round-trip time nor the number of connections limits how many leases stay alive.
-pub struct Renewer {
+pub struct RenewalForwarder {
     core: Arc<Core>,
     dialer: Dialer,
     forwarded: UnboundedSender<Forwarded>,
@@ -72,7 +72,7 @@ pub struct Renewer {
 /// answers.
 type Forwarded = (Vec<(u64, i64)>, RenewalAnswers);
 
-impl Renewer {
+impl RenewalForwarder {
     pub fn new(core: Arc<Core>, dialer: Dialer) -> Self {
         let (forwarded, receiver) = mpsc::unbounded_channel();
         Self { core, dialer, forwarded, unclaimed: Mutex::new(Some(receiver)), streams: AtomicU64::new(0) }

@@ -18,7 +18,7 @@ use kvorum_cluster::verdict::{self, Answer, Archived, Evidence, Flags, Pending, 
 use kvorum_peer::{PeerTransport, Reachability, questions};
 use tokio::time::Instant;
 
-use crate::member::archived_data::ArchiveQuestion;
+use crate::member::archived_data::ArchiveLookup;
 use crate::member::core::Core;
 use crate::member::data_loss;
 use crate::member::peer_bridge::PeerBridge;
@@ -42,7 +42,7 @@ pub struct Inquiry {
     pub listened: Duration,
     /// The pending request to the archive, if the cluster was founded before the archive had said whether it holds
     /// data.
-    pub archive: Option<ArchiveQuestion>,
+    pub archive: Option<ArchiveLookup>,
 }
 
 pub struct MisplacedDataCheck {
@@ -52,7 +52,7 @@ pub struct MisplacedDataCheck {
     is_first_run: bool,
     listening_since: Instant,
     listened: Duration,
-    archive_question: RefCell<Option<ArchiveQuestion>>,
+    archive_lookup: RefCell<Option<ArchiveLookup>>,
     archived: RefCell<Option<Archived>>,
 }
 
@@ -67,7 +67,7 @@ impl MisplacedDataCheck {
             is_first_run,
             listening_since: calls_queued_since.unwrap_or_else(Instant::now),
             listened,
-            archive_question: RefCell::new(archive),
+            archive_lookup: RefCell::new(archive),
             archived: RefCell::default(),
         }
     }
@@ -161,10 +161,10 @@ impl MisplacedDataCheck {
     /// This cluster cannot have archived a higher revision than a linearizable read returns. So a timeline with a
     /// higher revision holds the data of an earlier cluster.
     async fn learn_from_archive(&self) {
-        let is_answered = self.archive_question.borrow().as_ref().is_some_and(ArchiveQuestion::is_answered);
+        let is_answered = self.archive_lookup.borrow().as_ref().is_some_and(ArchiveLookup::is_answered);
         if is_answered && self.core.linearize().await.is_ok() {
-            let question = self.archive_question.take();
-            self.archived.replace(question.and_then(|question| question.data_after(self.core.reader.revision())));
+            let lookup = self.archive_lookup.take();
+            self.archived.replace(lookup.and_then(|lookup| lookup.data_after(self.core.reader.revision())));
         }
     }
 

@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 
 use crate::member::core::Core;
 use crate::member::fatal::Fatal;
-use crate::member::hashes::HashTurns;
+use crate::member::hashes::HashLimiter;
 use crate::member::outgoing::Peers;
 use crate::member::snapshot_transfer::Snapshots;
 use crate::member::{data_loss, leases, membership_changes, reports};
@@ -59,7 +59,7 @@ pub struct PeerBridge {
     log_reader: Mutex<EntryReader>,
     removed: AtomicBool,
     snapshots: Snapshots,
-    hashes: HashTurns,
+    hashes: HashLimiter,
 }
 
 impl PeerBridge {
@@ -82,7 +82,7 @@ impl PeerBridge {
             log_reader: Mutex::default(),
             removed: AtomicBool::new(false),
             snapshots,
-            hashes: HashTurns::default(),
+            hashes: HashLimiter::default(),
         })
     }
 

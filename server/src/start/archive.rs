@@ -5,18 +5,18 @@ use kvorum_archive::Origin;
 use kvorum_archive::location::{Access, Location};
 use kvorum_config::Config;
 
-use crate::member::archived_data::ArchiveQuestion;
+use crate::member::archived_data::ArchiveLookup;
 use crate::member::core::Core;
 use crate::start::StartError;
 
 /// Begins to ask the archive, in the background, whether it holds data. `None` without `--archive`.
-pub fn ask_for_data(config: &Config) -> Result<Option<ArchiveQuestion>, StartError> {
+pub fn ask_for_data(config: &Config) -> Result<Option<ArchiveLookup>, StartError> {
     let Some(archive) = &config.archive else { return Ok(None) };
     let failed = |error: &dyn std::fmt::Display| StartError::new("--archive", error);
     // Open the archive separately from the archiver, whose connections belong to the archiver's own thread.
     let location = Location::parse(&archive.location).map_err(|error| failed(&error))?;
     let objects = location.open(&Access::from_environment(archive.instance_credentials));
-    ArchiveQuestion::ask(objects.map_err(|error| failed(&error))?).map(Some).map_err(|error| failed(&error))
+    ArchiveLookup::ask(objects.map_err(|error| failed(&error))?).map(Some).map_err(|error| failed(&error))
 }
 
 /// With `--force-new-cluster`, records in the member's folder at which log entry the new cluster begins.

@@ -24,7 +24,7 @@ use kvorum_peer::{Dialer, StartupPort};
 use kvorum_store::Member;
 use tokio::time::Instant;
 
-use crate::member::archived_data::ArchiveQuestion;
+use crate::member::archived_data::ArchiveLookup;
 use crate::member::misplaced_data::Inquiry;
 use crate::start::blocking::wait_for;
 use crate::start::srv_records::find_members;
@@ -272,7 +272,7 @@ async fn call_own_address(evidence: &Evidence, dialer: &Dialer) {
 }
 
 /// Collects what the checks of the running member take over from the start.
-fn inquiry(evidence: Evidence, network: &Network<'_>, archive: Option<ArchiveQuestion>) -> Inquiry {
+fn inquiry(evidence: Evidence, network: &Network<'_>, archive: Option<ArchiveLookup>) -> Inquiry {
     // Without TLS, the transport can read queued connections at once, so the time since the ports were bound counts as
     // listening. A queued TLS connection identifies its sender only after a handshake.
     let is_plain = network.peer_ports.iter().all(|(tls, _)| tls.is_none());

@@ -269,7 +269,7 @@ fn prepare_folders(
         create_folders(file_system, config).map_err(|error| failed(&error))?;
     }
     if config.cluster.force_new_cluster {
-        data_loss::remove_note(file_system, &config.member_dir()).map_err(|error| failed(&error))?;
+        data_loss::remove_data_loss_file(file_system, &config.member_dir()).map_err(|error| failed(&error))?;
     }
     Ok(lock)
 }

@@ -33,7 +33,7 @@ use crate::front::accepting::{Listeners, wait_for_first_bytes};
 use crate::front::transport::{Port, PortContent};
 use crate::limits::{DIAGNOSIS_CONNECTION_TIME_MAX, STARTING_CONNECTIONS_MAX};
 
-/// The reception begins to accept connections after this time. During a shorter start they stay in the kernel's queue.
+/// The listener begins to accept connections after this time. During a shorter start they stay in the kernel's queue.
 const LONG_START_TIME: Duration = Duration::from_secs(1);
 
 /// The text that tells the operator why a starting member waits for other members; `None` while it does not wait.
@@ -50,8 +50,8 @@ impl WaitReason {
     }
 }
 
-/// A kind of request that the reception answers during a start.
-enum Question {
+/// A kind of request that the listener answers during a start.
+enum StartupRequest {
     /// A liveness probe of `/livez`.
     Liveness,
     /// A readiness probe of `/readyz`, with the reason why the member waits.
@@ -61,7 +61,7 @@ enum Question {
 }
 
 /// Owns the client and metrics ports while the member starts, and answers probes on them. Dropping it closes the ports.
-pub struct Reception {
+pub struct StartupListener {
     listeners: Listeners,
     wait_reason: WaitReason,
     ended: watch::Sender<bool>,
@@ -69,8 +69,8 @@ pub struct Reception {
     thread: Option<JoinHandle<Vec<Vec<TcpStream>>>>,
 }
 
-/// The listener for one port during the start. All of them run on the reception's thread.
-struct Desk {
+/// Listens on one port during the start. All ports share the thread of the [`StartupListener`].
+struct PortListener {
     port: Arc<Port>,
     tasks: Arc<Tasks>,
     wait_reason: WaitReason,
@@ -78,28 +78,28 @@ struct Desk {
     connections_max: usize,
 }
 
-impl Reception {
-    /// Starts the reception's thread, which holds at most `connections_max` connections over all ports.
+impl StartupListener {
+    /// Starts the listener's thread, which holds at most `connections_max` connections over all ports.
     pub fn open(listeners: Listeners, tasks: &Arc<Tasks>, connections_max: usize) -> io::Result<Self> {
         let (sender, ended) = watch::channel(false);
         let connections_max = STARTING_CONNECTIONS_MAX.min(connections_max / listeners.len().max(1));
         let wait_reason = WaitReason::default();
 
-        let mut desks = Vec::new();
+        let mut port_listeners = Vec::new();
         for open in &listeners {
-            let desk = Desk {
+            let port_listener = PortListener {
                 port: Arc::clone(&open.port),
                 tasks: Arc::clone(tasks),
                 wait_reason: wait_reason.clone(),
                 ended: ended.clone(),
                 connections_max,
             };
-            desks.push(desk.serve(open.listener.duplicate()?));
+            port_listeners.push(port_listener.serve(open.listener.duplicate()?));
         }
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new().name("reception".to_owned());
-        let thread = thread.spawn(move || runtime.block_on(join_all(desks)))?;
+        let thread = thread.spawn(move || runtime.block_on(join_all(port_listeners)))?;
         Ok(Self { listeners, wait_reason, ended: sender, thread: Some(thread) })
     }
 
@@ -107,7 +107,7 @@ impl Reception {
         &self.wait_reason
     }
 
-    /// Stops the reception's thread. Returns the ports, each with the accepted connections that still wait for an
+    /// Stops the listener's thread. Returns the ports, each with the accepted connections that still wait for an
     /// answer.
     pub fn close(mut self) -> Listeners {
         let waiting = self.stop();
@@ -124,13 +124,13 @@ impl Reception {
     }
 }
 
-impl Drop for Reception {
+impl Drop for StartupListener {
     fn drop(&mut self) {
         self.stop();
     }
 }
 
-impl Desk {
+impl PortListener {
     /// Accepts connections until the start ends. Returns the connections that the connection threads must serve.
     async fn serve(self, listener: Listener) -> Vec<TcpStream> {
         let is_short = tokio::time::timeout(LONG_START_TIME, self.end()).await.is_ok();
@@ -158,7 +158,7 @@ impl Desk {
 
     /// Completes when the start has ended.
     async fn end(&self) {
-        // An error means that the `Reception` was dropped, which also ends the start.
+        // An error means that the `StartupListener` was dropped, which also ends the start.
         drop(self.ended.clone().wait_for(|ended| *ended).await);
     }
 
@@ -166,17 +166,17 @@ impl Desk {
     /// then returns it. `None` if the connection was answered or closed.
     async fn hold(&self, stream: TcpStream) -> Option<TcpStream> {
         let stream = tokio::net::TcpStream::from_std(stream).ok()?;
-        let question = tokio::select! {
+        let request = tokio::select! {
             biased;
             () = self.end() => return stream.into_std().ok(),
-            question = wait_for_first_bytes(&stream, |first| self.question_in(first)) => question.ok()?,
+            request = wait_for_first_bytes(&stream, |first| self.request_in(first)) => request.ok()?,
         };
 
         let answer = async {
-            match question {
-                Question::Liveness => send_page(stream, "200 OK", "ok").await,
-                Question::Readiness(reason) => send_page(stream, "503 Service Unavailable", &reason).await,
-                Question::Diagnosis => self.tell_progress(stream).await,
+            match request {
+                StartupRequest::Liveness => send_page(stream, "200 OK", "ok").await,
+                StartupRequest::Readiness(reason) => send_page(stream, "503 Service Unavailable", &reason).await,
+                StartupRequest::Diagnosis => self.tell_progress(stream).await,
             }
         };
         tokio::select! {
@@ -188,14 +188,14 @@ impl Desk {
 
     /// Recognizes a request by the first bytes of its connection. `None` if the connection must wait for the start's
     /// end.
-    fn question_in(&self, first: &[u8]) -> Option<Question> {
+    fn request_in(&self, first: &[u8]) -> Option<StartupRequest> {
         let is_metrics = self.port.serves == PortContent::Metrics;
         if self.port.plain && is_metrics && is_request_for("/livez", first) {
-            Some(Question::Liveness)
+            Some(StartupRequest::Liveness)
         } else if self.port.plain && is_request_for("/readyz", first) {
-            self.wait_reason.text().map(Question::Readiness)
+            self.wait_reason.text().map(StartupRequest::Readiness)
         } else {
-            (!is_metrics && self.port.has_calls() && diagnosis_mark::is_in(first)).then_some(Question::Diagnosis)
+            (!is_metrics && self.port.has_calls() && diagnosis_mark::is_in(first)).then_some(StartupRequest::Diagnosis)
         }
     }
 

@@ -55,7 +55,7 @@ impl StoredData {
 pub fn examine(config: &Config, tasks: &Tasks) -> Result<StoredData, StartError> {
     // Check the format again under the lock: a later release may have used the directory since `launch` checked it.
     check_format(config)?;
-    check_note(config)?;
+    check_data_loss_file(config)?;
     match directory::find(&config.member_paths()).map_err(take_over::failed)? {
         DirectoryContents::Etcd => examine_etcd(config).map(StoredData::OfEtcd).map_err(take_over::failed),
         DirectoryContents::Nothing | DirectoryContents::TakenOver => examine_own(config, tasks).map(StoredData::Own),
@@ -115,8 +115,8 @@ pub fn judge_own(
 
 /// Refuses the start if an earlier run has left the file `data-loss`, because it found these data to be wrong.
 /// `--force-new-cluster` overrides the file.
-pub fn check_note(config: &Config) -> Result<(), StartError> {
-    let note = data_loss::read_note(&RealFileSystem, &config.member_dir());
+pub fn check_data_loss_file(config: &Config) -> Result<(), StartError> {
+    let note = data_loss::read_data_loss_file(&RealFileSystem, &config.member_dir());
     match note.map_err(|error| StartError::new("data directory", error))? {
         Some(description) if !config.cluster.force_new_cluster => Err(StartError::of(description)),
         _ => Ok(()),
@@ -138,7 +138,8 @@ fn examine_etcd(config: &Config) -> Result<JudgedLog, StartError> {
     let source = directory::examine(&places, &check_entry, u64::MAX).map_err(StartError::of)?;
     let database = source.database;
     check_database(config, &database, &places.database())?;
-    stored_log::foresee(config, &database).map_err(|error| StartError::new(&places.wal.display().to_string(), error))
+    stored_log::check_etcd_log(config, &database)
+        .map_err(|error| StartError::new(&places.wal.display().to_string(), error))
 }
 
 /// Checks the cluster in a database, as etcd does: it must not have a newer version than this member, or more learners

@@ -125,7 +125,7 @@ pub fn judge(
 }
 
 /// Checks the log beside a database of etcd, as the start will after the conversion. Takes no lock.
-pub fn foresee(config: &Config, database: &dyn Backend) -> Result<JudgedLog, Refusal> {
+pub fn check_etcd_log(config: &Config, database: &dyn Backend) -> Result<JudgedLog, Refusal> {
     let restored = kvorum_node::restart::read_position(database)?;
     judge(config, kvorum_disk::inspect(&config.member_paths())?, &restored, false)
 }

@@ -61,7 +61,7 @@ pub fn take_over_if_etcd(config: &Config, tasks: &Tasks) -> Result<(), StartErro
                 places: &places,
                 options: LmdbOptions { unsafe_no_fsync: config.files.unsafe_no_fsync },
                 check_entry: &check_entry,
-                check_log: &|database| Ok(stored_log::foresee(config, database).map(drop)?),
+                check_log: &|database| Ok(stored_log::check_etcd_log(config, database).map(drop)?),
                 conf_state_json: &conf_state::to_json,
                 check_store: &|generation| {
                     check_stored_versions(generation, &places.database()).map_err(|error| error.to_string())?;

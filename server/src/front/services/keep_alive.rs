@@ -21,12 +21,12 @@ use tokio::time::Instant;
 use crate::front::thread::{CallContext, interruption};
 use crate::front::transport::{Call, MessageReader, Responder, Status, StreamResponder, decode_streamed, frame_of};
 use crate::limits::{RENEWAL_ORDER_PATIENCE, RENEWALS_PER_GROUP, STREAM_RENEWALS_MAX};
-use crate::member::leases::Renewer;
+use crate::member::leases::RenewalForwarder;
 
 /// Serves keep-alive streams.
 pub struct KeepAlive {
     pub context: Rc<CallContext>,
-    pub renewer: Arc<Renewer>,
+    pub renewal_forwarder: Arc<RenewalForwarder>,
     /// Limits the renewals that the streams of this thread hold.
     pub groups: Semaphore,
 }
@@ -37,7 +37,7 @@ impl KeepAlive {
         let Some(mut responder) = respond.stream_of(self.context.core.history_name()) else { return };
         let mut interrupted = pin!(interruption(&self.context.core, call));
         let mut stream = Stream { service: self, call, identity: None, groups: Vec::new(), open: Order::default() };
-        let (answers, mut answered) = self.renewer.open_stream();
+        let (answers, mut answered) = self.renewal_forwarder.open_stream();
         let mut end = None;
         loop {
             let reads = end.is_none() && stream.make_room();
@@ -53,7 +53,7 @@ impl KeepAlive {
                     let first = stream.open.next_number;
                     let mut ids = Vec::new();
                     end = stream.read(message, &mut messages, &mut ids).await;
-                    self.renewer.renew(first, ids, &answers);
+                    self.renewal_forwarder.renew(first, ids, &answers);
                 }
             }
             for (number, renewed) in first_answer.into_iter().chain(std::iter::from_fn(|| answered.try_recv().ok())) {

@@ -19,7 +19,7 @@ use crate::front::thread::read_status;
 use crate::front::transport::{Call, Status, decode, frame_of};
 use crate::member::core::Core;
 use crate::member::defragmentation::Defragmentation;
-use crate::member::hashes::HashTurns;
+use crate::member::hashes::HashLimiter;
 use crate::member::membership_changes;
 
 /// The status of this member. While it is short of space, administrators also see which key prefixes use the most.
@@ -70,22 +70,22 @@ fn alarm_text(alarm: &AlarmMember) -> String {
     }
 }
 
-pub async fn hash(core: &Core, turns: &HashTurns) -> Result<Bytes, Status> {
+pub async fn hash(core: &Core, limiter: &HashLimiter) -> Result<Bytes, Status> {
     let reader = core.reader.clone();
     let metrics = Arc::clone(&core.metrics);
     let progress = HashProgress::begin(core);
     let hashed =
-        turns.run(move |is_wanted| timed(&metrics.hash_seconds, || reader.hash_while(&|| progress.step(is_wanted))));
+        limiter.run(move |is_wanted| timed(&metrics.hash_seconds, || reader.hash_while(&|| progress.step(is_wanted))));
     let hash = hashed.await?.map_err(|error| read_status(&error))?;
     Ok(frame_of(&HashResponse { header: core.current_header(), hash }))
 }
 
-pub async fn hash_kv(core: &Core, turns: &HashTurns, message: Bytes) -> Result<Bytes, Status> {
+pub async fn hash_kv(core: &Core, limiter: &HashLimiter, message: Bytes) -> Result<Bytes, Status> {
     let HashKvRequest { revision } = decode(&message)?;
     let reader = core.reader.clone();
     let metrics = Arc::clone(&core.metrics);
     let progress = HashProgress::begin(core);
-    let hashed = turns.run(move |is_wanted| {
+    let hashed = limiter.run(move |is_wanted| {
         timed(&metrics.hash_revision_seconds, || reader.hash_kv_while(revision, &|| progress.step(is_wanted)))
     });
     let hashed = hashed.await?.map_err(|error| read_status(&error))?;

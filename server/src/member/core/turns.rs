@@ -37,12 +37,12 @@ impl std::fmt::Display for CountedThread {
     }
 }
 
-pub struct Turns(Vec<AtomicU64>);
+pub struct LivenessCounters(Vec<AtomicU64>);
 
 /// The turn counts of all threads at one moment.
-pub struct SeenTurns(Vec<u64>);
+pub struct LivenessSample(Vec<u64>);
 
-impl Turns {
+impl LivenessCounters {
     pub fn new(connection_threads: usize) -> Self {
         Self((0..=connection_threads).map(|_| AtomicU64::default()).collect())
     }
@@ -51,13 +51,13 @@ impl Turns {
         self.0[thread.position()].fetch_add(1, Ordering::Relaxed);
     }
 
-    pub fn seen(&self) -> SeenTurns {
-        SeenTurns(self.0.iter().map(|count| count.load(Ordering::Relaxed)).collect())
+    pub fn seen(&self) -> LivenessSample {
+        LivenessSample(self.0.iter().map(|count| count.load(Ordering::Relaxed)).collect())
     }
 
     /// Returns the first thread that has not completed a turn since `seen`. If all threads have, updates `seen`
     /// instead.
-    pub fn idle_since(&self, seen: &mut SeenTurns) -> Option<CountedThread> {
+    pub fn idle_since(&self, seen: &mut LivenessSample) -> Option<CountedThread> {
         let now = self.seen();
         let idle = now.0.iter().zip(&seen.0).position(|(now, before)| now == before);
         if idle.is_none() {
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn a_thread_without_a_turn_is_named() {
-        let turns = Turns::new(2);
+        let turns = LivenessCounters::new(2);
         let mut seen = turns.seen();
         assert_eq!(turns.idle_since(&mut seen), Some(CountedThread::Raft));
         turns.count(CountedThread::Raft);

@@ -82,7 +82,7 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
         findings.refuse(error);
         return None;
     }
-    if let Err(note) = stored_data::check_note(config) {
+    if let Err(note) = stored_data::check_data_loss_file(config) {
         findings.refuse(note);
     }
 
@@ -309,7 +309,7 @@ fn examine(config: &Config, places: &MemberPaths) -> Result<Examined, ReadError>
         Err(refusal) => return Ok(Err(StartError::of(refusal))),
     };
 
-    match stored_log::foresee(config, &source.database) {
+    match stored_log::check_etcd_log(config, &source.database) {
         Ok(log) => Ok(Ok((source.release, log))),
         Err(Refusal::Database(error)) => Err(ReadError::Position(error)),
         Err(Refusal::Log(ReopenError::Wal(error))) => Err(ReadError::Log(error)),
