@@ -210,7 +210,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     let core = assemble(config, opened.replica, &opened.backend, authenticator);
     // A member that is new or was just restored has seen no election, so its term is at most the bootstrap term.
     let is_first_run = core.raft().consensus().term() <= BOOTSTRAP_TERM;
-    core.backend.note_size(opened.backend.generation().sizes());
+    core.backend.record_size(opened.backend.generation().sizes());
     core.machine().writer().set_backend_size(opened.backend.size_in_use_bytes());
 
     // Prepare the archive before the first entry is applied, so that the archiver misses no change.

@@ -182,24 +182,24 @@ impl Authenticator {
     }
 
     /// The member has caught up after its start, and is about to serve clients.
-    pub fn note_serving(&self, reader: &Reader) {
+    pub fn record_serving(&self, reader: &Reader) {
         if let Tokens::Simple(tokens) = &self.tokens {
-            tokens.note_serving(reader.applied_index());
+            tokens.record_serving(reader.applied_index());
         }
     }
 
     /// Updates the tokens as applied entries require. Must be called before further entries are applied, and before the
     /// replies to these are sent.
-    pub fn note_applied(&self, now: MemberTime, reader: &Reader, changes: Vec<TokenChange>) {
+    pub fn record_applied(&self, now: MemberTime, reader: &Reader, changes: Vec<TokenChange>) {
         if let Tokens::Simple(tokens) = &self.tokens {
-            tokens.note_applied(now, StorePosition::of(reader), changes);
+            tokens.record_applied(now, StorePosition::of(reader), changes);
         }
     }
 
     /// A received database has replaced the store. Must be called before further entries are applied.
-    pub fn note_installed(&self, reader: &Reader) {
+    pub fn record_installed(&self, reader: &Reader) {
         if let Tokens::Simple(tokens) = &self.tokens {
-            tokens.note_installed(StorePosition::of(reader));
+            tokens.record_installed(StorePosition::of(reader));
         }
     }
 

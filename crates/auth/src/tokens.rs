@@ -109,14 +109,14 @@ impl SimpleTokens {
     }
 
     /// The member has caught up after its start. Until now it has refused all tokens.
-    pub fn note_serving(&self, applied_index: LogIndex) {
+    pub fn record_serving(&self, applied_index: LogIndex) {
         let mut table = self.table.lock();
         table.serving_since = Some(applied_index);
         table.advance(applied_index);
     }
 
     /// The store has applied entries that made these changes.
-    pub fn note_applied(&self, now: MemberTime, position: StorePosition, changes: Vec<TokenChange>) {
+    pub fn record_applied(&self, now: MemberTime, position: StorePosition, changes: Vec<TokenChange>) {
         let mut table = self.table.lock();
         let has_changes = !changes.is_empty();
         for change in changes {
@@ -133,7 +133,7 @@ impl SimpleTokens {
     }
 
     /// A received database has replaced the store. If users changed in the skipped entries, any token may have ended.
-    pub fn note_installed(&self, position: StorePosition) {
+    pub fn record_installed(&self, position: StorePosition) {
         let mut table = self.table.lock();
         if position.auth_revision != self.auth_revision.load(Ordering::Relaxed) {
             table.end(|_| true);
@@ -265,7 +265,7 @@ mod tests {
 
     fn serving() -> SimpleTokens {
         let tokens = SimpleTokens::new(Duration::from_millis(10_000));
-        tokens.note_serving(LogIndex(0));
+        tokens.record_serving(LogIndex(0));
         tokens
     }
 
@@ -284,11 +284,15 @@ mod tests {
     #[test]
     fn a_token_stays_valid_while_it_is_used() {
         let tokens = serving();
-        tokens.note_applied(MemberTime::from_millis(0), at(3), vec![assigned("alice", "a.1"), assigned("bob", "b.2")]);
+        tokens.record_applied(
+            MemberTime::from_millis(0),
+            at(3),
+            vec![assigned("alice", "a.1"), assigned("bob", "b.2")],
+        );
         assert_eq!(user(&tokens, 9_999, "a.1").as_deref(), Some("alice"));
         assert_eq!(user(&tokens, 10_000, "b.2"), None);
         assert_eq!(user(&tokens, 19_000, "a.1").as_deref(), Some("alice"));
-        tokens.note_applied(MemberTime::from_millis(28_000), at(4), vec![assigned("carol", "c.3")]);
+        tokens.record_applied(MemberTime::from_millis(28_000), at(4), vec![assigned("carol", "c.3")]);
         assert_eq!(tokens.table.lock().sessions.len(), 2, "expired tokens are removed");
         assert_eq!(user(&tokens, 29_001, "a.1"), None);
         assert_eq!(user(&tokens, 29_001, "d.4"), None);
@@ -297,27 +301,27 @@ mod tests {
     #[test]
     fn a_revoked_token_ends_sessions_that_are_in_use() {
         let tokens = serving();
-        tokens.note_applied(
+        tokens.record_applied(
             MemberTime::from_millis(0),
             at(3),
             vec![assigned("alice", "a.1"), assigned("alice", "a.2"), assigned("bob", "b.3")],
         );
         let alice = tokens.find(MemberTime::from_millis(1), "a.2").expect("alice's");
         let bob = tokens.find(MemberTime::from_millis(1), "b.3").expect("bob's");
-        tokens.note_applied(MemberTime::from_millis(2), at(4), vec![TokenChange::Forgotten { user: "alice".into() }]);
+        tokens.record_applied(MemberTime::from_millis(2), at(4), vec![TokenChange::Forgotten { user: "alice".into() }]);
         assert!(
             !alice.touch(MemberTime::from_millis(3), Duration::from_millis(10_000))
                 && bob.touch(MemberTime::from_millis(3), Duration::from_millis(10_000))
         );
         assert_eq!(user(&tokens, 3, "a.1"), None);
-        tokens.note_applied(MemberTime::from_millis(4), at(5), vec![TokenChange::AllForgotten]);
+        tokens.record_applied(MemberTime::from_millis(4), at(5), vec![TokenChange::AllForgotten]);
         assert!(!bob.touch(MemberTime::from_millis(5), Duration::from_millis(10_000)));
     }
 
     #[test]
     fn a_thread_that_read_the_clock_before_a_sweep_does_not_revive_the_session() {
         let tokens = serving();
-        tokens.note_applied(MemberTime::from_millis(0), at(3), vec![assigned("alice", "a.1")]);
+        tokens.record_applied(MemberTime::from_millis(0), at(3), vec![assigned("alice", "a.1")]);
         let cached = tokens.find(MemberTime::from_millis(1), "a.1").expect("alice's");
         assert_eq!(tokens.count(MemberTime::from_millis(10_500)), 0);
         assert_eq!(tokens.confirm(MemberTime::from_millis(9_999), &cached), None, "no change of users could end it");
@@ -348,9 +352,9 @@ mod tests {
         let mut coming = Box::pin(tokens.verify(MemberTime::from_millis(0), "a.7", pending()));
         let mut made_up = Box::pin(tokens.verify(MemberTime::from_millis(0), "x.7", pending()));
         assert!(poll(&mut coming, &wakes).is_pending() && !is_refused(&mut made_up));
-        tokens.note_applied(MemberTime::from_millis(0), at(7), vec![assigned("bob", "b.6")]);
+        tokens.record_applied(MemberTime::from_millis(0), at(7), vec![assigned("bob", "b.6")]);
         assert_eq!(wakes.0.load(Ordering::Relaxed), 0);
-        tokens.note_applied(MemberTime::from_millis(0), at(8), vec![assigned("alice", "a.7")]);
+        tokens.record_applied(MemberTime::from_millis(0), at(8), vec![assigned("alice", "a.7")]);
         assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
         assert!(matches!(poll(&mut coming, &wakes), Poll::Ready(Ok(session)) if &*session.user == "alice"));
         assert!(is_refused(&mut made_up));
@@ -362,7 +366,7 @@ mod tests {
         let tokens = serving();
         let mut call = Box::pin(tokens.verify(MemberTime::from_millis(0), "x.900", ready(Some(LogIndex(8)))));
         assert!(!is_refused(&mut call));
-        tokens.note_applied(MemberTime::from_millis(0), at(8), Vec::new());
+        tokens.record_applied(MemberTime::from_millis(0), at(8), Vec::new());
         assert!(is_refused(&mut call));
         assert!(
             is_refused(&mut Box::pin(tokens.verify(MemberTime::from_millis(0), "x.900", ready(None)))),
@@ -373,11 +377,11 @@ mod tests {
     #[test]
     fn a_database_with_the_same_users_ends_no_token() {
         let tokens = serving();
-        tokens.note_applied(MemberTime::from_millis(0), at(2), vec![assigned("alice", "a.1")]);
+        tokens.record_applied(MemberTime::from_millis(0), at(2), vec![assigned("alice", "a.1")]);
         let session = tokens.find(MemberTime::from_millis(0), "a.1").expect("alice's");
-        tokens.note_installed(at(50));
+        tokens.record_installed(at(50));
         assert_eq!(tokens.confirm(MemberTime::from_millis(0), &session), Some(AUTH_REVISION));
-        tokens.note_installed(StorePosition { index: LogIndex(90), auth_revision: AUTH_REVISION + 1 });
+        tokens.record_installed(StorePosition { index: LogIndex(90), auth_revision: AUTH_REVISION + 1 });
         assert_eq!(tokens.confirm(MemberTime::from_millis(0), &session), None);
     }
 
@@ -416,13 +420,13 @@ mod tests {
     #[ignore = "long"]
     fn a_million_tokens_fill_the_table_until_they_expire() {
         let tokens = serving();
-        tokens.note_applied(
+        tokens.record_applied(
             MemberTime::from_millis(0),
             at(2),
             (1..1_000_000).map(|number| assigned("a", &format!("{number}.1"))).collect(),
         );
         assert!(!tokens.is_full(MemberTime::from_millis(0)));
-        tokens.note_applied(
+        tokens.record_applied(
             MemberTime::from_millis(0),
             at(2),
             vec![assigned("a", "last.1"), assigned("a", "further.1")],

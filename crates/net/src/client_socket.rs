@@ -17,7 +17,7 @@ use crate::pings::PingLimiter;
 use crate::stream::Stream;
 
 pub struct ClientSocket {
-    /// For writing. Whatever is written must be passed to [`Self::note_written`] too.
+    /// For writing. Whatever is written must be passed to [`Self::record_written`] too.
     pub stream: Stream,
     /// Filters the input until the connection needs no repair: for nearly all, until the first header block.
     repair: Option<Box<RepairedReader>>,
@@ -56,7 +56,7 @@ impl ClientSocket {
         self.pings.has_frames()
     }
 
-    pub fn note_written(&mut self, bytes: &[u8]) {
+    pub fn record_written(&mut self, bytes: &[u8]) {
         self.pings.written(bytes);
     }
 

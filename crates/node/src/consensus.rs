@@ -231,8 +231,8 @@ impl Consensus {
             bindable_term: None,
         };
 
-        consensus.pending_changes.note_appended(&parts.entries);
-        consensus.pending_changes.note_applied(parts.applied);
+        consensus.pending_changes.record_appended(&parts.entries);
+        consensus.pending_changes.record_applied(parts.applied);
         consensus.raw.raft.skip_bcast_commit(true);
         consensus.raw.mut_store().trim(parts.applied.0);
         consensus.draw_election_timeout();
@@ -359,7 +359,7 @@ impl Consensus {
             MessageType::MsgPropose if self.is_for_other_leader(&message) => {}
             MessageType::MsgPropose => drop(self.step_proposal(message)),
             MessageType::MsgHeartbeat => {
-                self.note_binding_offer(&message);
+                self.record_binding_offer(&message);
                 drop(self.raw.step(message));
             }
             MessageType::MsgAppend => self.step_append(message),
@@ -544,7 +544,7 @@ impl Consensus {
         if index > self.applied && !self.is_restoring() {
             self.applied = index;
             self.raw.advance_apply_to(index.0);
-            self.pending_changes.note_applied(index);
+            self.pending_changes.record_applied(index);
             self.raw.mut_store().trim(index.0);
         }
     }

@@ -64,7 +64,7 @@ impl StreamHealth {
     /// failure.
     pub(crate) fn note(&self, kind: StreamKind, error: Option<ConnectionFailure>) {
         if error.is_none() {
-            self.note_probe(None);
+            self.record_probe(None);
         }
         self.set(kind as usize, error);
     }
@@ -73,7 +73,7 @@ impl StreamHealth {
     ///
     /// Probes open new connections, so they reveal what an established stream survives: a changed peer URL, a new
     /// firewall rule or an expired certificate.
-    pub(crate) fn note_probe(&self, error: Option<ConnectionFailure>) {
+    pub(crate) fn record_probe(&self, error: Option<ConnectionFailure>) {
         self.set(PROBE, error);
     }
 
@@ -137,7 +137,7 @@ const ROUND_TRIPS_PER_PROBE: u32 = 4;
 
 impl Probes {
     /// Counts a successful probe, and marks it as delayed if it was slow. `total` includes the time for connecting.
-    pub fn note_total(&self, total: Duration) {
+    pub fn record_total(&self, total: Duration) {
         let Some(round_trip) = self.round_trip() else { return };
         self.answered.note();
         if total >= RETRANSMISSION_TIME + ROUND_TRIPS_PER_PROBE * round_trip {
@@ -276,7 +276,7 @@ mod tests {
             probes.note(Duration::from_millis(milliseconds), 0);
         }
         assert_eq!(probes.round_trip(), Some(Duration::from_millis(70)));
-        [300, 500, 1_300].map(Duration::from_millis).into_iter().for_each(|total| probes.note_total(total));
+        [300, 500, 1_300].map(Duration::from_millis).into_iter().for_each(|total| probes.record_total(total));
         assert_eq!([&probes.answered, &probes.delayed].map(|events| events.count_within(Duration::MAX)), [3, 2]);
     }
 

@@ -48,8 +48,8 @@ pub(crate) async fn run(remote: Arc<Remote>) {
         match probed.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "probe: i/o timeout"))) {
             Ok((round_trip, their_time)) => {
                 failures = Failures::default();
-                remote.status.metrics.streams.note_probe(None);
-                remote.status.metrics.probes.note_total(began.elapsed());
+                remote.status.metrics.streams.record_probe(None);
+                remote.status.metrics.probes.record_total(began.elapsed());
                 remote.status.metrics.round_trip_seconds.observe_duration(round_trip);
                 smoothed = smoothed - smoothed / SMOOTHING + round_trip / SMOOTHING;
 
@@ -68,7 +68,7 @@ pub(crate) async fn run(remote: Arc<Remote>) {
                 // Record a failure only from the second in a row. A single failure may be chance, or concern only one
                 // of the peer's URLs.
                 if failures.count > 0 {
-                    remote.status.metrics.streams.note_probe(Some((&error).into()));
+                    remote.status.metrics.streams.record_probe(Some((&error).into()));
                 }
 
                 if let Some(failing_for) = failures.next_to_log() {

@@ -313,7 +313,7 @@ impl Remote {
         match head.status {
             StatusCode::OK => {
                 let dialect = Dialect::of(&head.headers);
-                self.status.note_dialect(dialect);
+                self.status.record_dialect(dialect);
                 return Ok((body, dialect, connection));
             }
             StatusCode::GONE => {

@@ -227,7 +227,7 @@ async fn receive_body(shared: &Arc<SharedTransport>, dialect: Dialect, body: &mu
         // A `MsgProp` says nothing about the dialect of the member that it names as its sender, because a follower may
         // have forwarded it.
         if message.r#type() != MessageType::MsgProp {
-            peer.status.note_dialect(dialect);
+            peer.status.record_dialect(dialect);
         }
     }
 

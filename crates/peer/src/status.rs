@@ -74,7 +74,7 @@ impl PeerStatus {
         *self.dialect.lock()
     }
 
-    pub fn note_dialect(&self, dialect: Dialect) {
+    pub fn record_dialect(&self, dialect: Dialect) {
         *self.dialect.lock() = Some(dialect);
     }
 

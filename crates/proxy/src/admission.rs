@@ -24,7 +24,7 @@ struct Room {
 impl Room {
     fn admit(&mut self, bytes: usize) -> bool {
         if self.held.as_ref().is_some_and(|held| held.bytes() >= bytes) {
-            self.unread.note_progress();
+            self.unread.record_progress();
         } else if bytes > SMALL_REPLY_BYTES_MAX {
             self.held = None;
             self.held = self.unread.try_hold(bytes, self.bytes_max);

@@ -192,7 +192,7 @@ impl ReplyStream {
                 return false;
             }
             if !bytes.is_empty() {
-                self.unread.note_progress();
+                self.unread.record_progress();
             }
         }
         true

@@ -68,7 +68,7 @@ impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let socket = &mut *self.0.lock();
         let count = ready!(Pin::new(&mut socket.stream).poll_write(context, bytes))?;
-        socket.note_written(&bytes[..count]);
+        socket.record_written(&bytes[..count]);
         Poll::Ready(Ok(count))
     }
 

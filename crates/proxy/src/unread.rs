@@ -78,7 +78,7 @@ impl Unread {
     pub fn try_hold(self: &Arc<Self>, bytes: usize, bytes_max: usize) -> Option<UnreadGuard> {
         let add = |own| self.has_room(own, bytes, bytes_max).then_some(own + bytes);
         self.connection.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
-        self.note_progress();
+        self.record_progress();
         Some(self.guard(bytes))
     }
 
@@ -93,7 +93,7 @@ impl Unread {
         }
     }
 
-    pub fn note_progress(&self) {
+    pub fn record_progress(&self) {
         *self.last_progress.lock() = Instant::now();
     }
 

@@ -69,7 +69,7 @@ impl Write {
 /// The step that installs a database which raft has accepted from the leader.
 ///
 /// The host replaces the store, and marks the database as received but not yet recorded in the log. Then
-/// [`Machine::note_installed`](crate::Machine::note_installed) returns the next step.
+/// [`Machine::record_installed`](crate::Machine::record_installed) returns the next step.
 #[derive(Debug)]
 #[must_use = "raft waits until it is durable"]
 pub struct Install(Persist);

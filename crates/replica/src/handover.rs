@@ -92,7 +92,7 @@ impl Handover {
     }
 
     /// Records the time of a handover to this member, if `mark_order` has marked the received `MsgTimeoutNow`.
-    pub(crate) fn note_order(&mut self, now: MemberTime, order: &Message) {
+    pub(crate) fn record_order(&mut self, now: MemberTime, order: &Message) {
         if order.index() != 0 {
             self.last = Some(now);
         }

@@ -186,9 +186,9 @@ impl<W> LeaseKeeper<W> {
         }
         self.credit_stalls(now, || shared.leases());
         if let Some(inherited) = &mut self.inherited {
-            self.arrived.iter().flat_map(|(_, ids, _)| ids).for_each(|id| inherited.note_renewal(*id));
+            self.arrived.iter().flat_map(|(_, ids, _)| ids).for_each(|id| inherited.record_renewal(*id));
             if !consensus.has_committed_in_term() {
-                inherited.note_unanswered(now, self.config.election_timeout);
+                inherited.record_unanswered(now, self.config.election_timeout);
             }
         }
         if let Some(inherited) = self.inherited.take_if(|_| shared.leases().run_in(self.term)) {
@@ -207,7 +207,7 @@ impl<W> LeaseKeeper<W> {
         let newest = self.unconfirmed.iter().rev().take(arrivals.max(1));
         let election_timeout = self.config.election_timeout;
         if let Some(threshold) = newest.filter_map(|call| call.stall_threshold(consensus, election_timeout)).min() {
-            self.stall.note_waiting(now, threshold, consensus, election_timeout);
+            self.stall.record_waiting(now, threshold, consensus, election_timeout);
         }
 
         // Answer the requests that are confirmed.

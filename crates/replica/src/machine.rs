@@ -226,9 +226,9 @@ impl<W> Machine<W> {
                     self.leading_term = None;
                     shared.leases().demote();
                 }
-                Work::Apply(entry) if entry.index <= self.installed_index => shared.note_taken(&entry),
+                Work::Apply(entry) if entry.index <= self.installed_index => shared.record_taken(&entry),
                 Work::Apply(entry) => {
-                    shared.note_taken(&entry);
+                    shared.record_taken(&entry);
                     let is_request = entry.kind == raftpb::EntryType::EntryNormal && !entry.data.is_empty();
                     let command = match is_request.then(|| decode_request_into(&entry.data, &mut self.request)) {
                         None => Command::Other,
@@ -382,7 +382,7 @@ impl<W> Machine<W> {
 
     /// Reports that a database from the leader has replaced the store, through [`Self::writer`]. `leases` holds the
     /// timers of that database's leases. Returns the next step of the installation.
-    pub fn note_installed(
+    pub fn record_installed(
         &mut self,
         install: Install,
         shared: &SharedReplica<W>,

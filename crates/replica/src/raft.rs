@@ -292,7 +292,7 @@ impl<W> Raft<W> {
                 }
             }
             raftpb::MessageType::MsgTimeoutNow => {
-                self.handover.note_order(self.now, &message);
+                self.handover.record_order(self.now, &message);
                 self.pass_to_consensus(message, output);
             }
             _ => self.pass_to_consensus(message, output),
@@ -438,12 +438,12 @@ impl<W> Raft<W> {
 
     /// Reports the number of the database commit that is running, or `None`. Call this before each tick, so that a
     /// stalled commit is detected.
-    pub fn note_database_commit(&mut self, number: Option<u64>) {
+    pub fn record_database_commit(&mut self, number: Option<u64>) {
         self.stalls.database_commit = number;
     }
 
     /// Reports the bytes of applied changes that wait for the next commit of the database. Call this before a step.
-    pub fn note_database_backlog(&mut self, bytes: usize) {
+    pub fn record_database_backlog(&mut self, bytes: usize) {
         self.stalls.is_database_full = bytes > self.config.database_backlog_bytes_max;
     }
 

@@ -194,7 +194,7 @@ impl<W> Renewer<W> {
         let Some(request) = self.open.remove(&number) else { return };
 
         if response != Response::Failed && (!request.is_retry || self.refused_list_at.is_none()) {
-            self.note_response_time(now - request.began);
+            self.record_response_time(now - request.began);
         }
         let is_refused = response == Response::TakesNoLists;
         if is_refused {
@@ -252,7 +252,7 @@ impl<W> Renewer<W> {
             // The leader may be slow for every request. Then later requests need a longer timeout, or none would ever
             // be answered.
             if let Some(request) = self.open.get(&number).filter(|request| !request.is_retry) {
-                self.note_response_time(now - request.began);
+                self.record_response_time(now - request.began);
             }
             output.cancelled.push(number);
             self.handle_response(now, number, Response::Failed, output);
@@ -273,7 +273,7 @@ impl<W> Renewer<W> {
         self.leases.into_values().flat_map(|lease| lease.waiters).map(|waiting| waiting.waiter)
     }
 
-    fn note_response_time(&mut self, took: Duration) {
+    fn record_response_time(&mut self, took: Duration) {
         self.response_time = took.max(self.response_time * 3 / 4);
     }
 

@@ -116,7 +116,7 @@ impl<W> SharedReplica<W> {
         self.has_work_left.store(has_work_left, Ordering::Release);
     }
 
-    pub(crate) fn note_taken(&self, entry: &LogEntry) {
+    pub(crate) fn record_taken(&self, entry: &LogEntry) {
         self.unapplied_bytes.fetch_sub(entry.data.len(), Ordering::Relaxed);
     }
 

@@ -297,8 +297,8 @@ impl Writer {
 
     /// Adds `time` to how long the scheduled compactions have waited for readers; call it after each
     /// [`CompactionStep::Blocked`]. The store has no clock, so without these calls the wait never times out.
-    pub fn note_wait(&mut self, time: std::time::Duration) {
-        self.compactions.note_wait(time, &self.shared, self.size_in_use_bytes, self.config.quota_bytes);
+    pub fn record_wait(&mut self, time: std::time::Duration) {
+        self.compactions.record_wait(time, &self.shared, self.size_in_use_bytes, self.config.quota_bytes);
     }
 
     /// Lets the next compaction of a large store skip computing its hash, unless all members are due to hash that

@@ -54,7 +54,7 @@ impl Reader {
     /// compaction above that revision.
     ///
     /// Compactions wait for the returned reader and its clones, until `idle_timeout` has passed without a call of
-    /// [`Self::note_progress`]. The pin is then cut off, and the reader behaves like an unpinned reader.
+    /// [`Self::record_progress`]. The pin is then cut off, and the reader behaves like an unpinned reader.
     ///
     /// The pin has no effect if a compaction above `revision` has already begun to remove data. That cannot be the case
     /// if the caller holds a valid pin on the same or a lower revision, or has held the writer since the store was at
@@ -72,9 +72,9 @@ impl Reader {
     }
 
     /// Restarts the idle timeout of the compactions that wait for this reader's pin.
-    pub fn note_progress(&self) {
+    pub fn record_progress(&self) {
         if let Some(pin) = &self.pin {
-            pin.note_progress();
+            pin.record_progress();
         }
     }
 

@@ -88,7 +88,7 @@ impl Pin {
         Self::with_idle_timeout(shared, revision, READ_IDLE_TIMEOUT)
     }
 
-    /// Pins `revision`. `idle_timeout` is how long a compaction waits without a call of [`Self::note_progress`].
+    /// Pins `revision`. `idle_timeout` is how long a compaction waits without a call of [`Self::record_progress`].
     pub(crate) fn with_idle_timeout(shared: &Arc<SharedStore>, revision: i64, idle_timeout: Duration) -> Self {
         *shared.pins.lock().held.entry((revision, idle_timeout)).or_default() += 1;
         Self { shared: shared.clone(), revision, idle_timeout }
@@ -105,7 +105,7 @@ impl Pin {
     }
 
     /// Restarts the idle timeout of the compactions that wait for this pin. Takes no lock if no compaction waits.
-    pub(crate) fn note_progress(&self) {
+    pub(crate) fn record_progress(&self) {
         if self.revision < self.shared.compact_revision() && self.check().is_ok() {
             let progressed = &mut self.shared.pins.lock().progressed;
             *progressed = Some(progressed.map_or(self.revision, |lowest| lowest.min(self.revision)));

@@ -161,13 +161,13 @@ impl Activity {
         answer.lagging_watchers = lagging;
     }
 
-    pub fn note_watchers(&self, thread: usize, mut most: Option<WatchingClient>, mut ahead: Option<FutureWatcher>) {
+    pub fn record_watchers(&self, thread: usize, mut most: Option<WatchingClient>, mut ahead: Option<FutureWatcher>) {
         let keys = most.iter_mut().map(|most| &mut most.newest_key).chain(ahead.iter_mut().map(|ahead| &mut ahead.key));
         keys.for_each(|key| key.truncate(crate::limits::COUNTED_NAME_BYTES_MAX));
         self.notable.lock()[thread] = (most, ahead);
     }
 
-    /// Adds the most notable of what the threads have told [`Self::note_watchers`].
+    /// Adds the most notable of what the threads have told [`Self::record_watchers`].
     pub fn fill_watchers(&self, report: &mut MemberReport) {
         let notable = self.notable.lock();
         report.most_watching = notable.iter().flat_map(|(most, _)| most).max_by_key(|most| most.watchers).cloned();

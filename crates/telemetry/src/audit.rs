@@ -209,7 +209,7 @@ impl Audit {
 
     /// Records a call that was refused because of who made it. A flood of them leaves a count, and hides nothing that
     /// other addresses or users did.
-    pub fn note_denial(&self, method: &str, request: &str, requester: &Requester, error: EtcdError) {
+    pub fn record_denial(&self, method: &str, request: &str, requester: &Requester, error: EtcdError) {
         // Anybody can name any user in a login.
         let user = requester.user.as_deref().filter(|_| error == EtcdError::PermissionDenied);
         let cause = format!("{:?} {user:?} {error}", requester.client.map(|client| client.ip()));

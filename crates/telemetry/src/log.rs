@@ -237,7 +237,7 @@ pub fn report_panics() {
         };
         // The message may quote a client's text.
         let panic = panic.to_string().split('\n').map(escape_controls).collect::<Vec<_>>().join("\n");
-        crate::outlook::note_panic(&panic);
+        crate::outlook::record_panic(&panic);
         print_error(&format!("thread '{}' {panic}\n{stack}", std::thread::current().name().unwrap_or("<unnamed>")));
     }));
 }

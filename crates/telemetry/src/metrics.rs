@@ -273,7 +273,7 @@ pub(crate) struct HealthCheckMetrics {
 
 impl Metrics {
     /// Counts a failed call if a limit refused it.
-    pub fn note_failure(&self, status: &Status) {
+    pub fn record_failure(&self, status: &Status) {
         let is = |error: EtcdError| status.message == error.text();
         if is(EtcdError::RequestTooManyRequests) {
             self.overload_refusals_total.increment();
@@ -286,7 +286,7 @@ impl Metrics {
     }
 
     /// Records the result of one of [`HEALTH_CHECKS`].
-    pub fn note_health_check(&self, kind: &str, name: &str, healthy: bool) {
+    pub fn record_health_check(&self, kind: &str, name: &str, healthy: bool) {
         let Some(index) = HEALTH_CHECKS.iter().position(|check| *check == (kind, name)) else { return };
         let check = &self.health_checks[index];
         check.last.set(i64::from(healthy));

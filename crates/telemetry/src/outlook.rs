@@ -94,7 +94,7 @@ impl OutlookRecords {
     }
 
     /// Notes that a thread has woken this late.
-    pub fn note_pause(&self, now: i64, late: Duration, election_timeout: Duration) {
+    pub fn record_pause(&self, now: i64, late: Duration, election_timeout: Duration) {
         let is_incident = self.pauses.lock().note(now, late, election_timeout);
         if is_incident {
             self.incidents.lock().add_span(Kind::Pause, (before(now, late), now), "");
@@ -102,7 +102,7 @@ impl OutlookRecords {
     }
 
     /// Notes a sync of the log that has just ended. A short one takes no lock.
-    pub fn note_sync(&self, took: Duration, now: impl FnOnce() -> i64) {
+    pub fn record_sync(&self, took: Duration, now: impl FnOnce() -> i64) {
         if took >= LONG_SYNC_MIN {
             let mut longest = self.long_sync.lock();
             *longest = (*longest).max(Some((took, now())));
@@ -126,7 +126,7 @@ impl OutlookRecords {
     }
 
     /// Remembers a slow disk for longer than the minute that the condition covers. Called once in each `interval`.
-    pub fn note_condition(&self, now: i64, interval: Duration, condition: &Condition, recent_sync: Duration) {
+    pub fn record_condition(&self, now: i64, interval: Duration, condition: &Condition, recent_sync: Duration) {
         let recent = u64::try_from(recent_sync.as_micros()).unwrap_or(u64::MAX);
         let slow = SlowSyncs::of(condition, recent, self.pauses.lock().of_last_minute(now));
         if let Some(SlowSyncs::OfMinute { average_microseconds, .. } | SlowSyncs::Recent { average_microseconds }) =
@@ -142,7 +142,7 @@ impl OutlookRecords {
     }
 
     /// Remembers a busy processor for longer than the minute that the condition covers.
-    pub fn note_processors(&self, now: i64, condition: &Condition) {
+    pub fn record_processors(&self, now: i64, condition: &Condition) {
         let is_busy = condition.milliseconds >= STARTING_MILLISECONDS && processors::is_busy(condition);
         let share = |microseconds: u64| microseconds as f64 / processors::measured(condition) as f64;
         let own = condition.processor_microseconds;
@@ -158,7 +158,7 @@ impl OutlookRecords {
     }
 
     /// Remembers a slow network. `slowest` is the longest round trip to a connected member, with that member's name.
-    pub fn note_round_trip(&self, now: i64, slowest: Option<(Duration, String)>, tolerated: Duration) {
+    pub fn record_round_trip(&self, now: i64, slowest: Option<(Duration, String)>, tolerated: Duration) {
         if self.pauses.lock().of_last_minute(now).spoils_round_trips() {
             return;
         }
@@ -168,7 +168,7 @@ impl OutlookRecords {
         self.incidents.lock().observe(Kind::SlowNetwork, now, detail.as_deref().map(|detail| (now, detail)));
     }
 
-    pub fn note_buffered(&self, thread: usize, bytes: usize) {
+    pub fn record_buffered(&self, thread: usize, bytes: usize) {
         self.buffered[thread].store(bytes as u64, Ordering::Relaxed);
     }
 
@@ -192,7 +192,7 @@ thread_local! {
 }
 
 /// Keeps the message of this thread's panic, for the incident that follows if the member stops.
-pub(crate) fn note_panic(message: &str) {
+pub(crate) fn record_panic(message: &str) {
     // A thread that is ending has no place for it.
     PANIC.try_with(|panic| panic.replace(Some(message.replace('\n', " ")))).ok();
 }

@@ -50,7 +50,7 @@ impl<'a> ApplyTiming<'a> {
     /// which the round ended.
     pub fn log_slow(self, now: ExactTime, timeline: &Timeline) {
         for (took, request) in self.slow {
-            timeline.note_background(now, took, || shortened(format!("the member applied {request}")));
+            timeline.record_background(now, took, || shortened(format!("the member applied {request}")));
             self.metrics.slow_apply_total.increment();
             warn_of_slow_apply(took, self.expected, "", &request, None, &SlowReason::default());
         }

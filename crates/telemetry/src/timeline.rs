@@ -157,12 +157,12 @@ impl Marks {
         if self.recent.len() == EXACT_STAGE_MARKS_MAX
             && let Some(mark) = self.recent.pop_front()
         {
-            self.note_old(mark);
+            self.record_old(mark);
         }
         self.recent.push_back(Mark { index, at });
     }
 
-    fn note_old(&mut self, mark: Mark) {
+    fn record_old(&mut self, mark: Mark) {
         match self.old.back_mut() {
             Some(last) if mark.at < last.at + OLD_MARKS_GAP => last.index = mark.index,
             _ => {
@@ -200,7 +200,7 @@ impl Timeline {
     }
 
     /// Notes background work that has just ended, unless it was short.
-    pub fn note_background(&self, ended: ExactTime, took: Duration, describe: impl FnOnce() -> String) {
+    pub fn record_background(&self, ended: ExactTime, took: Duration, describe: impl FnOnce() -> String) {
         if took < BACKGROUND_WORK_MIN {
             return;
         }
@@ -356,7 +356,7 @@ mod tests {
     fn a_slow_write_is_explained_by_its_longest_stage() {
         let timeline = timeline();
         let work = |ended, took, what: &str| {
-            timeline.note_background(at(ended), Duration::from_millis(took), || what.to_owned());
+            timeline.record_background(at(ended), Duration::from_millis(took), || what.to_owned());
         };
         work(1_160_000, 150, "the backend committed 40000 operations");
         work(1_190_000, 20, "a snapshot was saved");

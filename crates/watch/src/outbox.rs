@@ -151,7 +151,7 @@ impl OutboxState {
         shared.counters.add_pending_events(-(chunk.events as i64));
 
         if let Some(pin) = &self.pin {
-            pin.note_progress();
+            pin.record_progress();
         }
         if self.is_roomy() {
             if let Some(stream) = self.waiting_stream.take() {

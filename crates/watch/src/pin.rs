@@ -34,13 +34,13 @@ impl PinnedHistory {
 
     /// Creates a new pin for a group of unsynced watchers that needs revision `next`. Counts as progress for this pin.
     pub(super) fn for_group(&self, next: i64) -> Self {
-        self.note_progress();
+        self.record_progress();
         Self::new(&self.source.0, next)
     }
 
     /// Creates a new pin, with the short `PARKED_IDLE_TIMEOUT`, for parked watchers that need revision `next`.
     pub(super) fn for_parked(&self, next: i64) -> Self {
-        self.note_progress();
+        self.record_progress();
         Self { source: StoreHistory(self.source.0.pinned(next - 1, PARKED_IDLE_TIMEOUT)) }
     }
 
@@ -55,7 +55,7 @@ impl PinnedHistory {
         self.source.0.pinned_revision().is_some_and(|revision| revision < next)
     }
 
-    pub(super) fn note_progress(&self) {
-        self.source.0.note_progress();
+    pub(super) fn record_progress(&self) {
+        self.source.0.record_progress();
     }
 }

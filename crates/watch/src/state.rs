@@ -185,7 +185,7 @@ impl HubState {
         loop {
             while let Some(front) = self.backlog.front().cloned() {
                 if let Some(pin) = &front.pin {
-                    pin.note_progress();
+                    pin.record_progress();
                 }
                 while let Some(batch) = front.batches.get(self.backlog_offset) {
                     if deliveries >= deliveries_max || bytes >= bytes_max {

@@ -51,7 +51,7 @@ impl Dispatcher {
                 self.context.replies.fail(call.method, respond, Status::deadline_exceeded());
             }
             Some(Ok(message)) => {
-                respond.note(|record| record.note_request(&message));
+                respond.note(|record| record.record_request(&message));
                 self.context.core.metrics.client_received_bytes_total.add(message.len() as u64);
                 self.authorize(call, message, respond);
             }
@@ -147,7 +147,7 @@ impl Dispatcher {
         if has_parts(call.method) {
             tokio::task::spawn_local(Requester::work_for(requester, async move {
                 let (result, waits) = task_waits::observe(this.answer_in_parts(&call, &message, &mut respond)).await;
-                respond.note(|record| record.note_task(waits));
+                respond.note(|record| record.record_task(waits));
                 this.context.replies.finish(call.method, respond, result);
             }));
             return;
@@ -164,7 +164,7 @@ impl Dispatcher {
                 respond.unless_canceled(work).await.unwrap_or_else(left)
             } else {
                 let (result, waits) = task_waits::observe(work).await;
-                respond.note(|record| record.note_task(waits));
+                respond.note(|record| record.record_task(waits));
                 result
             };
             this.context.replies.finish(call.method, respond, result);
@@ -265,7 +265,7 @@ impl Dispatcher {
         {
             if let Some(audit) = &core.audit {
                 let requester = Requester { client: call.client, user: call.identity.map(|identity| identity.user) };
-                audit.note_denial(call.method.path(), "", &requester, error);
+                audit.record_denial(call.method.path(), "", &requester, error);
             }
             return respond.fail(&error.into());
         }

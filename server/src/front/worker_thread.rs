@@ -114,6 +114,6 @@ async fn run(
 async fn report_buffered(core: Arc<Core>, thread: usize, bytes: Rc<Cell<usize>>) {
     loop {
         tokio::time::sleep(MEASURING_INTERVAL).await;
-        core.records.outlook.note_buffered(thread, bytes.get());
+        core.records.outlook.record_buffered(thread, bytes.get());
     }
 }

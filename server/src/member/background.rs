@@ -81,7 +81,7 @@ impl BackendThread {
             && let Some(mut log) = core.idle_log().filter(|_| !core.is_stopping() && !core.files.are_lost())
         {
             durable::record_applied(&mut log, applied).map_err(Fatal::Log)?;
-            core.backend.note_recorded(applied);
+            core.backend.set_recorded_index(applied);
         }
         Ok(())
     }
@@ -154,10 +154,10 @@ impl BackendThread {
             self.core.metrics.backend_commit_seconds.observe_duration(began.elapsed());
             self.core.records.timeline.end_background(moment, self.core.exact_time(Instant::now()));
             let sizes = self.backend.generation().sizes();
-            self.core.backend.note_size(sizes);
+            self.core.backend.record_size(sizes);
             self.core.machine().writer().set_backend_size(sizes.in_use_bytes);
         }
-        self.core.backend.note_commit();
+        self.core.backend.record_commit();
         drop(gate);
 
         crate::huge_pages::allow_if_large(0);

@@ -69,9 +69,9 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
             task.get_or_insert_with(|| core.records.tasks.begin(TaskKind::Compacting)).note(done, total);
             if matches!(step, Ok(CompactionStep::Removed | CompactionStep::Finished)) {
                 let took = step_began.elapsed();
-                core.backend.note_applied(step_began, AppliedWork { is_urgent: true, ..AppliedWork::default() });
+                core.backend.record_applied(step_began, AppliedWork { is_urgent: true, ..AppliedWork::default() });
                 core.metrics.compaction_pause_milliseconds.observe(took.as_secs_f64() * 1_000.0);
-                core.records.timeline.note_background(core.exact_time(Instant::now()), took, || {
+                core.records.timeline.record_background(core.exact_time(Instant::now()), took, || {
                     "a compaction held the store".to_owned()
                 });
             }
@@ -91,7 +91,7 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                     // Begin the task anew, so that the wait for readers is not reported as a stalled compaction.
                     task = Some(core.records.tasks.begin(TaskKind::Compacting));
                     std::thread::sleep(READER_CHECK_INTERVAL);
-                    core.machine().writer().note_wait(READER_CHECK_INTERVAL);
+                    core.machine().writer().record_wait(READER_CHECK_INTERVAL);
                     continue;
                 }
                 Ok(CompactionStep::CutOff) => tracing::warn!(

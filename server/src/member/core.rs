@@ -553,7 +553,7 @@ impl Core {
 
     /// Proposes an encoded request and waits for the result.
     async fn submit(&self, id: u64, data: Bytes) -> Outcome {
-        self.note_requester(id);
+        self.record_requester(id);
         let (sender, receiver) = oneshot::channel();
         self.propose_all(&mut vec![self.proposal((id, data), Waiter::Channel(sender))]);
         task_waits::outcome(receiver).await.unwrap_or(Err(EtcdError::Stopped))
@@ -566,7 +566,7 @@ impl Core {
 
     /// Records which client the current task works for, so that the audit file can attribute the request to that
     /// client.
-    pub fn note_requester(&self, request_id: u64) {
+    pub fn record_requester(&self, request_id: u64) {
         if let Some(audit) = &self.audit
             && let Some(requester) = Requester::current()
         {
@@ -594,15 +594,15 @@ impl Core {
     /// Builds the request that raises the NOSPACE alarm for this member. Also records that the member asked for the
     /// alarm itself, which allows it to disarm the alarm later.
     pub fn no_space_request(&self) -> InternalRaftRequest {
-        self.quota_alarm.note_requested(self.now());
+        self.quota_alarm.record_requested(self.now());
         quota_alarm::alarm_request(self.config.member_id, AlarmAction::Activate)
     }
 
     /// Logs that a leader was elected or lost, and wakes the tasks that wait for a change of leader.
-    fn note_leader_change(&self) {
+    fn record_leader_change(&self) {
         let leader = self.leader();
         let term = self.raft().consensus().term();
-        let lost = self.status.note_leader_change(self.now());
+        let lost = self.status.record_leader_change(self.now());
         let Some(leader) = leader else {
             let unreachable = self.unreachable_members();
             return tracing::warn!(
@@ -615,7 +615,7 @@ impl Core {
         };
 
         self.metrics.leader_changes_seen_total.increment();
-        self.status.note_election(term);
+        self.status.record_election(term);
         let member = self.reader.members().describe(leader);
         tracing::info!(leader = %to_hex(leader), member, term = term.0, "elected leader");
     }
@@ -624,7 +624,7 @@ impl Core {
     /// messages, refuses clients, and reports that it has no leader.
     pub fn isolate(&self, is_isolated: bool) {
         self.status.set_isolated(is_isolated);
-        self.status.note_leader_change(self.now());
+        self.status.record_leader_change(self.now());
         self.lifecycle.refuse_clients(is_isolated);
     }
 

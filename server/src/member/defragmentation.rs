@@ -208,7 +208,7 @@ fn switch(core: &Core, backend: &Arc<LmdbBackend>, shrink: Shrink, task: &Task) 
         error.to_string()
     })?;
     let sizes = backend.generation().sizes();
-    core.backend.note_size(sizes);
+    core.backend.record_size(sizes);
     core.machine().writer().set_backend_size(sizes.in_use_bytes);
     drop(no_commit);
 

@@ -79,10 +79,10 @@ pub async fn watch_condition(core: &Core) {
         let condition = core.records.readings.since_oldest(&reading);
         let outlook = &core.records.outlook;
         let now = unix_now();
-        outlook.note_condition(now, READING_INTERVAL, &condition, core.sync_time());
-        outlook.note_processors(now, &condition);
+        outlook.record_condition(now, READING_INTERVAL, &condition, core.sync_time());
+        outlook.record_processors(now, &condition);
         let tolerated = round_trips::tolerated(core.config.heartbeat_interval, core.config.election_timeout);
-        outlook.note_round_trip(now, slowest_round_trip(core), tolerated);
+        outlook.record_round_trip(now, slowest_round_trip(core), tolerated);
         tokio::time::sleep(READING_INTERVAL).await;
     }
 }

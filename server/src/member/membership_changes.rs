@@ -123,7 +123,7 @@ async fn configure(core: &Core, change: raftpb::ConfChange) -> Result<Vec<Member
     let kind = change.r#type().as_str_name();
     let subject = MemberId(change.node_id());
     let id = core.ids.next_id();
-    core.note_requester(id);
+    core.record_requester(id);
     core.with_raft(|raft, now, output| raft.propose_conf_change(now, id, change, Waiter::Channel(sender), output));
     task_waits::outcome(receiver).await.unwrap_or(Err(EtcdError::Stopped))?;
 

@@ -153,11 +153,11 @@ impl Observer {
                     self.seen.leaderless_since = None;
                 }
 
-                self.note_states();
-                self.note_alarm();
-                self.note_leader();
-                self.note_counters();
-                self.note_followers();
+                self.record_states();
+                self.record_alarm();
+                self.record_leader();
+                self.record_counters();
+                self.record_followers();
                 if judged.elapsed() >= MEASURING_INTERVAL {
                     judged = ticked;
                     self.judge_reserves();
@@ -167,7 +167,7 @@ impl Observer {
     }
 
     /// Records an incident while the member has no leader for too long, and while its disk is stalled.
-    fn note_states(&mut self) {
+    fn record_states(&mut self) {
         let Self { core, seen, .. } = self;
         let now = unix_now();
         seen.leaderless_since = (core.leader().is_none()).then(|| seen.leaderless_since.unwrap_or_else(Instant::now));
@@ -204,7 +204,7 @@ impl Observer {
     ///
     /// During the alarm, the incident's reason is only the alarm's name, because release 49e52aa5 compares that text.
     /// The largest key prefixes are added when a NOSPACE alarm ends.
-    fn note_alarm(&mut self) {
+    fn record_alarm(&mut self) {
         let records = &self.files.records;
         let now = unix_now();
         let alarm = self.core.reader.alarms().first().map(|alarm| alarm.alarm());
@@ -220,7 +220,7 @@ impl Observer {
 
     /// Records each unplanned election, with the leader that it replaced, and a long fsync that may have caused an
     /// election.
-    fn note_leader(&mut self) {
+    fn record_leader(&mut self) {
         let Self { core, seen, files, .. } = self;
         let now = unix_now();
         let leader = core.leader();
@@ -238,7 +238,7 @@ impl Observer {
         seen.leader = leader.or(seen.leader);
     }
 
-    fn note_followers(&self) {
+    fn record_followers(&self) {
         let core = &self.core;
         let commit_index = core.status.commit_index();
         let progress = core.raft().consensus().progress();
@@ -254,14 +254,14 @@ impl Observer {
     }
 
     /// Records incidents for refused requests, connections from other clusters, and failed TLS handshakes.
-    fn note_counters(&mut self) {
+    fn record_counters(&mut self) {
         let Self { core, seen, files, .. } = self;
         let ports = &files.ports;
         let now = unix_now();
         let overloads = increase(&mut seen.overload_refusals, core.metrics.overload_refusals_total.value());
         let too_large = increase(&mut seen.size_refusals, core.metrics.size_refusals_total.value());
-        note_refusals(core, incident::Kind::Overload, overloads, &[EtcdError::RequestTooManyRequests.text()]);
-        note_refusals(core, incident::Kind::LargeRequests, too_large, SIZE_ERRORS);
+        record_refusals(core, incident::Kind::Overload, overloads, &[EtcdError::RequestTooManyRequests.text()]);
+        record_refusals(core, incident::Kind::LargeRequests, too_large, SIZE_ERRORS);
 
         let strangers = self.bridge.transport().map(|transport| transport.foreign_callers()).unwrap_or_default();
         let mut incidents = files.records.incidents.lock();
@@ -364,7 +364,7 @@ fn increase(seen: &mut u64, total: u64) -> u64 {
 
 /// Records `count` refused requests as an incident, with their client. The client is copied from the statistics of
 /// failed calls, which keep it for only a minute.
-fn note_refusals(core: &Core, kind: incident::Kind, count: u64, errors: &[&str]) {
+fn record_refusals(core: &Core, kind: incident::Kind, count: u64, errors: &[&str]) {
     if count > 0 {
         let failed = core.records.activity.failures.lock().of_last_minute(core.now());
         let detail = failed.iter().find(|failed| errors.contains(&&*failed.error)).map(words::failed_calls);

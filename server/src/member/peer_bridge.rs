@@ -351,7 +351,7 @@ impl PeerEvents for PeerBridge {
         let core = self.core.upgrade().filter(|core| core.reader.members().removed.contains(&member_id));
         // The transport asks this only about a member that has contacted it, so record that a removed member still
         // runs.
-        core.inspect(|core| core.records.outlook.others.lock().note_removed_caller(core.now(), member_id)).is_some()
+        core.inspect(|core| core.records.outlook.others.lock().record_removed_caller(core.now(), member_id)).is_some()
     }
 
     fn misdirected_client(&self, address: Option<std::net::IpAddr>) {

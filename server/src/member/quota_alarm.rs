@@ -39,7 +39,7 @@ impl QuotaAlarm {
     pub fn from_opened(opened: &[AlarmMember], member_id: MemberId) -> Self {
         let space = Self { inherited: Mutex::new(opened.to_vec()), ..Self::default() };
         if opened.contains(&own_alarm(member_id)) {
-            space.note_requested(MemberTime::START);
+            space.record_requested(MemberTime::START);
         }
         space
     }
@@ -51,13 +51,13 @@ impl QuotaAlarm {
 
     /// Called for each alarm that an applied entry raises. Before the member serves clients, the alarm counts as one
     /// from an earlier run, which the member may disarm.
-    pub fn note_raised(&self, alarm: &AlarmMember, member_id: MemberId, now: MemberTime) {
+    pub fn record_raised(&self, alarm: &AlarmMember, member_id: MemberId, now: MemberTime) {
         if self.is_serving.load(Ordering::Acquire) {
             return;
         }
         self.inherited.lock().push(*alarm);
         if *alarm == own_alarm(member_id) {
-            self.note_requested(now);
+            self.record_requested(now);
         }
     }
 
@@ -74,12 +74,12 @@ impl QuotaAlarm {
             && (membership.removed.contains(&id) || is_restored())
     }
 
-    pub fn note_requested(&self, now: MemberTime) {
+    pub fn record_requested(&self, now: MemberTime) {
         self.requested_milliseconds.store(now.as_millis(), Ordering::Relaxed);
         self.is_requested.store(true, Ordering::Release);
     }
 
-    pub fn note_refused(&self, cost: u64) {
+    pub fn record_refused(&self, cost: u64) {
         self.refused_bytes.fetch_max(cost, Ordering::Relaxed);
     }
 
@@ -140,14 +140,14 @@ mod tests {
         assert!(is_requested(&QuotaAlarm::from_opened(&[foreign, own], MemberId(1))), "the alarm was in the database");
         let space = QuotaAlarm::from_opened(&[foreign, corrupt], MemberId(1));
         for alarm in [foreign, corrupt] {
-            space.note_raised(&alarm, MemberId(1), MemberTime::from_millis(5));
+            space.record_raised(&alarm, MemberId(1), MemberTime::from_millis(5));
         }
         assert!(!is_requested(&space));
-        space.note_raised(&own, MemberId(1), MemberTime::from_millis(5));
+        space.record_raised(&own, MemberId(1), MemberTime::from_millis(5));
         assert!(is_requested(&space), "the alarm was applied from the log");
         let space = QuotaAlarm::from_opened(&[], MemberId(1));
         space.set_serving();
-        space.note_raised(&own, MemberId(1), MemberTime::from_millis(5));
+        space.record_raised(&own, MemberId(1), MemberTime::from_millis(5));
         assert!(!is_requested(&space), "an operator activated it");
     }
 
@@ -158,7 +158,7 @@ mod tests {
         membership.members.insert(MemberId(present), kvorum_store::Member::default());
         let space = QuotaAlarm::from_opened(&[present, restored, 0, 123].map(MemberId).map(own_alarm), MemberId(1));
         space.set_serving();
-        space.note_raised(&own_alarm(MemberId(later)), MemberId(1), MemberTime::from_millis(5));
+        space.record_raised(&own_alarm(MemberId(later)), MemberId(1), MemberTime::from_millis(5));
         let mut ids = vec![present, removed, restored, later, 0, 123];
         ids.retain(|id| space.is_orphaned(&own_alarm(MemberId(*id)), &membership));
         assert_eq!(ids, [removed, restored]);

@@ -272,7 +272,7 @@ pub async fn answer(core: &Core, dialer: Option<&Dialer>, method: &str, request:
         "LastError" => {
             let error = LastError::decode(request).ok()?;
             core.reader.members().members.get(&MemberId(error.member_id))?;
-            core.records.outlook.others.lock().note_last_error(core.now(), &error);
+            core.records.outlook.others.lock().record_last_error(core.now(), &error);
             return Some(Vec::new());
         }
         "Relay" => {

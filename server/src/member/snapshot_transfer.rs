@@ -151,10 +151,10 @@ impl Snapshots {
             for lease in &restored.leases {
                 leases.insert(core.now(), lease.id, lease.ttl_seconds, lease.remaining_ttl_seconds);
             }
-            let file = machine.note_installed(install, &core.shared, leases);
+            let file = machine.record_installed(install, &core.shared, leases);
             core.update_learner_status(&machine);
             core.publisher.skip_to(core.reader.revision());
-            core.authenticator.note_installed(&core.reader);
+            core.authenticator.record_installed(&core.reader);
             core.publisher.permissions_changed();
             if restored.compaction_pending {
                 core.backend.schedule_compaction();
@@ -166,7 +166,7 @@ impl Snapshots {
         let members = membership_v2_json(&core.reader.members()).into();
         let record = file.save(&self.directory, members)?;
         let append = record.record(log).map_err(Fatal::Log)?;
-        core.backend.note_size(self.backend.generation().sizes());
+        core.backend.record_size(self.backend.generation().sizes());
         drop(no_commit);
 
         tracing::info!(snapshot_index = index.0, revision = core.reader.revision(), "applied snapshot");

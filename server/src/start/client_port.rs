@@ -28,7 +28,7 @@ impl PendingClientPort {
     /// Starts to serve client connections.
     pub fn start_serving(self) {
         self.core.quota_alarm.set_serving();
-        self.core.authenticator.note_serving(&self.core.reader);
+        self.core.authenticator.record_serving(&self.core.reader);
 
         // A member that is stopping has no thread that would accept connections, so it must not report that it is
         // ready.

@@ -281,7 +281,7 @@ impl<'h> Search<'h> {
                 fits = self.choose(&mut position, *only);
                 continue;
             }
-            self.note_stuck(&position, fits);
+            self.record_stuck(&position, fits);
             branches.push(Branch { position, trail: self.trail.len(), choices });
             position = loop {
                 let Some(branch) = branches.last_mut() else { return Err(self.violation()) };
@@ -615,7 +615,7 @@ impl<'h> Search<'h> {
         }
     }
 
-    fn note_stuck(&mut self, position: &Position, fits: bool) {
+    fn record_stuck(&mut self, position: &Position, fits: bool) {
         if self.furthest.as_ref().is_some_and(|furthest| furthest.placed >= position.placed) {
             return;
         }

@@ -337,7 +337,7 @@ impl World {
         let commit_index = consensus.commit_index();
         let ballot = Ballot { term: consensus.term(), vote: consensus.vote() };
         self.invariants.durable_first.check_ballot(id, ballot)?;
-        self.invariants.durable_first.note_synced(id, found);
+        self.invariants.durable_first.record_synced(id, found);
         self.invariants.durable_first.check_start(id, commit_index)?;
         self.follow_membership(machine)?;
         self.dial_all(machine);
@@ -376,8 +376,8 @@ impl World {
         let Some(running) = self.machines[machine].running.as_mut() else { return Ok(()) };
         let mut output = RaftOutput::default();
         let led = running.leads();
-        running.raft.note_database_backlog(running.store.writer().pending_bytes());
-        running.raft.note_database_commit(running.is_committing.then_some(running.commits));
+        running.raft.record_database_backlog(running.store.writer().pending_bytes());
+        running.raft.record_database_commit(running.is_committing.then_some(running.commits));
         let stepped = running.raft.step(now, &running.shared, &mut output, |raft, output| action(raft, now, output));
         stepped.map_err(|failure| Violation::new("members keep running", format!("member {id:x}: {failure}")))?;
         let is_written = running.writing.is_none() && !running.raft.has_writes();
@@ -389,15 +389,15 @@ impl World {
         let leads = running.leads();
         let term = running.raft.consensus().term();
         let committed = running.raft.consensus().commit_index();
-        self.note_commit(committed);
+        self.record_commit(committed);
         if led {
-            self.note_leading(machine);
+            self.record_leading(machine);
         }
         let running = self.running(machine);
         if leads && running.voters_term != Some(term) {
             running.voters = running.raft.consensus().voters();
             running.voters_term = Some(term);
-            self.note_leading(machine);
+            self.record_leading(machine);
         }
         if leads && !led {
             self.trace("leads", machine, term.0);
@@ -412,11 +412,11 @@ impl World {
         self.handle_output(machine, output)
     }
 
-    fn note_leading(&mut self, machine: usize) {
+    fn record_leading(&mut self, machine: usize) {
         let id = self.machines[machine].id;
         let now = self.last_stamp;
         let running = self.running(machine);
-        running.evidence.note_leading(id, &running.voters, now);
+        running.evidence.record_leading(id, &running.voters, now);
     }
 
     fn handle_output(&mut self, machine: usize, output: RaftOutput<Waiter>) -> Result<(), Violation> {
@@ -495,7 +495,7 @@ impl World {
         // A sole voter wins before its term is durable, but nobody learns of that.
         if running.leads() && self.invariants.durable_first.synced(id).term >= term {
             if consensus.term_of_entry(commit) == Some(term) {
-                self.invariants.durable_first.note_committed(id, &running.voters, commit)?;
+                self.invariants.durable_first.record_committed(id, &running.voters, commit)?;
             }
             if !running.raft.has_writes() && self.invariants.one_leader.note(term, id, start)? {
                 let committed = &self.invariants.committed_kept;

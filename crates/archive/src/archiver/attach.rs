@@ -99,7 +99,7 @@ pub(super) async fn attach(context: &Context, term: Term) -> Result<(SegmentWrit
 }
 
 fn announce(context: &Context, identity: &Identity, end: Point) {
-    context.note_archived(end);
+    context.record_archived(end);
     context.update(|status| {
         status.timeline = Some(end.timeline);
         status.gap = match identity.beginning {

@@ -208,14 +208,14 @@ impl Context {
         change(&mut self.observed.lock().status);
     }
 
-    pub(super) fn note_archived(&self, end: Point) {
+    pub(super) fn record_archived(&self, end: Point) {
         self.tail.mark_archived(end.index);
         let mut observed = self.observed.lock();
         observed.status.archived = Some(end);
         observed.missed_since = None;
     }
 
-    pub(super) fn note_missed(&self, since: SystemTime) {
+    pub(super) fn record_missed(&self, since: SystemTime) {
         self.observed.lock().missed_since.get_or_insert(since);
     }
 
@@ -331,11 +331,11 @@ impl Context {
     pub(super) async fn list_end(&self, timeline: u32) -> Result<Listing, StoreError> {
         let known = self.observed.lock().sequences.get(&timeline).copied();
         let listing = Listing::of_end(self, timeline, known).await?;
-        listing.last_sequence().inspect(|sequence| self.note_sequence(timeline, *sequence));
+        listing.last_sequence().inspect(|sequence| self.record_sequence(timeline, *sequence));
         Ok(listing)
     }
 
-    pub(super) fn note_sequence(&self, timeline: u32, sequence: u64) {
+    pub(super) fn record_sequence(&self, timeline: u32, sequence: u64) {
         self.observed.lock().sequences.insert(timeline, sequence);
     }
 

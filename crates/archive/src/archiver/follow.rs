@@ -29,9 +29,9 @@ pub(super) async fn run(context: &Context) {
         match found {
             Ok(Some(end)) => {
                 found_index = change.index;
-                context.note_archived(end);
+                context.record_archived(end);
             }
-            Ok(None) | Err(_) => context.note_missed(since),
+            Ok(None) | Err(_) => context.record_missed(since),
         }
     }
 }

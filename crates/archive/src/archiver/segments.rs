@@ -282,8 +282,8 @@ impl<'a> SegmentWriter<'a> {
             next.readings = Readings::default();
             self.entries = 0;
             self.written_at = context.member.uptime();
-            context.note_sequence(end.timeline, sequence);
-            context.note_archived(end);
+            context.record_sequence(end.timeline, sequence);
+            context.record_archived(end);
         }
 
         if is_due {

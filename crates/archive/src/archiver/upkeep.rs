@@ -102,7 +102,7 @@ impl Upkeep<'_> {
             if let Some(unmergeable) =
                 merger.unmergeable.take_if(|unmergeable| anchor.is_some_and(|it| unmergeable.sequence > it))
             {
-                result = Err(self.note_loss(&unmergeable.error));
+                result = Err(self.record_loss(&unmergeable.error));
             }
             self.rest(Task::Merge, result, context.config.upkeep_interval).await;
         }
@@ -158,7 +158,7 @@ impl Upkeep<'_> {
             return Ok(());
         }
         self.set_newest(newest.cloned());
-        lost.map_or(Ok(()), |error| Err(self.note_loss(&error)))
+        lost.map_or(Ok(()), |error| Err(self.record_loss(&error)))
     }
 
     async fn copy_or_hash(self, link: Link, hashed: &mut Hashed) -> Result<(), Stop> {
@@ -197,7 +197,7 @@ impl Upkeep<'_> {
         Ok(())
     }
 
-    fn note_loss(self, error: &ObjectError) -> Stop {
+    fn record_loss(self, error: &ObjectError) -> Stop {
         self.set_newest(None);
         Stop::Failed(format!("{error}; a new full copy follows"))
     }

@@ -40,7 +40,7 @@ impl Member {
         let tokens = Arc::new(SimpleTokens::new(Duration::from_millis(TTL_MILLISECONDS)));
         let mut member = Self { backend, writer, tokens, is_running: true, complete_since: log.len() as u64 };
         member.apply(now, log);
-        member.tokens.note_serving(member.position().index);
+        member.tokens.record_serving(member.position().index);
         member
     }
 
@@ -63,7 +63,7 @@ impl Member {
             drop(outcome.expect("the entry can be applied"));
         }
         if applied < log.len() {
-            self.tokens.note_applied(MemberTime::from_millis(now), self.position(), effects.tokens);
+            self.tokens.record_applied(MemberTime::from_millis(now), self.position(), effects.tokens);
         }
     }
 
@@ -79,7 +79,7 @@ impl Member {
             Ok(())
         };
         self.writer.restore(database, switch).expect("the database is whole");
-        self.tokens.note_installed(self.position());
+        self.tokens.record_installed(self.position());
         self.complete_since = self.position().index.0;
     }
 

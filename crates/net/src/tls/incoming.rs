@@ -154,7 +154,7 @@ impl IncomingTls {
             Some((leaf, intermediates)) => {
                 let leaf =
                     Certificate::parse(leaf).map_err(|error| Rejection::new(io::Error::other(error.to_string())))?;
-                self.lifetimes.note_presented(&leaf, intermediates);
+                self.lifetimes.record_presented(&leaf, intermediates);
                 Some(leaf.fields)
             }
         };
@@ -184,7 +184,7 @@ impl IncomingTls {
             let cause = rejection.error.get_ref().and_then(|cause| cause.downcast_ref());
             let refused = self.refused.lock().take_if(|_| matches!(cause, Some(TlsError::InvalidCertificate(_))));
             let with = refused.map_or(String::new(), |certificate| format!(", with {certificate}"));
-            self.lifetimes.note_failure(format!("from {host}{with}: {error}"));
+            self.lifetimes.record_failure(format!("from {host}{with}: {error}"));
         }
         // Quoted names, which the client chooses, and the time must not make a repeated rejection a new one.
         let cause = error.split('"').next().and_then(|text| text.split("current time").next()).unwrap_or_default();

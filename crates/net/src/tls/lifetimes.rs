@@ -101,13 +101,13 @@ impl Lifetimes {
         std::mem::take(&mut self.failures.lock())
     }
 
-    pub(super) fn note_failure(&self, reason: String) {
+    pub(super) fn record_failure(&self, reason: String) {
         let mut failures = self.failures.lock();
         *failures = (failures.0 + 1, reason);
     }
 
     /// Remembers a chain that was verified.
-    pub(super) fn note_presented(&self, leaf: &Certificate, intermediates: &[CertificateDer<'_>]) {
+    pub(super) fn record_presented(&self, leaf: &Certificate, intermediates: &[CertificateDer<'_>]) {
         let top = intermediates.last().and_then(|der| Certificate::parse(der).ok());
         let issuer = top.as_ref().unwrap_or(leaf).issuer.clone();
         let now = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs().cast_signed());

@@ -509,7 +509,7 @@ fn a_port_remembers_the_64_presented_certificates_that_end_first() {
         let issued =
             pki.authority.issue(CertificateSpec { common_name, years: (2000, 2900 - client), ..Default::default() });
         let der = &crate::pem::blocks(issued.certificate.as_bytes())[0].content;
-        lifetimes.note_presented(&crate::certificate::Certificate::parse(der).expect("a certificate"), &[]);
+        lifetimes.record_presented(&crate::certificate::Certificate::parse(der).expect("a certificate"), &[]);
         let mut presented = lifetimes.list(0).expect("the files are valid");
         presented.retain(|lifetime| matches!(lifetime.origin, Origin::Presented(_)));
         let has_first = presented.iter().any(|lifetime| lifetime.description.contains("\"client1\""));

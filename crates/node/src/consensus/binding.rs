@@ -40,7 +40,7 @@ impl Consensus {
     }
 
     /// Learns from a heartbeat whether its sender takes bound proposals.
-    pub(super) fn note_binding_offer(&mut self, heartbeat: &Message) {
+    pub(super) fn record_binding_offer(&mut self, heartbeat: &Message) {
         if heartbeat.log_term == heartbeat.term && heartbeat.term >= self.raw.raft.term {
             self.bindable_term = Some(Term(heartbeat.term));
         }

@@ -113,18 +113,18 @@ impl Consensus {
     pub(super) fn begin_round(&mut self) {
         self.rounds.is_wanted = false;
         self.rounds.current += 1;
-        self.note_answer(self.id(), self.rounds.current);
+        self.record_answer(self.id(), self.rounds.current);
     }
 
     pub(super) fn handle_heartbeat_response(&mut self, response: &Message) {
         if self.raw.raft.prs().get(response.from).is_some()
             && let Some(round) = number_of(&response.context).filter(|round| *round <= self.rounds.current)
         {
-            self.note_answer(MemberId(response.from), round);
+            self.record_answer(MemberId(response.from), round);
         }
     }
 
-    fn note_answer(&mut self, member_id: MemberId, round: u64) {
+    fn record_answer(&mut self, member_id: MemberId, round: u64) {
         let Rounds { answered, confirmed, .. } = &mut self.rounds;
         answered.entry(member_id).and_modify(|known| *known = round.max(*known)).or_insert(round);
         for &round in answered.values() {
@@ -175,7 +175,7 @@ impl Consensus {
         for ReadRequest { asker, context, index, .. } in requests.extract_if(.., is_due) {
             let index = index.unwrap_or(commit);
             if asker == self.id() {
-                self.note_read_state(&context, index);
+                self.record_read_state(&context, index);
             } else {
                 let answer = self.read_message(MessageType::MsgReadIndexResp, context);
                 self.outbox.push(from_raft_message(Message {
@@ -189,7 +189,7 @@ impl Consensus {
         self.rounds.requests = requests;
     }
 
-    pub(super) fn note_read_state(&mut self, context: &[u8], index: LogIndex) {
+    pub(super) fn record_read_state(&mut self, context: &[u8], index: LogIndex) {
         self.read_states.extend(number_of(context).map(|context| ReadState { context, index }));
     }
 

@@ -240,7 +240,7 @@ impl Consensus {
 
     /// Records the start of the term that this member leads, once the term's first entry is committed. Until then,
     /// entries of an earlier term may still overwrite that entry.
-    fn note_own_term(&mut self) {
+    fn record_own_term(&mut self) {
         let term = self.term();
         if self.role() != Role::Leader {
             self.history.uncommitted = None;
@@ -271,7 +271,7 @@ impl Consensus {
     /// name. Responses to appends and heartbeats also carry only the name. Votes, and messages to a follower that is
     /// being probed or needs a snapshot, carry the whole history.
     pub(super) fn add_history(&mut self, messages: &mut [raftpb::Message]) {
-        self.note_own_term();
+        self.record_own_term();
         let is_due = std::mem::take(&mut self.history.is_due);
 
         for message in messages {

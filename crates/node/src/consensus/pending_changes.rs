@@ -19,7 +19,7 @@ struct PendingChange {
 impl PendingChanges {
     /// Records the changes in newly appended entries. Changes at or after the first entry's index are dropped, because
     /// those entries were overwritten.
-    pub(super) fn note_appended(&mut self, entries: &[LogEntry]) {
+    pub(super) fn record_appended(&mut self, entries: &[LogEntry]) {
         let Some(first) = entries.first() else { return };
         self.0.retain(|change| change.index < first.index);
         for entry in entries.iter().filter(|entry| entry.kind == raftpb::EntryType::EntryConfChange) {
@@ -27,7 +27,7 @@ impl PendingChanges {
         }
     }
 
-    pub(super) fn note_applied(&mut self, index: LogIndex) {
+    pub(super) fn record_applied(&mut self, index: LogIndex) {
         self.0.retain(|change| change.index > index);
     }
 

@@ -52,7 +52,7 @@ impl Consensus {
         let number = ready.number();
         self.committed.extend(ready.take_committed_entries());
         for state in ready.take_read_states() {
-            self.note_read_state(&state.request_ctx, LogIndex(state.index));
+            self.record_read_state(&state.request_ctx, LogIndex(state.index));
         }
 
         let entries: Vec<LogEntry> = ready.entries().iter().map(from_raft_entry).collect();
@@ -69,7 +69,7 @@ impl Consensus {
             }
         });
         self.raw.mut_store().append(ready.entries());
-        self.pending_changes.note_appended(&entries);
+        self.pending_changes.record_appended(&entries);
 
         let mut deferred = Vec::new();
         // Raft returns only a leader's messages from `take_messages`; those of other roles are in

@@ -85,13 +85,13 @@ impl Inherited {
 
     /// Records that this leader has committed no entry yet, so it answers no renewal, and later renewals may be blocked
     /// behind the unanswered ones. Only the first half election timeout of this wait counts against the leases.
-    pub(super) fn note_unanswered(&mut self, now: MemberTime, election_timeout: Duration) {
+    pub(super) fn record_unanswered(&mut self, now: MemberTime, election_timeout: Duration) {
         self.delay = now - (self.arrived + election_timeout / 2);
     }
 
     /// Drops the inherited deadline of a lease that is being renewed. The lease may have no timer yet that could record
     /// the renewal.
-    pub(super) fn note_renewal(&mut self, id: i64) {
+    pub(super) fn record_renewal(&mut self, id: i64) {
         self.deadlines.remove(&id);
     }
 

@@ -27,7 +27,7 @@ pub(super) struct RenewalStall {
 impl RenewalStall {
     /// Records that a renewal waits for a log entry. Once the wait has lasted for `threshold`, it counts as a stall,
     /// including that first part.
-    pub(super) fn note_waiting(
+    pub(super) fn record_waiting(
         &mut self,
         now: MemberTime,
         threshold: Duration,

@@ -115,7 +115,7 @@ fn a_follower_whose_log_or_database_stalls_is_sent_at_most_32_mib() {
         if is_log {
             cluster.stalls = |member, _| member == 3;
         } else {
-            cluster.act(3, |raft, _| raft.note_database_backlog(64 * MIB + 1));
+            cluster.act(3, |raft, _| raft.record_database_backlog(64 * MIB + 1));
         }
         for _ in 0..50 {
             cluster.put_value(1, vec![0; MIB].into());
@@ -124,7 +124,7 @@ fn a_follower_whose_log_or_database_stalls_is_sent_at_most_32_mib() {
         assert!((16 * MIB..=32 * MIB).contains(&cluster.sent_bytes[&3]), "{:?}", cluster.sent_bytes);
         assert_eq!(revisions(&cluster), [51, 1]);
         assert_eq!(cluster.members[&3].raft.stuck(), Some(if is_log { Stuck::Log } else { Stuck::Database }));
-        cluster.act(3, |raft, _| raft.note_database_backlog(64 * MIB));
+        cluster.act(3, |raft, _| raft.record_database_backlog(64 * MIB));
         cluster.heal();
         cluster.pass(200);
         assert_eq!(revisions(&cluster), [51, 51]);

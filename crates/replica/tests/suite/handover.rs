@@ -64,13 +64,13 @@ fn an_operators_transfer_does_not_delay_a_handover() {
 #[test]
 fn a_leader_whose_database_is_far_behind_hands_over_and_loses_no_write() {
     let mut cluster = Cluster::new(3);
-    cluster.act(1, |raft, _| raft.note_database_backlog(usize::MAX));
+    cluster.act(1, |raft, _| raft.record_database_backlog(usize::MAX));
     let puts = [cluster.put(1), cluster.put(2)];
     cluster.pass(3_000);
     assert_eq!((cluster.leader(2), puts.map(|put| cluster.answer(put))), (1, [None, None]));
     cluster.pass(1_000);
     assert_eq!((cluster.leader(2), cluster.answer(puts[1])), (3, Some(Answer::Applied)));
-    cluster.act(1, |raft, _| raft.note_database_backlog(0));
+    cluster.act(1, |raft, _| raft.record_database_backlog(0));
     cluster.pass(300);
     assert_eq!(puts.map(|put| cluster.answer(put)), [Some(Answer::Applied), Some(Answer::Applied)]);
 }

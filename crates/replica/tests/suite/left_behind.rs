@@ -37,7 +37,7 @@ fn a_member_whose_log_stalls_is_left_behind_after_a_request_timeout_until_it_rec
 #[test]
 fn a_follower_that_drops_entries_because_its_database_is_stuck_is_left_behind() {
     let mut cluster = Cluster::new(3);
-    cluster.act(3, |raft, _| raft.note_database_backlog(usize::MAX));
+    cluster.act(3, |raft, _| raft.record_database_backlog(usize::MAX));
     cluster.pass(20_000);
     assert_eq!(left_behind(&cluster), NOBODY, "it has missed nothing");
 

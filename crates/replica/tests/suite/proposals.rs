@@ -113,7 +113,7 @@ fn a_leader_whose_disk_stalls_hands_over_although_a_follower_lags() {
 #[test]
 fn a_leader_whose_database_stalls_hands_over_only_if_a_member_needs_it() {
     let mut cluster = Cluster::new(3);
-    cluster.act(1, |raft, _| raft.note_database_commit(Some(5)));
+    cluster.act(1, |raft, _| raft.record_database_commit(Some(5)));
     cluster.holds = isolates::<3>;
     cluster.put(1);
     cluster.put(1);
@@ -124,7 +124,7 @@ fn a_leader_whose_database_stalls_hands_over_only_if_a_member_needs_it() {
     cluster.holds = |_, _| false;
     cluster.put(1);
     cluster.pass(6_000);
-    cluster.act(1, |raft, _| raft.note_database_commit(Some(6)));
+    cluster.act(1, |raft, _| raft.record_database_commit(Some(6)));
     cluster.pass(6_000);
     assert_eq!(cluster.leader(2), 1, "commits are slow, but they end");
     cluster.pass(2_000);

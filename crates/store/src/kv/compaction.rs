@@ -76,7 +76,7 @@ pub enum CompactionStep {
     /// The step queued removals of records for the next backend commit.
     Removed,
     /// The compaction waits for readers that have pinned revisions it would drop, or for its hash job. Report the time
-    /// waited with [`crate::Writer::note_wait`].
+    /// waited with [`crate::Writer::record_wait`].
     Blocked,
     /// The compaction has stopped waiting for readers. Their reads will fail as compacted.
     CutOff,
@@ -260,7 +260,7 @@ impl Compactions {
 
     /// Adds `time` to the wait of every queued compaction, not only the first. Otherwise each of them would wait its
     /// full timeout for the same stalled reader.
-    pub(crate) fn note_wait(
+    pub(crate) fn record_wait(
         &mut self,
         time: Duration,
         shared: &SharedStore,
@@ -271,7 +271,7 @@ impl Compactions {
         for compaction in &mut self.queue {
             compaction.wait.add(time, in_use_bytes, quota_bytes);
             if progressed.is_some_and(|revision| revision < compaction.target) {
-                compaction.wait.note_progress();
+                compaction.wait.record_progress();
             }
         }
     }

@@ -177,7 +177,7 @@ pub(crate) fn hash_kv(
             ControlFlow::Continue(())
         })?;
         pin.check()?;
-        pin.note_progress();
+        pin.record_progress();
     }
 
     Ok(HashKv {
@@ -230,7 +230,7 @@ fn hash_key_bucket(shared: &Arc<SharedStore>, mut crc: u32, is_wanted: &dyn Fn()
             ControlFlow::Continue(())
         })?;
         pin.check()?;
-        pin.note_progress();
+        pin.record_progress();
     }
     Ok(crc)
 }

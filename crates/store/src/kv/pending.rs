@@ -296,7 +296,7 @@ impl PendingReply {
     }
 
     fn run(&mut self, budget_bytes: usize, use_backend: bool) -> Result<Progress, ReadError> {
-        self.pin.note_progress();
+        self.pin.record_progress();
         let mut left = budget_bytes;
         if self.undecided.is_some() {
             let progress = self.decide(&mut left, use_backend)?;
@@ -483,7 +483,7 @@ impl ReplyPieces {
     /// Encodes about `budget_bytes` more of the reply. Stops early if a value must be read from the backend and
     /// `use_backend` is false. The pieces that `take` returns, up to [`Progress::Done`], form the whole message.
     pub fn advance(&mut self, budget_bytes: usize, use_backend: bool) -> Result<Progress, ReadError> {
-        self.pending.pin.note_progress();
+        self.pending.pin.record_progress();
         while self.encoded.len() < budget_bytes {
             if let Some(cursor) = &mut self.cursor {
                 let progress = cursor.run(budget_bytes - self.encoded.len(), use_backend)?;

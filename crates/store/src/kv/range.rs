@@ -209,7 +209,7 @@ impl RangeCursor {
 impl Walking {
     fn advance(&mut self, budget_bytes: usize, use_backend: bool) -> Result<Progress, ReadError> {
         let target = self.walk.effort().saturating_add(budget_bytes);
-        self.pin.note_progress();
+        self.pin.record_progress();
 
         loop {
             // The previous step has read correct data only if the pin is still valid afterwards.

@@ -31,7 +31,7 @@ pub(crate) struct Wait {
 }
 
 impl Wait {
-    pub(crate) fn note_progress(&mut self) {
+    pub(crate) fn record_progress(&mut self) {
         self.idle = Duration::ZERO;
     }
 

@@ -327,7 +327,7 @@ impl Harness {
 
     pub fn compact_fully(&mut self, step: usize) {
         while self.writer.compaction_step(step).expect("memory does not fail") != CompactionStep::Finished {
-            self.writer.note_wait(std::time::Duration::from_secs(1));
+            self.writer.record_wait(std::time::Duration::from_secs(1));
         }
     }
 

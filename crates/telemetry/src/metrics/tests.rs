@@ -72,8 +72,8 @@ fn the_page_is_valid_prometheus_text() {
     metrics.grpc.sent(GrpcMethod::Watch, 1);
     metrics.grpc.received(GrpcMethod::Watch);
     metrics.grpc.handled(GrpcMethod::Watch, GrpcCode::CANCELED);
-    metrics.note_health_check("readyz", "non_learner", true);
-    metrics.note_health_check("readyz", "no such check", true);
+    metrics.record_health_check("readyz", "non_learner", true);
+    metrics.record_health_check("readyz", "no such check", true);
     let text = metrics.render(&facts());
     let samples = parse(&text);
     for (series, value) in [
@@ -198,7 +198,7 @@ once there is something to report.
 fn metrics_reference_page() {
     let metrics = Metrics::with_detail(true);
     for (kind, name) in HEALTH_CHECKS {
-        metrics.note_health_check(kind, name, true);
+        metrics.record_health_check(kind, name, true);
     }
     let peers = vec![std::sync::Arc::new(PeerMetrics::new(MemberId(1)))];
     let text = metrics.render(&Labels { peers, ..facts() });

@@ -100,7 +100,7 @@ impl Incidents {
         self.0.retain(|incident| now.abs_diff(incident.ended_milliseconds) < HOUR_MILLISECONDS);
     }
 
-    pub(super) fn note_clean_stop(&mut self) {
+    pub(super) fn record_clean_stop(&mut self) {
         self.0.retain(|incident| {
             !(incident.kind() == Kind::NoLeader && incident.is_ongoing && lasted(incident) < SHUTDOWN_MILLISECONDS_MAX)
         });

@@ -115,7 +115,7 @@ impl Journal {
         let mut incidents = incidents.lock();
         match failure {
             Some(reason) => incidents.add(Kind::Failure, (now, now), reason),
-            None => incidents.note_clean_stop(),
+            None => incidents.record_clean_stop(),
         }
         self.contents.incidents = incidents.list().to_vec();
         drop(incidents);

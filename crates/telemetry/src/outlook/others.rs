@@ -61,13 +61,13 @@ impl Others {
     }
 
     /// The id must be in the member list, which bounds their number.
-    pub fn note_last_error(&mut self, now: MemberTime, error: &LastError) {
+    pub fn record_last_error(&mut self, now: MemberTime, error: &LastError) {
         self.last_errors
             .insert(MemberId(error.member_id), (error.error.chars().take(LAST_ERROR_CHARACTERS_MAX).collect(), now));
     }
 
     /// The id must be that of a removed member.
-    pub fn note_removed_caller(&mut self, now: MemberTime, member_id: MemberId) {
+    pub fn record_removed_caller(&mut self, now: MemberTime, member_id: MemberId) {
         self.removed_callers.entry(member_id).or_insert((now, now)).1 = now;
     }
 

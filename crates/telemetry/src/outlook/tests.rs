@@ -259,9 +259,9 @@ fn remembered(events: impl FnOnce(&OutlookRecords)) -> Vec<String> {
 fn a_long_sync_is_remembered_unless_a_pause_explains_it() {
     let after = |sync_milliseconds, pause_milliseconds, led_until| {
         remembered(|records| {
-            records.note_sync(Duration::from_millis(sync_milliseconds), || 100 * SECOND);
+            records.record_sync(Duration::from_millis(sync_milliseconds), || 100 * SECOND);
             records.judge_long_sync(100 * SECOND, None);
-            records.note_pause(100 * SECOND, Duration::from_millis(pause_milliseconds), Duration::from_secs(1));
+            records.record_pause(100 * SECOND, Duration::from_millis(pause_milliseconds), Duration::from_secs(1));
             records.judge_long_sync(101 * SECOND, led_until);
         })
     };
@@ -278,7 +278,7 @@ fn a_long_sync_is_remembered_unless_a_pause_explains_it() {
 fn long_syncs_in_a_row_are_one_stall_that_keeps_its_effect() {
     let found = remembered(|records| {
         for second in [97, 100] {
-            records.note_sync(Duration::from_secs(3), || second * SECOND);
+            records.record_sync(Duration::from_secs(3), || second * SECOND);
             records.judge_long_sync((second + 1) * SECOND, Some(96 * SECOND));
         }
     });
@@ -290,14 +290,14 @@ fn long_syncs_in_a_row_are_one_stall_that_keeps_its_effect() {
 fn short_pauses_that_repeated_and_a_slow_disk_are_remembered() {
     let paused = remembered(|records| {
         let pause = Duration::from_millis(800);
-        (95..=100).for_each(|second| records.note_pause(second * SECOND, pause, Duration::from_secs(1)));
+        (95..=100).for_each(|second| records.record_pause(second * SECOND, pause, Duration::from_secs(1)));
     });
     assert!(paused.len() == 1 && paused[0].starts_with("Notice recent-pause: m1 was paused 70 s ago"), "{paused:?}");
     let slow = remembered(|records| {
         let condition = Condition { log_syncs: 100, log_sync_microseconds: 30_000_000, ..Condition::default() };
         for (second, recent_milliseconds) in [(90, 300), (95, 300), (100, 300), (105, 1)] {
             let recent = Duration::from_millis(recent_milliseconds);
-            records.note_condition(second * SECOND, Duration::from_secs(5), &condition, recent);
+            records.record_condition(second * SECOND, Duration::from_secs(5), &condition, recent);
         }
     });
     let expected =
@@ -311,7 +311,7 @@ fn a_slow_network_is_remembered_once_it_has_ended_unless_the_timeouts_suit_it() 
         remembered(|records| {
             for (second, milliseconds) in [(85, 1), (90, 300), (100, 300), (105, last_milliseconds)] {
                 let slowest = Some((Duration::from_millis(milliseconds), "m3".to_owned()));
-                records.note_round_trip(second * SECOND, slowest, Duration::from_millis(tolerated_milliseconds));
+                records.record_round_trip(second * SECOND, slowest, Duration::from_millis(tolerated_milliseconds));
             }
         })
     };
@@ -333,8 +333,8 @@ fn a_busy_processor_is_remembered_unless_the_member_was_starting() {
             ..Condition::default()
         };
         remembered(|records| {
-            records.note_processors(100 * SECOND, &busy);
-            records.note_processors(105 * SECOND, &Condition { processor_wait_microseconds: 0, ..busy });
+            records.record_processors(100 * SECOND, &busy);
+            records.record_processors(105 * SECOND, &Condition { processor_wait_microseconds: 0, ..busy });
         })
     };
     let expected = "Notice recent-busy-processor: m1 had a busy processor 70 s ago: it used 0.5 of 2 processors, and other \

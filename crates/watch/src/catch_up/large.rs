@@ -67,7 +67,7 @@ pub(super) async fn deliver(
             let part: Vec<&Event> = events.by_ref().take(ENCODED_EVENTS_MAX.min(budget.events_per_turn)).collect();
             encode(&part, wants_previous.then_some(history), &mut response).await?;
             if let Some(pin) = &inner.state.borrow().groups[group].pin {
-                pin.note_progress();
+                pin.record_progress();
             }
             budget.spend(part.len()).await;
         }

@@ -86,7 +86,7 @@ impl Member {
                 CompactionStep::Finished => break,
                 CompactionStep::Blocked if waited.as_secs() == seconds => return false,
                 CompactionStep::Blocked => {
-                    self.writer.note_wait(PAUSE);
+                    self.writer.record_wait(PAUSE);
                     waited += PAUSE;
                 }
                 _ => {}

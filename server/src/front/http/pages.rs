@@ -211,7 +211,7 @@ async fn run_checks(
     let mut healthy = true;
     for check in checks {
         let result = check.run(source).await;
-        metrics.note_health_check(kind, check.name(), result.is_ok());
+        metrics.record_health_check(kind, check.name(), result.is_ok());
         match result {
             Ok(()) => report.push_str(&format!("[+]{} ok\n", check.name())),
             Err(error) => {

@@ -153,7 +153,7 @@ async fn authenticate_locally(core: &Core, login: &AuthenticateRequest) -> Resul
         let index = core.reader.applied_index().0.saturating_sub(1);
         let token = Token(format!("{}.{index}", core.authenticator.token_prefix()).into());
         let assigned = TokenChange::Assigned { user: login.name.as_str().into(), token: token.clone() };
-        core.authenticator.note_applied(core.now(), &core.reader, vec![assigned]);
+        core.authenticator.record_applied(core.now(), &core.reader, vec![assigned]);
         token
     };
     let reply = Reply::Authenticated { token, auth_revision: auth.revision() };

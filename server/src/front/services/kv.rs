@@ -195,7 +195,7 @@ impl Kv {
             let owner = ReplyOwner::AppliedEntry { method, deadline };
             return pending_reply::answer(StoreReply { context: Rc::clone(&self.context), owner, respond }, *pending);
         }
-        respond.note(|record| record.note_reply(&applied.reply));
+        respond.note(|record| record.record_reply(&applied.reply));
         let frame = frame_of_reply(&self.context.core.header(applied.revision), &applied.reply);
         if !is_physical {
             return self.context.replies.finish(method, respond, Ok(frame));

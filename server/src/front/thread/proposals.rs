@@ -77,7 +77,7 @@ impl<T> Proposals<T> {
 
 /// Proposes the NOSPACE alarm for this member, which has no space for a request of this cost.
 pub async fn raise_no_space(core: &Core, cost: u64) {
-    core.quota_alarm.note_refused(cost);
+    core.quota_alarm.record_refused(cost);
     if let Err(error) = core.propose(core.no_space_request()).await {
         tracing::warn!(error = %error, "failed to raise alarm");
     }

@@ -43,7 +43,7 @@ impl Replies {
     pub fn finish(&self, method: GrpcMethod, respond: Responder, result: Result<Bytes, Status>) {
         match result {
             Ok(frame) => {
-                self.note_success(method, &respond, frame.len());
+                self.record_success(method, &respond, frame.len());
                 respond.reply([frame]);
             }
             Err(status) => self.fail(method, respond, status),
@@ -56,11 +56,11 @@ impl Replies {
         if respond.record().is_some() {
             self.core.metrics.grpc.unary(method, GrpcCode::from_number(status.code as i32));
         }
-        self.core.metrics.note_failure(&status);
+        self.core.metrics.record_failure(&status);
         if let Some(audit) = &self.core.audit {
-            note_denial(audit, method, &respond, &status);
+            record_denial(audit, method, &respond, &status);
         }
-        self.note_end(method, &respond, Err(&status));
+        self.record_end(method, &respond, Err(&status));
         respond.fail(&status);
     }
 
@@ -69,20 +69,20 @@ impl Replies {
         if respond.buffered().is_full() {
             return self.fail(method, respond, EtcdError::RequestTooManyRequests);
         }
-        self.note_success(method, &respond, pieces.iter().map(Bytes::len).sum());
+        self.record_success(method, &respond, pieces.iter().map(Bytes::len).sum());
         respond.reply(pieces);
     }
 
-    fn note_success(&self, method: GrpcMethod, respond: &Responder, bytes: usize) {
+    fn record_success(&self, method: GrpcMethod, respond: &Responder, bytes: usize) {
         if respond.record().is_some() {
             self.core.metrics.grpc.unary(method, GrpcCode::OK);
             self.core.metrics.client_sent_bytes_total.add(bytes as u64);
         }
-        self.note_end(method, respond, Ok(bytes));
+        self.record_end(method, respond, Ok(bytes));
     }
 
     /// Counts a call that ends, and logs it if it was slow.
-    fn note_end(&self, method: GrpcMethod, respond: &Responder, result: Result<usize, &Status>) {
+    fn record_end(&self, method: GrpcMethod, respond: &Responder, result: Result<usize, &Status>) {
         let Some(record) = respond.record() else { return };
         let ended = EndedCall::new(&self.core, method, record, result);
         ended.observe(&self.durations);
@@ -147,7 +147,7 @@ impl Replies {
             key: Bytes::from_owner(ahead.key),
             start_revision: ahead.start_revision,
         });
-        self.core.records.activity.note_watchers(self.worker, most, ahead);
+        self.core.records.activity.record_watchers(self.worker, most, ahead);
     }
 
     /// Adds what this thread has counted, and the watchers that lag, to the member's records.
@@ -219,7 +219,7 @@ impl Drop for StreamedCall {
 }
 
 /// Records a refused login, or a call that its user may not make.
-fn note_denial(audit: &Audit, method: GrpcMethod, respond: &Responder, status: &Status) {
+fn record_denial(audit: &Audit, method: GrpcMethod, respond: &Responder, status: &Status) {
     let denials =
         [EtcdError::PermissionDenied, EtcdError::InvalidAuthToken, EtcdError::UserEmpty, EtcdError::AuthFailed];
     let Some(error) = denials.into_iter().find(|error| error.text() == status.message) else { return };
@@ -227,5 +227,5 @@ fn note_denial(audit: &Audit, method: GrpcMethod, respond: &Responder, status: &
     let Some(record) = respond.record().filter(|record| record.entry_index.is_none()) else { return };
     let name = if method == GrpcMethod::Authenticate { record.login_name() } else { None };
     let requester = Requester { client: record.remote(), user: record.user.clone().or(name.map(Arc::from)) };
-    audit.note_denial(method.path(), &record.content(method), &requester, error);
+    audit.record_denial(method.path(), &record.content(method), &requester, error);
 }

@@ -87,7 +87,7 @@ impl CallRecord {
         }
     }
 
-    pub fn note_request(&mut self, message: &Bytes) {
+    pub fn record_request(&mut self, message: &Bytes) {
         self.request_bytes = message.len();
         self.request = match message.len() {
             0..=KEPT_BYTES_MAX => message.clone(),
@@ -95,11 +95,11 @@ impl CallRecord {
         };
     }
 
-    pub fn note_keys(&mut self, keys: i64) {
+    pub fn record_keys(&mut self, keys: i64) {
         self.counts = Counts { operations: 0, keys };
     }
 
-    pub fn note_reply(&mut self, reply: &Reply) {
+    pub fn record_reply(&mut self, reply: &Reply) {
         self.counts = match reply {
             Reply::Range(range) => Counts { operations: 0, keys: range.count },
             Reply::DeleteRange { deleted, .. } => Counts { operations: 0, keys: *deleted },
@@ -110,7 +110,7 @@ impl CallRecord {
     }
 
     /// Notes what the task that answered the call waited for.
-    pub fn note_task(&mut self, waits: TaskWaits) {
+    pub fn record_task(&mut self, waits: TaskWaits) {
         add_wait(&mut self.waited.confirmation, waits.confirmation);
         if waits.has_proposed {
             self.entry_index = waits.entry;

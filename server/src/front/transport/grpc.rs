@@ -246,7 +246,7 @@ impl StreamResponder {
     /// As [`Self::send`], for bytes in which so many messages end.
     pub async fn send_messages(&mut self, mut frames: Bytes, messages: usize) -> bool {
         if let Some(meter) = &self.meter {
-            meter.note_sent(messages);
+            meter.record_sent(messages);
         }
         let (stream, buffered) = match &mut self.sink {
             StreamSink::Connection { stream, buffered } => (stream, buffered),

@@ -96,7 +96,7 @@ impl SocketState {
     }
 
     fn gather(&mut self, bytes: &[u8]) {
-        self.socket.note_written(bytes);
+        self.socket.record_written(bytes);
         match payload::claim(bytes) {
             Some(piece) => self.writes.share(piece),
             None => self.writes.copy(bytes),

@@ -24,7 +24,7 @@ impl StreamMeter {
         Self { metrics, durations, method, began: Instant::now(), code: GrpcCode::CANCELED }
     }
 
-    pub fn note_sent(&self, messages: usize) {
+    pub fn record_sent(&self, messages: usize) {
         self.metrics.grpc.sent(self.method, messages as u64);
     }
 }

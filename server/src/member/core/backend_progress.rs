@@ -73,7 +73,7 @@ impl BackendProgress {
         self.in_use_bytes.load(Ordering::Relaxed)
     }
 
-    pub fn note_size(&self, sizes: Sizes) {
+    pub fn record_size(&self, sizes: Sizes) {
         self.file_bytes.store(sizes.file_bytes, Ordering::Relaxed);
         self.total_bytes.store(sizes.total_bytes, Ordering::Relaxed);
         self.in_use_bytes.store(sizes.in_use_bytes, Ordering::Relaxed);
@@ -83,7 +83,7 @@ impl BackendProgress {
     ///
     /// Writes stall when the backlog exceeds its limit. So a commit is requested at half of the limit, whatever
     /// `--backend-batch-interval` and `--backend-batch-limit` say.
-    pub fn note_backlog(&self, operations: usize, bytes: usize) {
+    pub fn record_backlog(&self, operations: usize, bytes: usize) {
         let backlog = bytes + operations * OPERATION_BYTES;
         self.backlog_bytes.store(backlog, Ordering::Relaxed);
         if backlog > DATABASE_BACKLOG_BYTES_MAX / 2 {
@@ -104,8 +104,8 @@ impl BackendProgress {
     }
 
     /// Schedules the commit of changes that were applied.
-    pub fn note_applied(&self, now: Instant, work: AppliedWork) {
-        self.reschedule(|schedule| schedule.note_applied(now, work));
+    pub fn record_applied(&self, now: Instant, work: AppliedWork) {
+        self.reschedule(|schedule| schedule.record_applied(now, work));
     }
 
     /// See [`CommitSchedule::hurry`].
@@ -126,7 +126,7 @@ impl BackendProgress {
 
     /// Called at each raft tick. If writes have paused, wakes the backend thread to write the commit index to the log:
     /// raft writes that index only together with further entries.
-    pub fn note_tick(&self, applied_index: LogIndex) {
+    pub fn record_tick(&self, applied_index: LogIndex) {
         if self.is_unrecorded(applied_index) {
             self.work.set();
         }
@@ -140,7 +140,7 @@ impl BackendProgress {
             && self.recorded_index.load(Ordering::Relaxed) < applied_index.0
     }
 
-    pub fn note_recorded(&self, index: LogIndex) {
+    pub fn set_recorded_index(&self, index: LogIndex) {
         self.recorded_index.store(index.0, Ordering::Relaxed);
     }
 
@@ -162,7 +162,7 @@ impl BackendProgress {
         self.is_committing.load(Ordering::Relaxed).then(|| self.commits.load(Ordering::Acquire))
     }
 
-    pub fn note_commit(&self) {
+    pub fn record_commit(&self) {
         self.is_committing.store(false, Ordering::Relaxed);
         *self.commit_began.lock() = None;
         self.commits.fetch_add(1, Ordering::AcqRel);
@@ -293,7 +293,7 @@ mod tests {
     fn a_commit_is_due_before_writes_wait_whatever_the_interval() {
         let progress = BackendProgress::new(CommitSchedule::new(Duration::from_secs(3_600), usize::MAX));
         for (bytes, is_due) in [(32 << 20, false), ((32 << 20) + 1, true)] {
-            progress.note_backlog(1_000, bytes - 64_000);
+            progress.record_backlog(1_000, bytes - 64_000);
             assert_eq!(progress.wait_for_work(Duration::ZERO), is_due);
         }
     }

@@ -54,7 +54,7 @@ impl CommitSchedule {
         Self { interval, operations_max, due: None, bytes: 0, time: Duration::ZERO }
     }
 
-    pub fn note_applied(&mut self, now: Instant, work: AppliedWork) -> bool {
+    pub fn record_applied(&mut self, now: Instant, work: AppliedWork) -> bool {
         self.bytes += work.bytes;
         self.time += work.time;
         let is_much = self.bytes >= UNCOMMITTED_BYTES_MAX || self.time >= UNCOMMITTED_APPLY_TIME_MAX;
@@ -117,13 +117,13 @@ mod tests {
         ] {
             for (interval, delay) in [(DEFAULT_BACKEND_BATCH_INTERVAL, by_default), (hour, configured)] {
                 let mut schedule = CommitSchedule::new(interval, 10);
-                assert!(!schedule.hurry(now) && schedule.note_applied(now, small));
-                assert_eq!(schedule.note_applied(now, work), delay < interval, "{work:?}");
-                assert!(!schedule.note_applied(now + hour, small), "later changes postpone nothing");
+                assert!(!schedule.hurry(now) && schedule.record_applied(now, small));
+                assert_eq!(schedule.record_applied(now, work), delay < interval, "{work:?}");
+                assert!(!schedule.record_applied(now + hour, small), "later changes postpone nothing");
                 assert_eq!(schedule.take_due(now), delay.is_zero());
                 assert_eq!(schedule.take_due(now + delay), !delay.is_zero());
                 assert_eq!(schedule.due(), None);
-                schedule.note_applied(now, small);
+                schedule.record_applied(now, small);
                 assert_eq!(schedule.due(), Some(now + interval), "the limits count from the last commit");
             }
         }

@@ -80,13 +80,13 @@ impl Core {
             }
         }
 
-        self.note_messages(&raft.refused_messages, &raft.withheld_messages);
+        self.record_messages(&raft.refused_messages, &raft.withheld_messages);
         if let Some((successor, reason)) = raft.handed_over {
             let member = self.reader.members().describe(successor);
             tracing::warn!(%reason, member, "transferring leadership to another member, because this one is stalled");
         }
         if raft.leader_changed {
-            self.note_leader_change();
+            self.record_leader_change();
         }
         self.handle_machine_output(&MachineOutput { replies: Vec::new(), ..machine });
     }
@@ -111,7 +111,7 @@ impl Core {
     }
 
     /// Logs the invalid raft messages that this member has refused to accept, or has withheld from sending.
-    fn note_messages(&self, refused: &[(MemberId, InvalidMessage)], withheld: &[(MemberId, InvalidMessage)]) {
+    fn record_messages(&self, refused: &[(MemberId, InvalidMessage)], withheld: &[(MemberId, InvalidMessage)]) {
         static REFUSED: RepeatLimit = RepeatLimit::per_minute(10);
         for (from, reason) in refused {
             REFUSED.report(|repeated| {
@@ -144,7 +144,7 @@ impl Core {
         }
 
         for alarm in &output.alarms_raised {
-            self.quota_alarm.note_raised(alarm, self.config.member_id, self.now());
+            self.quota_alarm.record_raised(alarm, self.config.member_id, self.now());
         }
         for (alarms, what) in [(&output.alarms_raised, "raised"), (&output.alarms_lifted, "disarmed")] {
             for alarm in alarms {

@@ -79,7 +79,7 @@ impl Core {
         // this thread handles too, must not wait for a disk.
         self.drive(self.audit.is_none().then_some(ApplyBudget::Inline), |raft, _, output| {
             for message in messages {
-                self.status.note_message(&message);
+                self.status.record_message(&message);
                 raft.handle_message(message, output);
             }
             loss = output.data_loss.take();
@@ -128,7 +128,7 @@ impl Core {
 
         let moment = self.exact_time(Instant::now());
         let now = moment.rounded_down();
-        raft.note_database_backlog(self.backend.backlog_bytes());
+        raft.record_database_backlog(self.backend.backlog_bytes());
         raft.step(now, &self.shared, output, |raft, output| act(raft, now, output))?;
 
         // Publish raft's new state. Messages are queued under raft's lock, which fixes their order.
@@ -160,11 +160,11 @@ impl Core {
 
     /// Advances raft's clock.
     fn tick(&self) {
-        self.backend.note_tick(self.reader.applied_index());
+        self.backend.record_tick(self.reader.applied_index());
         let root = (self.reader.auth_generation() != 0).then(|| self.reader.auth().revision());
         self.with_raft(|raft, now, output| {
             self.withdraw(raft, |waiter| matches!(waiter, Waiter::Channel(sender) if sender.is_closed()), output);
-            raft.note_database_commit(self.backend.running_commit());
+            raft.record_database_commit(self.backend.running_commit());
             // `now` is rounded down. Subtract a millisecond, or a lease that was renewed late in a millisecond could
             // expire a fraction of a millisecond too early.
             raft.handle_tick(now - Duration::from_millis(1), &self.shared, root, output);
@@ -242,7 +242,7 @@ impl Core {
         }
         let moment = self.exact_time(Instant::now());
         self.records.timeline.note(moment, &[(Stage::Applied, self.reader.applied_index())]);
-        self.authenticator.note_applied(now, &self.reader, std::mem::take(&mut output.tokens));
+        self.authenticator.record_applied(now, &self.reader, std::mem::take(&mut output.tokens));
         if output.membership_changed {
             // Update the flag before any reply is sent: a learner begins to serve clients when its publication is
             // answered.
@@ -259,14 +259,14 @@ impl Core {
         let bytes = machine.writer().pending_bytes() - bytes_before;
         // Report the backlog under the machine's lock: a commit that begins afterwards takes all of it, and resets the
         // count.
-        self.backend.note_backlog(operations, machine.writer().pending_bytes());
+        self.backend.record_backlog(operations, machine.writer().pending_bytes());
         drop(machine);
 
         // Commit promptly near the quota, because the quota is checked against the database's size at the last commit.
         is_urgent |=
             !self.has_room(2 * UNCOMMITTED_BYTES_MAX) || self.backend.is_snapshot_due(self.reader.applied_index());
         let work = AppliedWork { bytes: bytes as u64, time: timing.last() - began, operations, is_urgent };
-        self.backend.note_applied(timing.last(), work);
+        self.backend.record_applied(timing.last(), work);
         timing.log_slow(moment, &self.records.timeline);
 
         if progress.raft_waits {
@@ -340,8 +340,8 @@ impl Core {
         let synced = appended.sync(log).map_err(Fatal::Log)?;
         if let Some(took) = synced.took() {
             self.metrics.wal_fsync_seconds.observe_duration(took);
-            self.note_sync(took);
-            self.records.outlook.note_sync(took, unix_now);
+            self.record_sync(took);
+            self.records.outlook.record_sync(took, unix_now);
         }
         if let (true, Some(peers)) = (synced.has_installed(), self.outgoing.peers()) {
             peers.snapshot_installed()?;
@@ -350,7 +350,7 @@ impl Core {
     }
 
     /// Updates the moving average of fsync times, which paces defragmentation and appears in the member's reports.
-    fn note_sync(&self, took: Duration) {
+    fn record_sync(&self, took: Duration) {
         let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let before = self.clock.sync_microseconds.load(Ordering::Relaxed);
         self.clock.sync_microseconds.store((before * 15 + took) / 16, Ordering::Relaxed);
@@ -377,7 +377,7 @@ impl Core {
             self.sleep_and_note_pause(next_tick);
             let late = Instant::now().checked_duration_since(next_tick);
             let Some(late) = late else { continue };
-            self.note_late_heartbeats(late);
+            self.record_late_heartbeats(late);
             next_tick = (next_tick + self.config.heartbeat_interval).max(Instant::now());
             self.tick();
             self.records.turns.count(CountedThread::Raft);
@@ -392,12 +392,12 @@ impl Core {
         self.clock.tick.wait(time);
         let overslept = asleep.elapsed().saturating_sub(time);
         if overslept >= BEAT {
-            self.records.outlook.note_pause(unix_now(), overslept, self.config.election_timeout);
+            self.records.outlook.record_pause(unix_now(), overslept, self.config.election_timeout);
         }
     }
 
     /// Counts and logs heartbeats that were sent more than one interval late: followers may start an election.
-    fn note_late_heartbeats(&self, late: Duration) {
+    fn record_late_heartbeats(&self, late: Duration) {
         static LIMIT: RepeatLimit = RepeatLimit::per_minute(10);
         let interval = self.config.heartbeat_interval;
         if late <= interval || self.status.is_alone() || self.leader() != Some(self.config.member_id) {

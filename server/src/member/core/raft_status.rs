@@ -140,7 +140,7 @@ impl RaftStatus {
     }
 
     /// Records when the leader changed, and notifies tasks that wait for a change. Returns the previous leader.
-    pub fn note_leader_change(&self, now: MemberTime) -> Option<MemberId> {
+    pub fn record_leader_change(&self, now: MemberTime) -> Option<MemberId> {
         let leader = self.leader();
         if leader.is_some() {
             self.leader_elected_milliseconds.store(now.as_millis(), Ordering::Relaxed);
@@ -163,7 +163,7 @@ impl RaftStatus {
 
     /// Records a leadership transfer if `message` belongs to one. The successor receives `MsgTimeoutNow`, and the other
     /// voters receive its vote request with the context `CampaignTransfer`.
-    pub fn note_message(&self, message: &Message) {
+    pub fn record_message(&self, message: &Message) {
         let term = match message.r#type() {
             MessageType::MsgTimeoutNow => message.term().saturating_add(1),
             MessageType::MsgVote if message.context() == b"CampaignTransfer" => message.term(),
@@ -175,7 +175,7 @@ impl RaftStatus {
 
     /// Counts an election when this member learns the leader of a new term. Regaining contact with the leader of the
     /// same term does not count.
-    pub fn note_election(&self, Term(term): Term) {
+    pub fn record_election(&self, Term(term): Term) {
         if self.led_term.swap(term, Ordering::Relaxed) == term {
             return;
         }
@@ -208,7 +208,7 @@ mod tests {
     #[test]
     fn a_leader_that_is_found_again_was_not_elected_again() {
         let status = super::RaftStatus::default();
-        [2, 2, 2, 3, 3].into_iter().for_each(|term| status.note_election(super::Term(term)));
+        [2, 2, 2, 3, 3].into_iter().for_each(|term| status.record_election(super::Term(term)));
         assert_eq!((status.elections(), status.unplanned_elections()), (2, 2));
     }
 }

@@ -33,7 +33,7 @@ impl Snapshots {
             return self.import(core, message, |message| {
                 let records = RecordStream::new(&mut database);
                 let (prepared, sync) = self.prepare(core, &records, TaskKind::Receiving, bytes)?;
-                note_saved(core, message, bytes, began, sync);
+                record_saved(core, message, bytes, began, sync);
                 Ok(prepared)
             });
         }
@@ -68,7 +68,7 @@ impl Snapshots {
 
         let written = Instant::now();
         let saved = file.finish(index_of(message))?;
-        note_saved(core, message, bytes, began, written.elapsed());
+        record_saved(core, message, bytes, began, written.elapsed());
         Ok(saved)
     }
 
@@ -164,7 +164,7 @@ impl Drop for Receiving<'_> {
     }
 }
 
-fn note_saved(core: &Core, message: &raftpb::Message, bytes: u64, began: Instant, sync: Duration) {
+fn record_saved(core: &Core, message: &raftpb::Message, bytes: u64, began: Instant, sync: Duration) {
     core.metrics.received_database_seconds.observe_duration(began.elapsed());
     core.metrics.received_database_fsync_seconds.observe_duration(sync);
     tracing::info!(

@@ -18,7 +18,7 @@ pub struct AppliedOnce {
 
 impl AppliedOnce {
     /// Records that entry `index` holds request `id`.
-    pub fn note_applied(&mut self, id: u64, index: LogIndex, now: Time) -> Checked {
+    pub fn record_applied(&mut self, id: u64, index: LogIndex, now: Time) -> Checked {
         self.requests.insert(index, id);
         if let Some((first, _)) = self.entries.insert(id, (index, now)) {
             let text = format!("request {id:x} is applied as entry {first} and as entry {index}");
@@ -27,7 +27,7 @@ impl AppliedOnce {
         self.check(id)
     }
 
-    pub fn note_not_executed(&mut self, id: u64) -> Checked {
+    pub fn record_not_executed(&mut self, id: u64) -> Checked {
         self.not_executed.insert(id);
         self.check(id)
     }

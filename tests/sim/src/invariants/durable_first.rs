@@ -33,13 +33,13 @@ pub struct LogExtent {
 }
 
 impl DurableFirst {
-    pub fn note_synced(&mut self, member: MemberId, extent: LogExtent) {
+    pub fn record_synced(&mut self, member: MemberId, extent: LogExtent) {
         let known = self.synced.entry(member).or_default();
         *known = LogExtent { term: known.term.max(extent.term), index: known.index.max(extent.index) };
     }
 
     /// Returns true for the first term that the member stores.
-    pub fn note_ballot(&mut self, member: MemberId, ballot: Ballot) -> bool {
+    pub fn record_ballot(&mut self, member: MemberId, ballot: Ballot) -> bool {
         self.ballots.insert(member, ballot).is_none()
     }
 
@@ -82,7 +82,7 @@ impl DurableFirst {
     }
 
     /// Records the commit index of the leader of `voters`.
-    pub fn note_committed(&mut self, leader: MemberId, voters: &[MemberId], index: LogIndex) -> Checked {
+    pub fn record_committed(&mut self, leader: MemberId, voters: &[MemberId], index: LogIndex) -> Checked {
         if index > self.committed {
             self.committed = index;
             let copies = voters.iter().filter(|voter| self.synced(**voter).index >= index).count();
@@ -94,7 +94,7 @@ impl DurableFirst {
         Ok(())
     }
 
-    pub fn note_applied(&mut self, member: MemberId, index: LogIndex, is_membership_change: bool) -> Checked {
+    pub fn record_applied(&mut self, member: MemberId, index: LogIndex, is_membership_change: bool) -> Checked {
         if is_membership_change {
             self.changes.insert(member, index);
         }

@@ -38,7 +38,7 @@ pub struct Evidence {
 
 impl FreshReads {
     /// Checks a message that `member` sends in `term`.
-    pub fn note_sent(
+    pub fn record_sent(
         &mut self,
         member: MemberId,
         term: Term,
@@ -65,7 +65,7 @@ impl FreshReads {
     }
 
     /// Records a message that was sent at `sent` and reaches its receiver in `term`.
-    pub fn note_received(&mut self, term: Term, message: &Message, sent: Time, evidence: &mut Evidence) {
+    pub fn record_received(&mut self, term: Term, message: &Message, sent: Time, evidence: &mut Evidence) {
         match (message.r#type(), context_of(message).and_then(|context| self.requests.get_mut(context))) {
             (MessageType::MsgHeartbeatResp, _) if Term(message.term()) == term => {
                 evidence.support(message.sender(), sent)
@@ -84,7 +84,7 @@ impl FreshReads {
 
 impl Evidence {
     /// Records that `member` leads `voters`: it is confirmed up to the time at which a majority last supported it.
-    pub fn note_leading(&mut self, member: MemberId, voters: &[MemberId], now: Time) {
+    pub fn record_leading(&mut self, member: MemberId, voters: &[MemberId], now: Time) {
         let supported =
             |voter: &MemberId| if *voter == member { now } else { *self.supported.get(voter).unwrap_or(&0) };
         let mut times: Vec<Time> = voters.iter().map(supported).collect();

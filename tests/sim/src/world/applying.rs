@@ -77,7 +77,7 @@ impl World {
         self.feed_archiver(machine, fingerprints);
         self.check_invariants(machine)?;
         for (entry, members) in &mut entries {
-            self.note_applied(machine, entry, members.take())?;
+            self.record_applied(machine, entry, members.take())?;
         }
         self.watch_events(machine, &batches);
         if output.compaction_scheduled {
@@ -101,8 +101,13 @@ impl World {
     }
 
     /// Records that a member applied an entry. `members` is the configuration after it, if it is a change.
-    fn note_applied(&mut self, machine: usize, entry: &LogEntry, members: Option<ConfState>) -> Result<(), Violation> {
-        self.invariants.durable_first.note_applied(self.machines[machine].id, entry.index, members.is_some())?;
+    fn record_applied(
+        &mut self,
+        machine: usize,
+        entry: &LogEntry,
+        members: Option<ConfState>,
+    ) -> Result<(), Violation> {
+        self.invariants.durable_first.record_applied(self.machines[machine].id, entry.index, members.is_some())?;
         if members.is_some() {
             self.running(machine).voters_term = None;
             self.aim_at(Moment::ChangeApplied, machine);
@@ -112,7 +117,7 @@ impl World {
         }
         self.applied_index = entry.index;
         let id = if let Some(members) = members {
-            self.note_membership(members)?;
+            self.record_membership(members)?;
             decode_conf_change(&entry.data).expect("the member decoded it").id()
         } else {
             let request = kvorum_store::decode_request(&entry.data).expect("the member decoded it");
@@ -122,11 +127,11 @@ impl World {
             if let (Some(lines), Some(revoke)) = (self.trace_lines(), &request.lease_revoke) {
                 lines.push(format!("       entry {}: {revoke:?}", entry.index));
             }
-            self.note_lease_request(&request)?;
+            self.record_lease_request(&request)?;
             request.header.expect("every request is numbered").id
         };
         let now = self.stamp();
-        self.invariants.applied_once.note_applied(id, entry.index, now)
+        self.invariants.applied_once.record_applied(id, entry.index, now)
     }
 
     fn deliver_replies(&mut self, machine: usize, mut replies: Vec<Answer<Waiter>>) -> Result<(), Violation> {

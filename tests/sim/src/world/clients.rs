@@ -227,7 +227,7 @@ impl World {
         if let Some(lines) = self.trace_lines() {
             lines.push(format!("{now:>6} call {operation} {}", if has_failed { "failed" } else { "answered" }));
         }
-        self.note_holder_reply(operation);
+        self.record_holder_reply(operation);
         self.stop_waiting(operation, has_failed);
     }
 

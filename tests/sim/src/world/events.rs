@@ -163,7 +163,7 @@ impl World {
             Step::Renewal(step) => self.renewal_step(machine, step)?,
             Step::Export(message) => self.send_snapshot(machine, *message)?,
             Step::SnapshotReported { to, arrived } => {
-                self.note_copy_ended(machine, to, arrived);
+                self.record_copy_ended(machine, to, arrived);
                 self.step_raft(machine, |raft, _, _| raft.consensus_mut().report_snapshot(to, arrived))?;
             }
             Step::Dial { peer } => self.dial(machine, peer),

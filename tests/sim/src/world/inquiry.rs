@@ -107,7 +107,7 @@ impl World {
     fn poll_inquiry(&mut self, machine: usize) -> Result<(), Violation> {
         self.inquiry(machine).is_polling = false;
         self.receive_calls(machine);
-        self.note_reachable(machine);
+        self.record_reachable(machine);
         if self.inquiry(machine).round.is_none() {
             self.ask_peers(machine);
         }
@@ -189,7 +189,7 @@ impl World {
             && self.served_members(peer).is_some_and(|membership| membership.members.contains_key(&id))
     }
 
-    fn note_reachable(&mut self, machine: usize) {
+    fn record_reachable(&mut self, machine: usize) {
         let has_data = |peer: &usize| !self.machines[*peer].has_lost_disk && !self.strangers.contains_key(peer);
         let peers: Vec<usize> =
             (0..self.machines.len()).filter(|peer| has_data(peer) && self.calls(*peer, machine)).collect();

@@ -53,7 +53,7 @@ impl World {
     }
 
     /// A revocation may be followed at once by a renewal or a grant, and a grant by a renewal.
-    pub(super) fn note_careless_reply(&mut self, operation: usize) {
+    pub(super) fn record_careless_reply(&mut self, operation: usize) {
         let operation = &self.history.operations[operation];
         if operation.client != CARELESS || self.progress.is_quiet {
             return;
@@ -74,7 +74,7 @@ impl World {
         self.call(CARELESS, machine, Request::LeaseGrant { id, ttl_seconds });
     }
 
-    pub(super) fn note_commit(&mut self, index: LogIndex) {
+    pub(super) fn record_commit(&mut self, index: LogIndex) {
         if self.leases.lives.commits.range(index..).next().is_none() {
             let now = self.stamp();
             self.leases.lives.commits.insert(index, now);
@@ -82,7 +82,7 @@ impl World {
     }
 
     /// The first member has applied this request, which began or ended the lease.
-    pub(super) fn note_life(&mut self, id: i64, request: &InternalRaftRequest) {
+    pub(super) fn record_life(&mut self, id: i64, request: &InternalRaftRequest) {
         let request_id = request.header.as_ref().map(|header| header.id);
         let proposed = self.proposed.iter().rev().find(|(_, id)| Some(**id) == request_id);
         let requested = proposed.map(|(operation, _)| self.history.operations[*operation].call);

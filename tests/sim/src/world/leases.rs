@@ -63,7 +63,7 @@ struct LiveLease {
 
 impl Leases {
     /// A wait lasts a fifth of an election timeout beyond its answer, in which the caller asks again.
-    pub fn note_wait(&mut self, began: u64, answered: u64) {
+    pub fn record_wait(&mut self, began: u64, answered: u64) {
         let until = answered + ELECTION_MILLISECONDS / 5;
         let new = until - began.max(std::mem::replace(&mut self.waited_until, until));
         self.live.values_mut().for_each(|lease| lease.waited += new);
@@ -182,8 +182,8 @@ impl World {
         self.machines[machine].running.as_ref().is_some_and(|running| running.reader.lease(id).is_some())
     }
 
-    pub(super) fn note_holder_reply(&mut self, operation: usize) {
-        self.note_careless_reply(operation);
+    pub(super) fn record_holder_reply(&mut self, operation: usize) {
+        self.record_careless_reply(operation);
         let operation = &self.history.operations[operation];
         if operation.client != HOLDER || !matches!(operation.outcome, Outcome::Done { .. }) {
             return;
@@ -201,12 +201,12 @@ impl World {
         }
     }
 
-    pub(super) fn note_renewed(&mut self, id: i64) {
+    pub(super) fn record_renewed(&mut self, id: i64) {
         self.leases.live.entry(id).and_modify(|lease| *lease = LiveLease { renewed: self.now, waited: 0, ..*lease });
     }
 
     /// A grant of one of their ids is refused, whatever its TTL.
-    pub(super) fn note_restored_leases(&mut self) {
+    pub(super) fn record_restored_leases(&mut self) {
         let stores = self.machines.iter().filter_map(|machine| Some(&machine.running.as_ref()?.reader));
         let store = stores.max_by_key(|store| store.lease_ids().len()).expect("a restored member runs").clone();
         for id in store.lease_ids() {
@@ -216,15 +216,15 @@ impl World {
     }
 
     /// The first member has applied this request.
-    pub(super) fn note_lease_request(&mut self, request: &InternalRaftRequest) -> Result<(), Violation> {
+    pub(super) fn record_lease_request(&mut self, request: &InternalRaftRequest) -> Result<(), Violation> {
         if let Some(grant) = request.lease_grant.filter(|grant| !self.leases.live.contains_key(&grant.id)) {
-            self.note_life(grant.id, request);
+            self.record_life(grant.id, request);
             let lease = LiveLease { ttl_milliseconds: grant.ttl.unsigned_abs() * 1_000, renewed: self.now, waited: 0 };
             self.leases.live.insert(grant.id, lease);
         }
         let Some(id) = request.lease_revoke.map(|revoke| revoke.id) else { return Ok(()) };
         if self.leases.live.remove(&id).is_some() {
-            self.note_life(id, request);
+            self.record_life(id, request);
         }
         match self.leases.held.remove(&id) {
             Some(renewed) if self.has_healthy_majority_since(renewed) => {

@@ -440,14 +440,14 @@ impl Running {
     }
 
     /// Records what is appended to the log's file.
-    pub fn note_written(&mut self, persist: &Persist) {
+    pub fn record_written(&mut self, persist: &Persist) {
         let last = persist.entries.last().map(|entry| entry.index).or(persist.snapshot.as_ref().map(|at| at.index));
         self.written.index = self.written.index.max(last.unwrap_or(LogIndex(0)));
         self.written.term = self.written.term.max(persist.hard_state.map_or(Term(0), |state| state.term));
     }
 
     /// Records the log's new contents, before they are durable.
-    pub fn note_persist(&mut self, persist: &Persist) {
+    pub fn record_persist(&mut self, persist: &Persist) {
         if let Some(position) = &persist.snapshot {
             self.log.clear();
             self.log_begins = Position { index: position.index, term: position.term };

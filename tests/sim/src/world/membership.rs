@@ -136,7 +136,7 @@ impl World {
     }
 
     /// The first member has applied a change. The operator starts a member that it added.
-    pub(super) fn note_membership(&mut self, state: ConfState) -> Result<(), Violation> {
+    pub(super) fn record_membership(&mut self, state: ConfState) -> Result<(), Violation> {
         if state.voters.is_empty() {
             return Err(Violation::new("a voter remains", format!("the last of {:?} is removed", self.roster.voters)));
         }

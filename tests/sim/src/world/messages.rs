@@ -50,7 +50,7 @@ impl World {
         message.history.take_if(|_| dialect == Dialect::Etcd);
         self.invariants.durable_first.check_sent(id, &message)?;
         let term = running.raft.consensus().term();
-        self.invariants.fresh_reads.note_sent(id, term, &message, sent, &running.evidence)?;
+        self.invariants.fresh_reads.record_sent(id, term, &message, sent, &running.evidence)?;
         Ok(Envelope { message, sent, dialect })
     }
 
@@ -156,7 +156,7 @@ impl World {
             if message.r#type() == MessageType::MsgTimeoutNow {
                 running.was_ordered_in = Some(Term(message.term()));
             }
-            self.invariants.fresh_reads.note_received(term, message, *sent, &mut running.evidence);
+            self.invariants.fresh_reads.record_received(term, message, *sent, &mut running.evidence);
         }
         let checks_as_go = self.machines[machine].is_go;
         let mut fault = None;

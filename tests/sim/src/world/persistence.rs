@@ -48,13 +48,13 @@ impl World {
             last = persist.number;
             has_installed |= persist.snapshot.is_some();
             let running = self.running(machine);
-            running.note_persist(persist);
+            running.record_persist(persist);
             let term_before = persist.entries.first().and_then(|first| running.term_of(first.index - 1));
-            self.note_entries(machine, &persist.entries, term_before.unwrap_or(Term(0)))?;
+            self.record_entries(machine, &persist.entries, term_before.unwrap_or(Term(0)))?;
             if self.has(Bug::VoteNotPersisted) && persist.entries.is_empty() && persist.snapshot.is_none() {
                 continue;
             }
-            self.running(machine).note_written(persist);
+            self.running(machine).record_written(persist);
             if let Some(state) = persist.hard_state.filter(|_| !persist.entries.is_empty()) {
                 self.machines[machine].lazy_commit_index = state.commit;
             }
@@ -143,7 +143,7 @@ impl World {
         }
     }
 
-    fn note_entries(&mut self, machine: usize, entries: &[LogEntry], term_before: Term) -> Result<(), Violation> {
+    fn record_entries(&mut self, machine: usize, entries: &[LogEntry], term_before: Term) -> Result<(), Violation> {
         let id = self.machines[machine].id;
         let mut before = term_before;
         // Nobody else sees what a sole voter appends before its term is durable, and a crash may undo both.
@@ -169,9 +169,9 @@ impl World {
 
         let id = self.machines[machine].id;
         let written = self.running(machine).written;
-        self.invariants.durable_first.note_synced(id, written);
+        self.invariants.durable_first.record_synced(id, written);
         let state = self.running(machine).wal.hard_state();
-        if self.invariants.durable_first.note_ballot(id, Ballot { term: state.term, vote: state.vote }) {
+        if self.invariants.durable_first.record_ballot(id, Ballot { term: state.term, vote: state.vote }) {
             self.aim_at(Moment::FirstSync, machine);
         }
         let held = std::mem::take(&mut self.running(machine).planted.held_messages);

@@ -54,7 +54,7 @@ impl World {
         let running = self.running(machine);
         if running.compaction_waits_until <= now {
             running.compaction_waits_until = now + READER_CHECK_MILLISECONDS;
-            running.store.writer().note_wait(Duration::from_millis(READER_CHECK_MILLISECONDS * WAIT_FACTOR));
+            running.store.writer().record_wait(Duration::from_millis(READER_CHECK_MILLISECONDS * WAIT_FACTOR));
             self.step_after(READER_CHECK_MILLISECONDS, machine, Step::Compact);
         }
     }

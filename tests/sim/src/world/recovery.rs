@@ -86,7 +86,7 @@ impl World {
         }
     }
 
-    pub(super) fn note_copy_ended(&mut self, machine: usize, to: MemberId, arrived: bool) {
+    pub(super) fn record_copy_ended(&mut self, machine: usize, to: MemberId, arrived: bool) {
         let sent = self.running(machine).sent.entry(to).or_default();
         sent.is_copying = false;
         sent.copy = sent.copy.filter(|_| arrived);

@@ -172,7 +172,7 @@ impl World {
         let caller = self.caller_of(asker, is_list);
         for id in &ids {
             self.trace("renewal", machine, id.unsigned_abs());
-            self.note_renewed(*id);
+            self.record_renewed(*id);
         }
         let id = self.running(machine).ids.next_id();
         let waiter = self.register(machine, id, Purpose::Renewal(asker), REQUEST_TIMEOUT_MILLISECONDS);
@@ -188,7 +188,7 @@ impl World {
         let may_await_store =
             !self.options.fast_lease_keep_alive && self.now >= milliseconds(began) + ELECTION_MILLISECONDS / 10;
         if may_await_store || (is_undecided && self.caller_of(asker, request.is_list) == WhileUndecided::Blocks) {
-            self.leases.note_wait(milliseconds(began), self.now);
+            self.leases.record_wait(milliseconds(began), self.now);
         }
         if !request.is_list && is_undecided {
             self.step_after(PAUSE.as_millis() as u64, machine, Step::Renewal(RenewalStep::Asked(asker, request)));

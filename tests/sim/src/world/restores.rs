@@ -72,7 +72,7 @@ impl World {
             OthersRestored | OthersRestoredFromAnotherPoint => {
                 let mut restored = self.restored(&snapshot);
                 restored.begin()?;
-                restored.note_restored_leases();
+                restored.record_restored_leases();
                 let former = self.continue_as(restored)?;
                 if matches!(disaster, OthersRestored) { former } else { self.restored(&early_snapshot).machines }
             }
@@ -106,7 +106,7 @@ impl World {
         // The cluster never becomes steady without the member, so its progress is not checked.
         self.machines[absent].is_removed = true;
         self.begin()?;
-        self.note_restored_leases();
+        self.record_restored_leases();
         self.run_for(self.options.milliseconds)?;
         self.calm_down();
         self.run_for(self.progress.disturbed_until.saturating_sub(self.now) + STRANGER_MILLISECONDS_MAX / 3)?;
@@ -133,7 +133,7 @@ impl World {
         }
 
         self.begin()?;
-        self.note_restored_leases();
+        self.record_restored_leases();
         self.finish()?;
         self.count("OneNotRestored");
         Ok(())

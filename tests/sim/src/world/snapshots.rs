@@ -121,7 +121,7 @@ impl World {
         let restored =
             restored.map_err(|error| Violation::new("members keep running", format!("member {id:x}: {error}")))?;
         let leases = machine::lease_timers(checkpoint_interval, &restored);
-        let file = running.store.note_installed(install, &running.shared, leases);
+        let file = running.store.record_installed(install, &running.shared, leases);
         self.compare_start_state(machine)?;
         self.follow_membership(machine)?;
         self.count("snapshot installed");

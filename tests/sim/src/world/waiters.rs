@@ -124,7 +124,7 @@ impl World {
         match reason {
             // A change of the membership may be refused without any fault.
             NotExecuted::Refused(error) => {
-                self.invariants.applied_once.note_not_executed(waiter.0)?;
+                self.invariants.applied_once.record_not_executed(waiter.0)?;
                 self.proposal_ended(machine, waiter, Fate::Applied(Err(error)))
             }
             _ => self.proposal_ended(machine, waiter, Fate::NotExecuted),
@@ -148,7 +148,7 @@ impl World {
             Fate::Applied(_) => {}
             Fate::NotExecuted => {
                 self.count("proposal not executed");
-                self.invariants.applied_once.note_not_executed(waiter.0)?;
+                self.invariants.applied_once.record_not_executed(waiter.0)?;
                 self.check_failure(machine, &waiting)?;
             }
             Fate::InDoubt => {
@@ -179,7 +179,7 @@ impl World {
         let waiter = self.register(machine, id, purpose, REQUEST_TIMEOUT_MILLISECONDS);
         let running = self.running(machine);
         if running.raft.is_linearized(running.reader.applied_index()) {
-            self.note_leading(machine);
+            self.record_leading(machine);
             return self.read_ended(machine, waiter, true);
         }
         self.step_raft(machine, |raft, now, _| raft.read(now, waiter))
