@@ -30,7 +30,7 @@ fn the_client_sends_no_more_requests_and_loses_no_more_sessions_than_earlier_rel
     let Some(without_probes) = tools::or_skip(simulate(Some(&Release::of_commit(WITHOUT_PROBES)), SEEDS)) else {
         return;
     };
-    let ours = simulate(None, SEEDS).unwrap();
+    let ours = simulate(None, SEEDS).expect("the simulation of this workspace runs");
     for (name, seeds) in [("this workspace", &ours), ("previous release", &previous), (WITHOUT_PROBES, &without_probes)]
     {
         println!(

@@ -70,15 +70,15 @@ async fn watches_outlast_a_stall_of_all_disks() {
 async fn a_lock_call_at_a_member_that_is_left_behind_gives_up_its_place() {
     let Some(stage) = Stage::start(3, &[QUICK_ELECTIONS]).await else { return };
     let leader = stage.cluster.client(LEADER);
-    let lock_at = async |member| {
-        let request = LockRequest { name: "lock".into(), lease: leader.grant(600).await };
+    let lock_at = |member, lease| {
+        let request = LockRequest { name: "lock".into(), lease };
         let mut locks = LockClient::new(stage.cluster.client(member).channel());
         tokio::spawn(async move { locks.lock(request).await.map(tonic::Response::into_inner) })
     };
-    let held = lock_at(LEADER).await.await.expect("no panic").expect("the lock is free");
-    let stalled_waiter = lock_at(FOLLOWER).await;
+    let held = lock_at(LEADER, leader.grant(600).await).await.expect("no panic").expect("the lock is free");
+    let stalled_waiter = lock_at(FOLLOWER, leader.grant(600).await);
     eventually(|| watchers_at(&stage, FOLLOWER) > 0.0).await;
-    let next_waiter = lock_at(LEADER).await;
+    let next_waiter = lock_at(LEADER, leader.grant(600).await);
 
     stage.disks[FOLLOWER].stall(ALL_FILES);
     LockClient::new(leader.channel()).unlock(UnlockRequest { key: held.key }).await.expect("the lock is released");
