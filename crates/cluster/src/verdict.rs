@@ -355,7 +355,7 @@ fn former_cluster(evidence: &Evidence, data: &Data, running: &Running) -> Option
 
     let listed = evidence.clusters().find_map(|(url, cluster)| {
         let is_own = |member: &&Member| is_same_member(flags, (data.cluster_id, own.id), cluster, member);
-        let member = cluster.members.iter().find(is_own).filter(|_| is_ahead(cluster, data, running))?;
+        let member = cluster.members.iter().find(is_own).filter(|_| is_ahead(cluster, flags, data, running))?;
         Some(Objection::FormerCluster { url: url.to_owned(), member: member.clone(), cluster_id: cluster.cluster_id })
     });
 
@@ -372,13 +372,15 @@ fn former_cluster(evidence: &Evidence, data: &Data, running: &Running) -> Option
 ///
 /// A restore or a forced new cluster leaves the former cluster on purpose. After one of these, only members that have
 /// joined the new history count.
-fn is_ahead(cluster: &PeerMembers, data: &Data, running: &Running) -> bool {
+fn is_ahead(cluster: &PeerMembers, flags: &Flags, data: &Data, running: &Running) -> bool {
     if !cluster.has_served() {
         return false;
     }
     if cluster.cluster_id != data.cluster_id {
         // The history is known to be original only if Kvorum began these data. A restore by etcd leaves no trace.
-        return running.is_original() && (running.is_first_run || running.first_election.is_some());
+        // Data from another address are only misplaced, and may serve again at their own address.
+        let was_founded_here = running.first_election.is_some() && data.own().is_some_and(|own| flags.has_url_of(own));
+        return running.is_original() && (running.is_first_run || was_founded_here);
     }
 
     // Two restores of one snapshot have the same history name, so compare their first elections too.
