@@ -32,8 +32,11 @@ const LEASE_RESERVE: u32 = 8;
 /// One draw is refunded at this interval, so that the budget of a client without calls refills too.
 const REFUND_INTERVAL: Duration = Duration::from_secs(10);
 
-/// An answer within this time shows that its member is not overloaded.
-pub const PROMPT_ANSWER: Duration = Duration::from_millis(250);
+/// An answer is *prompt*, and shows that its member is not overloaded, if it takes at most this many times as long as the
+/// client's fastest call, within the bounds below. A fixed time would take a distant cluster for an overloaded one.
+const PROMPT_ROUND_TRIPS: u32 = 3;
+pub const PROMPT_ANSWER_MIN: Duration = Duration::from_millis(250);
+const PROMPT_ANSWER_MAX: Duration = Duration::from_secs(3);
 
 /// What is at stake if a request has to wait for the budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +50,7 @@ pub enum Priority {
 /// The budget, shared by all calls, streams and connections of a client.
 pub struct Budget {
     balance: Mutex<Balance>,
-    /// Held by the waiter whose turn it is, so that waiters draw in the order of their arrival.
+    /// Held by the background task whose turn it is, so that these tasks draw in the order of their arrival.
     queue: tokio::sync::Mutex<()>,
     refilled: Notify,
 }
@@ -59,16 +62,25 @@ struct Balance {
     /// [`FIRST_PAUSE`] with the jitter of the last draw.
     pause_unit: Duration,
     last_refund: Instant,
+    fastest_call: Option<Duration>,
 }
 
 impl Budget {
     pub fn new() -> Self {
         let now = Instant::now();
-        let balance = Balance { spent: 0, reserve_spent: 0, last_draw: now, pause_unit: FIRST_PAUSE, last_refund: now };
+        let balance = Balance {
+            spent: 0,
+            reserve_spent: 0,
+            last_draw: now,
+            pause_unit: FIRST_PAUSE,
+            last_refund: now,
+            fastest_call: None,
+        };
         Self { balance: Mutex::new(balance), queue: tokio::sync::Mutex::default(), refilled: Notify::new() }
     }
 
     /// Waits until one more request may be sent, and counts it. Dropping the future costs nothing.
+    /// Only for background tasks: a future that is not polled would hold up all others.
     pub async fn draw(&self, priority: Priority) {
         tokio::select! {
             biased;
@@ -82,18 +94,27 @@ impl Budget {
         self.balance.lock().spend();
     }
 
-    /// Refunds half of what is spent if the answer to a request, which was sent at `sent_at`, has come promptly.
-    pub fn record_answer(&self, sent_at: Instant) {
-        let mut balance = self.balance.lock();
-        if balance.spent + balance.reserve_spent > 0 && sent_at.elapsed() <= PROMPT_ANSWER {
-            balance.spent /= 2;
-            balance.reserve_spent /= 2;
-            self.refilled.notify_waiters();
-        }
+    /// The longest time in which an answer counts as prompt.
+    pub fn prompt_answer_time(&self) -> Duration {
+        self.balance.lock().prompt_answer_time()
     }
 
-    async fn draw_in_turn(&self) {
-        let _turn = self.queue.lock().await;
+    /// As [`Self::record_answer`], for a unary call, whose time is at least one round trip.
+    pub fn record_call(&self, sent_at: Instant) {
+        let took = sent_at.elapsed();
+        let mut balance = self.balance.lock();
+        self.refund_if_prompt(&mut balance, took);
+        balance.fastest_call = Some(balance.fastest_call.map_or(took, |fastest| fastest.min(took)));
+    }
+
+    /// Refunds half of what is spent if an answer, which was awaited since `awaited_since`, has come promptly.
+    pub fn record_answer(&self, awaited_since: Instant) {
+        self.refund_if_prompt(&mut self.balance.lock(), awaited_since.elapsed());
+    }
+
+    /// As [`Self::draw`], for a future that a caller polls. It takes no place in the queue, since the caller's runtime may
+    /// be busy.
+    pub async fn draw_out_of_turn(&self) {
         loop {
             let refilled = self.refilled.notified();
             let until = {
@@ -110,6 +131,19 @@ impl Budget {
         }
     }
 
+    fn refund_if_prompt(&self, balance: &mut Balance, took: Duration) {
+        if balance.spent + balance.reserve_spent > 0 && took <= balance.prompt_answer_time() {
+            balance.spent /= 2;
+            balance.reserve_spent /= 2;
+            self.refilled.notify_waiters();
+        }
+    }
+
+    async fn draw_in_turn(&self) {
+        let _turn = self.queue.lock().await;
+        self.draw_out_of_turn().await;
+    }
+
     async fn draw_from_reserve(&self) {
         loop {
             let refilled = self.refilled.notified();
@@ -122,6 +156,10 @@ impl Budget {
 }
 
 impl Balance {
+    fn prompt_answer_time(&self) -> Duration {
+        (self.fastest_call.unwrap_or_default() * PROMPT_ROUND_TRIPS).clamp(PROMPT_ANSWER_MIN, PROMPT_ANSWER_MAX)
+    }
+
     /// When the next draw is allowed; None if it is allowed already.
     fn paused_until(&mut self) -> Option<Instant> {
         self.refund_for_elapsed_time();
@@ -188,11 +226,34 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn the_usual_answers_of_a_distant_cluster_refill_the_budget_but_those_of_an_overloaded_one_do_not() {
+        let budget = Budget::new();
+        let calls = async |milliseconds| {
+            (0..100).for_each(|_| budget.charge());
+            let sent_at = Instant::now();
+            tokio::time::sleep(Duration::from_millis(milliseconds)).await;
+            (0..4).for_each(|_| budget.record_call(sent_at));
+            draws_without_pause(&budget, Priority::Normal)
+        };
+        assert_eq!(calls(400).await, BURST);
+        assert_eq!(calls(1_500).await, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_that_is_not_polled_holds_up_no_background_task() {
+        let budget = Budget::new();
+        (0..100).for_each(|_| budget.charge());
+        let mut caller = std::pin::pin!(budget.draw_out_of_turn());
+        assert!(caller.as_mut().now_or_never().is_none());
+        tokio::time::timeout(2 * REFUND_INTERVAL, budget.draw(Priority::Normal)).await.expect("the task draws");
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn prompt_answers_and_time_refill_the_budget_but_late_answers_do_not() {
         let budget = Budget::new();
         let began = Instant::now();
         (0..100).for_each(|_| budget.charge());
-        tokio::time::sleep(2 * PROMPT_ANSWER).await;
+        tokio::time::sleep(2 * PROMPT_ANSWER_MIN).await;
         (0..100).for_each(|_| budget.record_answer(began));
         assert_eq!(draws_without_pause(&budget, Priority::Normal), 0);
 

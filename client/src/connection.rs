@@ -17,7 +17,7 @@ use tracing::Instrument;
 
 use crate::addresses::IntoAddresses;
 use crate::backoff::Backoff;
-use crate::budget::{Budget, PROMPT_ANSWER, Priority};
+use crate::budget::{Budget, PROMPT_ANSWER_MIN, Priority};
 use crate::config::Config;
 use crate::error::{Code, Error, ErrorKind, EtcdError, Result};
 use crate::login::{Login, Token, WaitEnd};
@@ -366,7 +366,7 @@ impl Connection {
             };
             match outcome {
                 Ok(answer) => {
-                    self.inner.budget.record_answer(began);
+                    self.inner.budget.record_call(began);
                     return Ok(answer);
                 }
                 Err((error, token)) => attempts.wait_or_fail(error, token.as_ref()).await?,
@@ -396,7 +396,7 @@ impl Connection {
 
         let answer = self.inner.transport.unary(head, message).await.map_err(classify);
         match &answer {
-            Ok(_) => self.inner.budget.record_answer(began),
+            Ok(_) => self.inner.budget.record_call(began),
             Err(error) if self.login_may_help(error) => self.invalidate(&token),
             Err(_) => {}
         }
@@ -658,8 +658,8 @@ impl<'a> Attempts<'a> {
             // While no member is connected, nothing is slow, and there is none to move to.
             let is_connected = self.connection.inner.transport.ready().now_or_never().is_some();
             let time_left = self.deadline.saturating_duration_since(Instant::now());
-            let draw = self.connection.budget().draw(Priority::Normal);
-            if !is_connected || time_left < PROMPT_ANSWER / 2 || timeout(time_left / 2, draw).await.is_err() {
+            let draw = self.connection.budget().draw_out_of_turn();
+            if !is_connected || time_left < PROMPT_ANSWER_MIN / 2 || timeout(time_left / 2, draw).await.is_err() {
                 std::future::pending::<()>().await;
             }
         };

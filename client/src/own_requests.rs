@@ -59,7 +59,7 @@ impl OwnRequests {
             Err(error) if error.is(EtcdError::AuthNotEnabled) => None,
             Err(error) => return Err(error),
         };
-        self.budget.record_answer(sent_at);
+        self.budget.record_call(sent_at);
         Ok(token)
     }
 

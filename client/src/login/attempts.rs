@@ -12,7 +12,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::waiters::Waiters;
-use crate::budget::{PROMPT_ANSWER, Priority};
+use crate::budget::Priority;
 use crate::config::Credentials;
 use crate::error::{Error, Result, Sent};
 use crate::method;
@@ -83,7 +83,7 @@ impl Attempts {
         self.request_token().await.map_err(|error| {
             self.report(&error);
             // A wrong password is hashed too.
-            let was_refused_late = !error.is_transient() && began.elapsed() > PROMPT_ANSWER;
+            let was_refused_late = !error.is_transient() && began.elapsed() > self.requests.budget.prompt_answer_time();
             if error.is_overload() || was_refused_late { RetryCause::SlowServer } else { RetryCause::Other }
         })
     }
@@ -140,7 +140,8 @@ impl Attempts {
             }
 
             // On a busy processor, all requests slow down together. The check must be much faster than the login.
-            let limit = (began.elapsed() / 4).clamp(PROMPT_ANSWER / 2, PROMPT_ANSWER);
+            let prompt = self.requests.budget.prompt_answer_time();
+            let limit = (began.elapsed() / 4).clamp(prompt / 2, prompt);
             let health_check = self.requests.is_responsive(method::HEALTH_CHECK, self.endpoint.clone(), limit);
             if !self.has_password() || health_check.await {
                 return;
