@@ -205,9 +205,9 @@ impl Connection {
     /// Replaces the user and password of this connection, and of all clients, watches and leases that share it. It sends
     /// nothing: the next login uses them.
     ///
-    /// For the same user, the token stays in use until the server rejects it. So to rotate a password, call this function
-    /// first and [`crate::Auth::change_password`] right after it; open watches and leases continue. A login with a
-    /// password that the server does not accept fails the calls, watches and leases that wait for it.
+    /// For the same user, the token stays in use until the server rejects it, and logins fall back on the previous password
+    /// until the server has accepted the new one. So to rotate a password, call this function first, and then
+    /// [`crate::Auth::change_password`]; open watches and leases continue.
     ///
     /// For another user, all later calls and new watches log in as that user; [`Self::log_in`] does so at once. Open
     /// watches and leases act as the former user until their stream is replaced.

@@ -24,7 +24,7 @@ use crate::error::{Error, Result};
 use crate::own_requests::OwnRequests;
 use crate::runtime;
 
-use attempts::Attempts;
+use attempts::{Attempts, FormerPassword};
 use waiters::{Waiter, Waiters};
 
 /// A token, and the login that it came from.
@@ -48,6 +48,7 @@ pub struct Login {
 
 struct State {
     credentials: Credentials,
+    former_password: FormerPassword,
     token: Token,
     is_valid: bool,
     /// Callers that are bound to an endpoint log in there, so that others do not wait for that endpoint. The first token
@@ -78,6 +79,7 @@ impl Login {
     pub fn new(config: &Config, requests: Arc<OwnRequests>) -> Self {
         let mut state = State {
             credentials: config.credentials.clone(),
+            former_password: FormerPassword::default(),
             token: Token::default(),
             is_valid: false,
             running: BTreeMap::new(),
@@ -110,10 +112,15 @@ impl Login {
     /// Replaces the credentials for all later logins. The token stays in use if it belongs to the same user.
     pub fn set_user(&self, user: String, password: String) {
         let mut state = self.state.lock();
-        if !matches!(&state.credentials, Credentials::Password { user: current, .. } if *current == user) {
+        let former_password = match &state.credentials {
+            Credentials::Password { user: current, password } if *current == user => Some(password.clone()),
+            _ => None,
+        };
+        if former_password.is_none() {
             state.is_valid = false;
             state.token.user_generation += 1;
         }
+        state.former_password = Arc::new(Mutex::new(former_password.filter(|former| *former != password)));
         state.credentials = Credentials::Password { user, password };
         // The callers that wait for these start a login with the new credentials.
         state.running.clear();
@@ -214,6 +221,7 @@ impl Login {
         let attempts = Attempts {
             requests: Arc::clone(&self.requests),
             credentials: state.credentials.clone(),
+            former_password: Arc::clone(&state.former_password),
             endpoint: endpoint.clone(),
             waiters: Arc::clone(&waiters),
         };

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::waiters::Waiters;
 use crate::budget::Priority;
 use crate::config::Credentials;
-use crate::error::{Error, Result, Sent};
+use crate::error::{Error, EtcdError, Result, Sent};
 use crate::method;
 use crate::own_requests::{LOGIN_TIMEOUT, OwnRequests};
 
@@ -25,10 +25,14 @@ const HEDGE_DELAY_MAX: Duration = Duration::from_millis(2500);
 /// The same delay with a single endpoint. A hedge helps there only if a proxy has lost the request.
 const SINGLE_ENDPOINT_HEDGE_DELAY: Duration = Duration::from_secs(15);
 
+/// The user's password before `set_user`, until the cluster has accepted the new one. It may not have been changed there yet.
+pub type FormerPassword = Arc<parking_lot::Mutex<Option<String>>>;
+
 /// The work of a login's task.
 pub struct Attempts {
     pub requests: Arc<OwnRequests>,
     pub credentials: Credentials,
+    pub former_password: FormerPassword,
     pub endpoint: Option<Arc<str>>,
     pub waiters: Arc<Waiters>,
 }
@@ -90,15 +94,24 @@ impl Attempts {
 
     async fn request_token(&self) -> Result<Option<String>> {
         match &self.credentials {
-            Credentials::Password { user, password } => {
-                self.requests.authenticate(user, password, self.endpoint.clone()).await
-            }
+            Credentials::Password { user, password } => self.authenticate(user, password).await,
             Credentials::Source(source) => match timeout(LOGIN_TIMEOUT, source.token()).await {
                 Ok(token) => token.map(Some),
                 Err(_) => Err(Error::deadline("the token source took too long", Sent::Never)),
             },
             Credentials::None | Credentials::Token(_) => Ok(None),
         }
+    }
+
+    async fn authenticate(&self, user: &str, password: &str) -> Result<Option<String>> {
+        let outcome = self.requests.authenticate(user, password, self.endpoint.clone()).await;
+        if matches!(outcome, Ok(Some(_))) {
+            *self.former_password.lock() = None;
+        }
+
+        let is_refused = outcome.as_ref().is_err_and(|error| error.is(EtcdError::AuthFailed));
+        let Some(former) = self.former_password.lock().clone().filter(|_| is_refused) else { return outcome };
+        self.requests.authenticate(user, &former, self.endpoint.clone()).await
     }
 
     fn report(&self, error: &Error) {
