@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -102,6 +103,7 @@ pub enum Ending {
 enum Command {
     Create { client: Client, value: Bytes, rivals: String, reply: oneshot::Sender<Result<Created>> },
     End { ending: Ending, reply: oneshot::Sender<Result<()>> },
+    Flush { reply: oneshot::Sender<Result<()>> },
 }
 
 impl Keepers {
@@ -118,9 +120,21 @@ impl Keepers {
 
     /// Ends a claim, and leaves its key in the store. `revision` is that of the key's creation.
     pub fn detach(&self, mut claim: Claim, revision: i64) {
-        // A later call that got the same name would take the detached key for its own.
+        // A later call that got the same name would take the detached key for its own. Calls choose names under this lock.
+        let _senders = self.senders.lock();
         self.number.fetch_add(1, Ordering::Relaxed);
         claim.ending = Ending::Detach(revision);
+    }
+
+    /// Waits until the keys of all ended claims are deleted. `timeout` is that of a call.
+    pub async fn flush(&self, timeout: Duration) -> Result<()> {
+        let send_flush = |sender: &mpsc::UnboundedSender<Command>| {
+            let (reply, answer) = oneshot::channel();
+            drop(sender.send(Command::Flush { reply }));
+            wait_for_keeper(answer, timeout)
+        };
+        let flushes: Vec<_> = self.senders.lock().values().map(send_flush).collect();
+        try_join_all(flushes).await.map(drop)
     }
 
     /// Creates a key with the session's lease, or finds the one that the session already has.
@@ -286,6 +300,7 @@ impl Keeper {
                 }
                 drop(reply.send(created));
             }
+            Command::Flush { reply } => drop(reply.send(Ok(()))),
             Command::End { ending, reply } => {
                 self.claims -= 1;
                 if let Ending::Detach(revision) = ending {

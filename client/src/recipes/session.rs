@@ -143,14 +143,15 @@ impl Session {
         self.guard.is_lost()
     }
 
-    /// Ends the session, revokes its lease unless that is [the caller's](Self::on_lease), and waits for the answer.
+    /// Ends the session, revokes its lease, and waits for the answer. On [the caller's lease](Self::on_lease), it waits
+    /// instead until the keys of dropped guards and cancelled calls are deleted.
     ///
     /// # Errors
-    /// The errors of revoking a lease; the session has ended in any case.
+    /// The errors of revoking a lease, or a timeout of the deletions; the session has ended in any case.
     pub async fn close(self) -> Result<()> {
         match self.lease_owner {
             LeaseOwner::Session => self.guard.revoke().await,
-            LeaseOwner::Caller => Ok(()),
+            LeaseOwner::Caller => self.keepers.flush(self.client.connection().timeout()).await,
         }
     }
 

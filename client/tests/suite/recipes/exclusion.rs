@@ -87,7 +87,9 @@ async fn the_callers_lease_outlives_its_sessions(world: World) {
     let first = Session::on_lease(client, lease).await.unwrap();
     let second = Session::on_lease(client, lease).await.unwrap();
     Mutex::new(&first, "lock").lock().await.unwrap().detach();
+    drop(Lock::new(&first, "dropped").lock().await.unwrap());
     first.close().await.unwrap();
+    assert_eq!(client.get("dropped/").prefix().await.unwrap().count, 0);
     assert!(Mutex::new(&second, "lock").try_lock().await.unwrap().is_none());
     drop(second);
 
