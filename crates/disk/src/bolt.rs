@@ -22,7 +22,7 @@ pub use writer::{BoltWriter, Layout};
 pub const KEY_BYTES_MAX: usize = 32_768;
 
 /// Maximum length of a value that is read or written. The limit exists because the memory for a value is allocated at
-/// once. No server accepts a longer request.
+/// once. It equals the limit of a message between members; `--max-request-bytes` is not checked against it.
 pub const VALUE_BYTES_MAX: usize = 512 << 20;
 
 /// Maximum depth of a page tree. Even with only two children per page, no file is large enough for a deeper tree.

@@ -447,7 +447,7 @@ impl Core {
         self.outgoing.peers().map(|peers| peers.metrics()).unwrap_or_default()
     }
 
-    /// See [`Peers::has_etcd_peer`].
+    /// Whether any peer last identified itself as etcd or as an old release of Kvorum. See [`Peers::has_etcd_peer`].
     pub fn has_etcd_peer(&self) -> bool {
         self.outgoing.peers().is_some_and(|peers| peers.has_etcd_peer())
     }
