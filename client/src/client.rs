@@ -113,7 +113,7 @@ impl Client {
     }
 
     /// Replaces the user and password for all later logins, of all clones of this client: see [`Connection::set_user`].
-    #[doc(alias = "update_auth", alias = "set_password")]
+    #[doc(alias = "update_user", alias = "set_password")]
     pub fn set_user(&self, name: impl Into<String>, password: impl Into<String>) {
         self.connection.set_user(name, password);
     }

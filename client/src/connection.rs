@@ -211,7 +211,7 @@ impl Connection {
     ///
     /// For another user, all later calls and new watches log in as that user; [`Self::log_in`] does so at once. Open
     /// watches and leases act as the former user until their stream is replaced.
-    #[doc(alias = "update_auth", alias = "set_password")]
+    #[doc(alias = "update_user", alias = "set_password")]
     pub fn set_user(&self, name: impl Into<String>, password: impl Into<String>) {
         self.inner.login.set_user(name.into(), password.into());
     }
