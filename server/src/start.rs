@@ -254,6 +254,10 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     let is_alone = core.raft().consensus().is_single_voter();
     if is_alone {
         become_leader(&core, config, &urls.clients)?;
+        if is_first_run {
+            // After a crash, only the record of this election tells the member that it has founded this cluster.
+            opened.history.save_now(&core);
+        }
     }
 
     // Resume a compaction that the last stop interrupted.
@@ -271,7 +275,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         last,
         folder_lock: opened.lock,
     })?;
-    running.start_history(opened.history.clone())?;
+    running.start_history(opened.history)?;
     running.start_compactions(config)?;
     running.start_archive()?;
 
@@ -286,7 +290,6 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         attributes: attributes(core.config.member_id, config, &urls.clients),
         initial_ticks: (config.cluster.initial_election_tick_advance, config.election_ticks()),
         misplaced_data: MisplacedDataCheck::new(&core, &bridge, opened.inquiry, is_first_run),
-        first_history: (is_alone && is_first_run).then_some(opened.history),
         bridge,
     };
 

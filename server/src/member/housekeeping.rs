@@ -14,7 +14,6 @@ use kvorum_store::{Downgrade, Member, Version};
 use crate::member::core::Core;
 use crate::member::corruption::{Checks, CoreView};
 use crate::member::diagnostics;
-use crate::member::history::HistoryKeeper;
 use crate::member::misplaced_data::MisplacedDataCheck;
 use crate::member::peer_bridge::PeerBridge;
 use crate::member::quota_recovery;
@@ -40,9 +39,6 @@ pub struct Housekeeping {
     pub initial_ticks: (bool, u64),
     pub bridge: Arc<PeerBridge>,
     pub misplaced_data: MisplacedDataCheck,
-    /// Set in the first run of a cluster's only voter. That member saves the record of its first election before it
-    /// serves, so that it still knows after a crash that it has founded this cluster.
-    pub first_history: Option<HistoryKeeper>,
 }
 
 impl Housekeeping {
@@ -70,9 +66,6 @@ impl Housekeeping {
         let publish = async {
             if let Some(serve) = serve {
                 self.publish().await;
-                if let Some(history) = &self.first_history {
-                    history.save_now(&self.core);
-                }
                 if self.misplaced_data.wait_until_expected_here().await {
                     serve();
                 }
