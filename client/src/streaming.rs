@@ -60,6 +60,9 @@ pub trait Owner {
     /// Asks to move each user of a replaced stream to a newer one, as soon as that costs it nothing.
     fn drain(&mut self, _stream: StreamId) {}
 
+    /// Called if a stream must get no new users, because it has the token of a former user.
+    fn retire(&mut self, _stream: StreamId) {}
+
     /// Handles a user's command.
     fn handle_command(&mut self, command: Self::Command);
 
@@ -219,6 +222,8 @@ impl<O: Owner> Task<O> {
             match std::future::poll_fn(|context| self.poll_event(timer.as_mut(), context)).await {
                 Event::Command(None) => return,
                 Event::Command(Some(command)) => self.handle_command(command),
+                // The user has changed while the stream was being opened. The next turn opens another.
+                Event::Opened(Ok((_, token))) if self.connection.login().is_of_former_user(&token) => {}
                 Event::Opened(Ok((stream, token))) => self.add(stream, token),
                 Event::Opened(Err(error)) => self.retry_or_fail(&error),
                 Event::Answer(index, answer) => self.handle_answer(index, answer),
@@ -237,7 +242,8 @@ impl<O: Owner> Task<O> {
 
         // A new watch must not get the permissions of a former user.
         let current = self.current.and(self.streams.last());
-        if current.is_some_and(|open| self.connection.login().is_of_former_user(&open.token)) {
+        if let Some(open) = current.filter(|open| self.connection.login().is_of_former_user(&open.token)) {
+            self.owner.retire(open.origin.stream);
             self.current = None;
             self.replacement = None;
         }

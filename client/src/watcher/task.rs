@@ -101,6 +101,10 @@ impl Owner for Task {
         self.channels.entry(stream).and_modify(|channel| channel.is_draining = true);
     }
 
+    fn retire(&mut self, stream: StreamId) {
+        self.newest.take_if(|newest| *newest == stream);
+    }
+
     fn handle_command(&mut self, command: Command) {
         match command {
             Command::Create { number, request, resumes, buffer, created } => {
