@@ -97,7 +97,10 @@ impl Attempts {
             Credentials::Password { user, password } => self.authenticate(user, password).await,
             Credentials::Source(source) => match timeout(LOGIN_TIMEOUT, source.token()).await {
                 Ok(token) => token.map(Some),
-                Err(_) => Err(Error::deadline("the token source took too long", Sent::Never)),
+                Err(_) => Err(Error::deadline(
+                    format!("the program's TokenSource returned no token within {LOGIN_TIMEOUT:?}"),
+                    Sent::Never,
+                )),
             },
             Credentials::None | Credentials::Token(_) => Ok(None),
         }

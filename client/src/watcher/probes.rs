@@ -103,7 +103,10 @@ async fn keep_probing(connection: Connection, members: Arc<WatchedMembers>) {
             Verdict::Stalled => {
                 if members.report_stall(&target) {
                     let endpoint = &*target.endpoint;
-                    tracing::warn!(endpoint, "a member applies no writes, so its watches move; check its disk");
+                    tracing::warn!(
+                        endpoint,
+                        "moving watches to another endpoint, because this member is stalled; check its disk"
+                    );
                 }
             }
             // Each probe counts for one interval, so a slow cluster gets no more of them than a healthy one.

@@ -36,7 +36,7 @@ pub struct DatabaseFile {
     pub format: Format,
     /// Set if the file is the database that a Kvorum member would start from, and not a copy.
     pub member: Option<(MemberPaths, LiveDatabase)>,
-    /// A lock on the data directory, which keeps the file's member from starting while the file is open.
+    /// The lock of the data directory. No member can start on that directory while this database file is open.
     _lock: Option<File>,
 }
 
