@@ -1,5 +1,5 @@
-//! Caches the keys below `example/ports/` at `localhost:2379`, or at the given endpoints, reads them as typed values, and
-//! follows a change. Run it with `--features serde`.
+//! Caches the keys below `example/ports/` at `localhost:2379`, or at the given endpoints, reads them as typed values,
+//! and follows a change. Run it with `--features serde`.
 
 use kvorum_client::cache::{Cache, JsonExt, Update};
 use kvorum_client::{Client, EventExt, KeyValueExt, Result};

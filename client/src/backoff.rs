@@ -1,4 +1,5 @@
-//! Exponential backoff with jitter, so that clients do not retry in step. It decides how long to wait, not whether to retry.
+//! Exponential backoff with jitter, so that clients do not retry in step. It decides how long to wait, not whether to
+//! retry.
 
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ impl Backoff {
         self.next = self.base;
     }
 
-    /// The same after a connection or stream has ended. If they end soon after they are accepted, the pauses keep growing.
+    /// The same after a connection or stream has ended. If they end soon after they are accepted, the pauses keep
+    /// growing.
     pub fn reset_if_lasted(&mut self, lasted: Duration) {
         if lasted > self.max {
             self.reset();

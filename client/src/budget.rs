@@ -1,9 +1,10 @@
 //! The retry budget of a client. Whatever the client sends *because an answer is late* draws on it: further logins,
-//! probes, replacement streams, repeated reads, and new connections after a timeout. The callers' own requests never do.
+//! probes, replacement streams, repeated reads, and new connections after a timeout. The callers' own requests never
+//! do.
 //!
 //! One bad member and an overloaded cluster look alike at first: an answer is late. With a bad member, the next request
-//! goes to another one and is answered promptly, which refills the budget. With an overloaded cluster it is late too, so
-//! the budget runs out, and the pauses between draws double.
+//! goes to another one and is answered promptly, which refills the budget. With an overloaded cluster it is late too,
+//! so the budget runs out, and the pauses between draws double.
 //!
 //! A retry after a prompt refusal, such as a closed port or "no leader", only follows [`crate::backoff`]. That server
 //! is not slow, and the client must be back as soon as the server is.
@@ -32,8 +33,8 @@ const LEASE_RESERVE: u32 = 8;
 /// One draw is refunded at this interval, so that the budget of a client without calls refills too.
 const REFUND_INTERVAL: Duration = Duration::from_secs(10);
 
-/// An answer is *prompt*, and shows that its member is not overloaded, if it takes at most this many times as long as the
-/// client's fastest call, within the bounds below. A fixed time would take a distant cluster for an overloaded one.
+/// An answer is *prompt*, and shows that its member is not overloaded, if it takes at most this many times as long as
+/// the client's fastest call, within the bounds below. A fixed time would take a distant cluster for an overloaded one.
 const PROMPT_ROUND_TRIPS: u32 = 3;
 pub const PROMPT_ANSWER_MIN: Duration = Duration::from_millis(250);
 const PROMPT_ANSWER_MAX: Duration = Duration::from_secs(3);
@@ -112,8 +113,8 @@ impl Budget {
         self.refund_if_prompt(&mut self.balance.lock(), awaited_since.elapsed());
     }
 
-    /// As [`Self::draw`], for a future that a caller polls. It takes no place in the queue, since the caller's runtime may
-    /// be busy.
+    /// As [`Self::draw`], for a future that a caller polls. It takes no place in the queue, since the caller's runtime
+    /// may be busy.
     pub async fn draw_out_of_turn(&self) {
         loop {
             let refilled = self.refilled.notified();

@@ -1,5 +1,5 @@
-//! A bounded queue between a task and the consumer of its answers, so that a slow consumer uses a limited amount of memory. The
-//! task sets the limit, and stops when [`Buffer::is_full`] says that it is reached.
+//! A bounded queue between a task and the consumer of its answers, so that a slow consumer uses a limited amount of
+//! memory. The task sets the limit, and stops when [`Buffer::is_full`] says that it is reached.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

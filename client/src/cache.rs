@@ -19,20 +19,21 @@
 //! # Failures
 //!
 //! While the cluster cannot be reached, the cache answers with the keys that it has; [`Cache::freshness`] says how old
-//! they may be. After a compaction or a restore from a snapshot it loads the keys again. It ends only if it outgrows its
-//! memory limit, or its user is refused: then it frees the keys, and all reads fail with that error.
+//! they may be. After a compaction or a restore from a snapshot it loads the keys again. It ends only if it outgrows
+//! its memory limit, or its user is refused: then it frees the keys, and all reads fail with that error.
 //!
 //! # Memory
 //!
 //! The keys take at most [`CacheRequest::memory_bytes_max`], and twice that while they are loaded again. In addition
 //! there are [`BACKLOG_BYTES_MAX`] for subscribers, the [buffer of one watch](crate::watcher::BUFFERED_BYTES_MAX), the
-//! answer that is being processed (up to 1,000 keys from a server without `RangeStream`), and old [`View`]s that you keep.
+//! answer that is being processed (up to 1,000 keys from a server without `RangeStream`), and old [`View`]s that you
+//! keep.
 //!
 //! # Comparisons
 //!
-//! After its watch was interrupted, the cache reads all keys and compares them with its own, to notice a restored cluster
-//! that has kept its id and passed the cache's revision. Such a restore is **not noticed** behind a gRPC proxy that hides
-//! the interruption. A restore with `--bump-revision` and `--mark-compacted` is always noticed.
+//! After its watch was interrupted, the cache reads all keys and compares them with its own, to notice a restored
+//! cluster that has kept its id and passed the cache's revision. Such a restore is **not noticed** behind a gRPC proxy
+//! that hides the interruption. A restore with `--bump-revision` and `--mark-compacted` is always noticed.
 //!
 //! A cheaper comparison, in which the server sends only the number of keys and the newest ones, confirms the cache's
 //! revision after writes to other keys if it has no reliable progress notifications: with etcd before 3.4.31 or 3.5.13,
@@ -98,8 +99,8 @@ impl Drop for Handle {
 }
 
 impl Cache {
-    /// Caches all keys that begin with `prefix`. `.await` waits until they are loaded, and fails with the errors of reads
-    /// and watches, or with [`crate::ErrorKind::TooLarge`].
+    /// Caches all keys that begin with `prefix`. `.await` waits until they are loaded, and fails with the errors of
+    /// reads and watches, or with [`crate::ErrorKind::TooLarge`].
     pub fn of(client: &Client, prefix: impl IntoBytes) -> CacheRequest {
         let client = client.clone();
         let prefix = prefix.into_bytes();
@@ -186,8 +187,8 @@ impl CacheRequest {
         self
     }
 
-    /// How often the cache confirms by itself that it is up to date, as [`Cache::consistent_view`] does. It waits longer
-    /// if [comparisons](self#comparisons) would take more than a twentieth of the time.
+    /// How often the cache confirms by itself that it is up to date, as [`Cache::consistent_view`] does. It waits
+    /// longer if [comparisons](self#comparisons) would take more than a twentieth of the time.
     pub fn check_interval(mut self, interval: Duration) -> Self {
         self.check_interval = interval;
         self

@@ -33,8 +33,8 @@ pub struct Client {
 debug_fields!(Client: connection);
 
 impl Client {
-    /// Connects to a cluster with the default configuration, and waits until one endpoint answers. Takes one address, several
-    /// separated by commas, or a list or iterator ([`IntoAddresses`]).
+    /// Connects to a cluster with the default configuration, and waits until one endpoint answers. Takes one address,
+    /// several separated by commas, or a list or iterator ([`IntoAddresses`]).
     ///
     /// # Errors
     /// Fails if an address is invalid, or if no endpoint answers within 5 s; the text gives the reason for each. Also

@@ -110,13 +110,15 @@ pub trait TokenSource: Send + Sync + 'static {
     /// further one may begin beside it.
     ///
     /// # Errors
-    /// Convert a [`crate::error::Failure`] to make one. With [`crate::Code::Unavailable`], watches and leases ask again.
+    /// Convert a [`crate::error::Failure`] to make one. With [`crate::Code::Unavailable`], watches and leases ask
+    /// again.
     fn token(&self) -> BoxFuture<'_, Result<String, Error>>;
 }
 
 impl Config {
     /// A configuration with default options. Endpoints have the form `host:port`, `http://host:port`,
-    /// `https://host:port` or `unix:path`. A user and password in a URL are ignored, as in clientv3: use [`Self::user`].
+    /// `https://host:port` or `unix:path`. A user and password in a URL are ignored, as in clientv3: use
+    /// [`Self::user`].
     #[must_use]
     pub fn new<M>(endpoints: impl IntoAddresses<M>) -> Self {
         Self {
@@ -141,7 +143,8 @@ impl Config {
         }
     }
 
-    /// Marks the connections, so that a member answers `Report` and `Examine` on them even while other clients must wait.
+    /// Marks the connections, so that a member answers `Report` and `Examine` on them even while other clients must
+    /// wait.
     #[doc(hidden)]
     #[must_use]
     pub fn for_diagnosis(mut self) -> Self {
@@ -166,9 +169,9 @@ impl Config {
     }
 
     /// Pings the server after `time` (at least [`KEEPALIVE_TIME_MIN`]) without received data while calls are in flight,
-    /// and closes the connection if nothing arrives within `timeout`. A `time` of zero disables these pings: a watch then
-    /// does not notice that the server's machine or network has failed, until a call times out on its connection. That
-    /// still causes a ping.
+    /// and closes the connection if nothing arrives within `timeout`. A `time` of zero disables these pings: a watch
+    /// then does not notice that the server's machine or network has failed, until a call times out on its connection.
+    /// That still causes a ping.
     #[must_use]
     pub fn keepalive(mut self, time: Duration, timeout: Duration) -> Self {
         self.keepalive_time = if time.is_zero() { time } else { time.max(KEEPALIVE_TIME_MIN) };
@@ -184,7 +187,8 @@ impl Config {
         self
     }
 
-    /// Updates the endpoints from the cluster's member list at this interval (clientv3's `AutoSyncInterval`). Zero: never.
+    /// Updates the endpoints from the cluster's member list at this interval (clientv3's `AutoSyncInterval`). Zero:
+    /// never.
     #[must_use]
     pub fn auto_sync(mut self, interval: Duration) -> Self {
         self.auto_sync = Some(interval).filter(|interval| !interval.is_zero());
@@ -231,8 +235,9 @@ impl Config {
         self
     }
 
-    /// Connects through the HTTP proxy in the environment variable `HTTPS_PROXY` or `https_proxy`, with and without TLS,
-    /// as clientv3 does. Endpoints on this machine and those that `NO_PROXY` or `no_proxy` lists are reached directly.
+    /// Connects through the HTTP proxy in the environment variable `HTTPS_PROXY` or `https_proxy`, with and without
+    /// TLS, as clientv3 does. Endpoints on this machine and those that `NO_PROXY` or `no_proxy` lists are reached
+    /// directly.
     #[must_use]
     pub fn proxy_from_environment(mut self, use_proxy: bool) -> Self {
         self.proxy_from_environment = use_proxy;

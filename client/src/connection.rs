@@ -62,12 +62,12 @@ const NO_USER: &str = "authentication is on, and this client has no user";
 /// | Put, DeleteRange, Txn, Compact, member changes, Defragment, Downgrade, changes of users and roles | failures that prove that the call was not executed |
 /// | any of them | a stale token, after a new login: the server did not execute it |
 ///
-/// "Not executed" means: it was not sent, the server said so in HTTP/2 (a refused stream), or the member had no leader and
-/// refused it.
+/// "Not executed" means: it was not sent, the server said so in HTTP/2 (a refused stream), or the member had no leader
+/// and refused it.
 ///
-/// After a restore from a snapshot, etcd neither accepts nor rejects an old token: it lets the call wait. So if requests
-/// have waited for a second, the client probes whether the cluster answers without the token but not with it, and only
-/// then logs in again. The calls that were sent before may time out.
+/// After a restore from a snapshot, etcd neither accepts nor rejects an old token: it lets the call wait. So if
+/// requests have waited for a second, the client probes whether the cluster answers without the token but not with it,
+/// and only then logs in again. The calls that were sent before may time out.
 ///
 /// A slow cluster gets few further requests. Probes, further logins, repeated reads and replacement streams share one
 /// budget. Once that is used up, their pauses double up to about 8 s, until answers are prompt again.
@@ -202,11 +202,11 @@ impl Connection {
         }
     }
 
-    /// Replaces the user and password of this connection, and of all clients, watches and leases that share it. It sends
-    /// nothing: the next login uses them.
+    /// Replaces the user and password of this connection, and of all clients, watches and leases that share it. It
+    /// sends nothing: the next login uses them.
     ///
-    /// For the same user, the token stays in use until the server rejects it, and logins fall back on the previous password
-    /// until the server has accepted the new one. So to rotate a password, call this function first, and then
+    /// For the same user, the token stays in use until the server rejects it, and logins fall back on the previous
+    /// password until the server has accepted the new one. So to rotate a password, call this function first, and then
     /// [`crate::Auth::change_password`]; open watches and leases continue.
     ///
     /// For another user, all later calls and new watches log in as that user; [`Self::log_in`] does so at once. Open
@@ -374,8 +374,8 @@ impl Connection {
         }
     }
 
-    /// Sends an encoded request to one endpoint, without retrying. A login that it needs may go to any member, and does not
-    /// count towards `timeout`. A late answer starts no login.
+    /// Sends an encoded request to one endpoint, without retrying. A login that it needs may go to any member, and does
+    /// not count towards `timeout`. A late answer starts no login.
     pub(crate) async fn call_once_at(
         &self,
         endpoint: &str,
@@ -503,8 +503,8 @@ impl Connection {
     }
 
     /// Waits until an overdue stream should be replaced, after `tried` streams have been silent for `interval` each.
-    /// While there are other members to try, that needs only the budget. After that, the cluster may be slow as a whole,
-    /// so a member must first answer a health check.
+    /// While there are other members to try, that needs only the budget. After that, the cluster may be slow as a
+    /// whole, so a member must first answer a health check.
     pub(crate) async fn wait_to_replace_stream(self, tried: usize, interval: Duration, priority: Priority) {
         if self.endpoint.is_none() && tried < self.inner.transport.endpoint_count() {
             self.inner.budget.draw(priority).await;
@@ -744,7 +744,8 @@ impl Stream {
         Poll::Ready(answer.map(Some).map_err(|error| Error::protocol(error.to_string())))
     }
 
-    /// After an error that concerns only one answer: the first bytes of that answer. The stream continues with the next.
+    /// After an error that concerns only one answer: the first bytes of that answer. The stream continues with the
+    /// next.
     pub(crate) fn skip_unreadable(&mut self) -> Option<bytes::Bytes> {
         self.undecodable.take().or_else(|| self.receive.skip_oversized())
     }

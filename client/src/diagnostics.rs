@@ -1,5 +1,6 @@
-//! Diagnostics: what the members of a cluster are doing, who asked for it, and why requests are slow. Only Kvorum has this
-//! service: members of etcd answer [`crate::Code::Unimplemented`]. With authentication enabled, the user needs the role root.
+//! Diagnostics: what the members of a cluster are doing, who asked for it, and why requests are slow. Only Kvorum has
+//! this service: members of etcd answer [`crate::Code::Unimplemented`]. With authentication enabled, the user needs the
+//! role root.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {

@@ -28,8 +28,9 @@ const HISTORY_CHANGED: &str = "the cluster has another history, as after a resto
 
 /// Why a call failed.
 ///
-/// The errors common to all calls are [`ErrorKind::Unavailable`], [`ErrorKind::DeadlineExceeded`], [`ErrorKind::TooLarge`],
-/// and a member's refusals, such as [`EtcdError::NoLeader`], [`EtcdError::PermissionDenied`] or a failed login.
+/// The errors common to all calls are [`ErrorKind::Unavailable`], [`ErrorKind::DeadlineExceeded`],
+/// [`ErrorKind::TooLarge`], and a member's refusals, such as [`EtcdError::NoLeader`], [`EtcdError::PermissionDenied`]
+/// or a failed login.
 ///
 /// ```
 /// # fn handle(error: kvorum_client::Error) {
@@ -119,7 +120,8 @@ pub struct Failure {
 #[doc(hidden)]
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        // A load balancer may cancel a call that was executed. clientv3 would repeat it, since its own context is alive.
+        // A load balancer may cancel a call that was executed. clientv3 would repeat it, since its own context is
+        // alive.
         if error.code() == Code::Canceled && error.maybe_applied() {
             return EtcdError::TimeoutDueToConnectionLost.into();
         }

@@ -25,10 +25,12 @@
 //!
 //! - the cluster's id has changed, or the name of its history, if the keep-alive stream has one,
 //! - the cluster's revision is lower than at an earlier renewal, and the user may read the key `\0`,
-//! - one of the last 128 keys that the session's locks and elections have released is back, or the creation of their youngest
-//!   key is neither in the history nor compacted, or one of their watches [notices the restore](crate::watcher#another-history).
+//! - one of the last 128 keys that the session's locks and elections have released is back, or the creation of their
+//!   youngest key is neither in the history nor compacted, or one of their watches [notices the
+//!   restore](crate::watcher#another-history).
 //!
-//! A session makes a few reads for this whenever its renewals move to another stream. To be sure with etcd, restore with a new `--initial-cluster-token`, which changes the id.
+//! A session makes a few reads for this whenever its renewals move to another stream. To be sure with etcd, restore
+//! with a new `--initial-cluster-token`, which changes the id.
 
 mod guard;
 mod life;
@@ -110,7 +112,8 @@ impl Lease {
         Hold::new(self, ttl_seconds)
     }
 
-    /// Keeps a lease that exists alive until the guard is dropped. Fails with [`EtcdError::LeaseNotFound`] if it has ended.
+    /// Keeps a lease that exists alive until the guard is dropped. Fails with [`EtcdError::LeaseNotFound`] if it has
+    /// ended.
     pub fn hold_existing(&self, id: impl Into<LeaseId>) -> Hold {
         Hold::existing(self, id.into())
     }

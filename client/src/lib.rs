@@ -1,4 +1,5 @@
-//! An async client for Kvorum and for etcd 3.4 and later. Connect once, clone the client freely, and `.await` its calls:
+//! An async client for Kvorum and for etcd 3.4 and later. Connect once, clone the client freely, and `.await` its
+//! calls:
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -49,8 +50,9 @@
 //! # Ok(()) }
 //! ```
 //!
-//! A request is a builder until it is awaited. [`concurrent`] has `spawn` and `join_all` for requests. For those of other
-//! crates, `into_future` makes it a future that borrows nothing; before edition 2024, import [`std::future::IntoFuture`]:
+//! A request is a builder until it is awaited. [`concurrent`] has `spawn` and `join_all` for requests. For those of
+//! other crates, `into_future` makes it a future that borrows nothing; before edition 2024, import
+//! [`std::future::IntoFuture`]:
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -91,14 +93,14 @@
 //!
 //! - **Timeouts.** Every call ends within [`Config::request_timeout`], whatever the network does; the error says what
 //!   the call was waiting for. Streams (watches, keep-alives) run until they are dropped; opening one counts as a call.
-//!   Waiting for a lock, an election, a barrier or an entry of a queue has no time limit. Helpers that make several calls,
-//!   such as [`Kv::batch`] and `unlock`, apply the timeout to each.
+//!   Waiting for a lock, an election, a barrier or an entry of a queue has no time limit. Helpers that make several
+//!   calls, such as [`Kv::batch`] and `unlock`, apply the timeout to each.
 //! - **Cancellation.** Any future may be dropped at any time. This cancels its own call and no other.
 //! - **Retries.** Reads are retried. Writes are retried only if they were certainly not executed: see the table at
 //!   [`Connection`]. An [`Error`] says whether the request may have been executed.
-//! - **Failover.** If one member hangs or dies while a majority is healthy, sessions of 5 s or more keep their locks, and
-//!   watches [resume](watcher). This needs several endpoints, and elections within 2 s, as with etcd's default timeouts.
-//!   A leader of etcd that hung for longer than a TTL may revoke such leases when it continues.
+//! - **Failover.** If one member hangs or dies while a majority is healthy, sessions of 5 s or more keep their locks,
+//!   and watches [resume](watcher). This needs several endpoints, and elections within 2 s, as with etcd's default
+//!   timeouts. A leader of etcd that hung for longer than a TTL may revoke such leases when it continues.
 //! - **Memory.** Buffers stay bounded even if a consumer is slow or a server is silent; the limits are named constants.
 //! - **Secrets** are never logged and never part of an error or of `Debug`, nor is a password in an endpoint's URL.
 //!

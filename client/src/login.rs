@@ -1,8 +1,9 @@
 //! The authentication token that all calls and streams of a client share. It is requested when first needed, and again
 //! after the server has rejected it or [has been found to hang on it](token_check).
 //!
-//! A login costs the server a password hash, which is slow on purpose, even if the client gives up on it. So a late answer alone
-//! never starts a login, and a login runs in a task of its own, which no caller's timeout or cancellation ends.
+//! A login costs the server a password hash, which is slow on purpose, even if the client gives up on it. So a late
+//! answer alone never starts a login, and a login runs in a task of its own, which no caller's timeout or cancellation
+//! ends.
 //!
 //! Passwords and tokens are never logged and never part of an error.
 
@@ -51,8 +52,8 @@ struct State {
     former_password: FormerPassword,
     token: Token,
     is_valid: bool,
-    /// Callers that are bound to an endpoint log in there, so that others do not wait for that endpoint. The first token
-    /// serves all.
+    /// Callers that are bound to an endpoint log in there, so that others do not wait for that endpoint. The first
+    /// token serves all.
     running: BTreeMap<FixedEndpoint, RunningLogin>,
     token_check: Option<Task>,
     /// When a member last showed that it accepts the token.

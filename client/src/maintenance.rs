@@ -125,8 +125,8 @@ impl Maintenance {
         self.connection.call(method, &request).await
     }
 
-    /// Defragments the member's database file, to return free space to the file system. This can take minutes: use a long
-    /// enough timeout ([`crate::Client::with_timeout`]). A member of etcd answers no other request meanwhile.
+    /// Defragments the member's database file, to return free space to the file system. This can take minutes: use a
+    /// long enough timeout ([`crate::Client::with_timeout`]). A member of etcd answers no other request meanwhile.
     ///
     /// # Errors
     /// The errors common to all calls.
@@ -252,8 +252,8 @@ impl Maintenance {
     }
 
     /// Downloads a snapshot of a member's database, as the bytes of a file for `etcdutl snapshot restore`.
-    /// [`Self::save_snapshot`] writes that file. The timeout applies to each piece; a member with many gigabytes needs a long
-    /// one for the first ([`crate::Client::with_timeout`]).
+    /// [`Self::save_snapshot`] writes that file. The timeout applies to each piece; a member with many gigabytes needs
+    /// a long one for the first ([`crate::Client::with_timeout`]).
     ///
     /// # Errors
     /// The errors common to all calls.

@@ -161,8 +161,8 @@ const ALL: &[Method] = &[
     ROLE_REVOKE_PERMISSION,
 ];
 
-/// The method with this path, for a proxy. One that is not in the list, such as those of locks and elections, counts as a
-/// write.
+/// The method with this path, for a proxy. One that is not in the list, such as those of locks and elections, counts as
+/// a write.
 pub fn of_path(path: &'static str) -> Method {
     let method = ALL.iter().copied().find(|method| method.path == path).unwrap_or(write(path));
     // Only the caller may repeat these. It would take the refusal of a second attempt, such as "lease already exists",

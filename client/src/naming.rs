@@ -1,4 +1,5 @@
-//! Service discovery: servers [`register`] their addresses, and their clients [`watch`] them. Needs the feature `serde`.
+//! Service discovery: servers [`register`] their addresses, and their clients [`watch`] them. Needs the feature
+//! `serde`.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -24,8 +25,9 @@
 //! ```
 //!
 //! Keys and values are those of Go's `naming` (etcd 3.4) and `naming/endpoints` (3.5 and later), so programs in both
-//! languages find each other: the key `search/10.0.0.1:80` has the value `{"Op":0,"Addr":"10.0.0.1:80","Metadata":null}`.
-//! Any key below `search/` counts, unless its value is not a JSON object with an address.
+//! languages find each other: the key `search/10.0.0.1:80` has the value
+//! `{"Op":0,"Addr":"10.0.0.1:80","Metadata":null}`. Any key below `search/` counts, unless its value is not a JSON
+//! object with an address.
 
 mod changes;
 mod registration;

@@ -63,7 +63,8 @@ impl OwnRequests {
         Ok(token)
     }
 
-    /// Whether a member answers gRPC's health check within `limit`. The check needs no token, and costs next to nothing.
+    /// Whether a member answers gRPC's health check within `limit`. The check needs no token, and costs next to
+    /// nothing.
     pub async fn is_responsive(&self, method: Method, endpoint: Option<Arc<str>>, limit: Duration) -> bool {
         let head = CallHead { endpoint, ..self.head(method, limit) };
         is_answer(&self.send(head, Bytes::new(), limit).await)

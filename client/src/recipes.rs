@@ -1,5 +1,6 @@
-//! Recipes built on keys, leases and watches: locks, elections, barriers, queues, transactional memory, mirrors. They use
-//! the same keys as Go's `concurrency`, `recipe`, `namespace` and `mirror`, so that programs in both languages can share them.
+//! Recipes built on keys, leases and watches: locks, elections, barriers, queues, transactional memory, mirrors. They
+//! use the same keys as Go's `concurrency`, `recipe`, `namespace` and `mirror`, so that programs in both languages can
+//! share them.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {

@@ -2,9 +2,10 @@
 //! opens a stream when needed, reopens it after a failure, and handles the users' commands at any time. The [`Owner`]
 //! decides which messages are sent. The task must never wait for a user.
 //!
-//! A stream whose answers are overdue, or whose token is stale, is *replaced*: a new one gets the open requests, and the
-//! old one is still read while it is of use. So a member that is only slow, or a token that expires, costs nothing.
-//! Replacing an overdue stream draws on the client's [budget](crate::budget), so an overloaded cluster gets few of them.
+//! A stream whose answers are overdue, or whose token is stale, is *replaced*: a new one gets the open requests, and
+//! the old one is still read while it is of use. So a member that is only slow, or a token that expires, costs nothing.
+//! Replacing an overdue stream draws on the client's [budget](crate::budget), so an overloaded cluster gets few of
+//! them.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;

@@ -120,7 +120,8 @@ impl Tls {
         self
     }
 
-    /// Accepts any certificate: an attacker on the network can read and change everything. etcdctl's `--insecure-skip-tls-verify`.
+    /// Accepts any certificate: an attacker on the network can read and change everything. etcdctl's
+    /// `--insecure-skip-tls-verify`.
     #[must_use]
     pub fn insecure_skip_verify(mut self) -> Self {
         self.insecure_skip_verify = true;

@@ -149,8 +149,8 @@ pub trait ReceiveHalf: Send {
     /// The next message; None at the end with status OK. No message may be lost if the caller stops waiting.
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Failure>>;
 
-    /// Called after [`Self::poll_receive`] has failed. If a message was too large, returns its first 64 bytes, and the stream
-    /// continues with the next message. Without it, such a message ends all watches of the stream.
+    /// Called after [`Self::poll_receive`] has failed. If a message was too large, returns its first 64 bytes, and the
+    /// stream continues with the next message. Without it, such a message ends all watches of the stream.
     fn skip_oversized(&mut self) -> Option<Bytes> {
         None
     }

@@ -1,5 +1,5 @@
-//! The members at which a client has watches, and when each was last seen to apply entries. All watchers of a connection
-//! share this list, so that one task probes for all of them (`watcher/probes.rs`). It sends nothing itself.
+//! The members at which a client has watches, and when each was last seen to apply entries. All watchers of a
+//! connection share this list, so that one task probes for all of them (`watcher/probes.rs`). It sends nothing itself.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -31,7 +31,8 @@ struct Member {
     streams: Vec<Weak<OnStall>>,
 }
 
-/// Tells the task of a stream that its member has stalled, and gives it the header with the member's last known revision.
+/// Tells the task of a stream that its member has stalled, and gives it the header with the member's last known
+/// revision.
 pub type OnStall = dyn Fn(ResponseHeader) + Send + Sync;
 
 /// What a probe needs to know about a member.

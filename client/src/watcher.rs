@@ -15,11 +15,11 @@
 //!
 //! All watches of a [`Watcher`] share one gRPC stream. A slow consumer neither delays the others nor uses unlimited
 //! memory: beyond [`BUFFERED_EVENTS_MAX`] events its watch is cancelled on the server. The events that are already on
-//! their way are kept, up to 8 MiB, and the watch resumes after them once the consumer has caught up. If the history was
-//! compacted meanwhile, the watch ends with [`WatchError::Compacted`].
+//! their way are kept, up to 8 MiB, and the watch resumes after them once the consumer has caught up. If the history
+//! was compacted meanwhile, the watch ends with [`WatchError::Compacted`].
 //!
-//! A refused permission, or an answer that is invalid or larger than [`crate::Config::max_receive_bytes`], ends only the
-//! watch that it concerns.
+//! A refused permission, or an answer that is invalid or larger than [`crate::Config::max_receive_bytes`], ends only
+//! the watch that it concerns.
 //!
 //! New watches use a new stream if the old one has a stale token, or confirms no watch for a second. The others stay
 //! where they are. A watch without events resumes from the member's last progress notification (every 10 minutes by
@@ -29,12 +29,12 @@
 //!
 //! # A member that applies nothing
 //!
-//! A member whose disk hangs still answers pings, but sends no events. Its watches move to another endpoint within 15 s.
-//! To notice such a member, a client with several endpoints reads one watched key there whenever the member has sent no new
-//! revision for 5 s. The watches stay unless another member answers that read while theirs does not.
+//! A member whose disk hangs still answers pings, but sends no events. Its watches move to another endpoint within
+//! 15 s. To notice such a member, a client with several endpoints reads one watched key there whenever the member has
+//! sent no new revision for 5 s. The watches stay unless another member answers that read while theirs does not.
 //!
-//! They resume from the last revision that the stalled member has applied. If the cluster has compacted later revisions,
-//! they end with [`WatchError::Compacted`].
+//! They resume from the last revision that the stalled member has applied. If the cluster has compacted later
+//! revisions, they end with [`WatchError::Compacted`].
 //!
 //! # Another history
 //!
@@ -48,9 +48,9 @@
 //! For the last two, a resumed watch makes up to two linearizable reads of one key, and holds its answers back until
 //! they have succeeded or failed. A member that only lags is therefore never reported: the watch waits for it.
 //!
-//! A restore is **not noticed** if the cluster keeps its id and name, as when a snapshot is restored a second time, and has passed the old revision when the watch resumes,
-//! unless the last event gives it away. It does not if there was none, or if it is in the snapshot, or compacted,
-//! or if the watch leaves out puts or deletions.
+//! A restore is **not noticed** if the cluster keeps its id and name, as when a snapshot is restored a second time, and
+//! has passed the old revision when the watch resumes, unless the last event gives it away. It does not if there was
+//! none, or if it is in the snapshot, or compacted, or if the watch leaves out puts or deletions.
 //! Behind etcd's gRPC proxy a watch is not resumed, so it notices only the id, with the next event. A restore with
 //! `--bump-revision` and `--mark-compacted` ends every watch.
 
@@ -89,16 +89,16 @@ use task::{Command, Task};
 
 type Item = Result<WatchResponse, WatchError>;
 
-/// How many events may wait for one consumer before its watch is paused. Answers that are already on their way are still
-/// accepted.
+/// How many events may wait for one consumer before its watch is paused. Answers that are already on their way are
+/// still accepted.
 pub const BUFFERED_EVENTS_MAX: usize = 1_024;
 
 /// How many bytes of keys and values may wait for one consumer, with the same effect.
 pub const BUFFERED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// How many bytes of answers a paused watch still accepts, because the server has sent them before it learned of the pause.
-/// This is more than fits into a stream's flow-control window and a Kvorum member's queue. The answer that exceeds the limit is
-/// still accepted. Later ones are dropped and requested again.
+/// How many bytes of answers a paused watch still accepts, because the server has sent them before it learned of the
+/// pause. This is more than fits into a stream's flow-control window and a Kvorum member's queue. The answer that
+/// exceeds the limit is still accepted. Later ones are dropped and requested again.
 pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The watch API of a cluster. All its watches share one gRPC stream.

@@ -1,9 +1,9 @@
-//! Command lines: a tree of commands and [flags](kvorum_base::flags), from which the parser, the help, the manual page and
-//! shell completion are derived.
+//! Command lines: a tree of commands and [flags](kvorum_base::flags), from which the parser, the help, the manual page
+//! and shell completion are derived.
 //!
-//! It accepts what etcd's tools accept: flags before and after a command, `--flag=value` and `--flag value`, `-f value`,
-//! `-fvalue`, `--` before operands that begin with a dash, and an unambiguous prefix of a command's name. The commands
-//! themselves are defined elsewhere.
+//! It accepts what etcd's tools accept: flags before and after a command, `--flag=value` and `--flag value`,
+//! `-f value`, `-fvalue`, `--` before operands that begin with a dash, and an unambiguous prefix of a command's name.
+//! The commands themselves are defined elsewhere.
 //!
 //! The types are here; [`read`], [`help`], [`manual`] and [`complete`] work on them.
 
@@ -70,12 +70,13 @@ pub struct Program {
     pub root: Command,
     /// Headings in the tool's help, each with the names of its commands; empty to list all commands under one heading.
     pub groups: &'static [(&'static str, &'static [&'static str])],
-    /// The root's flags that the tool's help shows; empty to show all. If this is not empty, the help of a command omits the
-    /// root's flags, and `footer` says where to find them.
+    /// The root's flags that the tool's help shows; empty to show all. If this is not empty, the help of a command
+    /// omits the root's flags, and `footer` says where to find them.
     pub common_flags: &'static [Flag],
     /// The last line of every help text.
     pub footer: &'static str,
-    /// Commands that etcd's tool lacks. They have no abbreviations, so that those of etcd's commands keep their meaning.
+    /// Commands that etcd's tool lacks. They have no abbreviations, so that those of etcd's commands keep their
+    /// meaning.
     pub own_commands: &'static [&'static str],
 }
 

@@ -1,7 +1,8 @@
-//! The commands of `kvorumctl`. Each command or group of commands has one file with its flags, requests and output formats.
+//! The commands of `kvorumctl`. Each command or group of commands has one file with its flags, requests and output
+//! formats.
 //!
-//! A command checks its arguments, then calls [`session::run`], which gives it a client and a printer. Commands read global
-//! flags and their environment variables only through [`global::Settings`].
+//! A command checks its arguments, then calls [`session::run`], which gives it a client and a printer. Commands read
+//! global flags and their environment variables only through [`global::Settings`].
 
 mod advertised;
 mod alarm;

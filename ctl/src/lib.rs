@@ -1,5 +1,5 @@
-//! The command line tools for operators. They accept the command lines of etcd's tools and write the same bytes to standard
-//! output. Error messages may contain more.
+//! The command line tools for operators. They accept the command lines of etcd's tools and write the same bytes to
+//! standard output. Error messages may contain more.
 //!
 //! [`command`] parses command lines and writes help, [`print`](mod@print) writes tables. [`ctl`] has the commands of
 //! `kvorumctl`, which asks a cluster, and [`utl`] those of `kvorumutl`, which works on the files of a stopped member.

@@ -216,7 +216,8 @@ fn refuse_pipe(path: &Path) -> Result<(), Failure> {
     Err(Failure::new(EXIT_ERROR, first_line).with_detail(detail))
 }
 
-/// Opens a file with a shared lock. A running etcd member locks its database, so this waits until the member has stopped.
+/// Opens a file with a shared lock. A running etcd member locks its database, so this waits until the member has
+/// stopped.
 fn open_locked(path: &Path) -> Result<File, Failure> {
     let file = File::open(path).map_err(|error| to_failure(&error))?;
     flock(&file, FlockOperation::LockShared).map_err(|error| to_failure(&error))?;

@@ -1,5 +1,5 @@
-//! Checks the settings of the archive, for a start, for `kvorum --check`, and for the parser of variables. Nothing here writes
-//! to the store or contacts a bucket.
+//! Checks the settings of the archive, for a start, for `kvorum --check`, and for the parser of variables. Nothing here
+//! writes to the store or contacts a bucket.
 
 use std::path::{Component, Path, PathBuf};
 use std::sync::mpsc;

@@ -28,8 +28,8 @@ macro_rules! settings {
         /// Settings of a member, named like the flags that `kvorum --help` explains. The values are effective ones:
         /// "0 means the default" is already resolved. `Config::default()` is what etcd uses without flags.
         ///
-        /// Change fields, call [`Config::validate`], and pass it to [`crate::start::start`]. For a flag that has no field
-        /// here, begin with the result of [`parse`].
+        /// Change fields, call [`Config::validate`], and pass it to [`crate::start::start`]. For a flag that has no
+        /// field here, begin with the result of [`parse`].
         #[derive(Clone, Debug)]
         #[allow(missing_docs, reason = "the help of the flags explains them")]
         pub struct Config {

@@ -14,8 +14,8 @@
 //! # Ok::<(), kvorum_server::embed::StartError>(())
 //! ```
 //!
-//! A member logs through [`tracing`], to the subscriber of the program. The flags of the log have no effect here, and no
-//! `ETCD_*` variables are read.
+//! A member logs through [`tracing`], to the subscriber of the program. The flags of the log have no effect here, and
+//! no `ETCD_*` variables are read.
 //!
 //! The default features `archive-cloud` and `archive-encryption` let `--archive` write to buckets and encrypt. With
 //! `default-features = false`, their libraries are not built.
@@ -37,8 +37,8 @@ pub fn start(data_dir: impl AsRef<Path>) -> Result<Member, StartError> {
     start::start(&config(data_dir.as_ref()))
 }
 
-/// Like [`start`](fn@start), with flags of etcd. A member of a larger cluster only serves once a majority of the members is
-/// running; this waits for as long as that takes.
+/// Like [`start`](fn@start), with flags of etcd. A member of a larger cluster only serves once a majority of the
+/// members is running; this waits for as long as that takes.
 pub fn start_with_flags(data_dir: impl AsRef<Path>, flags: &[impl AsRef<str>]) -> Result<Member, StartError> {
     let mut arguments = vec![
         format!("--data-dir={}", data_dir.as_ref().display()),

@@ -1,8 +1,8 @@
-//! The client side of the server: connection threads and the services they run. In layers from the top; each imports only
-//! those below it:
+//! The client side of the server: connection threads and the services they run. In layers from the top; each imports
+//! only those below it:
 //!
-//! 1. [`worker_thread`] starts the connection threads, and [`accepting`] hands them connections. [`worker`] puts the parts and services of
-//!    one thread together, and drives them.
+//! 1. [`worker_thread`] starts the connection threads, and [`accepting`] hands them connections. [`worker`] puts the
+//!    parts and services of one thread together, and drives them.
 //! 2. [`connection`] serves one client; [`http`] answers its requests that are not gRPC.
 //! 3. [`dispatch`] decides whether a call may be served, and gives its service what it needs, also of the member's
 //!    [`resources`].

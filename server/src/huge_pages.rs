@@ -1,6 +1,6 @@
-//! When the program `kvorum` uses Linux's transparent huge pages. Its allocator asks for them, and they save page faults
-//! in a large store. But each takes 2 MiB however little of it is used, which doubles the memory of a small member. So
-//! they are off until the member is large. The settings of a program that embeds a member are never changed.
+//! When the program `kvorum` uses Linux's transparent huge pages. Its allocator asks for them, and they save page
+//! faults in a large store. But each takes 2 MiB however little of it is used, which doubles the memory of a small
+//! member. So they are off until the member is large. The settings of a program that embeds a member are never changed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 /// More would wait for the one that reads the file.
 const THREADS_MAX: usize = 7;
 
-/// A thread takes tens of megabytes from the allocator, so one is added only after this many jobs: 128 MiB of revisions.
+/// A thread takes tens of megabytes from the allocator, so one is added only after this many jobs: 128 MiB of
+/// revisions.
 const JOBS_PER_THREAD: usize = 512;
 
 /// With the caller's, there is at most one thread for each core. They end after this is dropped.
@@ -65,7 +66,8 @@ fn work(jobs: &Mutex<Receiver<Job>>) {
 mod tests {
     use super::*;
 
-    /// How many of the jobs the caller does while all other threads stall in their first. The rest must be done afterwards.
+    /// How many of the jobs the caller does while all other threads stall in their first. The rest must be done
+    /// afterwards.
     fn done_by_caller(threads_max: usize, jobs: usize) -> usize {
         let caller = std::thread::current().id();
         let gate = Arc::new(Mutex::new(()));

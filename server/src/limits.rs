@@ -9,11 +9,12 @@ pub const STREAM_RENEWALS_MAX: usize = 32_000;
 /// [`RENEWAL_GROUPS_PER_THREAD`].
 pub const RENEWALS_PER_GROUP: usize = 64;
 
-/// Further groups of renewals that the streams of one thread hold; at this number, streams answer before they read more.
+/// Further groups of renewals that the streams of one thread hold; at this number, streams answer before they read
+/// more.
 pub const RENEWAL_GROUPS_PER_THREAD: usize = 8_192;
 
-/// How long an answer on a keep-alive stream waits for those of earlier renewals; then it overtakes them. The shortest lease
-/// has less than a second to spare.
+/// How long an answer on a keep-alive stream waits for those of earlier renewals; then it overtakes them. The shortest
+/// lease has less than a second to spare.
 pub const RENEWAL_ORDER_PATIENCE: Duration = Duration::from_millis(250);
 
 /// Bytes of applied changes at which the backend commits, unless `--backend-batch-interval` is given. LMDB copies them
@@ -81,8 +82,8 @@ pub const REQUEST_END_SECONDS_MAX: u64 = 10;
 /// How long a client may take to close its connection after a GOAWAY; the same as in grpc-go.
 pub const GO_AWAY_MILLISECONDS: u64 = 1000;
 
-/// How long an HTTP/1.1 client may take to read the end of a response after the member has closed the connection; the same
-/// as in Go.
+/// How long an HTTP/1.1 client may take to read the end of a response after the member has closed the connection; the
+/// same as in Go.
 pub const CLOSE_MILLISECONDS_MAX: u64 = 500;
 
 /// How often a call of the JSON gateway over HTTP/1.1 checks whether its client has closed the connection.
@@ -180,7 +181,8 @@ pub const THREAD_DESCRIPTORS: usize = 4;
 /// Connection threads that [`RESERVED_DESCRIPTORS`] covers. Further ones take descriptors from the clients.
 pub const RESERVED_THREADS: usize = 8;
 
-/// Further threads take at most one in this many of the clients' descriptors, unless `--connection-threads` asks for more.
+/// Further threads take at most one in this many of the clients' descriptors, unless `--connection-threads` asks for
+/// more.
 pub const THREAD_DESCRIPTORS_DIVISOR: usize = 8;
 
 /// One in this many of the other descriptors is for connections on the peer ports, up to `PEER_CONNECTIONS_MAX`.

@@ -1,5 +1,5 @@
-//! The binary `kvorum`: parses the command line, sets up logging, and starts the server or a proxy. Exit codes are etcd's: 2 for a
-//! command line that cannot be parsed, 1 for invalid settings.
+//! The binary `kvorum`: parses the command line, sets up logging, and starts the server or a proxy. Exit codes are
+//! etcd's: 2 for a command line that cannot be parsed, 1 for invalid settings.
 
 mod demo;
 mod greeting;

@@ -1,5 +1,5 @@
-//! Tells systemd that the member or proxy is ready, as units with `Type=notify` need: that of Debian's etcd package is one.
-//! Afterwards it sends signs of life, if the unit has a `WatchdogSec`, for as long as the member works.
+//! Tells systemd that the member or proxy is ready, as units with `Type=notify` need: that of Debian's etcd package is
+//! one. Afterwards it sends signs of life, if the unit has a `WatchdogSec`, for as long as the member works.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The book in `docs`: its table of contents lists every page, and every link in the repository's pages leads somewhere.
-//! Needs no mdbook. `tests/interop/tests/suite/book` runs the commands that the pages show.
+//! The book in `docs`: its table of contents lists every page, and every link in the repository's pages leads
+//! somewhere. Needs no mdbook. `tests/interop/tests/suite/book` runs the commands that the pages show.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,6 +1,6 @@
-//! Generates `crates/api/src/generated` from `crates/api/proto`. The result is committed, so that building Kvorum needs neither
-//! `protoc` nor a build script; `check` fails if it is stale. `write` also updates the book's reference pages, which tests of
-//! the server generate from its tables and compare.
+//! Generates `crates/api/src/generated` from `crates/api/proto`. The result is committed, so that building Kvorum needs
+//! neither `protoc` nor a build script; `check` fails if it is stale. `write` also updates the book's reference pages,
+//! which tests of the server generate from its tables and compare.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -42,8 +42,8 @@ pub fn check() -> Result<(), String> {
     Ok(())
 }
 
-/// Messages that contain passwords, their hashes or tokens. `crates/api/src/secrets.rs` implements `Debug` for them without
-/// these.
+/// Messages that contain passwords, their hashes or tokens. `crates/api/src/secrets.rs` implements `Debug` for them
+/// without these.
 const SECRETS: [&str; 6] = [
     ".authpb.User",
     ".etcdserverpb.AuthUserAddRequest",

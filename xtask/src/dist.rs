@@ -1,11 +1,12 @@
-//! `cargo xtask dist`: the packages of a release, for this machine's architecture or arm64: an archive, container images and a Debian
-//! package. docs/packages.md describes them.
+//! `cargo xtask dist`: the packages of a release, for this machine's architecture or arm64: an archive, container
+//! images and a Debian package. docs/packages.md describes them.
 //!
-//! The same commit gives the same bytes, wherever it is built: times are the commit's, files belong to root and are sorted,
-//! and programs contain no path of this machine. Nothing is downloaded except crates.
+//! The same commit gives the same bytes, wherever it is built: times are the commit's, files belong to root and are
+//! sorted, and programs contain no path of this machine. Nothing is downloaded except crates.
 //!
-//! In reading order: [`programs`] builds the programs and asks them for their manual pages, [`linked`] lists the libraries in
-//! them, [`files`] writes trees of files as tar archives, and [`archive`], [`image`] and [`debian`] make one package each.
+//! In reading order: [`programs`] builds the programs and asks them for their manual pages, [`linked`] lists the
+//! libraries in them, [`files`] writes trees of files as tar archives, and [`archive`], [`image`] and [`debian`] make
+//! one package each.
 
 use kvorum_base::ids::bytes_to_hex;
 
@@ -112,7 +113,8 @@ fn sha256(bytes: &[u8]) -> String {
     bytes_to_hex(&Sha256::digest(bytes))
 }
 
-/// The short name of the commit, and its time. SOURCE_DATE_EPOCH and KVORUM_GIT_SHA replace them where there is no repository.
+/// The short name of the commit, and its time. SOURCE_DATE_EPOCH and KVORUM_GIT_SHA replace them where there is no
+/// repository.
 fn commit() -> Result<(String, u64), String> {
     let asked = |variable: &str, arguments: &[&str]| {
         let from_git = || {

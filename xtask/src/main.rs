@@ -1,5 +1,5 @@
-//! `cargo xtask`: what developers and CI run. Checks never write. `codegen`, `measure` and `pictures` update committed files;
-//! `compare` and `dist` write below the target folder.
+//! `cargo xtask`: what developers and CI run. Checks never write. `codegen`, `measure` and `pictures` update committed
+//! files; `compare` and `dist` write below the target folder.
 
 mod book;
 mod cargo;

@@ -1,5 +1,5 @@
-//! Checks that every metric of a member is written somewhere: one that stays 0 makes a dashboard show a server that does
-//! nothing.
+//! Checks that every metric of a member is written somewhere: one that stays 0 makes a dashboard show a server that
+//! does nothing.
 
 use std::fs;
 use std::path::Path;

@@ -2,8 +2,8 @@
 //! metadata is complete, and they depend on each other in the same version. Nothing else in the workspace can be.
 //!
 //! Also checks what can be checked about the oldest supported Rust without having it: no dependency needs a newer one.
-//! Clippy's lint `incompatible_msrv` finds newer functions of the standard library. `cargo xtask package` builds everything
-//! with that Rust.
+//! Clippy's lint `incompatible_msrv` finds newer functions of the standard library. `cargo xtask package` builds
+//! everything with that Rust.
 
 use std::collections::BTreeSet;
 use std::fs;

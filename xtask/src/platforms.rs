@@ -1,11 +1,12 @@
-//! `cargo xtask platforms`: checks the types for the other platforms. With `--run`, builds for Linux on arm64 and runs tests
-//! under qemu-user. The compiler, which `RUSTC` may name, needs the standard library of each target.
+//! `cargo xtask platforms`: checks the types for the other platforms. With `--run`, builds for Linux on arm64 and runs
+//! tests under qemu-user. The compiler, which `RUSTC` may name, needs the standard library of each target.
 
 use std::process::Command;
 
 use crate::cargo::{cargo, succeed, target_folder, workspace_root};
 
-/// Debian's `gcc-aarch64-linux-gnu` and `libc6-dev-arm64-cross` build for this target, and its `qemu-user` runs the result.
+/// Debian's `gcc-aarch64-linux-gnu` and `libc6-dev-arm64-cross` build for this target, and its `qemu-user` runs the
+/// result.
 pub const ARM64: &str = "aarch64-unknown-linux-gnu";
 pub const ARM64_COMPILER: &str = "aarch64-linux-gnu-gcc";
 pub const ARM64_EMULATOR: &str = "qemu-aarch64";
@@ -21,8 +22,8 @@ const CHECKED: [(&str, &[&str]); 4] = [
     ("x86_64-pc-windows-msvc", &["--package=kvorum-client", "--all-features", "--all-targets"]),
 ];
 
-/// The tests that run on arm64: files, certificates, and clusters. They start no program, which would need the emulator too.
-/// The test that is left out bounds processor time, which the emulator multiplies.
+/// The tests that run on arm64: files, certificates, and clusters. They start no program, which would need the emulator
+/// too. The test that is left out bounds processor time, which the emulator multiplies.
 const EMULATED: [&[&str]; 2] =
     [&["--lib", "--", "--skip=raft_is_held_for_a_moment"], &["--test=suite", "--", "embed::clusters::"]];
 

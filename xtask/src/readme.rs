@@ -1,5 +1,5 @@
-//! README.md, some pages of the book and their Chinese translations must match: the same heading levels, code, links, and
-//! figures in every row of every table. Whether their sentences say the same is for readers to judge.
+//! README.md, some pages of the book and their Chinese translations must match: the same heading levels, code, links,
+//! and figures in every row of every table. Whether their sentences say the same is for readers to judge.
 //!
 //! What pages repeat must equal its source: the headline figures, and the programs that they show.
 

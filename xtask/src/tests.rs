@@ -1,7 +1,9 @@
-//! `cargo xtask test`: builds the tests, runs each in a process of its own, and ends with one summary. It uses nothing but
-//! cargo, so that it does the same on every machine. It never repeats a test: one that fails only sometimes has found a race.
+//! `cargo xtask test`: builds the tests, runs each in a process of its own, and ends with one summary. It uses nothing
+//! but cargo, so that it does the same on every machine. It never repeats a test: one that fails only sometimes has
+//! found a race.
 //!
-//! `list` finds the tests and says which [`Set`] each is in, `schedule` decides which may run together, `process` runs one.
+//! `list` finds the tests and says which [`Set`] each is in, `schedule` decides which may run together, `process` runs
+//! one.
 
 mod list;
 mod process;

@@ -31,8 +31,8 @@ impl Source {
     }
 
     /// Watches from a revision that the cache already has: after a compaction at the first revision of a watch, older
-    /// versions of etcd leave out its deletions. The stream is not shared, because they also let the answer to anybody's
-    /// progress request overtake events.
+    /// versions of etcd leave out its deletions. The stream is not shared, because they also let the answer to
+    /// anybody's progress request overtake events.
     pub async fn watch(&self, revision: i64) -> Result<(Watcher, Watch)> {
         let watcher = self.client.watcher().with_own_stream();
         let watch = watcher.watch(&self.prefix).prefix().from_revision(revision).without_resuming().await?;
@@ -72,8 +72,8 @@ impl Source {
         Ok(keys.next().is_none())
     }
 
-    /// Whether the keys of the view are unchanged at a later revision of its history. Each part of the range must have as
-    /// many keys as in the view, and the same newest ones, so the server reads all keys but sends few.
+    /// Whether the keys of the view are unchanged at a later revision of its history. Each part of the range must have
+    /// as many keys as in the view, and the same newest ones, so the server reads all keys but sends few.
     pub async fn matches(&self, view: &View, revision: i64) -> Result<bool> {
         let mut keys = view.iter().peekable();
         let mut first = self.first_key();

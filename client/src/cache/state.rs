@@ -12,7 +12,8 @@ use super::view::View;
 use crate::error::{Error, Result};
 use crate::response::{Event, EventExt, KeyValue};
 
-/// How many bytes of events a cache keeps for all its subscribers together. The newest update is kept whatever its size.
+/// How many bytes of events a cache keeps for all its subscribers together. The newest update is kept whatever its
+/// size.
 pub const BACKLOG_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// What a subscriber learns.

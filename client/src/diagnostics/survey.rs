@@ -1,5 +1,5 @@
-//! Collects reports at several endpoints, and lets one member diagnose the cluster from all of them. A member that is cut
-//! off from the others cannot collect them itself.
+//! Collects reports at several endpoints, and lets one member diagnose the cluster from all of them. A member that is
+//! cut off from the others cannot collect them itself.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -74,8 +74,8 @@ impl Survey {
         self.0.iter().map(|(report, _)| report.clone()).collect()
     }
 
-    /// The member that is connected to the most others; of several, the leader. Of several clusters it is in the one with
-    /// the most reports. The order of the endpoints does not matter.
+    /// The member that is connected to the most others; of several, the leader. Of several clusters it is in the one
+    /// with the most reports. The order of the endpoints does not matter.
     #[must_use]
     pub fn examiner(&self) -> Option<&Diagnostics> {
         let rank = |report: &MemberReport| {

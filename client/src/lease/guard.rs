@@ -117,7 +117,8 @@ impl LeaseGuard {
     }
 
     /// Waits until the lease is lost, and returns the reason. Any number of tasks may wait, also after the loss. It
-    /// completes in time on any executor, also while the client's runtime is blocked: one thread of the process times it.
+    /// completes in time on any executor, also while the client's runtime is blocked: one thread of the process times
+    /// it.
     pub async fn lost(&self) -> LeaseEnd {
         self.life.ended_on_any_runtime().await
     }

@@ -25,7 +25,8 @@ const HEDGE_DELAY_MAX: Duration = Duration::from_millis(2500);
 /// The same delay with a single endpoint. A hedge helps there only if a proxy has lost the request.
 const SINGLE_ENDPOINT_HEDGE_DELAY: Duration = Duration::from_secs(15);
 
-/// The user's password before `set_user`, until the cluster has accepted the new one. It may not have been changed there yet.
+/// The user's password before `set_user`, until the cluster has accepted the new one. It may not have been changed
+/// there yet.
 pub type FormerPassword = Arc<parking_lot::Mutex<Option<String>>>;
 
 /// The work of a login's task.

@@ -1,10 +1,11 @@
 //! Tells a cluster that hangs on a token from one that is slow, without a login.
 //!
-//! etcd's simple tokens contain the log index of their login, and a member lets a request wait until it has applied that
-//! index (`auth/simple_token.go`). After a restore from a snapshot, the log begins anew, so the wait may never end.
+//! etcd's simple tokens contain the log index of their login, and a member lets a request wait until it has applied
+//! that index (`auth/simple_token.go`). After a restore from a snapshot, the log begins anew, so the wait may never
+//! end.
 //!
-//! The check sends the same cheap request with the token and, later, without it. A member that is slow or paused answers
-//! the two in order, or at nearly the same time. One that hangs on the token answers only the second.
+//! The check sends the same cheap request with the token and, later, without it. A member that is slow or paused
+//! answers the two in order, or at nearly the same time. One that hangs on the token answers only the second.
 
 use std::sync::Arc;
 use std::time::Duration;

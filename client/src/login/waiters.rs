@@ -1,6 +1,7 @@
 //! The signals between a running login and the callers that wait for it.
 //!
-//! Callers wake in the order of their arrival. tokio's `watch` channel would shuffle them, and with them the simulation.
+//! Callers wake in the order of their arrival. tokio's `watch` channel would shuffle them, and with them the
+//! simulation.
 
 use std::sync::Arc;
 

@@ -15,8 +15,8 @@ impl Maintenance {
     /// bytes. Any member may send it, also one that lags: choose one with [`Self::at`].
     ///
     /// The download goes to a new file beside `path`, which replaces `path` once it is complete, verified and synced.
-    /// It is deleted after an error and when the future is dropped. On Unix only its owner may read it, since it has all
-    /// keys and the password hashes.
+    /// It is deleted after an error and when the future is dropped. On Unix only its owner may read it, since it has
+    /// all keys and the password hashes.
     ///
     /// # Errors
     /// `path` then has its old content, or the whole new snapshot if only its folder could not be synced.

@@ -25,8 +25,8 @@ const READ_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Follows the endpoints of a service. The first item inserts all that exist, and is empty if there are none.
 ///
-/// The stream outlasts lost connections and leaders. After a compaction, and once a minute, it reads the endpoints again
-/// and reports the differences, for which it keeps a copy of them.
+/// The stream outlasts lost connections and leaders. After a compaction, and once a minute, it reads the endpoints
+/// again and reports the differences, for which it keeps a copy of them.
 ///
 /// # Errors
 /// Fails if `service` is empty or the first read fails. Later, only an error that is not transient is reported, such

@@ -30,8 +30,8 @@ use crate::error::{Code, Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Get, OpResponse, Put, SortBy};
 use crate::response::Header as _;
 
-/// A barrier that is held while its key exists. The key has no lease: it outlasts the client that holds the barrier, and
-/// any client may release it.
+/// A barrier that is held while its key exists. The key has no lease: it outlasts the client that holds the barrier,
+/// and any client may release it.
 #[derive(Clone, Debug)]
 pub struct Barrier {
     client: Client,
@@ -48,7 +48,8 @@ impl Barrier {
     /// Holds the barrier. Returns false if it was already held (Go's `ErrKeyExists`).
     ///
     /// # Errors
-    /// The errors of a transaction. After [`Error::maybe_applied`], or if the future is dropped, the barrier may be held.
+    /// The errors of a transaction. After [`Error::maybe_applied`], or if the future is dropped, the barrier may be
+    /// held.
     pub async fn hold(&self) -> Result<bool> {
         Ok(self.client.txn().when(Compare::is_missing(&self.key)).then(Put::new(&self.key, "")).await?.succeeded)
     }
@@ -91,7 +92,8 @@ impl<'a> DoubleBarrier<'a> {
         Self::of(SessionRef::Borrowed(session), name, count)
     }
 
-    /// The same for a shared session. Its participants borrow nothing, so they can move into a task, and keep the session alive.
+    /// The same for a shared session. Its participants borrow nothing, so they can move into a task, and keep the
+    /// session alive.
     #[must_use]
     pub fn new_owned(session: Arc<Session>, name: &str, count: usize) -> Self {
         Self::of(SessionRef::Owned(session), name, count)
@@ -149,8 +151,8 @@ impl<'a> DoubleBarrier<'a> {
     }
 }
 
-/// A participant that has entered a [`DoubleBarrier`]. If this is dropped or its session ends, it leaves without waiting.
-/// If all do so, `NAME/ready` stays, which affects no later round.
+/// A participant that has entered a [`DoubleBarrier`]. If this is dropped or its session ends, it leaves without
+/// waiting. If all do so, `NAME/ready` stays, which affects no later round.
 #[derive(Debug)]
 #[must_use = "a participant leaves when this is dropped"]
 pub struct Participant<'a> {

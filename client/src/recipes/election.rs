@@ -42,8 +42,8 @@ pub struct Election {
 }
 
 impl Election {
-    /// An election whose keys begin with `name` and a slash. Each campaign is a candidate of its own, so there is at most
-    /// one [`Leadership`] at a time, also among tasks that share a session.
+    /// An election whose keys begin with `name` and a slash. Each campaign is a candidate of its own, so there is at
+    /// most one [`Leadership`] at a time, also among tasks that share a session.
     #[must_use]
     pub fn exclusive(client: &Client, name: &str) -> Self {
         Self { is_shared: false, ..Self::new(client, name) }
@@ -167,7 +167,8 @@ impl Leadership<'_> {
     /// Resigns and waits for the answer.
     ///
     /// # Errors
-    /// The errors of a deletion, which is then retried in the background; the leadership ends with the lease at the latest.
+    /// The errors of a deletion, which is then retried in the background; the leadership ends with the lease at the
+    /// latest.
     pub async fn resign(self) -> Result<()> {
         self.entry.leave().await
     }

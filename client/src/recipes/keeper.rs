@@ -1,6 +1,6 @@
-//! Creates and deletes a session's keys in locks, elections and double barriers. Each key in use has a task, its keeper,
-//! which sends these requests one at a time. So a cancelled caller leaves no key behind, and the deletion after one
-//! call never removes the key of the next.
+//! Creates and deletes a session's keys in locks, elections and double barriers. Each key in use has a task, its
+//! keeper, which sends these requests one at a time. So a cancelled caller leaves no key behind, and the deletion after
+//! one call never removes the key of the next.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -120,7 +120,8 @@ impl Keepers {
 
     /// Ends a claim, and leaves its key in the store. `revision` is that of the key's creation.
     pub fn detach(&self, mut claim: Claim, revision: i64) {
-        // A later call that got the same name would take the detached key for its own. Calls choose names under this lock.
+        // A later call that got the same name would take the detached key for its own. Calls choose names under this
+        // lock.
         let _senders = self.senders.lock();
         self.number.fetch_add(1, Ordering::Relaxed);
         claim.ending = Ending::Detach(revision);

@@ -59,8 +59,8 @@ pub fn list_then_watch(client: &Client, prefix: impl IntoBytes) -> Updates {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Update {
-    /// All keys as of one revision: the first update, sent again after a compaction or a restore. Replace the local copy
-    /// then; the changes in between are not reported one by one.
+    /// All keys as of one revision: the first update, sent again after a compaction or a restore. Replace the local
+    /// copy then; the changes in between are not reported one by one.
     Listed {
         /// The keys in order.
         kvs: Vec<KeyValue>,

@@ -1,10 +1,11 @@
-//! A distributed lock with one holder at a time, whether the others are programs, or tasks that share its session. Waiting
-//! calls get the lock in order of arrival. It also excludes a [`super::mutex::Mutex`] of the same name, Go's
+//! A distributed lock with one holder at a time, whether the others are programs, or tasks that share its session.
+//! Waiting calls get the lock in order of arrival. It also excludes a [`super::mutex::Mutex`] of the same name, Go's
 //! `concurrency.Mutex`, and `etcdctl lock`.
 //!
 //! The lock is advisory: a holder that was paused for longer than its session lasts may believe that it still holds the
 //! lock. If only the holder may write something, write it in a transaction with the condition [`MutexGuard::is_owner`].
-//! Pass [`MutexGuard::revision`] to other systems as a fencing token, and stop working when [`MutexGuard::lost`] completes.
+//! Pass [`MutexGuard::revision`] to other systems as a fencing token, and stop working when [`MutexGuard::lost`]
+//! completes.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -30,8 +31,8 @@ use super::mutex::MutexGuard;
 use super::session::{Session, SessionRef};
 use crate::error::Result;
 
-/// A lock, identified by its name. Each call has its own key, so the lock is not reentrant: a holder that locks again waits
-/// for itself.
+/// A lock, identified by its name. Each call has its own key, so the lock is not reentrant: a holder that locks again
+/// waits for itself.
 ///
 /// As in Go, the lock `jobs` also waits for `jobs/nightly`, whose keys have its prefix: do not nest names.
 #[derive(Clone, Debug)]
@@ -47,7 +48,8 @@ impl<'a> Lock<'a> {
         Self { session: SessionRef::Borrowed(session), prefix: format!("{name}/") }
     }
 
-    /// The same for a shared session. Its guards borrow nothing, so they can move into a task, and keep the session alive.
+    /// The same for a shared session. Its guards borrow nothing, so they can move into a task, and keep the session
+    /// alive.
     #[must_use]
     pub fn new_owned(session: Arc<Session>, name: &str) -> Self {
         Self { session: SessionRef::Owned(session), prefix: format!("{name}/") }

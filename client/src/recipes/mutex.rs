@@ -1,6 +1,6 @@
-//! A distributed lock that a session holds as a whole (Go's `concurrency.Mutex`, with the same keys). It does not exclude
-//! tasks that share the session, so new code should use [`super::lock`], which also explains how to use a lock safely.
-//! The guard of all locks is here.
+//! A distributed lock that a session holds as a whole (Go's `concurrency.Mutex`, with the same keys). It does not
+//! exclude tasks that share the session, so new code should use [`super::lock`], which also explains how to use a lock
+//! safely. The guard of all locks is here.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -44,7 +44,8 @@ impl<'a> Mutex<'a> {
         Self { session: SessionRef::Borrowed(session), prefix: format!("{name}/") }
     }
 
-    /// The same for a shared session. Its guards borrow nothing, so they can move into a task, and keep the session alive.
+    /// The same for a shared session. Its guards borrow nothing, so they can move into a task, and keep the session
+    /// alive.
     ///
     /// ```no_run
     /// # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {

@@ -157,8 +157,8 @@ impl Entries {
         }
     }
 
-    /// Adds the key after the last one of a priority. Every producer writes the priority's marker, so an unchanged marker
-    /// proves that the last key is still the last.
+    /// Adds the key after the last one of a priority. Every producer writes the priority's marker, so an unchanged
+    /// marker proves that the last key is still the last.
     async fn push_numbered(&self, priority: &str, value: &Bytes) -> Result<()> {
         let prefix = format!("{priority}/");
         let marker = format!("__{priority}");

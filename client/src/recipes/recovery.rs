@@ -1,5 +1,5 @@
-//! A session that replaces itself after each loss. Only the lease is replaced: locks, leaderships and keys are lost with
-//! the old one, and the program must acquire them again, since another client may have had them meanwhile.
+//! A session that replaces itself after each loss. Only the lease is replaced: locks, leaderships and keys are lost
+//! with the old one, and the program must acquire them again, since another client may have had them meanwhile.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {

@@ -1,8 +1,9 @@
 //! A distributed read-write lock: many readers or one writer (Go's `recipe.RWMutex`, with the same keys:
-//! `NAME/read/NUMBER` and `NAME/write/NUMBER`). Calls are served in order of arrival, so readers do not starve a writer.
+//! `NAME/read/NUMBER` and `NAME/write/NUMBER`). Calls are served in order of arrival, so readers do not starve a
+//! writer.
 //!
-//! Each call has its own key, so tasks may share a session. For the same reason the lock is not reentrant: a holder that
-//! locks again can wait for itself. It is advisory, like [`super::lock`], and has the same guard.
+//! Each call has its own key, so tasks may share a session. For the same reason the lock is not reentrant: a holder
+//! that locks again can wait for itself. It is advisory, like [`super::lock`], and has the same guard.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -41,7 +42,8 @@ impl<'a> RwLock<'a> {
         Self { session: SessionRef::Borrowed(session), prefix: format!("{name}/") }
     }
 
-    /// The same for a shared session. Its guards borrow nothing, so they can move into a task, and keep the session alive.
+    /// The same for a shared session. Its guards borrow nothing, so they can move into a task, and keep the session
+    /// alive.
     #[must_use]
     pub fn new_owned(session: Arc<Session>, name: &str) -> Self {
         Self { session: SessionRef::Owned(session), prefix: format!("{name}/") }
@@ -55,7 +57,8 @@ impl<'a> RwLock<'a> {
         self.lock("read", format!("{}write/", self.prefix)).await
     }
 
-    /// Waits for all earlier readers and writers, without a time limit. An error or dropping the future leaves the queue.
+    /// Waits for all earlier readers and writers, without a time limit. An error or dropping the future leaves the
+    /// queue.
     ///
     /// # Errors
     /// As [`super::mutex::Mutex::lock`].

@@ -1,6 +1,6 @@
-//! A session: a lease that is kept alive, for locks, elections and service registration (Go's `concurrency.Session`). When the
-//! lease is lost, its locks, leaderships and keys are lost with it; [`Session::lost`] reports that. A session also
-//! ends when the cluster is [restored from a snapshot](crate::lease#another-history).
+//! A session: a lease that is kept alive, for locks, elections and service registration (Go's `concurrency.Session`).
+//! When the lease is lost, its locks, leaderships and keys are lost with it; [`Session::lost`] reports that. A session
+//! also ends when the cluster is [restored from a snapshot](crate::lease#another-history).
 //! [`super::recovery`] has a session that replaces itself then.
 //!
 //! ```no_run
@@ -27,7 +27,8 @@ use crate::response::LeaseId;
 /// The default time of a session's lease in Go's `concurrency`, in seconds.
 pub const DEFAULT_TTL_SECONDS: i64 = 60;
 
-/// A lease that is kept alive, and revoked when the session is closed or dropped, unless it is [the caller's](Self::on_lease).
+/// A lease that is kept alive, and revoked when the session is closed or dropped, unless it is [the
+/// caller's](Self::on_lease).
 #[must_use = "a session ends when it is dropped"]
 pub struct Session {
     client: Client,
@@ -67,8 +68,8 @@ impl Session {
 
     /// Takes over an existing lease, for example from [`Self::orphan`] before a restart (Go's `WithLease`). Like any
     /// session, it revokes the lease when closed or dropped. Locking or campaigning finds the place that the lease has
-    /// in a [`Mutex`](super::mutex::Mutex) or [`Election::new`](super::election::Election::new). Its keys in other recipes
-    /// stay until the lease ends, and this session waits for them too.
+    /// in a [`Mutex`](super::mutex::Mutex) or [`Election::new`](super::election::Election::new). Its keys in other
+    /// recipes stay until the lease ends, and this session waits for them too.
     ///
     /// # Errors
     /// [`crate::EtcdError::LeaseNotFound`] if the lease has ended, and the errors common to all calls.
@@ -76,8 +77,8 @@ impl Session {
         Self::start(client, client.lease().hold_existing(lease), LeaseOwner::Session).await
     }
 
-    /// Starts a session on a lease that the caller owns. The session renews the lease while it exists, and never revokes
-    /// it. Any number of sessions may use one lease, and their locks and elections exclude each other.
+    /// Starts a session on a lease that the caller owns. The session renews the lease while it exists, and never
+    /// revokes it. Any number of sessions may use one lease, and their locks and elections exclude each other.
     ///
     /// A lock or leadership ends with its guard. To keep it after the guard and the session, detach it:
     ///

@@ -343,7 +343,8 @@ pub(super) fn decode<M: Message + Default>(message: Bytes) -> M {
     M::decode(message).unwrap()
 }
 
-/// As in the pool, an overdue call counts against its member. That is avoided at once for a login, and afterwards for a read.
+/// As in the pool, an overdue call counts against its member. That is avoided at once for a login, and afterwards for a
+/// read.
 struct OverdueCall {
     cluster: Cluster,
     link: Link,

@@ -65,7 +65,8 @@ pub fn choose(in_use: Option<u64>, endpoints: &[Membership], waited: bool) -> Ch
     if is_tied { Choice::Tied } else { Choice::One(first) }
 }
 
-/// The id of the cluster that an answer comes from. Every answer of etcd's API begins with its header; None for anything else.
+/// The id of the cluster that an answer comes from. Every answer of etcd's API begins with its header; None for
+/// anything else.
 pub fn cluster_of(answer: &Bytes) -> Option<u64> {
     let (1, Content::Bytes(header)) = take_field(&mut answer.as_ref())? else { return None };
     let header = ResponseHeader::decode(header).ok()?;

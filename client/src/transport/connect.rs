@@ -51,8 +51,8 @@ pub async fn dial(endpoint: &Endpoint, config: &Config) -> io::Result<Box<dyn Du
     }
 }
 
-/// As in clientv3, TLS settings apply to `unix:` too, and a certificate may name the socket's file. Beyond that, it may name
-/// `localhost`, and `unix:` also reaches a socket without TLS.
+/// As in clientv3, TLS settings apply to `unix:` too, and a certificate may name the socket's file. Beyond that, it may
+/// name `localhost`, and `unix:` also reaches a socket without TLS.
 async fn secure_socket(
     stream: Box<dyn Duplex>,
     endpoint: &Endpoint,

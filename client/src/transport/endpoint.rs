@@ -33,7 +33,8 @@ pub enum Address {
 
 const NO_TLS: &str = "requires TLS: enable the feature `tls` of kvorum-client, and pass `Tls::new()` to `Config::tls`";
 
-/// Refuses a list that seems to be split at a password's comma, since messages about its endpoints would show the pieces.
+/// Refuses a list that seems to be split at a password's comma, since messages about its endpoints would show the
+/// pieces.
 ///
 /// # Errors
 /// If one of the possible pieces is no valid endpoint.

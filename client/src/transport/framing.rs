@@ -73,8 +73,8 @@ tokio::task_local! {
     static ADMISSION: Box<dyn Fn(usize) -> bool + Send + Sync>;
 }
 
-/// Runs calls whose answers are received only if `admit` accepts their size. It is asked when an answer begins to arrive,
-/// and again with each piece. A call whose answer is refused fails, although it was executed.
+/// Runs calls whose answers are received only if `admit` accepts their size. It is asked when an answer begins to
+/// arrive, and again with each piece. A call whose answer is refused fails, although it was executed.
 pub fn admit_answers<F: Future>(
     admit: impl Fn(usize) -> bool + Send + Sync + 'static,
     calls: F,
@@ -87,7 +87,8 @@ pub fn admit_answers<F: Future>(
 pub struct Messages {
     unframer: Unframer,
     message_bytes_max: usize,
-    /// Kept only if messages may be skipped, since the start of a message that is too large is at the end of this piece.
+    /// Kept only if messages may be skipped, since the start of a message that is too large is at the end of this
+    /// piece.
     last_piece: Option<Bytes>,
     oversized: Option<Oversized>,
 }

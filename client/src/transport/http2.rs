@@ -83,8 +83,8 @@ pub enum Probe {
     Repeated = 2,
     /// A call or stream has become overdue.
     Overdue = 4,
-    /// A call has timed out on a silent connection. This ping is sent even if keepalive is off, since nothing else would
-    /// ever close a dead connection then.
+    /// A call has timed out on a silent connection. This ping is sent even if keepalive is off, since nothing else
+    /// would ever close a dead connection then.
     TimedOut = 8,
 }
 
@@ -124,8 +124,8 @@ impl HttpConnection {
             .enable_push(false)
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            // Flow control bounds what waits here. h2's own limit closes the connection when a slow reader has many small
-            // answers, and never refunds those for dropped calls.
+            // Flow control bounds what waits here. h2's own limit closes the connection when a slow reader has many
+            // small answers, and never refunds those for dropped calls.
             .data_frame_budget(usize::MAX)
             // h2 counts each late answer to a dropped call as an error, for as long as the connection lives.
             .max_local_error_reset_streams(None)
@@ -335,8 +335,8 @@ struct Sender {
 }
 
 impl Sender {
-    /// Another thread may already have received the end of the call. The frame is dropped then, so that the caller reads
-    /// the server's status, or the reason for the reset, from the other half.
+    /// Another thread may already have received the end of the call. The frame is dropped then, so that the caller
+    /// reads the server's status, or the reason for the reset, from the other half.
     fn send_frame(&mut self, frame: Frame, is_last: bool) -> Result<(), Failure> {
         let Err(error) = self.stream.send_data(frame, is_last) else { return Ok(()) };
         let has_ended = self.stream.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready();

@@ -1,7 +1,7 @@
 //! Decides whether a connection may send a ping, without being closed for "too_many_pings".
 //!
-//! etcd and Kvorum follow grpc-go. A ping within [`KEEPALIVE_TIME_MIN`] of the previous one is a *strike*, and the third
-//! strike closes the connection. A response between two pings makes the second one free, and clears all strikes.
+//! etcd and Kvorum follow grpc-go. A ping within [`KEEPALIVE_TIME_MIN`] of the previous one is a *strike*, and the
+//! third strike closes the connection. A response between two pings makes the second one free, and clears all strikes.
 
 use tokio::time::Instant;
 

@@ -534,7 +534,8 @@ async fn keep_connected(keeper: Keeper, endpoint: Arc<Endpoint>, config: Config)
 }
 
 /// Asks a member which cluster it belongs to. With authentication enabled, listing members requires a login, but the
-/// status of authentication does not. A client with credentials asks for that first, so that members count no refused call.
+/// status of authentication does not. A client with credentials asks for that first, so that members count no refused
+/// call.
 async fn query_cluster(connection: &HttpConnection, config: &Config) -> Membership {
     let deadline = Instant::now() + CLUSTER_QUERY_TIMEOUT;
     let mut methods = [method::MEMBER_LIST, method::AUTH_STATUS];

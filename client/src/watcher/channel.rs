@@ -32,8 +32,8 @@ pub struct Channel {
     pub endpoint: Option<Arc<str>>,
     pub probing: Option<Probing>,
     pub health: Health,
-    /// A revision that the member had applied seconds before it counted as stalled; 0 if unknown. It stands in for the answer
-    /// to the last progress request, which etcd omits while any watch of the stream is not synced.
+    /// A revision that the member had applied seconds before it counted as stalled; 0 if unknown. It stands in for the
+    /// answer to the last progress request, which etcd omits while any watch of the stream is not synced.
     pub member_revision: i64,
 }
 
@@ -157,8 +157,8 @@ impl Channel {
         }
     }
 
-    /// Cancels a watch on the server, but keeps it until the server confirms that. If its answers in flight were dropped, the
-    /// server would have to send them again.
+    /// Cancels a watch on the server, but keeps it until the server confirms that. If its answers in flight were
+    /// dropped, the server would have to send them again.
     pub fn pause(&mut self, watch_id: i64) {
         if let Some(served) = self.served.get_mut(&watch_id).filter(|served| !served.is_pausing()) {
             served.in_flight_bytes = Some(0);

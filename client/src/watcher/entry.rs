@@ -19,8 +19,8 @@ pub struct Entry {
     pub created: Option<oneshot::Sender<Result<ResponseHeader, WatchError>>>,
     /// The first revision not yet delivered to the consumer; 0 until the server has reported its current revision.
     pub next_revision: i64,
-    /// A stalled member had no events for the watch up to this revision. Only the silence of its stream shows that, so the watch
-    /// skips these revisions only if they are compacted.
+    /// A stalled member had no events for the watch up to this revision. Only the silence of its stream shows that, so
+    /// the watch skips these revisions only if they are compacted.
     pub idle_through_revision: i64,
     /// The events of an answer that has not arrived completely.
     pub fragments: Vec<Event>,
@@ -42,14 +42,15 @@ pub enum WatchState {
 }
 
 impl Entry {
-    /// etcd before 3.5.16 may silently omit a deletion at exactly the compacted revision. From one revision earlier, it reports
-    /// the compaction; repeated events are dropped.
+    /// etcd before 3.5.16 may silently omit a deletion at exactly the compacted revision. From one revision earlier, it
+    /// reports the compaction; repeated events are dropped.
     pub fn start_revision(&self) -> i64 {
         let has_advanced = self.next_revision > self.request.start_revision.max(1);
         self.next_revision - i64::from(has_advanced && !self.history.is_named())
     }
 
-    /// Gives up the earlier revision, which is compacted. The watch ends with `error` if the member may omit a deletion.
+    /// Gives up the earlier revision, which is compacted. The watch ends with `error` if the member may omit a
+    /// deletion.
     pub fn start_exactly(&mut self, error: WatchError, member_id: u64, connection: &Connection) {
         self.request.start_revision = self.next_revision;
         let hold = self.buffer.hold();

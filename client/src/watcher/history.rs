@@ -57,8 +57,8 @@ impl History {
         self.name.is_some()
     }
 
-    /// Ends a watch of `key` that has reached another history. If its next revision is compacted there, as after a restore with
-    /// `--mark-compacted`, the member ends it with that error, on which programs read all keys again.
+    /// Ends a watch of `key` that has reached another history. If its next revision is compacted there, as after a
+    /// restore with `--mark-compacted`, the member ends it with that error, on which programs read all keys again.
     pub fn end(
         &mut self,
         error: Error,

@@ -1,13 +1,13 @@
 //! Notices that the member of a watch stream answers, but applies nothing.
 //!
-//! When a follower's disk hangs, it still answers pings, Status and progress requests, and its watches look as if nobody
-//! wrote their keys. Only a linearizable read shows the difference, since it waits until the member has applied what the
-//! cluster has committed. So a member that has sent no new revision for a while gets a *probe*: such a read of one watched
-//! key, which returns no value.
+//! When a follower's disk hangs, it still answers pings, Status and progress requests, and its watches look as if
+//! nobody wrote their keys. Only a linearizable read shows the difference, since it waits until the member has applied
+//! what the cluster has committed. So a member that has sent no new revision for a while gets a *probe*: such a read of
+//! one watched key, which returns no value.
 //!
-//! A late answer alone proves nothing, because the whole cluster may be slow. A member counts as stalled if it misses one
-//! probe, another member then answers one, and the first member misses one more. A client has one probe in flight at most,
-//! and none if it knows no other endpoint.
+//! A late answer alone proves nothing, because the whole cluster may be slow. A member counts as stalled if it misses
+//! one probe, another member then answers one, and the first member misses one more. A client has one probe in flight
+//! at most, and none if it knows no other endpoint.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,8 +28,8 @@ use crate::watched_members::{Monitor, OnStall, PROBE_INTERVAL, Target, WatchedMe
 /// A member misses a probe if it does not answer within this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The last probe also waits this many times as long as the other member took, so that watches move only to a member that is
-/// clearly faster.
+/// The last probe also waits this many times as long as the other member took, so that watches move only to a member
+/// that is clearly faster.
 const SPEEDUP_MIN: u32 = 4;
 
 /// The pause after a probe that was refused for good, for example because the password has changed.

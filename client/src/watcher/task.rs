@@ -27,8 +27,8 @@ use crate::streaming::{Need, Origin, Owner, StreamId};
 /// The watch id in answers about all watches, or about a refused one.
 const NO_ID: i64 = -1;
 
-/// How long the stream of a stalled member is still read after its last progress request. On older etcd, events may follow
-/// the answer.
+/// How long the stream of a stalled member is still read after its last progress request. On older etcd, events may
+/// follow the answer.
 const LEAVING_TIME: Duration = Duration::from_secs(1);
 
 /// Commands from watchers and watches to the task.
@@ -45,7 +45,8 @@ pub enum Command {
     /// The consumer of a parked watch has read everything.
     Resume(u64),
     Progress,
-    /// The member of this stream applies nothing, and another one does. The header has the member's last known revision.
+    /// The member of this stream applies nothing, and another one does. The header has the member's last known
+    /// revision.
     Leave(StreamId, ResponseHeader),
 }
 
@@ -229,7 +230,8 @@ impl Owner for Task {
     }
 
     fn fail_waiting(&mut self, error: &Error) {
-        // A server ends the stream after a request above its size limit. It has accepted those of the confirmed watches.
+        // A server ends the stream after a request above its size limit. It has accepted those of the confirmed
+        // watches.
         let unconfirmed = self.waiting.iter().filter(|number| self.entries[number].created.is_some());
         if error.kind() == ErrorKind::TooLarge
             && let Some(&largest) = unconfirmed.max_by_key(|number| self.entries[number].request.encoded_len())

@@ -187,7 +187,8 @@ async fn change_members<T, F: Future<Output = kvorum_client::Result<T>>>(
     cluster: &Cluster,
     call: impl Fn() -> F,
 ) -> kvorum_client::Result<T> {
-    // An etcd leader silently drops a change while it has not applied the one before, which a follower may have answered.
+    // An etcd leader silently drops a change while it has not applied the one before, which a follower may have
+    // answered.
     cluster.client(cluster.leader().await).put("after the last change", "").await;
     loop {
         match call().await {

@@ -123,8 +123,8 @@ fn config(proxy: &Proxy) -> Config {
     Config::new([proxy.url()]).backoff(Duration::from_millis(10), Duration::from_millis(100)).request_timeout(LONG)
 }
 
-/// Runs a test against several kinds of server at the same time, since tests mostly wait. Each has its own runtime, with
-/// a thread that serves the client's connections even while the test waits for its member to stop.
+/// Runs a test against several kinds of server at the same time, since tests mostly wait. Each has its own runtime,
+/// with a thread that serves the client's connections even while the test waits for its member to stop.
 pub fn run_on<F: Future<Output = ()>>(kinds: &[Kind], flags: &[&str], test: impl Fn(World) -> F + Sync) {
     let test = &test;
     let run = |kind: Kind| {

@@ -1,4 +1,5 @@
-//! The errors of etcd 3.7, and one of Kvorum's own: status code and text. Clients match on the text, so it is part of the wire format.
+//! The errors of etcd 3.7, and one of Kvorum's own: status code and text. Clients match on the text, so it is part of
+//! the wire format.
 
 /// gRPC status codes, by their numbers on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

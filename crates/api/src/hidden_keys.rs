@@ -1,4 +1,5 @@
-//! Which fields of a member's report name keys. A diagnosis depends only on reports, so one of reports without keys has none.
+//! Which fields of a member's report name keys. A diagnosis depends only on reports, so one of reports without keys has
+//! none.
 
 use crate::EtcdError;
 use crate::etcdserverpb::AlarmType;

@@ -1,9 +1,9 @@
 //! etcd's wire format: the messages and services of etcd 3.7, the texts of its errors, and the names of the
 //! causes that a diagnosis finds.
 //!
-//! Messages and services are generated from `crates/api/proto` by `cargo xtask codegen`. The only logic here is gRPC's framing
-//! of messages ([`framing`]) and protobuf's of fields ([`fields`], [`nested`]). The feature `grpc` adds the generated
-//! tonic clients and servers.
+//! Messages and services are generated from `crates/api/proto` by `cargo xtask codegen`. The only logic here is gRPC's
+//! framing of messages ([`framing`]) and protobuf's of fields ([`fields`], [`nested`]). The feature `grpc` adds the
+//! generated tonic clients and servers.
 
 #![allow(clippy::all)]
 

@@ -1,4 +1,5 @@
-//! Raft's three kinds of numbers, and the name of a history. On the wire each is a `u64`, which is the field of its type.
+//! Raft's three kinds of numbers, and the name of a history. On the wire each is a `u64`, which is the field of its
+//! type.
 
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
@@ -25,8 +26,8 @@ impl fmt::LowerHex for MemberId {
     }
 }
 
-/// The name of a history. A restore or a forced new cluster begins another one, although it may keep the cluster's id and
-/// repeat its revisions.
+/// The name of a history. A restore or a forced new cluster begins another one, although it may keep the cluster's id
+/// and repeat its revisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct HistoryName(pub u64);

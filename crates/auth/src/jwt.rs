@@ -167,7 +167,8 @@ impl Jwt {
         Ok(token)
     }
 
-    /// The method, and two bytes of a digest of the key: enough to tell keys apart, too few to confirm a guessed secret.
+    /// The method, and two bytes of a digest of the key: enough to tell keys apart, too few to confirm a guessed
+    /// secret.
     pub fn describe(&self) -> String {
         let public = match &self.key {
             TokenKey::Hmac(key) => hmac::sign(key, b"").as_ref().to_vec(),

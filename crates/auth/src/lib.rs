@@ -243,8 +243,8 @@ impl Authenticator {
         }
     }
 
-    /// Verifies a token that is not cached. This may wait for a thread that verifies signatures. If the token is newer than
-    /// the store, it may also wait for `linearize`, which ends when the store has all that was committed before.
+    /// Verifies a token that is not cached. This may wait for a thread that verifies signatures. If the token is newer
+    /// than the store, it may also wait for `linearize`, which ends when the store has all that was committed before.
     pub async fn verify_token(
         &self,
         now: MemberTime,
@@ -273,7 +273,8 @@ impl Authenticator {
         }
     }
 
-    /// Identifies a caller [with a password](Credentials::has_password) by this member's copy of the users, which may be old.
+    /// Identifies a caller [with a password](Credentials::has_password) by this member's copy of the users, which may
+    /// be old.
     pub async fn verify_password(&self, auth: &AuthState, credentials: &Credentials) -> Result<Identity, EtcdError> {
         let allowed = credentials.user_and_password().filter(|_| !matches!(self.tokens, Tokens::None));
         let (user, password) = allowed.ok_or(EtcdError::AuthFailed)?;

@@ -1,8 +1,9 @@
-//! Decides which simple tokens are valid. A caller that presents one is the user it was issued to, until the token has not
-//! been used for a while. Every member learns about tokens through the log and keeps them in memory, as in etcd.
+//! Decides which simple tokens are valid. A caller that presents one is the user it was issued to, until the token has
+//! not been used for a while. Every member learns about tokens through the log and keeps them in memory, as in etcd.
 //!
 //! A member accepts a token only if it was serving when it applied the login, and has missed no change of users since.
-//! It refuses the others as soon as it has applied the entry that the token names, or knows that there is no such entry.
+//! It refuses the others as soon as it has applied the entry that the token names, or knows that there is no such
+//! entry.
 //!
 //! This module reads no clock and sets no timer: time is an argument.
 
@@ -154,8 +155,8 @@ impl SimpleTokens {
     }
 
     /// Returns the session of a token. A token that names an entry beyond the applied ones was issued by another member
-    /// a moment ago, or before a restore, or never. Then this waits for that entry or for `catch_up`, whichever is first.
-    /// `catch_up` yields the applied index once the member has all that was committed before this call.
+    /// a moment ago, or before a restore, or never. Then this waits for that entry or for `catch_up`, whichever is
+    /// first. `catch_up` yields the applied index once the member has all that was committed before this call.
     ///
     /// # Errors
     /// `InvalidAuthToken`, also if `catch_up` fails, or if too many newer calls wait.

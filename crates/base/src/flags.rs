@@ -1,5 +1,5 @@
-//! Flags of command lines, as etcd's tools accept them: `--flag=value` and `--flag value`, `-f value`, `-fvalue`, and `--`
-//! before operands that begin with a dash. Which flags there are is defined elsewhere.
+//! Flags of command lines, as etcd's tools accept them: `--flag=value` and `--flag value`, `-f value`, `-fvalue`, and
+//! `--` before operands that begin with a dash. Which flags there are is defined elsewhere.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,8 +15,8 @@ pub struct Flag {
     /// Without the dashes.
     pub name: &'static str,
     pub short: Option<char>,
-    /// The type of its value, as the help shows it: `string`, `strings`, `int`, `uint` or `duration`. The last three are
-    /// validated when the command line is parsed. `None` for a boolean flag.
+    /// The type of its value, as the help shows it: `string`, `strings`, `int`, `uint` or `duration`. The last three
+    /// are validated when the command line is parsed. `None` for a boolean flag.
     pub value: Option<&'static str>,
     pub default: &'static str,
     pub about: &'static str,

@@ -2,8 +2,8 @@
 //! standard library ([`golang`]) and dates ([`calendar`]), a member's [`clock`], member and cluster
 //! identifiers ([`ids`]), URLs ([`urls`]),
 //! flags of command lines ([`flags`]), manual pages ([`manual`]), sizes and times for people ([`units`]), metrics
-//! ([`instruments`]), thread priorities ([`scheduling`]), rate limits for repeated log lines ([`repeats`]), and a seeded
-//! random number generator ([`random`]).
+//! ([`instruments`]), thread priorities ([`scheduling`]), rate limits for repeated log lines ([`repeats`]), and a
+//! seeded random number generator ([`random`]).
 //!
 //! Nothing here opens a file or a socket, or depends on how a member works.
 

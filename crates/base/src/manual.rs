@@ -1,5 +1,5 @@
-//! Writes manual pages in the format of `man`. The programs derive them from the tables that their help texts are derived
-//! from, and print them if their first argument is [`REQUEST`].
+//! Writes manual pages in the format of `man`. The programs derive them from the tables that their help texts are
+//! derived from, and print them if their first argument is [`REQUEST`].
 
 use std::fmt::Write as _;
 
@@ -32,7 +32,8 @@ impl Page {
         let _ = writeln!(self.text, ".SS {}", quote(title));
     }
 
-    /// Adds text. An empty line separates paragraphs. Lines are filled again, except in paragraphs that contain indented ones.
+    /// Adds text. An empty line separates paragraphs. Lines are filled again, except in paragraphs that contain
+    /// indented ones.
     pub fn text(&mut self, text: &str) {
         for paragraph in text.split("\n\n") {
             if paragraph.lines().any(|line| line.starts_with(' ')) {

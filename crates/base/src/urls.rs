@@ -130,8 +130,9 @@ impl Url {
         join_host_port(&self.host, &self.port)
     }
 
-    /// For `unix://` and `unixs://`, the path of the socket, as etcd reads it: `unix:///run/x` is absolute, `unix://x:1`
-    /// names the file `x:1` in the working directory. So does `unix:x`, where etcd listens at a random address instead.
+    /// For `unix://` and `unixs://`, the path of the socket, as etcd reads it: `unix:///run/x` is absolute,
+    /// `unix://x:1` names the file `x:1` in the working directory. So does `unix:x`, where etcd listens at a random
+    /// address instead.
     pub fn socket_path(&self) -> Option<String> {
         if matches!(self.scheme, Scheme::Http | Scheme::Https) {
             return None;

@@ -1,5 +1,5 @@
-//! Parses the command line and the environment variables into one value per flag, by the rules of Go's `flag` package and
-//! etcd's environment. It knows the types of the values, but not their meaning.
+//! Parses the command line and the environment variables into one value per flag, by the rules of Go's `flag` package
+//! and etcd's environment. It knows the types of the values, but not their meaning.
 
 use std::collections::{BTreeMap, BTreeSet};
 

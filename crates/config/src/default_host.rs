@@ -1,5 +1,5 @@
-//! A member that listens on `0.0.0.0` and would advertise its default URL with `localhost` advertises the address of the
-//! machine instead, as etcd does: that of the interface with the default route.
+//! A member that listens on `0.0.0.0` and would advertise its default URL with `localhost` advertises the address of
+//! the machine instead, as etcd does: that of the interface with the default route.
 
 use std::net::Ipv4Addr;
 
@@ -61,7 +61,8 @@ fn default_interface(routes: &str) -> Option<&str> {
 #[allow(unsafe_code)]
 fn address_of(interface: &str) -> Option<Ipv4Addr> {
     let mut list = std::ptr::null_mut();
-    // SAFETY: the system's list is only read, and freed afterwards. An address of the family AF_INET is a `sockaddr_in`.
+    // SAFETY: the system's list is only read, and freed afterwards. An address of the family AF_INET is a
+    // `sockaddr_in`.
     unsafe {
         if libc::getifaddrs(&raw mut list) != 0 {
             return None;

@@ -1,4 +1,5 @@
-//! The effective settings as the log lines and fields that etcd writes when it starts. Tools and people search for them.
+//! The effective settings as the log lines and fields that etcd writes when it starts. Tools and people search for
+//! them.
 
 use std::path::{Path, PathBuf};
 

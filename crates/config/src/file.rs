@@ -1,6 +1,6 @@
-//! Reads a configuration file, which replaces command line and environment variables. The names are etcd's, in any letter
-//! case: those of the flags, and sections for TLS and sockets. Whatever does not count causes a warning, where etcd is
-//! silent: unknown names, the first of two equal ones, a second document.
+//! Reads a configuration file, which replaces command line and environment variables. The names are etcd's, in any
+//! letter case: those of the flags, and sections for TLS and sockets. Whatever does not count causes a warning, where
+//! etcd is silent: unknown names, the first of two equal ones, a second document.
 
 mod misplaced;
 

@@ -1,5 +1,5 @@
-//! The configuration of a member, read from the command line and environment variables, or from a file. Flags, defaults,
-//! checks and messages are those of etcd 3.7.1.
+//! The configuration of a member, read from the command line and environment variables, or from a file. Flags,
+//! defaults, checks and messages are those of etcd 3.7.1.
 //!
 //! `types` has the settings, `parsing` makes them, and `validation` checks them.
 //!

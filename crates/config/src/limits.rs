@@ -98,15 +98,15 @@ impl Default for BufferLimits {
 /// allows old segments to be purged.
 pub const LOG_SEGMENTS_PER_SNAPSHOT_MAX: u64 = 4;
 
-/// A start reads the log after the last snapshot into memory. So a snapshot is also due when that takes one in this many
-/// bytes of the process's memory.
+/// A start reads the log after the last snapshot into memory. So a snapshot is also due when that takes one in this
+/// many bytes of the process's memory.
 pub const LOG_MEMORY_DIVISOR: u64 = 8;
 
 /// Memory that the default of `--value-budget-bytes` leaves to the rest of the member in any case.
 pub const RESERVED_MEMORY_BYTES: u64 = 256 * 1024 * 1024;
 
-/// By default, one in this many of the other bytes is for values. They are in memory twice while a database is received, and
-/// the index of keys and the system's cache of the file need room too.
+/// By default, one in this many of the other bytes is for values. They are in memory twice while a database is
+/// received, and the index of keys and the system's cache of the file need room too.
 pub const VALUE_MEMORY_DIVISOR: u64 = 4;
 
 /// Largest default of `--value-budget-bytes`.

@@ -1,5 +1,5 @@
-//! The flags of the log: outputs, format, and rotation of the log file, with etcd's checks and error texts. And those of
-//! the audit file, which is rotated in the same way.
+//! The flags of the log: outputs, format, and rotation of the log file, with etcd's checks and error texts. And those
+//! of the audit file, which is rotated in the same way.
 
 use std::path::PathBuf;
 

@@ -66,8 +66,8 @@ pub fn control_groups(root: &Path, controller: &str) -> Vec<PathBuf> {
     folders
 }
 
-/// If a line of `mountinfo` is a hierarchy that can have the controller: where it is mounted, and the process's group below that,
-/// both as relative paths. The lines look like these:
+/// If a line of `mountinfo` is a hierarchy that can have the controller: where it is mounted, and the process's group
+/// below that, both as relative paths. The lines look like these:
 ///
 /// ```text
 /// mountinfo  40 36 0:36 /docker/1f /sys/fs/cgroup/memory rw,relatime - cgroup cgroup rw,memory

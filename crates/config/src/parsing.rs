@@ -1,4 +1,5 @@
-//! Turns a command line, variables or a file into a [`Config`], with etcd's defaults and its meanings of special values.
+//! Turns a command line, variables or a file into a [`Config`], with etcd's defaults and its meanings of special
+//! values.
 
 #![allow(clippy::result_large_err, reason = "a process parses its settings once")]
 

@@ -1,7 +1,7 @@
-//! The console: a web page at `/console` that shows the cluster and its keys. It is a program of its own that runs in the
-//! browser and calls the JSON gateway as the user who logs in, so the server only hands out its files and gives the
-//! console no rights. `kvorumctl console` serves the same files, and makes the calls as its own user.
-//! The files are in the folder `page`; `main.js` is where to start reading.
+//! The console: a web page at `/console` that shows the cluster and its keys. It is a program of its own that runs in
+//! the browser and calls the JSON gateway as the user who logs in, so the server only hands out its files and gives the
+//! console no rights. `kvorumctl console` serves the same files, and makes the calls as its own user. The files are in
+//! the folder `page`; `main.js` is where to start reading.
 //! `npx prettier --print-width 130` formats them.
 
 use std::hash::{DefaultHasher, Hasher};
@@ -93,8 +93,8 @@ static FILES: LazyLock<Vec<File>> = files![
     SCRIPT "yaml-text.js",
 ];
 
-/// A browser that obeys these headers runs no script but the console's files, even if a key or value got into the page as
-/// HTML, and the page can neither talk to another server nor be shown within another page.
+/// A browser that obeys these headers runs no script but the console's files, even if a key or value got into the page
+/// as HTML, and the page can neither talk to another server nor be shown within another page.
 const HEADERS: [(HeaderName, &str); 5] = [
     (
         http::header::CONTENT_SECURITY_POLICY,

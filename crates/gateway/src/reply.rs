@@ -8,7 +8,8 @@ use kvorum_api::framing::{HEAD_BYTES, parse_head};
 
 use crate::response::{Writer, content};
 
-/// The conversion of a message of a stream is kept from this size on: watchers of the same keys receive the same events.
+/// The conversion of a message of a stream is kept from this size on: watchers of the same keys receive the same
+/// events.
 const KEPT_BYTES_MIN: usize = 256;
 
 /// How many conversions are kept, and how many bytes at most, messages included.

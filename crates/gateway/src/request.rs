@@ -1,5 +1,5 @@
-//! Converts JSON to protobuf, with the rules and error texts of Go's `protojson`: 64-bit numbers may be strings, fields have
-//! two names, unknown fields are ignored, and `null` means that the field is absent.
+//! Converts JSON to protobuf, with the rules and error texts of Go's `protojson`: 64-bit numbers may be strings, fields
+//! have two names, unknown fields are ignored, and `null` means that the field is absent.
 //!
 //! The [`scanner`](crate::scanner) has checked the syntax, so commas and colons can be skipped.
 

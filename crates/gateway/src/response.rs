@@ -57,8 +57,8 @@ impl Writer {
         (innermost.last.is_none() && innermost.left == chunk.len()).then_some(innermost.fields)
     }
 
-    /// Continues after the innermost message, whose JSON was appended by the caller. Returns true once the whole message
-    /// is complete.
+    /// Continues after the innermost message, whose JSON was appended by the caller. Returns true once the whole
+    /// message is complete.
     pub fn skip_content(&mut self, json: &mut String) -> bool {
         self.open.pop();
         self.write(&[], json)

@@ -2,11 +2,12 @@
 //!
 //! h2 reads a socket until it is empty, and closes the connection if too many DATA frames or canceled calls then wait
 //! for its user. Ordinary clients reach both limits: they send one frame for each keep-alive, and all calls that timed
-//! out during a pause arrive together. Higher limits would not do, because h2 never refunds the frames that it discards.
+//! out during a pause arrive together. Higher limits would not do, because h2 never refunds the frames that it
+//! discards.
 //!
 //! So both limits are off, and nothing accumulates instead. The [socket](crate::client_socket) pauses after
-//! [`BURST_FRAMES_MAX`] frames. The connection's task then accepts all calls, [compacts](Bodies::compact) unread frames,
-//! and lets other tasks run before it reads on. Flow control bounds the compacted bytes.
+//! [`BURST_FRAMES_MAX`] frames. The connection's task then accepts all calls, [compacts](Bodies::compact) unread
+//! frames, and lets other tasks run before it reads on. Flow control bounds the compacted bytes.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};

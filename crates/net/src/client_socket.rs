@@ -1,7 +1,7 @@
 //! The socket of an HTTP/2 client, as members and proxies read it: the input passes through the [repair of invalid
 //! authorities](crate::authority) for as long as that is needed, and both directions through the [ping
-//! limiter](crate::pings). Reading pauses after each [burst](crate::bursts). They write to it in different ways: a member
-//! gathers its writes.
+//! limiter](crate::pings). Reading pauses after each [burst](crate::bursts). They write to it in different ways: a
+//! member gathers its writes.
 
 use std::io;
 use std::pin::Pin;
@@ -34,8 +34,8 @@ impl ClientSocket {
         Self { stream, repair, pings: PingLimiter::new(ping_gap_min, Instant::now()), burst_frames: 0 }
     }
 
-    /// Ends the pause after a burst, if there is one. Call this whenever h2 has no further call to accept, and then return
-    /// to the runtime: nothing else wakes a paused connection.
+    /// Ends the pause after a burst, if there is one. Call this whenever h2 has no further call to accept, and then
+    /// return to the runtime: nothing else wakes a paused connection.
     pub fn resume(&mut self, bodies: &Bodies, context: &Context<'_>) {
         if self.burst_frames >= BURST_FRAMES_MAX {
             self.burst_frames = 0;
@@ -72,8 +72,8 @@ impl ClientSocket {
         self.pings.go_away()
     }
 
-    /// Discards input until the client closes the connection. Closing a socket with unread input resets it, and a client
-    /// that notices this while it writes loses what it has not read yet.
+    /// Discards input until the client closes the connection. Closing a socket with unread input resets it, and a
+    /// client that notices this while it writes loses what it has not read yet.
     pub fn poll_closed(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             let mut ignored = [0; 1024];

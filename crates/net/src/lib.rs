@@ -1,20 +1,21 @@
 //! The connection layer, shared by client, server and load generator, so that all of them check certificates
 //! and parse input alike.
 //!
-//! In reading order: name lookups and TCP connections ([`lookup`]), Unix sockets (`local`), why they fail ([`failure`]),
-//! the mark of connections for a diagnosis ([`diagnosis_mark`]), write batching ([`gathering`]) and header compression
-//! ([`hpack`]). With the feature `tls`: files of certificates and keys (`pem`, `keys`, `certificate`, `identity`) and
-//! their verification (`trust`, `signatures`), all over calls to AWS-LC (`aws_lc`), and a byte stream with or without TLS
-//! (`stream`), whose alerts have Go's texts (`alerts`). With the feature `member`, for the ports that others connect to:
-//! the ports themselves (`listener`), which protocol a client speaks (`protocol`), where h2 differs from Go's server
-//! (`authority`, `bursts`, `pings`, `pinger`), a client's socket with all of that (`client_socket`), TLS for them and for
-//! connections to other members (`tls`), the files of `--certs-dir` (`certs_dir`), which requests come from web pages
-//! (`origins`), and what all answers have in common (`grpc`, `headers`, `pages`). With the feature `dns`: SRV and PTR
-//! records (`dns`). With the feature `provider`: a client's TLS without AWS-LC (`provider`).
+//! In reading order: name lookups and TCP connections ([`lookup`]), Unix sockets (`local`), why they fail
+//! ([`failure`]), the mark of connections for a diagnosis ([`diagnosis_mark`]), write batching ([`gathering`]) and
+//! header compression ([`hpack`]). With the feature `tls`: files of certificates and keys (`pem`, `keys`,
+//! `certificate`, `identity`) and their verification (`trust`, `signatures`), all over calls to AWS-LC (`aws_lc`), and
+//! a byte stream with or without TLS (`stream`), whose alerts have Go's texts (`alerts`). With the feature `member`,
+//! for the ports that others connect to: the ports themselves (`listener`), which protocol a client speaks
+//! (`protocol`), where h2 differs from Go's server (`authority`, `bursts`, `pings`, `pinger`), a client's socket with
+//! all of that (`client_socket`), TLS for them and for connections to other members (`tls`), the files of `--certs-dir`
+//! (`certs_dir`), which requests come from web pages (`origins`), and what all answers have in common (`grpc`,
+//! `headers`, `pages`). With the feature `dns`: SRV and PTR records (`dns`). With the feature `provider`: a client's
+//! TLS without AWS-LC (`provider`).
 //!
-//! This crate connects only to addresses that its callers name and to the system's name servers. It opens no files except
-//! those that the TLS options name, and the system's for authorities and names, such as `/etc/hosts`. It knows no service
-//! or method. All its input comes from the network, so it must never panic.
+//! This crate connects only to addresses that its callers name and to the system's name servers. It opens no files
+//! except those that the TLS options name, and the system's for authorities and names, such as `/etc/hosts`. It knows
+//! no service or method. All its input comes from the network, so it must never panic.
 
 #[cfg(feature = "tls")]
 pub mod alerts;

@@ -1,7 +1,7 @@
 //! Ports that accept connections: TCP, or a socket in the file system (`unix://` URLs).
 //!
-//! Connections of both kinds are a [`TcpStream`]: the system reads and writes them by the same calls, so what happens for
-//! each byte needs no distinction. Only addresses and options of TCP differ, see [`remote_address`].
+//! Connections of both kinds are a [`TcpStream`]: the system reads and writes them by the same calls, so what happens
+//! for each byte needs no distinction. Only addresses and options of TCP differ, see [`remote_address`].
 
 use std::fs;
 use std::io;
@@ -37,8 +37,8 @@ pub fn listen_address(host: &str, port: u16) -> io::Result<SocketAddr> {
     address.copied().ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such host"))
 }
 
-/// Opens a TCP port that does not block. As in Go, `0.0.0.0` and `::` both mean all addresses of both families, whatever
-/// the system's default is, and those of IPv4 on a system without IPv6.
+/// Opens a TCP port that does not block. As in Go, `0.0.0.0` and `::` both mean all addresses of both families,
+/// whatever the system's default is, and those of IPv4 on a system without IPv6.
 pub fn bind_tcp(mut address: SocketAddr, options: BindOptions) -> io::Result<TcpListener> {
     let is_wildcard = address.ip().is_unspecified();
     let dual_stack = || {
@@ -187,8 +187,9 @@ pub fn set_client_options(socket: &tokio::net::TcpStream, timeout: Duration) -> 
     set_options(socket, timeout, PROBE_INTERVAL_MAX)
 }
 
-/// Like [`set_client_options`], for a connection between members, whether it was dialed or accepted. The system's timeout
-/// also ends a connection whose other side is alive but reads nothing, so it is never shorter than `write_timeout`.
+/// Like [`set_client_options`], for a connection between members, whether it was dialed or accepted. The system's
+/// timeout also ends a connection whose other side is alive but reads nothing, so it is never shorter than
+/// `write_timeout`.
 pub fn set_peer_options(socket: &tokio::net::TcpStream, write_timeout: Duration) -> io::Result<()> {
     const TIMEOUT_MIN: Duration = Duration::from_secs(20);
     /// A machine that has rebooted answers the next probe with a reset, long before the timeout.

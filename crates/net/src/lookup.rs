@@ -46,7 +46,8 @@ pub async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     Ok(found)
 }
 
-/// A host without the zone of an IPv6 address. Only this machine knows its zones, so certificates and headers have none.
+/// A host without the zone of an IPv6 address. Only this machine knows its zones, so certificates and headers have
+/// none.
 #[must_use]
 pub fn without_zone(host: &str) -> &str {
     host.split_once('%').filter(|(address, _)| address.contains(':')).map_or(host, |(address, _)| address)

@@ -1,5 +1,6 @@
-//! Recognizes requests that a browser sends for a web page of another origin. Such a page can make the browser send nearly
-//! any request, with the user's client certificate, but it can neither set nor remove `Origin` and `Sec-Fetch-*`.
+//! Recognizes requests that a browser sends for a web page of another origin. Such a page can make the browser send
+//! nearly any request, with the user's client certificate, but it can neither set nor remove `Origin` and
+//! `Sec-Fetch-*`.
 
 use std::sync::LazyLock;
 

@@ -2,15 +2,15 @@
 //! the curve of etcd's automatic certificates).
 //!
 //! In reading order: configuration ([`TlsOptions`], `versions`), files that are reloaded when they change (`files`,
-//! `own_certificate`), certificate verification (`verify`, `names`, on top of [`crate::trust`]), both sides of a handshake
-//! ([`IncomingTls`], [`OutgoingTls`]), self-signed certificates (`self_signed`), and when certificates end
+//! `own_certificate`), certificate verification (`verify`, `names`, on top of [`crate::trust`]), both sides of a
+//! handshake ([`IncomingTls`], [`OutgoingTls`]), self-signed certificates (`self_signed`), and when certificates end
 //! ([`Lifetimes`]).
 //!
 //! Every handshake uses the current contents of the files: certificate, key, authorities and revocation list. Sessions
 //! are never resumed, so every connection presents its certificate again. If a file cannot be read, or key and
 //! certificate do not match, their last good contents stay, with a warning; the other files are still reloaded. An open
-//! connection ends when its certificate is revoked. Nothing is accepted unchecked. Nothing here logs a key or any content
-//! of its file.
+//! connection ends when its certificate is revoked. Nothing is accepted unchecked. Nothing here logs a key or any
+//! content of its file.
 
 mod error;
 mod files;

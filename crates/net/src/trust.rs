@@ -1,8 +1,8 @@
 //! Decides whether to trust a certificate, for servers and clients alike. The verdict is Go's, and so etcd's:
 //! `tests/interop/tests/suite/certificates/verdicts.rs` compares them.
 //!
-//! In reading order: paths to a trusted authority (`chain`), name constraints (`constraints`), and the texts of refusals
-//! (`refusal`).
+//! In reading order: paths to a trusted authority (`chain`), name constraints (`constraints`), and the texts of
+//! refusals (`refusal`).
 
 mod chain;
 mod constraints;

@@ -146,8 +146,8 @@ impl Profile {
         self.encoded.duration_nanos = nanoseconds(duration);
     }
 
-    /// Adds a stack of code addresses, innermost first, with one value for each unit. The thread's name becomes a label:
-    /// `go tool pprof -tagroot=thread` shows it.
+    /// Adds a stack of code addresses, innermost first, with one value for each unit. The thread's name becomes a
+    /// label: `go tool pprof -tagroot=thread` shows it.
     pub fn add_stack(&mut self, thread: &str, stack: &[u64], values: &[i64], symbols: &mut Symbols) {
         if self.encoded.mappings.is_empty() {
             for (index, mapping) in symbols.mappings().iter().enumerate() {

@@ -1,11 +1,11 @@
-//! The pages below `/debug/pprof/` (`--enable-pprof`), for `go tool pprof` and similar tools. As in etcd, any client that
-//! reaches a client port may request them.
+//! The pages below `/debug/pprof/` (`--enable-pprof`), for `go tool pprof` and similar tools. As in etcd, any client
+//! that reaches a client port may request them.
 //!
 //! A CPU profile has real stacks. What Go's runtime knows and this program does not, such as who allocated memory, is
 //! refused with a text that says so; nothing is made up.
 //!
-//! [`sampler`] records the stacks, [`symbols`] finds the names of their functions, [`encoding`] writes the profile. There is
-//! one timer and one record in a process, so a program must contain this crate only once.
+//! [`sampler`] records the stacks, [`symbols`] finds the names of their functions, [`encoding`] writes the profile.
+//! There is one timer and one record in a process, so a program must contain this crate only once.
 
 mod encoding;
 mod limits;
@@ -164,8 +164,8 @@ fn record(seconds: u64, wait: &dyn Fn(Duration)) -> Result<Profile, ProfileError
     Ok(profile)
 }
 
-/// Runs work that takes long on a thread of its own, which holds `turn` until it is done. The argument of `work` waits, but not
-/// longer than the client does.
+/// Runs work that takes long on a thread of its own, which holds `turn` until it is done. The argument of `work` waits,
+/// but not longer than the client does.
 async fn in_thread<T: Send + 'static>(
     name: &str,
     turn: MutexGuard<'static, ()>,

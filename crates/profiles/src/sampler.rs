@@ -1,8 +1,8 @@
 //! Records what the process's threads are doing, a hundred times in each second of CPU time, by the signal SIGPROF.
 //!
-//! The signal may interrupt a thread anywhere, also while it allocates memory or holds a lock. So its handler does neither:
-//! it writes numbers into memory that exists already, and reads the stack with a system call that fails instead of
-//! crashing. It follows frame pointers; code that is compiled without them appears with shortened stacks.
+//! The signal may interrupt a thread anywhere, also while it allocates memory or holds a lock. So its handler does
+//! neither: it writes numbers into memory that exists already, and reads the stack with a system call that fails
+//! instead of crashing. It follows frame pointers; code that is compiled without them appears with shortened stacks.
 
 use std::time::Duration;
 
@@ -56,7 +56,8 @@ mod supported {
     /// How long to wait for handlers that still run after the last signal.
     const LAST_HANDLERS: Duration = Duration::from_secs(1);
 
-    /// All samples, each with its thread and its frames. Unused words are 0, and cost no memory until the first profile.
+    /// All samples, each with its thread and its frames. Unused words are 0, and cost no memory until the first
+    /// profile.
     static FRAMES: [AtomicU64; PROFILE_SAMPLES_MAX * PROFILE_FRAMES_MAX] =
         [const { AtomicU64::new(0) }; PROFILE_SAMPLES_MAX * PROFILE_FRAMES_MAX];
     static SAMPLES: AtomicUsize = AtomicUsize::new(0);

@@ -1,5 +1,5 @@
-//! Lets the reply to a unary call arrive from the cluster only if its client has room for it. The size of a reply is known
-//! from its first bytes, so one that does not fit costs next to nothing.
+//! Lets the reply to a unary call arrive from the cluster only if its client has room for it. The size of a reply is
+//! known from its first bytes, so one that does not fit costs next to nothing.
 
 use std::sync::Arc;
 
@@ -34,8 +34,8 @@ impl Room {
     }
 }
 
-/// Returns the reply of `call`, and what counts it unless it is small. A range whose reply does not fit is made again once
-/// the client has read enough.
+/// Returns the reply of `call`, and what counts it unless it is small. A range whose reply does not fit is made again
+/// once the client has read enough.
 pub async fn answer<F: Future<Output = Result<Bytes, Status>>>(
     unread: &Arc<Unread>,
     is_range: bool,

@@ -2,9 +2,9 @@
 //! through the same proxy touches its keys: writes that take another way are not noticed, which is what serializable
 //! reads allow.
 //!
-//! Unlike in etcd's, a reply has a limited age, one that is older than a write is never added, and only callers with the
-//! token of the caller who got it find it. Whether they may still read it is for the cluster to say: see [`Cached`]. This
-//! module does no I/O.
+//! Unlike in etcd's, a reply has a limited age, one that is older than a write is never added, and only callers with
+//! the token of the caller who got it find it. Whether they may still read it is for the cluster to say: see
+//! [`Cached`]. This module does no I/O.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -73,8 +73,8 @@ impl CacheKey {
     }
 }
 
-/// A cached reply. A caller may have it only after the cluster has admitted its token to the keys, in a request that was sent
-/// after the caller arrived.
+/// A cached reply. A caller may have it only after the cluster has admitted its token to the keys, in a request that
+/// was sent after the caller arrived.
 pub struct Cached {
     pub reply: Bytes,
     /// After this time the reply is too old.

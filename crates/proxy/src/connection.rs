@@ -1,5 +1,5 @@
-//! Serves one client connection: gRPC over HTTP/2, [pages](crate::pages) over HTTP/1.1. The first bytes tell them apart;
-//! with TLS, the negotiated protocol does, if there is one.
+//! Serves one client connection: gRPC over HTTP/2, [pages](crate::pages) over HTTP/1.1. The first bytes tell them
+//! apart; with TLS, the negotiated protocol does, if there is one.
 
 use std::future::poll_fn;
 use std::sync::Arc;

@@ -131,7 +131,8 @@ pub const GRPC_PROXY_FLAGS: &[Flag] = &[
     DEBUG,
 ];
 
-/// The members of the domain in `--discovery-srv`; none without that flag. `ca_flag` names the CA for their certificates.
+/// The members of the domain in `--discovery-srv`; none without that flag. `ca_flag` names the CA for their
+/// certificates.
 pub async fn discovered(parsed: &Parsed, ca_flag: &Flag) -> Result<Vec<Found>, NoServices> {
     let discovery = Discovery {
         domain: parsed.value(&DISCOVERY_SRV).to_owned(),

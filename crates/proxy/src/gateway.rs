@@ -1,5 +1,6 @@
-//! `gateway start`: passes TCP connections on to the members, round-robin. It neither reads nor changes what they carry,
-//! so TLS ends at the member. An endpoint that cannot be reached is left out until it accepts a connection again.
+//! `gateway start`: passes TCP connections on to the members, round-robin. It neither reads nor changes what they
+//! carry, so TLS ends at the member. An endpoint that cannot be reached is left out until it accepts a connection
+//! again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -120,8 +120,8 @@ impl Kv {
         Ok(reply)
     }
 
-    /// Whether the cluster admits a caller who arrived at this time to a cached reply. Permissions and tokens change without
-    /// notice to the proxy, so it asks every time; callers who arrive during one check share the next.
+    /// Whether the cluster admits a caller who arrived at this time to a cached reply. Permissions and tokens change
+    /// without notice to the proxy, so it asks every time; callers who arrive during one check share the next.
     async fn may_read(
         &self,
         cached: &Cached,
@@ -140,7 +140,8 @@ impl Kv {
         if !self.namespace.is_empty() {
             namespace::enter(&self.namespace, &mut key, &mut range_end);
         }
-        // Members check the permissions for both branches of a transaction. This branch is not taken, so no key is read.
+        // Members check the permissions for both branches of a transaction. This branch is not taken, so no key is
+        // read.
         let range = RangeRequest { key, range_end, serializable: true, ..RangeRequest::default() };
         let failure = vec![RequestOp { request: Some(request_op::Request::RequestRange(range)) }];
         let sent = Instant::now();
@@ -255,8 +256,8 @@ impl Kv {
         Ok(reply)
     }
 
-    /// Sends a write. Its keys leave the cache before it and after it, even if it fails or is canceled: it may have been
-    /// executed.
+    /// Sends a write. Its keys leave the cache before it and after it, even if it fails or is canceled: it may have
+    /// been executed.
     async fn write(
         &self,
         written: &[Keys],

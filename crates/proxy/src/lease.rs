@@ -1,6 +1,6 @@
 //! Keep-alives: those of all clients travel in one stream to the cluster for each token. Requests that arrive while
-//! their lease is being renewed share the next renewal: an earlier one says nothing about their time. A client never notices
-//! that the cluster's end of the stream broke.
+//! their lease is being renewed share the next renewal: an earlier one says nothing about their time. A client never
+//! notices that the cluster's end of the stream broke.
 //!
 //! etcd's proxy renews leases on its own schedule, and goes on for a while after a client has stopped. Here every
 //! renewal has a client's request behind it, so a lease ends when its client does.

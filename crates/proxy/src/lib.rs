@@ -5,15 +5,15 @@
 //!
 //! - [`command`] parses a command line and starts one of the two.
 //! - [`gateway`] passes on TCP connections.
-//! - [`start`] starts the gRPC proxy, with its [`flags`]. Its clients arrive at a [`connection`] (over a [`socket`]), and
-//!   [`services`] decides who answers a call: [`kv`] with its [`cache`] and [`ownership`], [`watch`], [`lease`],
+//! - [`start`] starts the gRPC proxy, with its [`flags`]. Its clients arrive at a [`connection`] (over a [`socket`]),
+//!   and [`services`] decides who answers a call: [`kv`] with its [`cache`] and [`ownership`], [`watch`], [`lease`],
 //!   [`cluster`], [`diagnostics`], or the members, through [`upstream`]. [`grpc`] has what all calls have in common;
 //!   [`unread`] and [`admission`] limit the memory for a client that does not read.
 //! - [`pages`] shows health and [`metrics`].
 //! - [`discovery`] finds the members, [`ports`] opens ports, [`limits`] has every limit.
 //!
-//! Several clients share what the proxy holds, so each module must keep one client from delaying or reading what belongs
-//! to another. Nothing from the network may cause a panic.
+//! Several clients share what the proxy holds, so each module must keep one client from delaying or reading what
+//! belongs to another. Nothing from the network may cause a panic.
 
 pub mod admission;
 pub mod cache;

@@ -39,24 +39,25 @@ pub const CONNECTION_UNREAD_BYTES_MAX: usize = 128 * 1024 * 1024;
 pub const UNREAD_BYTES_MAX: usize = 1024 * 1024 * 1024;
 pub const CONNECTION_UNREAD_BYTES_FLOOR: usize = 4 * 1024 * 1024;
 
-/// The reply to a range may fill [`CONNECTION_UNREAD_BYTES_MAX`] only this far, which leaves room for replies to writes.
-/// A range waits for room, unless its client has read nothing for [`READER_SILENCE_MAX`].
+/// The reply to a range may fill [`CONNECTION_UNREAD_BYTES_MAX`] only this far, which leaves room for replies to
+/// writes. A range waits for room, unless its client has read nothing for [`READER_SILENCE_MAX`].
 pub const CONNECTION_RANGE_BYTES_MAX: usize = 96 * 1024 * 1024;
 pub const READER_SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// How often a range or a watch checks whether its connection has room again.
 pub const ROOM_PAUSE: Duration = Duration::from_millis(20);
 
-/// What an open call counts towards [`CONNECTION_UNREAD_BYTES_MAX`] besides its messages: its task, and its streams to the
-/// client and to the cluster. A range or transaction takes less, because most wait for their turn. A call that does not fit
-/// is refused with "too many requests".
+/// What an open call counts towards [`CONNECTION_UNREAD_BYTES_MAX`] besides its messages: its task, and its streams to
+/// the client and to the cluster. A range or transaction takes less, because most wait for their turn. A call that does
+/// not fit is refused with "too many requests".
 pub const CALL_BYTES: usize = 12 * 1024;
 pub const READ_CALL_BYTES: usize = 4 * 1024;
 
 /// A call also counts this many copies of its token.
 pub const TOKEN_COPIES: usize = 5;
 
-/// A watch counts this many copies of its key and range end. One that does not fit is canceled with "too many requests".
+/// A watch counts this many copies of its key and range end. One that does not fit is canceled with "too many
+/// requests".
 pub const WATCH_KEY_COPIES: usize = 2;
 
 /// A reply up to this size is never refused for lack of room.
@@ -76,7 +77,8 @@ pub const CACHE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// How long after its request a cached reply is used. A write that does not pass the proxy is noticed after this time.
 pub const CACHE_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// How long a caller waits to share the permission check for a cached reply with others. Then it asks the cluster itself.
+/// How long a caller waits to share the permission check for a cached reply with others. Then it asks the cluster
+/// itself.
 pub const CACHE_CHECK_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// Writes that the cache remembers, to detect replies that are older than a write. While a read takes longer than this
@@ -146,7 +148,7 @@ pub const REGISTERED_PROXIES_MAX: usize = 4096;
 /// Largest metrics page of a member that is passed on.
 pub const METRICS_PAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Pauses before a write is tried again whose keys a leasing client owns. An owner gives them up within milliseconds; if it
-/// has died, its lease must expire.
+/// Pauses before a write is tried again whose keys a leasing client owns. An owner gives them up within milliseconds;
+/// if it has died, its lease must expire.
 pub const OWNER_PAUSE_MIN: Duration = Duration::from_millis(5);
 pub const OWNER_PAUSE_MAX: Duration = Duration::from_secs(1);

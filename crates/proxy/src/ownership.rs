@@ -1,6 +1,6 @@
-//! Writes beside etcd's leasing clients (`--experimental-leasing-prefix`). Such a client answers reads of a key by itself
-//! while it owns the key: as long as the key PREFIX + key exists. Before anybody else writes the key, the owner must be
-//! asked to give it up, and must have done so.
+//! Writes beside etcd's leasing clients (`--experimental-leasing-prefix`). Such a client answers reads of a key by
+//! itself while it owns the key: as long as the key PREFIX + key exists. Before anybody else writes the key, the owner
+//! must be asked to give it up, and must have done so.
 //!
 //! This proxy never owns a key. The cluster answers its linearizable reads, so they are never old.
 

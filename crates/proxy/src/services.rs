@@ -32,8 +32,8 @@ const SERVICES: &[&str] = &[
 ];
 
 /// Services whose calls may wait for long, or have answers that a client may read slowly. They use connections of their
-/// own: otherwise one client could take all streams, or the whole flow-control window, of the connections that reads and
-/// writes of all clients share.
+/// own: otherwise one client could take all streams, or the whole flow-control window, of the connections that reads
+/// and writes of all clients share.
 const SLOW_SERVICES: &[&str] =
     &["/etcdserverpb.Maintenance/", "/v3electionpb.Election/", "/v3lockpb.Lock/", diagnostics::SERVICE];
 

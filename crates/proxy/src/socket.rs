@@ -15,8 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 /// How long a client may take to close its connection after the final message; the same as in grpc-go.
 const GO_AWAY_TIME: Duration = Duration::from_secs(1);
 
-/// One of two handles of a socket: `h2` owns one, the connection's task keeps the other. Only one task uses them, so the
-/// lock is always free.
+/// One of two handles of a socket: `h2` owns one, the connection's task keeps the other. Only one task uses them, so
+/// the lock is always free.
 #[derive(Clone)]
 pub struct Socket(Arc<Mutex<ClientSocket>>);
 

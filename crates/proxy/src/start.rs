@@ -39,8 +39,8 @@ const CLIENT_CHECKS: Checks = Checks { endpoint: "client", addresses: false, pro
 /// As in etcd, only here must a client's certificate match its address.
 const METRICS_CHECKS: Checks = Checks { endpoint: "metrics", addresses: true, protocols: PAGE_PROTOCOLS };
 
-/// Runs the proxy as long as the process runs. `start_log` sets up logging, with the level debug or without; `announce` is
-/// called once clients are served.
+/// Runs the proxy as long as the process runs. `start_log` sets up logging, with the level debug or without; `announce`
+/// is called once clients are served.
 pub async fn run(parsed: &Parsed, start_log: fn(bool), announce: fn()) -> anyhow::Result<()> {
     check(parsed)?;
     let options = listen_tls(parsed)?;

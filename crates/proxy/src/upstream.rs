@@ -63,8 +63,8 @@ impl Upstream {
         Self::new(self.config.clone(), self.auto_sync)
     }
 
-    /// Logs each change of the endpoints, which are updated at this interval. Scripts for etcd's proxy wait for the first
-    /// words of the line, and for the address of a new member.
+    /// Logs each change of the endpoints, which are updated at this interval. Scripts for etcd's proxy wait for the
+    /// first words of the line, and for the address of a new member.
     pub async fn log_new_endpoints(self: Arc<Self>, interval: Duration) {
         let mut logged = self.endpoints();
         loop {

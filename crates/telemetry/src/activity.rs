@@ -1,8 +1,8 @@
 //! What this member did during the last minute and the last hour, for whom, and its slowest requests of the last day.
 //!
 //! Each connection thread counts its own calls ([`ThreadActivity`]) and adds them to the member's [`History`] twice a
-//! second and before each answer ([`Activity::gather`]), so that a call costs neither a lock nor a cache line that threads
-//! share. The memory is fixed, whatever the clients do. Nothing here reads a clock.
+//! second and before each answer ([`Activity::gather`]), so that a call costs neither a lock nor a cache line that
+//! threads share. The memory is fixed, whatever the clients do. Nothing here reads a clock.
 
 pub mod failures;
 mod history;
@@ -146,8 +146,8 @@ impl Activity {
         self.wanted.subscribe()
     }
 
-    /// Writes what happened in the period into the answer, with up to `limit` entries in each list. `unix_now` is the same
-    /// moment as `now`, in milliseconds of Unix time.
+    /// Writes what happened in the period into the answer, with up to `limit` entries in each list. `unix_now` is the
+    /// same moment as `now`, in milliseconds of Unix time.
     pub fn fill(&self, now: MemberTime, unix_now: i64, period: Period, limit: usize, answer: &mut MemberActivity) {
         let history = match period {
             Period::Minute => &self.minute,

@@ -1,5 +1,5 @@
-//! How this process is doing: differences of counters over the last minute, for the diagnosis of the cluster. The counters are
-//! those of the metrics and of the operating system, so nothing is counted for this alone.
+//! How this process is doing: differences of counters over the last minute, for the diagnosis of the cluster. The
+//! counters are those of the metrics and of the operating system, so nothing is counted for this alone.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,14 +9,16 @@ use parking_lot::Mutex;
 
 use crate::metrics::{Metrics, process};
 
-/// How often the counters are read, and how many such readings are kept: one minute, since the oldest is a reading of the start.
+/// How often the counters are read, and how many such readings are kept: one minute, since the oldest is a reading of
+/// the start.
 pub const READING_INTERVAL: Duration = Duration::from_secs(5);
 const READINGS_MAX: usize = 13;
 
 /// What the counters were, oldest first. At the start of the process they were 0.
 pub struct Readings(Mutex<VecDeque<Reading>>);
 
-/// Totals since the start of the process, except for the machine's processor time, which counts since the machine's start.
+/// Totals since the start of the process, except for the machine's processor time, which counts since the machine's
+/// start.
 #[derive(Clone, Copy, Default)]
 pub struct Reading {
     at_milliseconds: u64,

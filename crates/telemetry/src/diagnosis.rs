@@ -1,8 +1,9 @@
-//! Finds what is wrong in a cluster, from what its members report about themselves. It asks nobody: the same reports always give
-//! the same diagnosis.
+//! Finds what is wrong in a cluster, from what its members report about themselves. It asks nobody: the same reports
+//! always give the same diagnosis.
 //!
-//! [`cluster`] arranges the reports as facts. Each module in [`RULES`] judges one topic and returns findings, whatever the others
-//! find. [`suppression`] then drops those that are consequences, and [`overview`] adds the summary and what was checked.
+//! [`cluster`] arranges the reports as facts. Each module in [`RULES`] judges one topic and returns findings, whatever
+//! the others find. [`suppression`] then drops those that are consequences, and [`overview`] adds the summary and what
+//! was checked.
 //!
 //! Advice that destroys something is given only if the reports establish that it is needed and safe.
 

@@ -1,5 +1,5 @@
-//! What a diagnosis finds, for `kvorumctl why`, the log and the metrics alike. A rule judges facts first and writes its sentences
-//! last. They are private to this module, so no other code can read or change them.
+//! What a diagnosis finds, for `kvorumctl why`, the log and the metrics alike. A rule judges facts first and writes its
+//! sentences last. They are private to this module, so no other code can read or change them.
 //!
 //! [`catalog`] has what each [`Cause`] means, its remedy and its consequences; [`words`] has parts of sentences.
 
@@ -31,7 +31,8 @@ impl Subject {
     }
 }
 
-/// What several members may have in common, such as their authority: the kind of a reserve or incident, and which one it is.
+/// What several members may have in common, such as their authority: the kind of a reserve or incident, and which one
+/// it is.
 pub type Topic = (i32, String);
 
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! What a member records about itself, for operators. In reading order:
 //!
-//! - [`metrics`] has the counters, [`log`] writes etcd's log lines, and [`audit`] records who changed what; both write a
-//!   [`rotating_file`], and neither lets a control character through (`escapes`).
+//! - [`metrics`] has the counters, [`log`] writes etcd's log lines, and [`audit`] records who changed what; both write
+//!   a [`rotating_file`], and neither lets a control character through (`escapes`).
 //! - [`activity`] counts what clients do. [`timeline`] remembers when each log entry passed each stage, with which
 //!   [`slow_requests`] explains a slow request.
 //! - [`condition`] tells how the process is doing, [`progress`] how far long work has come, and [`outlook`]

@@ -11,19 +11,19 @@ pub const EXACT_STAGE_MARKS_MAX: usize = 1024;
 /// there is at most one each millisecond.
 pub const STAGE_MARKS_MAX: usize = 8192;
 
-/// Names of one kind (key prefixes, keys, users, client addresses, methods) whose use is counted in one interval; a further
-/// one displaces the one with the least use.
+/// Names of one kind (key prefixes, keys, users, client addresses, methods) whose use is counted in one interval; a
+/// further one displaces the one with the least use.
 pub const COUNTED_NAMES_MAX: usize = 64;
 
 /// Names of one kind in the sums of several intervals.
 pub const SUMMED_NAMES_MAX: usize = 256;
 
-/// Counts of failed calls in the last minute, each for one error, caller, method and interval; further calls are counted
-/// without caller and method.
+/// Counts of failed calls in the last minute, each for one error, caller, method and interval; further calls are
+/// counted without caller and method.
 pub const COUNTED_FAILURES_MAX: usize = 1_024;
 
-/// Reports that a caller may bring to a diagnosis, silent endpoints, and members in each list of a report; a request with
-/// more is refused.
+/// Reports that a caller may bring to a diagnosis, silent endpoints, and members in each list of a report; a request
+/// with more is refused.
 pub const EXAMINED_MEMBERS_MAX: usize = 64;
 
 /// Longer names are counted by their beginning.

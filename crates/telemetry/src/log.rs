@@ -4,10 +4,11 @@
 //!
 //! No warning or error can flood the log: repeats are omitted and counted ([`RepeatFilter`]).
 //!
-//! On a terminal, lines are for people instead (`terminal`), unless `--log-format` is given or the program is named `etcd`.
+//! On a terminal, lines are for people instead (`terminal`), unless `--log-format` is given or the program is named
+//! `etcd`.
 //!
-//! Logging never waits for an output: each has a queue and a thread (`output`). A program calls [`flush`] before it ends.
-//! Errors of an output are ignored, because there is nowhere to report them.
+//! Logging never waits for an output: each has a queue and a thread (`output`). A program calls [`flush`] before it
+//! ends. Errors of an output are ignored, because there is nowhere to report them.
 
 mod journal;
 mod line;

@@ -1,10 +1,11 @@
-//! What a member may run out of, and what happened to it in the last hour. Both are one message, [`Outlook`], from which the log,
-//! the metrics and the diagnosis all judge by the same functions. In reading order:
+//! What a member may run out of, and what happened to it in the last hour. Both are one message, [`Outlook`], from
+//! which the log, the metrics and the diagnosis all judge by the same functions. In reading order:
 //!
-//! - [`reserves`]: when a reserve is low, and what to tell the operator. [`system`] and [`certificates`] measure those that
-//!   are not the member's own counters, and [`forecast`] adds the time left and writes the log.
+//! - [`reserves`]: when a reserve is low, and what to tell the operator. [`system`] and [`certificates`] measure those
+//!   that are not the member's own counters, and [`forecast`] adds the time left and writes the log.
 //! - [`incidents`]: the list of the last hour. [`journal`] keeps it across restarts, and [`recent`] judges it.
-//! - [`pauses`]: when its process did not run. [`syncs`]: when its disk is slow or has stalled. [`processors`]: when they are busy.
+//! - [`pauses`]: when its process did not run. [`syncs`]: when its disk is slow or has stalled. [`processors`]: when
+//!   they are busy.
 //!   [`round_trips`]: when its network is slow.
 //! - [`others`]: what the member has noticed about the other members.
 //!
@@ -109,7 +110,8 @@ impl OutlookRecords {
         }
     }
 
-    /// Makes an incident of a long sync. `led_until` is the time by which the member had lost its leadership, if it has.
+    /// Makes an incident of a long sync. `led_until` is the time by which the member had lost its leadership, if it
+    /// has.
     pub fn judge_long_sync(&self, now: i64, led_until: Option<i64>) {
         let settled = self.long_sync.lock().take_if(|(_, ended)| now.abs_diff(*ended) >= SETTLING.as_millis() as u64);
         let Some((took, ended)) = settled else { return };

@@ -1,4 +1,5 @@
-//! Work whose time grows with the store: how far it has come and how long the rest will take, for the log and the diagnosis.
+//! Work whose time grows with the store: how far it has come and how long the rest will take, for the log and the
+//! diagnosis.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
 //! A file of lines that is replaced when it is full, as etcd's logger (lumberjack) does it: a full file is renamed to
-//! `name-TIME.ext`, where time is that of the renaming, and a new one is started. Old files are deleted or compressed by
-//! a thread of their own. The log file and the audit file are such files.
+//! `name-TIME.ext`, where time is that of the renaming, and a new one is started. Old files are deleted or compressed
+//! by a thread of their own. The log file and the audit file are such files.
 //!
 //! No error of the file system stops the program or loses more lines than necessary: if a new file cannot be created,
 //! the old one is continued; if a line cannot be written, the next one is tried again.

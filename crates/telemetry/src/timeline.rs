@@ -274,8 +274,8 @@ impl Timeline {
         waits
     }
 
-    /// Explains a slow request by its [`Self::waits`], or `None` if it took less than a millisecond: `171ms waiting for the
-    /// disk (fdatasync of the log), while the backend committed 40000 operations; 9ms …`.
+    /// Explains a slow request by its [`Self::waits`], or `None` if it took less than a millisecond:
+    /// `171ms waiting for the disk (fdatasync of the log), while the backend committed 40000 operations; 9ms …`.
     pub fn explain(&self, slow: &Slow, waits: &[(Wait, Duration)]) -> Option<String> {
         let mut text = String::new();
         for (place, (wait, took)) in

@@ -56,7 +56,8 @@ pub struct TracesConfig {
     pub sampling_rate_per_million: i64,
     /// How long ended calls wait for others, to be sent together. There is no flag for it.
     pub gathering_time: Duration,
-    /// How long the collector may take for a batch; by default as in OpenTelemetry's exporters. There is no flag for it.
+    /// How long the collector may take for a batch; by default as in OpenTelemetry's exporters. There is no flag for
+    /// it.
     pub export_time_max: Duration,
 }
 

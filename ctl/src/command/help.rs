@@ -7,7 +7,8 @@ use super::{Action, Command, Flag, HELP, HELP_COMMAND, HELP_COMMAND_ABOUT, Progr
 /// The heading above all commands of a tool without groups.
 const UNGROUPED_HEADING: &str = "Available Commands:";
 
-/// If an example and its description do not fit into a line of this length, the examples are written below their descriptions.
+/// If an example and its description do not fit into a line of this length, the examples are written below their
+/// descriptions.
 const EXAMPLE_COLUMNS_MAX: usize = 118;
 
 /// Commands within this edit distance of an unknown name are suggested.

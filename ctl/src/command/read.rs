@@ -1,5 +1,5 @@
-//! Parses command lines in two steps, like the library of etcd's tools: it first finds the command among the words that are
-//! not flags, then parses the flags of that command, which may be anywhere in the line.
+//! Parses command lines in two steps, like the library of etcd's tools: it first finds the command among the words that
+//! are not flags, then parses the flags of that command, which may be anywhere in the line.
 
 use super::help::{help, suggestions, usage};
 use super::{Action, Command, EXIT_ERROR, Failure, Flag, HELP, HELP_COMMAND, Parsed, Program, Word};

@@ -1,5 +1,5 @@
-//! `check`: measures the performance of the cluster by writing to it. All test keys begin with one prefix, which no other key
-//! may have, and are deleted at the end.
+//! `check`: measures the performance of the cluster by writing to it. All test keys begin with one prefix, which no
+//! other key may have, and are deleted at the end.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -265,7 +265,8 @@ struct Results {
     errors: BTreeMap<String, u64>,
 }
 
-/// A running load. With a duration, writes start at the rate of the load; without one, each client writes as fast as it can.
+/// A running load. With a duration, writes start at the rate of the load; without one, each client writes as fast as it
+/// can.
 struct Run<'a> {
     load: &'a Load,
     prefix: &'a str,
@@ -284,7 +285,8 @@ impl<'a> Run<'a> {
         Self { load, prefix, duration, seed: now.as_nanos() as u64, next, is_stopped, results }
     }
 
-    /// Writes with all clients until all writes are done, the time is over, or the user presses Ctrl-C. Returns the elapsed time.
+    /// Writes with all clients until all writes are done, the time is over, or the user presses Ctrl-C. Returns the
+    /// elapsed time.
     async fn write_all(&self, clients: &[Client], mut progress: Progress) -> Duration {
         let began = Instant::now();
         let writing = join_all(clients.iter().map(|client| self.write(client, began)));
@@ -331,7 +333,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// The prefix, then `key_bytes` bytes that begin with a hash of `number`, so that writes are spread over the key range.
+    /// The prefix, then `key_bytes` bytes that begin with a hash of `number`, so that writes are spread over the key
+    /// range.
     fn key(&self, number: u64) -> Vec<u8> {
         let hash = mix(number.wrapping_add(self.seed));
         let mut key = self.prefix.as_bytes().to_vec();

@@ -1,5 +1,5 @@
-//! Runs the command that the user passed to `watch` or `lock`. The child process inherits standard output and error, reads
-//! empty input, and gets additional environment variables.
+//! Runs the command that the user passed to `watch` or `lock`. The child process inherits standard output and error,
+//! reads empty input, and gets additional environment variables.
 
 use std::ffi::OsStr;
 use std::io;
@@ -89,9 +89,9 @@ pub enum Stop {
 /// How long processes that a command has left may take to end before they are named.
 const NOTICE_DELAY: Duration = Duration::from_secs(1);
 
-/// Like [`run`], but sends SIGTERM when `must_stop` completes. Then it also ends what the command leaves behind, and waits
-/// for that until a further signal arrives. The first variable must have a value that no other process has. Nothing else in
-/// this process may have children meanwhile.
+/// Like [`run`], but sends SIGTERM when `must_stop` completes. Then it also ends what the command leaves behind, and
+/// waits for that until a further signal arrives. The first variable must have a value that no other process has.
+/// Nothing else in this process may have children meanwhile.
 ///
 /// # Errors
 /// Those of [`run`].

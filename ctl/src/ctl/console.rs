@@ -1,8 +1,8 @@
-//! `console`: serves the console's page on a loopback address, and makes its calls with the tool's endpoints, certificates and
-//! user.
+//! `console`: serves the console's page on a loopback address, and makes its calls with the tool's endpoints,
+//! certificates and user.
 //!
-//! A request passes [`guard`], and [`site`] converts it from JSON. [`cluster`] decides which member gets the call, and [`etcd`]
-//! answers those that only Kvorum knows. [`account`] tells the page whose rights it has.
+//! A request passes [`guard`], and [`site`] converts it from JSON. [`cluster`] decides which member gets the call, and
+//! [`etcd`] answers those that only Kvorum knows. [`account`] tells the page whose rights it has.
 
 mod account;
 mod cluster;

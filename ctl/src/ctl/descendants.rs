@@ -1,7 +1,7 @@
 //! The processes that a command has started, on Linux; other systems show none.
 //!
-//! A process group would be simpler, but the command would lose the terminal, and signals for the caller's group. So this
-//! process adopts the command's orphans, and finds the others through their parents.
+//! A process group would be simpler, but the command would lose the terminal, and signals for the caller's group. So
+//! this process adopts the command's orphans, and finds the others through their parents.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -13,8 +13,8 @@ const EMPTY_READS_MAX: usize = 20;
 
 /// The command and all processes below it, also those whose parent has ended.
 pub struct Descendants {
-    /// `NAME=value` of a variable that only the command got. This process also adopts orphans of others: of children that
-    /// a shell had before its `exec`, and as process 1 those of the whole container.
+    /// `NAME=value` of a variable that only the command got. This process also adopts orphans of others: of children
+    /// that a shell had before its `exec`, and as process 1 those of the whole container.
     mark: Vec<u8>,
     signaled: HashSet<Pid>,
 }
@@ -38,8 +38,8 @@ impl Descendants {
         }
     }
 
-    /// Sends SIGTERM to the command and each of its orphans that has not got it, and to all below them. What a process starts
-    /// after its signal is left to it, as long as it lives. Returns the command, if it runs, and these orphans.
+    /// Sends SIGTERM to the command and each of its orphans that has not got it, and to all below them. What a process
+    /// starts after its signal is left to it, as long as it lives. Returns the command, if it runs, and these orphans.
     pub fn terminate_all(&mut self, command: Pid) -> Vec<Pid> {
         let all = processes();
         let is_own = |child: &Pid| *child == command || self.signaled.contains(child) || self.has_mark(*child);

@@ -1,5 +1,5 @@
-//! `--discovery-srv`: finds the members' addresses in SRV records, by the same rules as etcdctl. The only decision about
-//! TLS here is the scheme of each address.
+//! `--discovery-srv`: finds the members' addresses in SRV records, by the same rules as etcdctl. The only decision
+//! about TLS here is the scheme of each address.
 
 use crate::command::{EXIT_ERROR, Failure};
 use kvorum_base::golang;

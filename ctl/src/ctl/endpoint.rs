@@ -1,5 +1,5 @@
-//! `endpoint`: health, status and data hash of members. Each member gets its own request. Other commands that send requests
-//! to single members use [`endpoints`] and [`client_at`].
+//! `endpoint`: health, status and data hash of members. Each member gets its own request. Other commands that send
+//! requests to single members use [`endpoints`] and [`client_at`].
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -145,8 +145,8 @@ fn cluster_of(header: Option<&ResponseHeader>) -> u64 {
     header.map_or(0, |header| header.cluster_id)
 }
 
-/// Fails if the endpoints belong to different clusters, because a client of all of them would read the data of one or the
-/// other. Cluster id 0 means unknown.
+/// Fails if the endpoints belong to different clusters, because a client of all of them would read the data of one or
+/// the other. Cluster id 0 means unknown.
 pub fn check_clusters<'a>(answers: impl Iterator<Item = (&'a str, u64)>) -> Result<(), Failure> {
     let mut clusters: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
     for (endpoint, cluster_id) in answers.filter(|(_, cluster_id)| *cluster_id != 0) {
@@ -229,7 +229,8 @@ fn list_or_null(items: impl Iterator<Item = String>) -> String {
     if list == "[]" { "null".to_owned() } else { list }
 }
 
-/// Sends a request to one member after the other, and prints errors to standard error. Returns the responses and the errors.
+/// Sends a request to one member after the other, and prints errors to standard error. Returns the responses and the
+/// errors.
 async fn query_each<T>(
     settings: &Settings,
     parsed: &Parsed,

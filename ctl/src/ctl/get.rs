@@ -95,7 +95,8 @@ async fn read_stream(client: &Client, get: Get) -> Result<GetResponse, Failure> 
         let chunk = chunk?;
         joined.kvs.extend(chunk.kvs);
         joined.more = chunk.more;
-        // In a stream, only the last chunk has the count. If the server cannot stream, the chunks are pages, and the first has it.
+        // In a stream, only the last chunk has the count. If the server cannot stream, the chunks are pages, and the
+        // first has it.
         joined.count = joined.count.max(chunk.count);
         joined.header = joined.header.or(chunk.header);
     }

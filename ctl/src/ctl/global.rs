@@ -1,8 +1,8 @@
 //! The flags that every command accepts, their environment variables, and the client configuration built from them.
 //!
-//! A flag on the command line overrides `KVORUMCTL_<FLAG>`, which overrides `ETCDCTL_<FLAG>`. As in etcdctl, it is an error to
-//! set a flag both on the command line and as `ETCDCTL_<FLAG>`, and unknown variables with these prefixes cause a warning.
-//! A flag that etcdctl lacks has no `ETCDCTL_` name, except for the two in [`BORROWING_FLAGS`].
+//! A flag on the command line overrides `KVORUMCTL_<FLAG>`, which overrides `ETCDCTL_<FLAG>`. As in etcdctl, it is an
+//! error to set a flag both on the command line and as `ETCDCTL_<FLAG>`, and unknown variables with these prefixes
+//! cause a warning. A flag that etcdctl lacks has no `ETCDCTL_` name, except for the two in [`BORROWING_FLAGS`].
 
 use std::collections::HashSet;
 use std::path::PathBuf;
@@ -249,7 +249,8 @@ impl Settings {
         self.config_of(endpoints, &self.credentials, &self.tls)
     }
 
-    /// The client configuration for other endpoints, credentials and TLS settings. Timeouts and size limits come from the flags.
+    /// The client configuration for other endpoints, credentials and TLS settings. Timeouts and size limits come from
+    /// the flags.
     ///
     /// # Errors
     /// When there are no endpoints, or a TLS file cannot be used.
@@ -299,8 +300,8 @@ impl Settings {
         Ok(config)
     }
 
-    /// The variables, without their prefix, with which another command reaches the same cluster as the flags of this command line.
-    /// They contain no login.
+    /// The variables, without their prefix, with which another command reaches the same cluster as the flags of this
+    /// command line. They contain no login.
     pub fn connection_variables(&self, command_line: &Parsed) -> Vec<(String, String)> {
         let value = |flag: &Flag| match self.parsed.value(flag) {
             endpoints if flag.name == ENDPOINTS.name => without_passwords(&endpoints.into_addresses()).join(","),

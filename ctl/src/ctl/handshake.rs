@@ -1,8 +1,8 @@
 //! TLS handshakes that do not start AWS-LC's random generator. That first measures the processor's jitter, which costs
 //! more than all the rest of a command, and only a variable of the build turns it off.
 //!
-//! What needs random numbers therefore comes from ring, which asks the kernel. The same ciphers and groups are offered as
-//! with AWS-LC alone. It still checks certificates, and signs with the keys that ring does not take, such as P-521.
+//! What needs random numbers therefore comes from ring, which asks the kernel. The same ciphers and groups are offered
+//! as with AWS-LC alone. It still checks certificates, and signs with the keys that ring does not take, such as P-521.
 
 use kvorum_net::keys::MlKemKey;
 use tokio_rustls::rustls::crypto::{
@@ -20,8 +20,8 @@ pub fn provider() -> CryptoProvider {
     CryptoProvider { secure_random: ring.secure_random, key_provider: ring.key_provider, ..provider }
 }
 
-/// A client's side of the post-quantum key exchange, which ring lacks and etcd asks for. Key shares and secrets are those
-/// of ML-KEM, followed by those of X25519.
+/// A client's side of the post-quantum key exchange, which ring lacks and etcd asks for. Key shares and secrets are
+/// those of ML-KEM, followed by those of X25519.
 #[derive(Debug)]
 struct X25519MlKem768;
 

@@ -1,5 +1,5 @@
-//! Hints: what an operator can do about an error from the cluster. They are printed to standard error after etcdctl's error
-//! text, which scripts may match.
+//! Hints: what an operator can do about an error from the cluster. They are printed to standard error after etcdctl's
+//! error text, which scripts may match.
 
 use kvorum_client::EtcdError;
 use kvorum_net::certificate::CertificateFields;

@@ -138,8 +138,8 @@ fn lease_id(word: &Word) -> Result<i64, Failure> {
         .map_err(|error| Failure::usage(format!("bad lease ID arg ({error}), expecting ID in Hex")))
 }
 
-/// clientv3 has its own structs for lease responses. Their JSON has the header's fields at the top level, and their protobuf
-/// is only the header.
+/// clientv3 has its own structs for lease responses. Their JSON has the header's fields at the top level, and their
+/// protobuf is only the header.
 fn lease_json(header: Option<&ResponseHeader>) -> Object {
     Object::new().embed(header.map(header_json))
 }

@@ -1,4 +1,5 @@
-//! A connection to one member, for commands that ask each member by itself and must not wait for one that cannot answer.
+//! A connection to one member, for commands that ask each member by itself and must not wait for one that cannot
+//! answer.
 
 use std::time::Duration;
 
@@ -51,7 +52,8 @@ impl Line {
     }
 }
 
-/// Where the lines of learners log in: a learner takes no login, but the token of one at a voter. Empty without a password.
+/// Where the lines of learners log in: a learner takes no login, but the token of one at a voter. Empty without a
+/// password.
 #[derive(Clone, Default)]
 pub struct Voters(Option<Http2>);
 

@@ -50,8 +50,8 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
         };
         let outcome = match command {
             [] => hold(&session, &lease, guard, signal).await,
-            // On Ctrl-C, the terminal also interrupts the command, but a container's runtime sends SIGTERM to this process
-            // alone. The exit of the command releases the lock.
+            // On Ctrl-C, the terminal also interrupts the command, but a container's runtime sends SIGTERM to this
+            // process alone. The exit of the command releases the lock.
             command => run_locked(&session.client, guard, command, terminated).await,
         };
         // An error does not matter here, because the lease also expires by itself.

@@ -1,7 +1,7 @@
 //! `make-mirror`: copies keys to another cluster, and then every later change, until an error occurs.
 //!
-//! Changes are written without conditions and in the order of the source, so only a write that was certainly not executed is
-//! retried: the first copy of any other could still arrive, and undo later changes.
+//! Changes are written without conditions and in the order of the source, so only a write that was certainly not
+//! executed is retried: the first copy of any other could still arrive, and undo later changes.
 //! Any other error ends the command, which then prints the revision to continue from.
 
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! Output formats. Each type of response implements [`Answer`], which has a method for each format. [`Printer`] calls the
-//! method for the format that `--write-out` selects.
+//! Output formats. Each type of response implements [`Answer`], which has a method for each format. [`Printer`] calls
+//! the method for the format that `--write-out` selects.
 
 use kvorum_client::response::ResponseHeader;
 use kvorum_client::{KeyValue, MemberId};
@@ -52,7 +52,8 @@ pub struct Style {
     pub value_only: bool,
 }
 
-/// A response that can be printed. If it does not support the selected format, the command fails with etcd's text and exit code.
+/// A response that can be printed. If it does not support the selected format, the command fails with etcd's text and
+/// exit code.
 pub trait Answer {
     fn simple(&self, style: Style, text: &mut Text);
 

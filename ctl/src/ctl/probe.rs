@@ -1,8 +1,9 @@
-//! Finds out which members are healthy, with calls that etcd has too. Each endpoint has a client of its own, so that an answer
-//! belongs to one member.
+//! Finds out which members are healthy, with calls that etcd has too. Each endpoint has a client of its own, so that an
+//! answer belongs to one member.
 //!
-//! A voter is healthy if a request that it sent through the log came back: then it is part of a quorum, and has applied all
-//! that was committed before. A learner takes no such request, so its applied index is compared with the voters' commit index.
+//! A voter is healthy if a request that it sent through the log came back: then it is part of a quorum, and has applied
+//! all that was committed before. A learner takes no such request, so its applied index is compared with the voters'
+//! commit index.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -18,7 +18,8 @@ pub struct Session {
     pub settings: Settings,
 }
 
-/// Runs a command with a client. If a password was given, the client logs in first; otherwise it connects on the first call.
+/// Runs a command with a client. If a password was given, the client logs in first; otherwise it connects on the first
+/// call.
 ///
 /// # Errors
 /// When flags or environment are invalid, the login fails, or the command fails.
@@ -41,7 +42,8 @@ pub fn run(parsed: &Parsed, work: impl AsyncFnOnce(Session) -> Result<(), Failur
     })
 }
 
-/// Logs in before the command starts, as clientv3 does when it creates a client, so that a wrong password is reported first.
+/// Logs in before the command starts, as clientv3 does when it creates a client, so that a wrong password is reported
+/// first.
 pub async fn log_in(client: &Client, dial_timeout: Duration) -> Result<(), Failure> {
     let connection = client.connection().with_timeout(dial_timeout);
     connection.log_in().await.map_err(|error| match (error.kind(), error.code()) {

@@ -1,5 +1,5 @@
-//! `snapshot save`: saves a member's database to a file. The download is written to a file with the suffix `.part`, which is
-//! renamed when it is complete, its checksum is verified, and it is synced to disk.
+//! `snapshot save`: saves a member's database to a file. The download is written to a file with the suffix `.part`,
+//! which is renamed when it is complete, its checksum is verified, and it is synced to disk.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
@@ -23,8 +23,8 @@ use kvorum_base::{golang, units};
 /// A snapshot contains every key and the password hashes, so only its owner may read it.
 const FILE_MODE: u32 = 0o600;
 
-/// The time for choosing a member, unless `--dial-timeout` is longer. `--command-timeout` must suffice for the download,
-/// and is too long for this.
+/// The time for choosing a member, unless `--dial-timeout` is longer. `--command-timeout` must suffice for the
+/// download, and is too long for this.
 const CHOICE_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub const COMMAND: Command = Command {

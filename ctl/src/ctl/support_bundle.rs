@@ -1,5 +1,5 @@
-//! `support-bundle`: what the members tell about themselves, in one JSON file for somebody else to read. It must never contain
-//! a key, a value, a password or a token. What cannot be had is replaced by the reason, and stops nothing.
+//! `support-bundle`: what the members tell about themselves, in one JSON file for somebody else to read. It must never
+//! contain a key, a value, a password or a token. What cannot be had is replaced by the reason, and stops nothing.
 
 use std::path::Path;
 
@@ -23,7 +23,8 @@ use super::{page, session};
 use crate::command::{Action, Command, EXIT_ERROR, EXIT_IO, Failure, Parsed};
 use crate::print::write_private_file;
 
-/// The value of a flag of etcd is left out if its name has one of these words. The URL of `--discovery` is a token, too.
+/// The value of a flag of etcd is left out if its name has one of these words. The URL of `--discovery` is a token,
+/// too.
 const SECRET_WORDS: [&str; 5] = ["password", "token", "secret", "discovery", "archive"];
 
 pub const COMMAND: Command = Command {
@@ -191,7 +192,8 @@ fn without_secrets(mut arguments: Vec<String>) -> Vec<String> {
     for argument in &mut arguments {
         let (name, value) = argument.split_once('=').map_or((&**argument, None), |(name, value)| (name, Some(value)));
         let is_secret = name.starts_with('-') && SECRET_WORDS.iter().any(|word| name.contains(word));
-        // A switch with such a name is followed by another flag, which is hidden too, and may need its own value hidden.
+        // A switch with such a name is followed by another flag, which is hidden too, and may need its own value
+        // hidden.
         if std::mem::replace(&mut follows_secret, is_secret && value.is_none()) {
             "***".clone_into(argument);
         } else if is_secret && value.is_some() {

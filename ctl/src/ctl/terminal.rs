@@ -26,8 +26,8 @@ pub fn has_colours() -> bool {
     std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// Prints a prompt to standard output and reads a password from standard input, without echo if that is a terminal. Like
-/// etcdctl, it trims white space, and treats the end of the input as the end of the line.
+/// Prints a prompt to standard output and reads a password from standard input, without echo if that is a terminal.
+/// Like etcdctl, it trims white space, and treats the end of the input as the end of the line.
 ///
 /// # Errors
 /// When reading fails, or the user presses Ctrl-C ([`EXIT_PROMPT_INTERRUPTED`]).
@@ -66,8 +66,8 @@ fn read_typed_line(input: &Stdin) -> std::io::Result<Option<Vec<u8>>> {
     Ok(Some(line))
 }
 
-/// Turns off the terminal's echo until dropped, and passes on each key at once. Meanwhile, Ctrl-C arrives as a byte, because a
-/// signal would end the process before the terminal is restored.
+/// Turns off the terminal's echo until dropped, and passes on each key at once. Meanwhile, Ctrl-C arrives as a byte,
+/// because a signal would end the process before the terminal is restored.
 pub struct EchoOff<'a> {
     terminal: &'a Stdin,
     original: Termios,

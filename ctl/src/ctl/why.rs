@@ -21,7 +21,8 @@ use super::output::{Answer, Style, Text};
 use super::{session, terminal};
 use crate::command::{Action, Command, EXIT_BAD_FEATURE, EXIT_ERROR, Failure, Parsed};
 
-/// Exit codes for scripts. They differ from those of etcdctl's errors, so that `1` always means that nobody could be asked.
+/// Exit codes for scripts. They differ from those of etcdctl's errors, so that `1` always means that nobody could be
+/// asked.
 const EXIT_WARNING: u8 = 10;
 const EXIT_CRITICAL: u8 = 11;
 

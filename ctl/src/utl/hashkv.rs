@@ -1,5 +1,5 @@
-//! `hashkv`: prints etcd's hash of all revisions in a database or snapshot file. The store computes it, with the file as a
-//! read-only backend.
+//! `hashkv`: prints etcd's hash of all revisions in a database or snapshot file. The store computes it, with the file
+//! as a read-only backend.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Turns a restored database into the data directory of a member of a new cluster.
 //!
-//! The directory is built under a temporary name and renamed at the end, followed by the log directory if that is separate.
-//! So a member cannot start on an incomplete restore. It never removes or overwrites the operator's files.
+//! The directory is built under a temporary name and renamed at the end, followed by the log directory if that is
+//! separate. So a member cannot start on an incomplete restore. It never removes or overwrites the operator's files.
 
 use std::path::PathBuf;
 use std::sync::Arc;

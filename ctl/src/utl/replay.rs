@@ -1,5 +1,5 @@
-//! The writes that the database of a killed member lacks, because they are only in its log. They are read from there, or
-//! the user is told that they may be missing. The member's files are never changed.
+//! The writes that the database of a killed member lacks, because they are only in its log. They are read from there,
+//! or the user is told that they may be missing. The member's files are never changed.
 
 use std::path::Path;
 use std::sync::Arc;

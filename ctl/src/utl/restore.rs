@@ -1,5 +1,5 @@
-//! `snapshot restore`: makes a new data directory for Kvorum from a snapshot file of Kvorum or etcd, which it verifies, or
-//! from the database of a stopped member. With `--archive`, [`restore_archive`] takes over.
+//! `snapshot restore`: makes a new data directory for Kvorum from a snapshot file of Kvorum or etcd, which it verifies,
+//! or from the database of a stopped member. With `--archive`, [`restore_archive`] takes over.
 
 use std::path::Path;
 
@@ -88,7 +88,8 @@ pub(super) fn restore(parsed: &Parsed) -> Result<String, Failure> {
     Ok(String::new())
 }
 
-/// What to add to the revision of an archive's point, if the flags say so. A raised revision is always marked as compacted.
+/// What to add to the revision of an archive's point, if the flags say so. A raised revision is always marked as
+/// compacted.
 fn chosen_bump(parsed: &Parsed) -> Result<Option<u64>, Failure> {
     let bump = parsed.is_given(&BUMP_REVISION).then(|| parsed.count(&BUMP_REVISION));
     let marks = parsed.is_set(&MARK_COMPACTED);

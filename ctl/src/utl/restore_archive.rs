@@ -90,7 +90,8 @@ impl Restore<'_> {
     /// Returns the id of the new cluster.
     async fn write_member(&self, mut member: NewMember) -> Result<u64, Failure> {
         let Point { timeline, index, revision, .. } = self.point;
-        // Members with different data would form one cluster and never notice. With different ids they refuse each other.
+        // Members with different data would form one cluster and never notice. With different ids they refuse each
+        // other.
         let history = [timeline.into(), index.0, revision.cast_unsigned(), self.revision.cast_unsigned()];
         member.cluster_id = history.iter().fold(member.cluster_id, |id, &part| ids::cluster_id(&[id, part]));
         let staged = member.stage()?;

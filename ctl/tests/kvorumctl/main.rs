@@ -1,5 +1,5 @@
-//! Runs `kvorumctl` against a member in the test's process, and checks results, waiting, signals and exit codes. Tests in
-//! `interop` compare its output with etcdctl's.
+//! Runs `kvorumctl` against a member in the test's process, and checks results, waiting, signals and exit codes. Tests
+//! in `interop` compare its output with etcdctl's.
 
 mod concurrency;
 mod keys;

@@ -68,8 +68,8 @@ impl TestServer {
     }
 }
 
-/// For a command that ends only by its timeout, and reports what has happened until then. `run` gets the flags of longer and
-/// longer timeouts, until that is as far as the test needs.
+/// For a command that ends only by its timeout, and reports what has happened until then. `run` gets the flags of
+/// longer and longer timeouts, until that is as far as the test needs.
 pub fn with_enough_time(run: impl Fn(&str) -> Outcome, is_far_enough: impl Fn(&Outcome) -> bool) -> Outcome {
     let mut seconds = 1;
     loop {

@@ -1,5 +1,5 @@
-//! Users with their passwords, roles, leases and alarms must survive a restore, and must reach a new member that receives the
-//! database from another one. Tested between Kvorum and etcd, in both directions.
+//! Users with their passwords, roles, leases and alarms must survive a restore, and must reach a new member that
+//! receives the database from another one. Tested between Kvorum and etcd, in both directions.
 
 use std::path::{Path, PathBuf};
 

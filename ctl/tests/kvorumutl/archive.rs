@@ -59,7 +59,8 @@ impl Site {
         revision
     }
 
-    /// The words of `line` are separated by spaces. Commands that read an archive get this one, unless they name another.
+    /// The words of `line` are separated by spaces. Commands that read an archive get this one, unless they name
+    /// another.
     fn command(&self, line: &str) -> Command {
         let mut words = line.split_whitespace().map(|word| if word == "''" { "" } else { word });
         let mut command = if words.next() == Some("kvorumctl") { kvorumctl() } else { kvorumutl() };

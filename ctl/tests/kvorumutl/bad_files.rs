@@ -1,5 +1,5 @@
-//! Files that are damaged, truncated, of another format or of a newer release: the error must name the file and say what to do, and
-//! no file may be changed.
+//! Files that are damaged, truncated, of another format or of a newer release: the error must name the file and say
+//! what to do, and no file may be changed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -139,8 +139,8 @@ async fn server_names_damaged_files() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// The log holds the same data as a `.snap` file, so the server starts without a damaged one, keeps it under another name, and logs
-/// that.
+/// The log holds the same data as a `.snap` file, so the server starts without a damaged one, keeps it under another
+/// name, and logs that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "long"]
 async fn server_sets_a_damaged_snap_file_aside() {

@@ -1,6 +1,6 @@
-//! Power loss at one step after another of each operation that creates a data directory: restoring a snapshot, exporting data for
-//! etcd, and starting on etcd's data. All writes that were not synced are lost. The directory must then be missing, unchanged or
-//! complete, and repeating the operation must succeed.
+//! Power loss at one step after another of each operation that creates a data directory: restoring a snapshot,
+//! exporting data for etcd, and starting on etcd's data. All writes that were not synced are lost. The directory must
+//! then be missing, unchanged or complete, and repeating the operation must succeed.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,8 +11,8 @@ use kvorum_interop::random::Random;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::{Folder, tools};
 
-/// An operation has hundreds of steps, most of which write pages. A crash is tested at each of the first steps, then at ever larger
-/// distances.
+/// An operation has hundreds of steps, most of which write pages. A crash is tested at each of the first steps, then at
+/// ever larger distances.
 const FIRST_STEPS: u64 = 12;
 const STEP_GROWTH_DIVISOR: u64 = 4;
 
@@ -24,8 +24,8 @@ fn fault(path: &str, number: u64) -> Fault {
     Fault { calls: Calls::Any, path: path.to_owned(), number, strike }
 }
 
-/// Runs kvorumutl in an empty folder and crashes it at one step after another, until it finishes before that step. `arguments` gets
-/// the folder; `check` examines it after each run. Returns the number of crashes.
+/// Runs kvorumutl in an empty folder and crashes it at one step after another, until it finishes before that step.
+/// `arguments` gets the folder; `check` examines it after each run. Returns the number of crashes.
 fn crash_at_each_step(library: &Path, arguments: impl Fn(&Path) -> Vec<String>, check: impl Fn(&Path)) -> usize {
     let mut number = 1;
     let mut crashes = 0;

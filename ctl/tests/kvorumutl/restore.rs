@@ -1,5 +1,5 @@
-//! Compares `kvorumutl` with `etcdutl`: snapshots of Kvorum and etcd must give the same data, whichever tool restores them for
-//! whichever server.
+//! Compares `kvorumutl` with `etcdutl`: snapshots of Kvorum and etcd must give the same data, whichever tool restores
+//! them for whichever server.
 
 use std::path::{Path, PathBuf};
 

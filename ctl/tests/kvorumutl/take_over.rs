@@ -1,5 +1,5 @@
-//! Migration in both directions: Kvorum starts on etcd's data directory, and etcd on one that `kvorumutl export` wrote. No data
-//! may be lost.
+//! Migration in both directions: Kvorum starts on etcd's data directory, and etcd on one that `kvorumutl export` wrote.
+//! No data may be lost.
 
 use std::path::Path;
 
@@ -7,8 +7,8 @@ use crate::support::{State, check_private, disarm, fill, identity, kvorumutl, pu
 use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
 
-/// Migrates from `source` to Kvorum and back to `target`, which are etcd servers. `snapshot_count`: entries between two snapshots
-/// of etcd; `is_killed`: whether Kvorum is killed before the export, instead of stopped.
+/// Migrates from `source` to Kvorum and back to `target`, which are etcd servers. `snapshot_count`: entries between two
+/// snapshots of etcd; `is_killed`: whether Kvorum is killed before the export, instead of stopped.
 async fn migrate_there_and_back(source: &Path, target: &Path, snapshot_count: u64, is_killed: bool) {
     let server = tools::server_under_test();
     let count = format!("--snapshot-count={snapshot_count}");
@@ -120,8 +120,8 @@ async fn etcd_3_5_to_kvorum() {
     }
 }
 
-/// Debian packages etcd 3.4. Kvorum refuses its data, does not change them, and names the upgrade that is needed first. After that
-/// upgrade, Kvorum starts.
+/// Debian packages etcd 3.4. Kvorum refuses its data, does not change them, and names the upgrade that is needed first.
+/// After that upgrade, Kvorum starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd"]
 async fn etcd_3_4_is_refused_until_upgraded() {

@@ -1,5 +1,5 @@
-//! Accepts client connections and distributes them over the threads. As in etcd, a connection gets no answer before the member is
-//! ready, nor beyond the limit of connections, so that its client uses another member. Only one that has the
+//! Accepts client connections and distributes them over the threads. As in etcd, a connection gets no answer before the
+//! member is ready, nor beyond the limit of connections, so that its client uses another member. Only one that has the
 //! [mark of a diagnosis](diagnosis_mark) passes those that wait, and is served nothing else.
 
 use std::cell::RefCell;
@@ -132,8 +132,8 @@ impl Entrance {
         }
     }
 
-    /// Connections wait in the system's queue. If that does not move, a diagnosis at its end is reached only by closing those
-    /// in front of it. Runs until it is dropped.
+    /// Connections wait in the system's queue. If that does not move, a diagnosis at its end is reached only by closing
+    /// those in front of it. Runs until it is dropped.
     async fn accept_beyond_limit(self: &Rc<Self>, waiting: &mut Waiting) {
         if !self.port.has_calls() {
             return std::future::pending().await;
@@ -192,7 +192,8 @@ impl Entrance {
     }
 }
 
-/// Waits until `recognize` finds something in the first bytes, and reads nothing. Fails when the client gives up, so that its attempts do not use up the connections.
+/// Waits until `recognize` finds something in the first bytes, and reads nothing. Fails when the client gives up, so
+/// that its attempts do not use up the connections.
 pub async fn wait_for_first_bytes<T>(
     stream: &tokio::net::TcpStream,
     recognize: impl Fn(&[u8]) -> Option<T>,

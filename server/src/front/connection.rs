@@ -285,8 +285,8 @@ fn begin_call(
                     message = poll_fn(|context| messages.poll_message(context)) => message,
                     () = deadline_reached(call.deadline) => Some(Err(Status::deadline_exceeded())),
                 };
-                // As in etcd, the time until a request has arrived does not count: any client could otherwise fill the list
-                // of the slowest requests.
+                // As in etcd, the time until a request has arrived does not count: any client could otherwise fill the
+                // list of the slowest requests.
                 respond.note(|record| record.began = Instant::now());
                 if let (true, Some(Ok(message))) = (has_encoding, &message) {
                     respond.count_request(message.len());

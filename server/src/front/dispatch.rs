@@ -1,4 +1,5 @@
-//! Decides whether a call may be served, and passes it to its service. A method that is not listed answers UNIMPLEMENTED.
+//! Decides whether a call may be served, and passes it to its service. A method that is not listed answers
+//! UNIMPLEMENTED.
 
 use std::rc::Rc;
 use std::sync::Arc;

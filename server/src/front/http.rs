@@ -1,6 +1,6 @@
 //! Plain HTTP requests, as opposed to gRPC calls. [`http1`] and [`http2`] read the requests and send the responses. The
-//! [`router`] gives each to the console, to one of the [`pages`], whose data come from [`member_health`] and [`variables`],
-//! or to the JSON [`gateway`], which calls the same services as gRPC does, also over a [`websocket`].
+//! [`router`] gives each to the console, to one of the [`pages`], whose data come from [`member_health`] and
+//! [`variables`], or to the JSON [`gateway`], which calls the same services as gRPC does, also over a [`websocket`].
 
 pub mod context;
 pub mod http1;

@@ -1,6 +1,6 @@
-//! The gRPC services, a file for each. A service takes only the parts of its [`thread`](super::thread) that it uses, and
-//! does not know [`dispatch`](super::dispatch). [`lock`] and [`election`] keep a [`queue`] of keys, with calls of other
-//! services as their [`parts`].
+//! The gRPC services, a file for each. A service takes only the parts of its [`thread`](super::thread) that it uses,
+//! and does not know [`dispatch`](super::dispatch). [`lock`] and [`election`] keep a [`queue`] of keys, with calls of
+//! other services as their [`parts`].
 
 pub mod auth;
 pub mod cluster;

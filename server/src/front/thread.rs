@@ -1,10 +1,10 @@
-//! The parts that the calls of one connection thread share. Each has one job, and none knows a service. They stay on their
-//! thread: other threads reach it only through its [`mailbox`](crate::member::mailbox) and the watch publisher.
+//! The parts that the calls of one connection thread share. Each has one job, and none knows a service. They stay on
+//! their thread: other threads reach it only through its [`mailbox`](crate::member::mailbox) and the watch publisher.
 //!
 //! - [`callers`] identifies callers and checks their permissions.
 //! - [`leader_wait`] holds calls that require a leader during an election.
-//! - [`proposals`] and [`reads`] gather the writes and linearizable reads of one turn of the event loop, and keep them until
-//!   raft answers. The [`flush_signal`] tells that there are some.
+//! - [`proposals`] and [`reads`] gather the writes and linearizable reads of one turn of the event loop, and keep them
+//!   until raft answers. The [`flush_signal`] tells that there are some.
 //! - [`replies`] ends calls and counts them ([`ended_call`]); [`streams`] sends the responses of streaming calls.
 //! - [`reader_pool`] reads the database, and [`watch_hub`] connects the thread's watchers to the member.
 

@@ -29,7 +29,8 @@ pub struct WorkerOptions {
     pub connections_max: usize,
 }
 
-/// Starts all connection threads. The first one accepts connections for all; those of clients wait until `serving` is true.
+/// Starts all connection threads. The first one accepts connections for all; those of clients wait until `serving` is
+/// true.
 pub fn start_all(
     core: &Arc<Core>,
     resources: &Arc<Resources>,

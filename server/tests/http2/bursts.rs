@@ -42,8 +42,8 @@ fn expect_served(client: &mut Client, stream: u32) {
     client.expect_end_of(stream);
 }
 
-/// Sends each message in a frame of its own, and expects as many answers. The window for these opens only after the last
-/// request, so the handler stops reading meanwhile.
+/// Sends each message in a frame of its own, and expects as many answers. The window for these opens only after the
+/// last request, so the handler stops reading meanwhile.
 fn expect_answers(client: &mut Client, method: &str, messages: &[&[u8]], rounds: usize) {
     let round: Vec<u8> = messages.iter().flat_map(|message| frame(DATA, 0, 1, message)).collect();
     let window = frame(WINDOW_UPDATE, 0, 1, &(1_u32 << 30).to_be_bytes());

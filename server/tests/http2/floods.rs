@@ -65,8 +65,8 @@ fn requests(count: u32, mut then: impl FnMut(&mut Vec<u8>, u32)) -> Vec<u8> {
     bytes
 }
 
-/// Canceling requests immediately must not buy work beyond the limit of concurrent calls. A paused member finds the same
-/// frames of an honest client, so the connection stays, and the calls are dropped.
+/// Canceling requests immediately must not buy work beyond the limit of concurrent calls. A paused member finds the
+/// same frames of an honest client, so the connection stays, and the calls are dropped.
 #[test]
 fn cve_2023_44487_rapid_reset() {
     const CALLS: u32 = 20_000;

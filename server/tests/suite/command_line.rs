@@ -234,8 +234,8 @@ fn the_manual_page_lists_all_flags() {
     }
 }
 
-/// The unit of Debian's etcd package has `Type=notify`: systemd would stop a member that never says that it is ready. Ours
-/// also has a `WatchdogSec`.
+/// The unit of Debian's etcd package has `Type=notify`: systemd would stop a member that never says that it is ready.
+/// Ours also has a `WatchdogSec`.
 #[test]
 fn systemd_is_notified() {
     let mut member = Member::prepare(&tools::kvorum(), &[]);
@@ -251,8 +251,8 @@ fn systemd_is_notified() {
     }
 }
 
-/// etcd can be started on the data afterwards (`tests/interop/tests/suite/downgrade.rs`), and so can Kvorum. systemd is asked to wait
-/// for the conversion.
+/// etcd can be started on the data afterwards (`tests/interop/tests/suite/downgrade.rs`), and so can Kvorum. systemd is
+/// asked to wait for the conversion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_stop_during_a_downgrade_leaves_the_data_to_etcd() {
     let mut member = Member::prepare(&tools::kvorum(), &[]);

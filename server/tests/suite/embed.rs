@@ -84,8 +84,8 @@ fn with_short_timeouts(config: &mut Config) {
 /// The id of the lease that [`short_lease`] grants.
 const SHORT_LEASE: i64 = 1;
 
-/// Grants a lease, puts keys with it, and returns their revision. Both enter the log in one step, so the lease cannot expire in
-/// between.
+/// Grants a lease, puts keys with it, and returns their revision. Both enter the log in one step, so the lease cannot
+/// expire in between.
 async fn short_lease(member: &Member, ttl: i64, keys: &[&str]) -> i64 {
     let puts = keys.iter().map(|key| pb::request_op::Request::RequestPut(leased(key, SHORT_LEASE)));
     let success = puts.map(|request| pb::RequestOp { request: Some(request) }).collect();

@@ -1,5 +1,5 @@
-//! Limits, each at its value and just above, on every way into a member and at the gRPC proxy. `limits.txt` names the tests
-//! of each row of `docs/limits.md`; those of long times and large numbers are in their crates.
+//! Limits, each at its value and just above, on every way into a member and at the gRPC proxy. `limits.txt` names the
+//! tests of each row of `docs/limits.md`; those of long times and large numbers are in their crates.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! What runs out or expires, and the incidents of the last hour, in the metrics, the log and the diagnosis of real processes.
+//! What runs out or expires, and the incidents of the last hour, in the metrics, the log and the diagnosis of real
+//! processes.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -134,7 +135,8 @@ fn connections_are_reported_before_their_limit() {
     });
 }
 
-/// A self-signed certificate for 127.0.0.1 that was issued a year ago, as `name.crt` and `name.key`. Returns the former.
+/// A self-signed certificate for 127.0.0.1 that was issued a year ago, as `name.crt` and `name.key`. Returns the
+/// former.
 fn ending(folder: &Path, name: &str, hours: u64) -> String {
     let mut parameters = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).expect("a name");
     parameters.distinguished_name.push(rcgen::DnType::CommonName, name);

@@ -1,6 +1,6 @@
-//! What the API server of a large Kubernetes asks of its store: conditional updates of pods and of nodes' leases at a fixed
-//! rate, watches of both with previous values, paged lists at one revision, and compactions. Pods are updated in turn, and
-//! each compaction keeps one older version of each, so half of the data are history.
+//! What the API server of a large Kubernetes asks of its store: conditional updates of pods and of nodes' leases at a
+//! fixed rate, watches of both with previous values, paged lists at one revision, and compactions. Pods are updated in
+//! turn, and each compaction keeps one older version of each, so half of the data are history.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;

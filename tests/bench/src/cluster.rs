@@ -123,13 +123,14 @@ impl Cluster {
         others.map(|(_, member)| member.address()).collect()
     }
 
-    /// Makes every member write what it has deferred, and nothing else: Kvorum commits its backend within 100 ms after a
-    /// `Status` call, and etcd every 100 ms.
+    /// Makes every member write what it has deferred, and nothing else: Kvorum commits its backend within 100 ms after
+    /// a `Status` call, and etcd every 100 ms.
     pub fn commit_backends(&self) -> Result<(), String> {
         self.statuses().map(|_| std::thread::sleep(COMMITTING_TIME))
     }
 
-    /// Stops all members cleanly, which makes them write what they have deferred. The leader is last, to avoid elections.
+    /// Stops all members cleanly, which makes them write what they have deferred. The leader is last, to avoid
+    /// elections.
     pub fn stop(&mut self) -> Result<(), String> {
         let leader = self.leader()?;
         (1..=MEMBERS).try_for_each(|offset| self.members[(leader + offset) % MEMBERS].stop())

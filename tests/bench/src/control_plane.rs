@@ -1,5 +1,5 @@
-//! Kubernetes' API server, controller manager and scheduler as processes, and a client for the API. There is no kubelet:
-//! pods are bound to nodes, but never run. Everything listens on loopback.
+//! Kubernetes' API server, controller manager and scheduler as processes, and a client for the API. There is no
+//! kubelet: pods are bound to nodes, but never run. Everything listens on loopback.
 
 use std::fs::File;
 use std::net::SocketAddr;

@@ -20,8 +20,8 @@ pub enum Figure {
     LongestWait,
     /// Requests that failed, in all runs together.
     Errors,
-    /// Watches that Kubernetes' API server ended, kinds of objects that its watch cache listed again, and its answers with
-    /// a status of 500 or above.
+    /// Watches that Kubernetes' API server ended, kinds of objects that its watch cache listed again, and its answers
+    /// with a status of 500 or above.
     EndedWatches,
     Relists,
     ServerErrors,

@@ -1,11 +1,13 @@
-//! Chains of certificates, and private keys. The input is a byte of switches, two bytes that choose a bit, and then values in
-//! DER, each after two bytes with its length: a key, its certificate, intermediates, and last the trusted one.
+//! Chains of certificates, and private keys. The input is a byte of switches, two bytes that choose a bit, and then
+//! values in DER, each after two bytes with its length: a key, its certificate, intermediates, and last the trusted
+//! one.
 //!
-//! - Switch 1: the certificates are signed again with [`authority_key`], so that changed ones get past their signatures;
+//! - Switch 1: the certificates are signed again with [`authority_key`], so that changed ones get past their
+//!   signatures;
 //! - switch 2: the chain is a server's, not a client's.
 //!
-//! An accepted certificate is valid now and for its purpose, and is refused once a bit of its signed part is flipped. A key
-//! that belongs to a certificate makes signatures that the certificate's key verifies.
+//! An accepted certificate is valid now and for its purpose, and is refused once a bit of its signed part is flipped. A
+//! key that belongs to a certificate makes signatures that the certificate's key verifies.
 
 use std::time::Duration;
 

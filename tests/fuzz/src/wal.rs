@@ -9,8 +9,8 @@
 //! For every log, whatever its contents: reading it changes nothing. Opening it changes nothing either, except that a
 //! torn tail is cut off and so is what follows a clean end, as described in `docs/formats.md`. A refused log stays
 //! unchanged. An opened log is valid, has the same contents when it is opened again, and can be appended to. Of a log
-//! that was damaged or lost power, either nothing or the first part of what was written is read; that part includes all that
-//! was synced, or all entries before the damage.
+//! that was damaged or lost power, either nothing or the first part of what was written is read; that part includes all
+//! that was synced, or all entries before the damage.
 
 use std::collections::BTreeMap;
 use std::path::Path;

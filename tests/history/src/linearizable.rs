@@ -9,8 +9,8 @@
 //! - An answered write is placed at the revision it was answered with, and nowhere else.
 //! - A revision that no answered write claims belongs to a request without an answer, or to the end of a lease. Values
 //!   that any client read or watched at that revision tell which; the search branches only if they do not.
-//! - A grant is placed as early as possible, unless a client saw that its lease did not exist. Other grants, and ends of
-//!   leases without keys, take no revision either; they are placed only when another operation needs them or nothing
+//! - A grant is placed as early as possible, unless a client saw that its lease did not exist. Other grants, and ends
+//!   of leases without keys, take no revision either; they are placed only when another operation needs them or nothing
 //!   else fits, since they commute with everything that does not name their lease.
 //!
 //! So there is no need to partition by key, which transactions over several keys would forbid anyway. Serializable
@@ -274,7 +274,8 @@ impl<'h> Search<'h> {
             if fits && self.is_finished(&position) {
                 return Ok(self.into_witness());
             }
-            // Until the search branches, no state is reached twice or needed again: a large one is neither hashed nor copied.
+            // Until the search branches, no state is reached twice or needed again: a large one is neither hashed nor
+            // copied.
             let is_new = fits && (branches.is_empty() || self.seen.insert(digest(&position)));
             let choices = if is_new { self.choices(&position) } else { Vec::new() };
             if let ([], [only]) = (&branches[..], &choices[..]) {

@@ -1,6 +1,6 @@
-//! A workload that a crash may interrupt, and the check of the data after a restart: the history of the writers with all
-//! events and keys, every lease with its keys, and the `HashKV` computed from the events. A write that was not acknowledged
-//! may have happened once or not at all.
+//! A workload that a crash may interrupt, and the check of the data after a restart: the history of the writers with
+//! all events and keys, every lease with its keys, and the `HashKV` computed from the events. A write that was not
+//! acknowledged may have happened once or not at all.
 //!
 //! The crash is triggered after a number of acknowledged writes, so no clock is involved. This module never stops or
 //! starts the server itself.

@@ -5,10 +5,10 @@
 //! The seed determines faults and requests, but not their timing: a seed that failed fails again often, not always.
 //! Verdicts do not depend on the machine's speed.
 //!
-//! In reading order: [`process`] is one member, [`cluster`] all of them with their network; [`schedule`] injects faults,
-//! with [`membership`]; meanwhile [`clients`], [`steady`] clients and [`watchers`] send requests and record what they see;
-//! [`verdict`] checks everything except the history, and [`why`] the diagnosis; [`plant`] plants bugs to show that all
-//! this can fail.
+//! In reading order: [`process`] is one member, [`cluster`] all of them with their network; [`schedule`] injects
+//! faults, with [`membership`]; meanwhile [`clients`], [`steady`] clients and [`watchers`] send requests and record
+//! what they see; [`verdict`] checks everything except the history, and [`why`] the diagnosis; [`plant`] plants bugs to
+//! show that all this can fail.
 
 pub mod clients;
 pub mod cluster;

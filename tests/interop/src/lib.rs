@@ -29,8 +29,8 @@
 //! is killed and checks its data afterwards, [`disk`] also loses unsynced writes, [`machine`] combines the two,
 //! [`load`] keeps clusters busy, [`full_speed`] changes leaders
 //! under maximum load, [`faults`] injects faults into whole clusters, [`migration`] moves a cluster from etcd to Kvorum
-//! and back, [`year`] operates one from its first start to the loss of its quorum, [`transcript`] compares the output of
-//! two command line tools, [`hostile`] generates messages that no normal client would send.
+//! and back, [`year`] operates one from its first start to the loss of its quorum, [`transcript`] compares the output
+//! of two command line tools, [`hostile`] generates messages that no normal client would send.
 
 pub mod call;
 pub mod compare;

@@ -256,7 +256,8 @@ impl Task {
     async fn keep_alive(&mut self, leases: &[i64]) {
         let id = self.random.pick(leases);
         if self.short == Some(id) {
-            // Not recorded: around a change of its leader, etcd may confirm the renewal of a lease that is about to be revoked.
+            // Not recorded: around a change of its leader, etcd may confirm the renewal of a lease that is about to be
+            // revoked.
             let answer = Route::Member(self.any_member().channel()).send(&Request::LeaseKeepAlive { id }).await;
             self.accept(&answer);
         } else {

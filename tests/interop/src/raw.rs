@@ -26,7 +26,8 @@ pub async fn unary(channel: &Channel, path: &'static str, message: Bytes) -> Res
     Ok(ready(channel).await?.unary(tonic::Request::new(message), path, Raw).await?.into_inner())
 }
 
-/// Like [`unary`], but returns when the reply begins. The server can send no more of it than the channel's window holds.
+/// Like [`unary`], but returns when the reply begins. The server can send no more of it than the channel's window
+/// holds.
 pub async fn begin(channel: &Channel, path: &'static str, message: Bytes) -> Result<tonic::Streaming<Bytes>, Failure> {
     let path = http::uri::PathAndQuery::from_static(path);
     Ok(ready(channel).await?.server_streaming(tonic::Request::new(message), path, Raw).await?.into_inner())

@@ -76,8 +76,9 @@ impl Workload {
         ended.map(drop).map_err(|_| format!("a watch does not reach revision {revision}"))
     }
 
-    /// Stops the clients, makes a last write that all watchers must see, and reads all keys. Returns the revision of that
-    /// write. A request that does not succeed within `patience` is a violation, as is a watcher that needs more than `catch_up`.
+    /// Stops the clients, makes a last write that all watchers must see, and reads all keys. Returns the revision of
+    /// that write. A request that does not succeed within `patience` is a violation, as is a watcher that needs more
+    /// than `catch_up`.
     pub async fn finish(mut self, route: &Route, patience: Duration, catch_up: Duration) -> Option<i64> {
         self.stop_clients().await;
         let keys = self.recorder.keys().clone();

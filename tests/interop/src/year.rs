@@ -2,8 +2,8 @@
 //! etcd and back, with the commands that an operator types, while clients work. [`run`] needs nothing but programs with
 //! etcd's flags and `etcdctl`'s commands, so the same year can be repeated on etcd.
 //!
-//! What the clients saw is checked after each chapter. Violations are in the reports; the caller decides whether they are
-//! accepted. Times are only reported.
+//! What the clients saw is checked after each chapter. Violations are in the reports; the caller decides whether they
+//! are accepted. Times are only reported.
 
 mod chapters;
 mod operator;
@@ -32,7 +32,8 @@ use operator::Operator;
 /// How often clients update their list of members.
 const SYNC: Duration = Duration::from_secs(1);
 
-/// How long a client may take at the end of a chapter until it writes and reads again: long enough for any busy machine.
+/// How long a client may take at the end of a chapter until it writes and reads again: long enough for any busy
+/// machine.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 /// A year to run.
@@ -60,8 +61,8 @@ pub struct Report {
     pub typed: Vec<Typed>,
     /// What the clients saw.
     pub counts: Counts,
-    /// The first violation in the history, such as a lost write or a stale read; clients that cannot continue; members with
-    /// different data.
+    /// The first violation in the history, such as a lost write or a stale read; clients that cannot continue; members
+    /// with different data.
     pub wrong: Vec<String>,
 }
 

@@ -25,7 +25,8 @@ impl IntoAddresses for Hosts<true> {
 }
 
 /// What accepts the first type (49e52aa5) also accepts the second (966bc37), which differs only by its own
-/// implementation. So that one has two, and stable Rust cannot prefer either: the program takes the step in VERSIONS.md.
+/// implementation. So that one has two, and stable Rust cannot prefer either: the program takes the step in
+/// VERSIONS.md.
 #[test]
 fn iterators_of_the_program_are_addresses() {
     let hosts = vec!["a:1".to_owned(), "b:2".to_owned()];

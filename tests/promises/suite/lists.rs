@@ -1,5 +1,5 @@
-//! Asks the programs for their flags, variables, routes and metrics, and compares the answers with the releases' lists. A
-//! line of a list is a subject, a colon, and what the subject offers.
+//! Asks the programs for their flags, variables, routes and metrics, and compares the answers with the releases' lists.
+//! A line of a list is a subject, a colon, and what the subject offers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -69,8 +69,8 @@ fn add(offers: &mut Offers, subject: &str, item: &str) {
     offers.insert((subject.to_owned(), item.to_owned()));
 }
 
-/// Adds the flags and subcommands in the help of a command, and those of its subcommands. A flag ends with `=` if the help
-/// names the type of its value.
+/// Adds the flags and subcommands in the help of a command, and those of its subcommands. A flag ends with `=` if the
+/// help names the type of its value.
 fn add_command(offers: &mut Offers, program: &Path, command: &str) {
     let help = (command != "kvorumctl options").then_some("--help");
     let output = Command::new(program).args(command.split(' ').skip(1)).args(help).env_clear().output();

@@ -1,6 +1,7 @@
 //! Checks the promise of VERSIONS.md that programs keep working. Each release has a program that uses what it added to
-//! the Rust interfaces, and a file in `lists` with what it added to flags, routes, metrics and `kvorumpb`. Neither is ever
-//! changed to make a test pass. The programs use no crate of this workspace but `kvorum-client` and `kvorum-server`.
+//! the Rust interfaces, and a file in `lists` with what it added to flags, routes, metrics and `kvorumpb`. Neither is
+//! ever changed to make a test pass. The programs use no crate of this workspace but `kvorum-client` and
+//! `kvorum-server`.
 //!
 //! To add a release, at its commit:
 //!

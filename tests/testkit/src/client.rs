@@ -92,8 +92,8 @@ impl Client {
         self.kv().compact(pb::CompactionRequest { revision, physical }).await.map(drop)
     }
 
-    /// Fills an empty store with overwritten, leased, deleted and compacted keys, and values longer than a page. Deletes the
-    /// keys from number 50 up to `deleted_end`. Returns the last revision.
+    /// Fills an empty store with overwritten, leased, deleted and compacted keys, and values longer than a page.
+    /// Deletes the keys from number 50 up to `deleted_end`. Returns the last revision.
     pub async fn fill(&self, puts: usize, keys: usize, deleted_end: usize, compacted: i64) -> i64 {
         const LEASE: i64 = 77;
         let key = |number: usize| format!("key/{number:04}");

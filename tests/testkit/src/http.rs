@@ -5,8 +5,8 @@ use std::net::TcpStream;
 
 use crate::wait::LONG;
 
-/// Sends a request with exactly these headers and the body's length. `url` may lack its scheme, and `target` is method and
-/// path. Returns the status code, and the rest of the response with its headers.
+/// Sends a request with exactly these headers and the body's length. `url` may lack its scheme, and `target` is method
+/// and path. Returns the status code, and the rest of the response with its headers.
 pub fn send(url: &str, target: &str, headers: &[&str], body: &str) -> io::Result<(u16, BufReader<TcpStream>)> {
     let mut socket = TcpStream::connect(url.trim_start_matches("http://"))?;
     socket.set_read_timeout(Some(LONG))?;

@@ -19,12 +19,12 @@
 //! Dropping a value stops its members and removes its folders. After a failure folders are kept and their paths
 //! printed. Nothing here judges a server; the tests do.
 //!
-//! Modules in reading order: [`embed`] and [`process`] start members, [`client`], [`http`](mod@http) and [`command`] send
-//! requests to them, [`wait`] waits for results,
-//! [`folder`], [`ports`], [`certificates`], [`name_server`] and [`s3`] provide what members need, [`tools`] finds programs.
-//! [`slow_disk`] and [`network`] delay or stall the syncs and the peer traffic of processes; [`profile`] has typical times.
-//! [`frames`] builds HTTP/2 frames, [`usage`] tells what a process costs, [`reference`](mod@reference) compares generated pages.
-//! With the feature `traces`, `traces::Collector` takes the traces of members.
+//! Modules in reading order: [`embed`] and [`process`] start members, [`client`], [`http`](mod@http) and [`command`]
+//! send requests to them, [`wait`] waits for results,
+//! [`folder`], [`ports`], [`certificates`], [`name_server`] and [`s3`] provide what members need, [`tools`] finds
+//! programs. [`slow_disk`] and [`network`] delay or stall the syncs and the peer traffic of processes; [`profile`] has
+//! typical times. [`frames`] builds HTTP/2 frames, [`usage`] tells what a process costs, [`reference`](mod@reference)
+//! compares generated pages. With the feature `traces`, `traces::Collector` takes the traces of members.
 
 pub mod certificates;
 pub mod client;

@@ -1,9 +1,9 @@
 //! The network between member processes: a relay in front of each peer port. It adds latency, and delays, holds or cuts
-//! traffic by direction and kind. It never changes a byte. Each connection has its own threads: they sleep more precisely
-//! than tokio's timers, and on a busy machine one thread for all would add seconds.
+//! traffic by direction and kind. It never changes a byte. Each connection has its own threads: they sleep more
+//! precisely than tokio's timers, and on a busy machine one thread for all would add seconds.
 //!
-//! Raft's requests name their sender in a header. Other requests, and all with TLS, have a known sender only if the member
-//! connects from its [`source_address`].
+//! Raft's requests name their sender in a header. Other requests, and all with TLS, have a known sender only if the
+//! member connects from its [`source_address`].
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -267,7 +267,8 @@ impl Connection {
         socket.shutdown(Shutdown::Write).ok();
     }
 
-    /// Learns what the connection carries now. Members write the head of a request at once, after the previous response.
+    /// Learns what the connection carries now. Members write the head of a request at once, after the previous
+    /// response.
     fn identify(&self, piece: &[u8], rules: &mut Rules) {
         let [mut requests, mut responses] = self.pipes();
         let is_found = |marker: &mut &str| piece.windows(marker.len()).any(|part| part == marker.as_bytes());

@@ -407,8 +407,8 @@ fn is_interrupt_ignored() -> bool {
     mask >> bit & 1 == 1
 }
 
-/// Runs the calling test again in a process that has only these variables. Returns true there, and false here, once it has
-/// passed there.
+/// Runs the calling test again in a process that has only these variables. Returns true there, and false here, once it
+/// has passed there.
 ///
 /// # Panics
 /// If it fails there.

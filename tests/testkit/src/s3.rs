@@ -55,7 +55,8 @@ impl S3 {
             port
         });
         let mut server = S3 { child: command.spawn().expect("weed starts"), port, sockets, folder };
-        // A first file makes the bucket. The first write through S3 waits for over 10 s, which no test's request should.
+        // A first file makes the bucket. The first write through S3 waits for over 10 s, which no test's request
+        // should.
         let file = format!("/buckets/{BUCKET}/first");
         server.wait_for(filer, "PUT", &file, 201);
         server.wait_for(port, "PUT", &format!("/{BUCKET}/first"), 200);

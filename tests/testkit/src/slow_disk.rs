@@ -1,6 +1,6 @@
-//! A disk whose syncs are slow or stall, for member processes of any program: the kernel holds each `fsync` and `fdatasync`
-//! until a thread of the test lets it continue. Other system calls are not delayed, not even writes with `O_DSYNC`.
-//! It needs Linux 5.19, but no privileges.
+//! A disk whose syncs are slow or stall, for member processes of any program: the kernel holds each `fsync` and
+//! `fdatasync` until a thread of the test lets it continue. Other system calls are not delayed, not even writes with
+//! `O_DSYNC`. It needs Linux 5.19, but no privileges.
 
 mod seccomp;
 

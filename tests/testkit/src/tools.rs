@@ -127,7 +127,8 @@ fn build_workspace_program(of_crate: &str, program: &str) -> PathBuf {
     build.current_dir(workspace_root()).args(["build", "--quiet", "--bin", program]);
     build.args(["--profile", if profile_folder().ends_with("release") { "release" } else { "test" }]);
     build.env("CARGO_TARGET_DIR", target_folder());
-    // `cargo test` sets these for the test. ring's build script watches them, so ring and all above it would be built again.
+    // `cargo test` sets these for the test. ring's build script watches them, so ring and all above it would be built
+    // again.
     for (name, _) in std::env::vars_os() {
         if ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"].iter().any(|start| name.to_string_lossy().starts_with(start)) {
             build.env_remove(name);
@@ -155,7 +156,8 @@ pub fn etcd() -> Result<PathBuf, String> {
     path_from_env(ETCD).map_or_else(|| released("etcd"), Ok)
 }
 
-/// The root of etcd's source, of the release in `tests/clients/go/go.mod`. Folders that are Go modules of their own may be missing.
+/// The root of etcd's source, of the release in `tests/clients/go/go.mod`. Folders that are Go modules of their own may
+/// be missing.
 pub fn etcd_source() -> Result<PathBuf, String> {
     if let Some(source) = path_from_env(ETCD_SOURCE) {
         return Ok(source);
@@ -198,7 +200,8 @@ fn path_from_env(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// A program of etcd 3.7 (`etcd`, `etcdctl`, `etcdutl`): from `PATH`, or built from the modules in `tests/clients/go/go.mod`.
+/// A program of etcd 3.7 (`etcd`, `etcdctl`, `etcdutl`): from `PATH`, or built from the modules in
+/// `tests/clients/go/go.mod`.
 pub fn released(program: &str) -> Result<PathBuf, String> {
     let package = if program == "etcd" { ETCD_SERVER } else { &format!("go.etcd.io/etcd/{program}/v3") };
     release_on_path(program, "3.7").map_or_else(|| build_go(GO_MODULE, program, package), Ok)
@@ -226,7 +229,8 @@ pub fn go_program(name: &str) -> Result<PathBuf, String> {
     build_go(GO_MODULE, name, &format!("./cmd/{name}"))
 }
 
-/// Builds a Go program of `tests/clients/kubernetes/cmd`, which contains code of Kubernetes: the first build takes minutes.
+/// Builds a Go program of `tests/clients/kubernetes/cmd`, which contains code of Kubernetes: the first build takes
+/// minutes.
 pub fn kubernetes_program(name: &str) -> Result<PathBuf, String> {
     build_go(KUBERNETES_MODULE, name, &format!("./cmd/{name}"))
 }
@@ -242,7 +246,8 @@ fn build_go(module: &str, name: &str, package: &str) -> Result<PathBuf, String> 
     if is_built() {
         return Ok(binary);
     }
-    // Builds take turns, so that shared libraries are compiled once. Only Kubernetes is not waited for, because it takes long.
+    // Builds take turns, so that shared libraries are compiled once. Only Kubernetes is not waited for, because it
+    // takes long.
     let _turn = take_turn(if module == KUBERNETES_MODULE { "kubernetes.lock" } else { "go.lock" });
     std::fs::create_dir_all(&folder).expect("the target folder is writable");
     if is_built() {
@@ -254,7 +259,8 @@ fn build_go(module: &str, name: &str, package: &str) -> Result<PathBuf, String> 
         _ => return Err("Go modules cannot be downloaded".to_owned()),
     }
     let mut build = Command::new(&go);
-    // Tables for debuggers are of no use here. Inlining in Kubernetes costs the compiler more time than it saves the test.
+    // Tables for debuggers are of no use here. Inlining in Kubernetes costs the compiler more time than it saves the
+    // test.
     let flags = ["-ldflags=-w", "-gcflags=all=-dwarf=false", "-gcflags=k8s.io/...=-dwarf=false -l"];
     build.current_dir(&source).args(["build", "-buildvcs=false"]).args(flags).arg("-o").arg(&binary).arg(package);
     // With fewer garbage collections, the compiler needs less time.

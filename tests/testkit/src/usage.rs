@@ -1,4 +1,5 @@
-//! What the kernel reports about a process. Changes nothing about the process, except that it can reset its peak memory.
+//! What the kernel reports about a process. Changes nothing about the process, except that it can reset its peak
+//! memory.
 
 use std::fs;
 use std::time::Duration;

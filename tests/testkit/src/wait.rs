@@ -1,5 +1,6 @@
-//! Waiting for conditions: for an event if there is one, else by polling with [`until`]. Time limits only detect hangs; they
-//! are far above what any step takes. A wait that fails, or that the failure of its test ends, says what it awaited and last saw.
+//! Waiting for conditions: for an event if there is one, else by polling with [`until`]. Time limits only detect hangs;
+//! they are far above what any step takes. A wait that fails, or that the failure of its test ends, says what it
+//! awaited and last saw.
 
 use std::fmt::{self, Debug, Display};
 use std::future::Future;
@@ -27,7 +28,8 @@ pub fn run(test: impl Future<Output = ()>) {
     in_time.expect("the test finishes in time");
 }
 
-/// Asks until the answer is `Ok`. `what` is the awaited state, as in "all agree on a leader"; an `Err` says what is seen instead.
+/// Asks until the answer is `Ok`. `what` is the awaited state, as in "all agree on a leader"; an `Err` says what is
+/// seen instead.
 ///
 /// # Panics
 /// After [`LONG`].

@@ -6,8 +6,8 @@ use std::io::{self, Write as _};
 use flate2::{Compression, GzBuilder};
 use tar::{Builder, EntryType, Header};
 
-/// Files, folders and symbolic links by path, without a slash at the beginning. They belong to root, unless a folder is given a
-/// group.
+/// Files, folders and symbolic links by path, without a slash at the beginning. They belong to root, unless a folder is
+/// given a group.
 #[derive(Default)]
 pub struct Tree(BTreeMap<String, Entry>);
 

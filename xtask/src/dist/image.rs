@@ -1,5 +1,5 @@
-//! Container images, in one file that is both an OCI layout and what `docker load` takes. There are two, with the same files:
-//! one runs as a user without rights, the other as root, like etcd's image.
+//! Container images, in one file that is both an OCI layout and what `docker load` takes. There are two, with the same
+//! files: one runs as a user without rights, the other as root, like etcd's image.
 
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
@@ -130,7 +130,8 @@ fn files(release: &Release) -> Tree {
     tree.file("etc/ssl/certs/ca-certificates.crt", 0o644, certificate_authorities());
     tree.folder("root", 0o700, 0);
     tree.folder("tmp", 0o1777, 0);
-    // Open to root as its owner, because root may have no special rights in a container, and to the other user as its group.
+    // Open to root as its owner, because root may have no special rights in a container, and to the other user as its
+    // group.
     tree.folder(DATA_FOLDER, 0o770, USER);
     tree
 }

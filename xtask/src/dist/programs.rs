@@ -22,8 +22,8 @@ const PROGRAMS: [(&str, &str); 3] = [("kvorum", "etcd"), ("kvorumctl", "etcdctl"
 
 const SHELLS: [&str; 4] = ["bash", "fish", "powershell", "zsh"];
 
-/// What the C compiler takes for the current time: mimalloc contains the time at which it was compiled. Always the same, since
-/// cargo does not compile libraries again for another commit.
+/// What the C compiler takes for the current time: mimalloc contains the time at which it was compiled. Always the
+/// same, since cargo does not compile libraries again for another commit.
 const C_COMPILE_TIME: &str = "0";
 
 /// What the programs are built for.
@@ -90,7 +90,8 @@ pub fn obtain(source: &Source, platform: &Platform, target: &Path, revision: &st
     PROGRAMS.iter().map(|(name, etcd_name)| load(platform, &folder, name, etcd_name)).collect()
 }
 
-/// Builds the programs and returns their folder. They contain the C library, so they run on any Linux, and in an empty image.
+/// Builds the programs and returns their folder. They contain the C library, so they run on any Linux, and in an empty
+/// image.
 fn build(profile: &str, platform: &Platform, target: &Path, revision: &str) -> Result<PathBuf, String> {
     let triple = &platform.triple;
     let cargo_home = std::env::var_os("CARGO_HOME")

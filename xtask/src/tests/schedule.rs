@@ -2,8 +2,8 @@
 
 use super::list::Test;
 
-/// Tests that saturate the machine, compare times, or expect a diagnosis that other load would change. Like the lists below,
-/// it has the beginnings of names.
+/// Tests that saturate the machine, compare times, or expect a diagnosis that other load would change. Like the lists
+/// below, it has the beginnings of names.
 const ALONE: [&str; 4] = [
     "kvorum-interop/load full_speed::",
     "kvorum-interop/load why::",

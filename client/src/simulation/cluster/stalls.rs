@@ -1,5 +1,5 @@
-//! Members whose disk hangs. Such a member answers pings, Status and the requests of watch streams from its old store, and
-//! lets all other calls wait.
+//! Members whose disk hangs. Such a member answers pings, Status and the requests of watch streams from its old store,
+//! and lets all other calls wait.
 
 use super::{Cluster, ClusterState, Link};
 use crate::method;

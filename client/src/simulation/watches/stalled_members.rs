@@ -46,7 +46,8 @@ fn an_idle_watch_leaves_in_time_although_its_start_is_compacted() {
     });
 }
 
-/// etcd ignores a progress request while any watch of the stream catches up, or starts at a revision that the member lacks.
+/// etcd ignores a progress request while any watch of the stream catches up, or starts at a revision that the member
+/// lacks.
 #[test]
 fn an_idle_watch_outlasts_a_compaction_at_a_member_that_reports_no_progress() {
     for_each_seed(async || {

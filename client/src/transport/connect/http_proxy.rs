@@ -43,8 +43,8 @@ impl HttpProxy {
         })
     }
 
-    /// Go ignores a value that is no URL, even with `http://` before it. That leaves those with a scheme and a wrong host or
-    /// port, with which it fails too.
+    /// Go ignores a value that is no URL, even with `http://` before it. That leaves those with a scheme and a wrong
+    /// host or port, with which it fails too.
     fn parse(url: &str) -> Result<Option<Self>, &'static str> {
         let is_escape = |rest: &str| rest.get(..2).is_some_and(|hex| hex.bytes().all(|byte| byte.is_ascii_hexdigit()));
         if url.is_empty() || url.contains(|c: char| c <= ' ') || !url.split('%').skip(1).all(is_escape) {

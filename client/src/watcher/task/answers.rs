@@ -1,4 +1,5 @@
-//! What the task does with each kind of answer on a watch stream: a confirmation, events, progress, or the end of a watch.
+//! What the task does with each kind of answer on a watch stream: a confirmation, events, progress, or the end of a
+//! watch.
 
 use std::sync::Arc;
 
@@ -169,7 +170,8 @@ impl Task {
         Ok(())
     }
 
-    /// The answer to a progress request. Events that it has overtaken may still arrive, so it changes no `next_revision`.
+    /// The answer to a progress request. Events that it has overtaken may still arrive, so it changes no
+    /// `next_revision`.
     pub(super) fn handle_progress(&mut self, header: ResponseHeader, stream: StreamId, connection: &Connection) {
         let Some(channel) = self.channels.get_mut(&stream) else { return };
         let beginnings = channel.served.values().map(|served| served.beginning);

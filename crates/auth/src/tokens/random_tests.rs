@@ -1,5 +1,5 @@
-//! Members with real stores lag, restart and receive databases at random. Each answer about a token is compared with that
-//! of a member that applies every entry at once.
+//! Members with real stores lag, restart and receive databases at random. Each answer about a token is compared with
+//! that of a member that applies every entry at once.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};

@@ -60,7 +60,8 @@ impl<'a> Events<'a> {
     /// The next event and its line.
     pub fn next(&mut self) -> Result<(Event, usize), Malformed> {
         let mut raw = MaybeUninit::<libyaml::yaml_event_t>::uninit();
-        // SAFETY: the parser is initialized. If it succeeds it has written the event, which is copied before it is freed.
+        // SAFETY: the parser is initialized. If it succeeds it has written the event, which is copied before it is
+        // freed.
         unsafe {
             if !libyaml::yaml_parser_parse(self.parser, raw.as_mut_ptr()).ok {
                 return Err(self.error());

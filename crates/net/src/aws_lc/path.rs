@@ -2,9 +2,9 @@
 //! path lengths, name constraints and policies.
 //!
 //! AWS-LC chooses issuers without going back, and obeys fields that Go ignores: key identifiers, Netscape's certificate
-//! type, and host names and email addresses in the subject. So it gets decoded copies that are named after their position
-//! and lack those fields. It still verifies each signature over the original bytes, which a decoded certificate keeps
-//! (see `i2d_X509_tbs`); if it ever encoded a copy again, the signature would fail.
+//! type, and host names and email addresses in the subject. So it gets decoded copies that are named after their
+//! position and lack those fields. It still verifies each signature over the original bytes, which a decoded
+//! certificate keeps (see `i2d_X509_tbs`); if it ever encoded a copy again, the signature would fail.
 
 use std::ffi::{CStr, c_int, c_void};
 use std::ptr::null_mut;
@@ -98,8 +98,8 @@ fn verify_copies(copies: &[Owned<sys::X509>], unix_seconds: i64) -> Option<(c_in
 
 /// Decodes a copy that the certificate at the next position has issued.
 fn copy(entry: &PathEntry<'_>, position: usize, last: usize) -> Option<Owned<sys::X509>> {
-    // SAFETY: it is a `d2i` function. Nobody else has the copy, the indexes are in range, a deleted extension belongs to
-    // the caller, and the setters copy their arguments.
+    // SAFETY: it is a `d2i` function. Nobody else has the copy, the indexes are in range, a deleted extension belongs
+    // to the caller, and the setters copy their arguments.
     unsafe {
         let (copy, _) = Owned::decode(entry.der, |out, next, length| sys::d2i_X509(out, next, length), sys::X509_free)?;
         let x509 = copy.as_ptr();
@@ -116,8 +116,8 @@ fn copy(entry: &PathEntry<'_>, position: usize, last: usize) -> Option<Owned<sys
                 sys::X509_EXTENSION_free(sys::X509_delete_ext(x509, index));
             }
         }
-        // Before version 3, a certificate cannot say that it is an authority. AWS-LC takes it for one if it has version 1
-        // and has issued itself. Other authorities must not have, or AWS-LC would ignore their path length.
+        // Before version 3, a certificate cannot say that it is an authority. AWS-LC takes it for one if it has version
+        // 1 and has issued itself. Other authorities must not have, or AWS-LC would ignore their path length.
         let is_old_root = position == last && sys::X509_get_version(x509) < sys::X509_VERSION_3.into();
         if is_old_root {
             succeeded(sys::X509_set_version(x509, sys::X509_VERSION_1.into()))?;
@@ -167,8 +167,8 @@ fn general_name(name: &GeneralName) -> Option<Owned<sys::GENERAL_NAME>> {
 }
 
 fn name_constraints(constraints: &NameConstraints) -> Option<Owned<sys::NAME_CONSTRAINTS>> {
-    // SAFETY: new constraints have no stacks, and own those that they are given. A new subtree owns an empty base, which
-    // is replaced.
+    // SAFETY: new constraints have no stacks, and own those that they are given. A new subtree owns an empty base,
+    // which is replaced.
     unsafe {
         let result = Owned::new(sys::NAME_CONSTRAINTS_new(), sys::NAME_CONSTRAINTS_free)?;
         let fields = &mut *result.as_ptr();

@@ -79,8 +79,8 @@ impl NameServers {
         }
     }
 
-    /// The SRV records of a name, by priority and weight; never empty. A name without a dot at its end is also looked up
-    /// in the search domains.
+    /// The SRV records of a name, by priority and weight; never empty. A name without a dot at its end is also looked
+    /// up in the search domains.
     pub async fn services(&self, name: &str) -> Result<Vec<Service>, LookupError> {
         let deadline = Instant::now() + LOOKUP_TIME_MAX;
         let mut last = LookupError { name: String::new(), server: String::new(), reason: QueryError::NoSuchHost };

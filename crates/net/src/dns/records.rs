@@ -65,8 +65,8 @@ pub fn record_name(service: &str, domain: &str) -> String {
     format!("_{service}._tcp.{domain}")
 }
 
-/// Reads the SRV records of an answer, by priority, and within it by weight, the largest first. A target that is no host
-/// name is an error: it could otherwise bring separators into a list of members.
+/// Reads the SRV records of an answer, by priority, and within it by weight, the largest first. A target that is no
+/// host name is an error: it could otherwise bring separators into a list of members.
 pub(crate) fn services(answer: &Packet<'_>) -> Result<Vec<Service>, QueryError> {
     let mut services = Vec::new();
     for record in &answer.answers {

@@ -1,5 +1,5 @@
-//! Opens TCP connections, for members, proxies and clients alike. An address that does not answer delays the next one of
-//! the same host only briefly (RFC 8305).
+//! Opens TCP connections, for members, proxies and clients alike. An address that does not answer delays the next one
+//! of the same host only briefly (RFC 8305).
 
 use std::future::poll_fn;
 use std::io;
@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep};
 /// How long an attempt runs alone before the next address is tried too; the same as in Go.
 const FALLBACK_DELAY: Duration = Duration::from_millis(300);
 
-/// Connects to the address of a host that accepts first. As in Go, an empty host and a wildcard address mean this machine.
-/// Callers must set a timeout.
+/// Connects to the address of a host that accepts first. As in Go, an empty host and a wildcard address mean this
+/// machine. Callers must set a timeout.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     connect_from(None, host, port).await
 }
@@ -60,8 +60,8 @@ async fn attempt(local: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpSt
     socket.connect(address).await
 }
 
-/// Starts each attempt when another one fails, or [`FALLBACK_DELAY`] after the last one began. Returns the first success
-/// and drops the others. If all fail, the error is that of the first address.
+/// Starts each attempt when another one fails, or [`FALLBACK_DELAY`] after the last one began. Returns the first
+/// success and drops the others. If all fail, the error is that of the first address.
 async fn race<T, F: Future<Output = io::Result<T>>>(attempts: impl Iterator<Item = F>) -> io::Result<T> {
     let mut waiting = attempts.enumerate();
     let mut running = Vec::new();
@@ -95,8 +95,8 @@ async fn race<T, F: Future<Output = io::Result<T>>>(attempts: impl Iterator<Item
 mod tests {
     use super::*;
 
-    /// Each attempt takes so many milliseconds and then succeeds or fails. Returns the place of the attempt that decided,
-    /// and when.
+    /// Each attempt takes so many milliseconds and then succeeds or fails. Returns the place of the attempt that
+    /// decided, and when.
     async fn outcome(attempts: &[(u64, bool)]) -> (Result<usize, String>, u128) {
         let began = Instant::now();
         let attempts = attempts.iter().enumerate().map(async |(place, &(milliseconds, succeeds))| {

@@ -168,8 +168,8 @@ fn in_file(origin: Origin, certificate: &Certificate, path: &Path) -> Lifetime {
     Lifetime { origin, description, valid: certificate.fields.valid }
 }
 
-/// A file may keep authorities that were replaced, or that nobody uses. Those count that have issued a known chain, and of several with
-/// one name the valid one that ends last. Without any of these, the best of the whole file counts.
+/// A file may keep authorities that were replaced, or that nobody uses. Those count that have issued a known chain, and
+/// of several with one name the valid one that ends last. Without any of these, the best of the whole file counts.
 fn authorities_in_use<'a>(all: &'a [Certificate], issuers: &[Vec<u8>], now: i64) -> Vec<&'a Certificate> {
     let rank = |authority: &&Certificate| (authority.fields.is_valid_at(now), authority.fields.valid.1);
     let named = |issuer: &Vec<u8>| all.iter().filter(|authority| authority.subject == *issuer).max_by_key(rank);

@@ -111,8 +111,8 @@ impl RevocationList {
         Ok(())
     }
 
-    /// Makes the reads and writes of an open connection fail once a certificate of the other side is revoked. Members and
-    /// watches keep their connections for months.
+    /// Makes the reads and writes of an open connection fail once a certificate of the other side is revoked. Members
+    /// and watches keep their connections for months.
     pub fn enforce_on(self: &Arc<Self>, socket: &mut ReadAhead, session: &CommonState) {
         let chain = session.peer_certificates().unwrap_or_default();
         let chain: Vec<_> = chain.iter().flat_map(|der| CertificateFields::parse(der)).collect();

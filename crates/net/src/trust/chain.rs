@@ -1,8 +1,8 @@
 //! Gives the verdict of Go's `Certificate.Verify` with AWS-LC's verifier.
 //!
 //! Go accepts a certificate if any path leads from it to a trusted one, whereas AWS-LC tries only one. So this module
-//! lists the paths in which the names fit, and AWS-LC verifies one after the other. Three rules of Go come on top: which
-//! signature algorithms, critical extensions and extended key usages it accepts.
+//! lists the paths in which the names fit, and AWS-LC verifies one after the other. Three rules of Go come on top:
+//! which signature algorithms, critical extensions and extended key usages it accepts.
 
 use std::time::Duration;
 

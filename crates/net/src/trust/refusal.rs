@@ -1,7 +1,7 @@
 //! Says why a certificate was refused and what to do. Texts begin with Go's, which people search for.
 //!
-//! rustls chooses the alert by the variant of [`CertificateError`], so common causes use its variants and get their text
-//! in [`explain`]. All others carry their text with them.
+//! rustls chooses the alert by the variant of [`CertificateError`], so common causes use its variants and get their
+//! text in [`explain`]. All others carry their text with them.
 
 use std::fmt;
 use std::sync::Arc;

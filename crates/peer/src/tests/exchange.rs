@@ -99,7 +99,8 @@ fn a_longer_read_timeout_replaces_the_default() {
     assert_eq!(waited.map_err(|error| error.kind()), Err(io::ErrorKind::WouldBlock));
 }
 
-/// Plays a member that accepts a stream and never answers. No timeout of the node but `read_timeout` ends during a test.
+/// Plays a member that accepts a stream and never answers. No timeout of the node but `read_timeout` ends during a
+/// test.
 fn wait_for_disconnection(read_timeout: Duration, longest: Duration) -> io::Result<()> {
     const STREAM_REQUEST: &[u8] = b"GET /raft/stream";
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -351,8 +352,8 @@ fn bad_urls_are_refused_and_updates_are_followed() {
     assert_eq!(one.transport.active_peers(), 0);
 }
 
-/// Members still connect while this one stops. If the transport kept one of them, it would never be freed, nor the member with its
-/// open database.
+/// Members still connect while this one stops. If the transport kept one of them, it would never be freed, nor the
+/// member with its open database.
 #[test]
 fn a_stopped_transport_adds_no_members() {
     let node = Node::start(1);

@@ -1,6 +1,6 @@
-//! Feeds: watches on the cluster, each with any number of receivers. A feed delivers every event from its `next_revision`
-//! on, so a watch may join it if it wants nothing older. Two feeds of the same keys become one as soon as both have
-//! delivered the same events.
+//! Feeds: watches on the cluster, each with any number of receivers. A feed delivers every event from its
+//! `next_revision` on, so a watch may join it if it wants nothing older. Two feeds of the same keys become one as soon
+//! as both have delivered the same events.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -116,8 +116,8 @@ impl Membership {
         self.start_revision
     }
 
-    /// The revision up to which the watch has all events in its outbox; None if it has ended. If that is before `wanted`,
-    /// asks the cluster for the progress of its feed.
+    /// The revision up to which the watch has all events in its outbox; None if it has ended. If that is before
+    /// `wanted`, asks the cluster for the progress of its feed.
     pub fn catch_up(&self, wanted: i64) -> Option<i64> {
         self.with_receiver(|feed, receiver| {
             let reached = receiver.next_revision - 1;
@@ -346,8 +346,8 @@ async fn follow(feeds: Arc<Feeds>, group: Arc<Group>, id: u64, mut from_revision
     }
 }
 
-/// Delivers the events of one watch on the cluster. While a feed waits for its receiver there is no watch, so nothing is
-/// buffered for it.
+/// Delivers the events of one watch on the cluster. While a feed waits for its receiver there is no watch, so nothing
+/// is buffered for it.
 async fn watch(
     feeds: &Arc<Feeds>,
     group: &Arc<Group>,

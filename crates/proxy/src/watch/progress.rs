@@ -1,8 +1,8 @@
-//! Answers the progress requests of one Watch stream. An answer says that the client has all events up to a revision, and
-//! that revision is at least the cluster's at the time of the request.
+//! Answers the progress requests of one Watch stream. An answer says that the client has all events up to a revision,
+//! and that revision is at least the cluster's at the time of the request.
 //!
-//! Feeds of keys without events learn that revision only from the cluster, and a member ignores a progress request while
-//! some watch of its stream is catching up. So the cluster is asked until all watches have reached the revision.
+//! Feeds of keys without events learn that revision only from the cluster, and a member ignores a progress request
+//! while some watch of its stream is catching up. So the cluster is asked until all watches have reached the revision.
 
 use std::collections::HashMap;
 use std::time::Duration;

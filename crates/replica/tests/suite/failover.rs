@@ -1,5 +1,5 @@
-//! Requests during a change of the leader: none goes to a leader that is known to be gone, and one that is lost with a leader
-//! is applied once by the next.
+//! Requests during a change of the leader: none goes to a leader that is known to be gone, and one that is lost with a
+//! leader is applied once by the next.
 
 use std::time::Duration;
 

@@ -170,7 +170,8 @@ fn a_revoked_lease_is_not_renewed_by_a_leader_that_lags() {
     assert_eq!(cluster.renew_now(1, &[7, 8]), renewed(&[0, 5]));
 }
 
-/// An undecided renewal holds up its stream at a member of etcd, so only a revocation that the store may refuse causes one.
+/// An undecided renewal holds up its stream at a member of etcd, so only a revocation that the store may refuse causes
+/// one.
 #[test]
 fn a_committed_revocation_decides_a_renewal_unless_the_store_may_refuse_it() {
     let request = InternalRaftRequest::default;
@@ -511,7 +512,8 @@ fn time_in_which_a_renewal_waits_for_an_uncommitted_expiry_counts_against_no_lea
     assert_eq!(cluster.renew_now(1, &[7, 8]), renewed(&[0, 3]));
 }
 
-/// Revokes the leases and grants them again, one after another. The leader needs so long to apply that, and a renewal waits for it.
+/// Revokes the leases and grants them again, one after another. The leader needs so long to apply that, and a renewal
+/// waits for it.
 fn revoke_slowly(cluster: &mut Cluster, leases: std::ops::Range<i64>, milliseconds: u64) {
     for id in leases {
         cluster.stalled_stores = vec![1];

@@ -1,5 +1,5 @@
-//! Terms and changes of the membership are durable before anybody learns of them, and an administrative call works right
-//! after any other.
+//! Terms and changes of the membership are durable before anybody learns of them, and an administrative call works
+//! right after any other.
 
 use kvorum_api::raftpb::{Message, MessageType};
 use kvorum_api::{EtcdError, LogIndex, MemberId};

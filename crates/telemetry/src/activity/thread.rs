@@ -5,7 +5,8 @@ use kvorum_base::random::Random;
 use super::usage::{CallNames, Load, Usages};
 use super::{StageTimes, Totals};
 
-/// Calls of a thread whose details are recorded before it begins to take samples, until the next [`ThreadActivity::take`].
+/// Calls of a thread whose details are recorded before it begins to take samples, until the next
+/// [`ThreadActivity::take`].
 const EXACT_CALLS: u32 = 500;
 
 /// After that, one in this many calls is recorded in detail on average, for itself and those before it.

@@ -1,5 +1,5 @@
-//! Members that run, but not at the peer URL that the member list has. The flags may differ from the list for good reasons,
-//! such as a forwarded port, so they matter only for a member that nobody reaches.
+//! Members that run, but not at the peer URL that the member list has. The flags may differ from the list for good
+//! reasons, such as a forwarded port, so they matter only for a member that nobody reaches.
 
 use std::net::IpAddr;
 

@@ -209,7 +209,8 @@ impl Cluster {
         self.voters().filter(|member| member.is_down() && !self.has_ended(member)).count() >= self.majority()
     }
 
-    /// The leader of the newest term. `None` if no member knows one, if it has stepped down, or if it reaches no majority.
+    /// The leader of the newest term. `None` if no member knows one, if it has stepped down, or if it reaches no
+    /// majority.
     pub fn leader(&self) -> Option<MemberId> {
         let (term, leader) = self.answering().filter_map(|member| Some((member.report.term, member.leader?))).max()?;
         let own = self.member(leader);

@@ -1,4 +1,5 @@
-//! What to do about a connection to a peer port that fails, and the kind of a failure that an older version has reported.
+//! What to do about a connection to a peer port that fails, and the kind of a failure that an older version has
+//! reported.
 
 use kvorum_api::kvorumpb::FailureKind;
 

@@ -1,7 +1,7 @@
 //! Who reaches whom and who follows whom: no leader, members that do not answer or are cut off, connections that fail.
 //!
-//! A member that does not answer may be running, and its data may be the newest. Nothing that members can observe proves
-//! the contrary, so no advice here removes a member that has run, or replaces the cluster.
+//! A member that does not answer may be running, and its data may be the newest. Nothing that members can observe
+//! proves the contrary, so no advice here removes a member that has run, or replaces the cluster.
 
 use std::time::Duration;
 

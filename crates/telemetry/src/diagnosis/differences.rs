@@ -1,4 +1,5 @@
-//! Members that hold different data: by the alarm of the checks for corruption, by their histories or by their revisions.
+//! Members that hold different data: by the alarm of the checks for corruption, by their histories or by their
+//! revisions.
 
 use kvorum_api::HistoryName;
 use kvorum_api::MemberId;

@@ -1,5 +1,5 @@
-//! Requests that fail. All findings have the cause `failing-requests`; the error decides what they say. Errors are compared with
-//! the closed set under which members count them.
+//! Requests that fail. All findings have the cause `failing-requests`; the error decides what they say. Errors are
+//! compared with the closed set under which members count them.
 
 use kvorum_api::kvorumpb::{FailedCalls, MemberActivity, Severity, Usage};
 use kvorum_api::{EtcdError as E, GrpcMethod};
@@ -22,7 +22,8 @@ const RETRIED_PERCENT: u64 = 40;
 /// Failures that ended longer ago are only a notice.
 const AGE_MILLISECONDS_MAX: u64 = 20_000;
 
-/// Errors that all writes get while a state lasts, which other rules report. So a short time without them shows its end.
+/// Errors that all writes get while a state lasts, which other rules report. So a short time without them shows its
+/// end.
 const OF_STATES: &[&str] = &[E::NoSpace.text(), E::Corrupt.text(), E::NoLeader.text(), E::AuditUnwritable.text()];
 const STATE_AGE_MILLISECONDS_MAX: u64 = 3_000;
 
@@ -99,7 +100,8 @@ impl<'a> Failed<'a> {
         self.all.chunk_by(|one, other| one.0.id == other.0.id).map(|same| same[0].0)
     }
 
-    /// The greatest share that failed, in percent, of the requests of the client, the user and the method with most failures.
+    /// The greatest share that failed, in percent, of the requests of the client, the user and the method with most
+    /// failures.
     fn percent_of_part(&self) -> u64 {
         let FailedCalls { client, user, method, .. } = self.most;
         let of_client = self.sum(|one| if one.client == *client && one.user == *user { one.client_calls } else { 0 });

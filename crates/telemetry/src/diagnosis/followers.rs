@@ -1,5 +1,5 @@
-//! How the members follow their leader: those that are late, lag or do not serve yet, learners, and leaders that keep changing.
-//! Also their long tasks, which are often the reason.
+//! How the members follow their leader: those that are late, lag or do not serve yet, learners, and leaders that keep
+//! changing. Also their long tasks, which are often the reason.
 
 use std::time::Duration;
 
@@ -33,8 +33,8 @@ const SHOWN_TASK_TIME_MIN: Duration = Duration::from_secs(3);
 /// A learner may be promoted when it has this share of the leader's entries, as in etcd.
 const READY_PERCENT: u64 = 90;
 
-/// Leaders are also elected when members start. Handovers count only if there are that many more than members: a rolling
-/// restart may cause one for each.
+/// Leaders are also elected when members start. Handovers count only if there are that many more than members: a
+/// rolling restart may cause one for each.
 const LEADER_CHANGES_MIN: u64 = 3;
 
 pub fn findings(cluster: &Cluster) -> Vec<Finding> {

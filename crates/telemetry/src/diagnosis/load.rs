@@ -21,8 +21,8 @@ const RANGES_PERCENT: u64 = 50;
 /// Less in a minute is a notice: many programs list their keys once, when they start.
 const RANGES_WARNING_BYTES: u64 = 20_000_000;
 
-/// So many watchers on a member may be a leak, if there are so many for each connection. A Kubernetes API server with its
-/// watch cache has about one for each type of resource.
+/// So many watchers on a member may be a leak, if there are so many for each connection. A Kubernetes API server with
+/// its watch cache has about one for each type of resource.
 const MANY_WATCHERS: u64 = 20_000;
 const MANY_WATCHERS_PER_CONNECTION: u64 = 200;
 

@@ -1,5 +1,5 @@
-//! A network between the members that is slow, or loses packets. Distance alone is no fault: it is a warning only if the
-//! timeouts are too short for it.
+//! A network between the members that is slow, or loses packets. Distance alone is no fault: it is a warning only if
+//! the timeouts are too short for it.
 
 use std::time::Duration;
 
@@ -53,8 +53,8 @@ fn round_trips(cluster: &Cluster) -> Vec<RoundTrip<'_>> {
     all
 }
 
-/// A member's fastest connection. A delay in one direction appears in the probes of both its ends, or only in those of one if a
-/// proxy causes it.
+/// A member's fastest connection. A delay in one direction appears in the probes of both its ends, or only in those of
+/// one if a proxy causes it.
 fn fastest_of(cluster: &Cluster, trips: &[RoundTrip], member: &Member) -> Option<u64> {
     let touches = |trip: &RoundTrip, id: MemberId| trip.ends.iter().any(|end| end.id == id);
     let own: Vec<&RoundTrip> = trips.iter().filter(|trip| touches(trip, member.id)).collect();

@@ -1,5 +1,5 @@
-//! What runs out or expires, and what happened in the last hour. The rules are in [`crate::outlook`], because a member's log and
-//! metrics follow them too.
+//! What runs out or expires, and what happened in the last hour. The rules are in [`crate::outlook`], because a
+//! member's log and metrics follow them too.
 
 use kvorum_api::kvorumpb::{FailureKind, Outlook, incident, reserve};
 

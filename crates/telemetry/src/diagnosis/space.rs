@@ -15,7 +15,8 @@ use crate::outlook::reserves;
 /// Free space in a database file that is worth a defragmentation: that many bytes, and at least half of the file.
 const FREE_BYTES_MIN: i64 = 1_000_000_000;
 
-/// A history that is never compacted is reported from this length on, if it is that many times longer than the list of keys.
+/// A history that is never compacted is reported from this length on, if it is that many times longer than the list of
+/// keys.
 const HISTORY_REVISIONS_MIN: u64 = 100_000;
 const HISTORY_PER_KEY: u64 = 10;
 /// A shorter one is reported from this share of the quota on.

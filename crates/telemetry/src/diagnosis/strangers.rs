@@ -1,5 +1,5 @@
-//! Reports that do not belong to the cluster: the caller's endpoints lead to another cluster, to a member that was removed,
-//! or to two halves that have each become a cluster.
+//! Reports that do not belong to the cluster: the caller's endpoints lead to another cluster, to a member that was
+//! removed, or to two halves that have each become a cluster.
 
 use kvorum_api::MemberId;
 use kvorum_base::ids::to_hex;

@@ -28,7 +28,8 @@ pub fn reported(cluster: &Cluster, found: Vec<Finding>) -> Vec<kvorumpb::Finding
     merged.into_iter().map(|(finding, others)| finding.into_message(&others)).collect()
 }
 
-/// A finding hides a consequence that is no more severe, if both are about the same member or one is about the whole cluster.
+/// A finding hides a consequence that is no more severe, if both are about the same member or one is about the whole
+/// cluster.
 fn explains(cluster: &Cluster, reason: &Finding, other: &Finding) -> bool {
     if other.is_independent || other.severity > reason.severity || !consequences(reason).contains(&other.cause) {
         return false;

@@ -1,4 +1,5 @@
-//! What each cause means, what to do about it, and what may follow from it. `docs/reference/causes.md` is generated from this.
+//! What each cause means, what to do about it, and what may follow from it. `docs/reference/causes.md` is generated
+//! from this.
 
 use kvorum_api::Cause::{self, *};
 

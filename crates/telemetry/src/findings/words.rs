@@ -1,4 +1,5 @@
-//! Parts of sentences. What users have chosen, such as names and keys, is quoted if it could be confused with the sentence.
+//! Parts of sentences. What users have chosen, such as names and keys, is quoted if it could be confused with the
+//! sentence.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! One output of the log: a bounded queue, and a thread that writes it. A pipe that nobody reads, a stopped terminal or a
-//! stalled disk blocks only that thread. When the queue is full its oldest lines are dropped, so that the last words
+//! One output of the log: a bounded queue, and a thread that writes it. A pipe that nobody reads, a stopped terminal or
+//! a stalled disk blocks only that thread. When the queue is full its oldest lines are dropped, so that the last words
 //! of a process are kept.
 
 use std::collections::VecDeque;

@@ -1,5 +1,5 @@
-//! Log lines for a person at a terminal: the local time, warnings and errors in colour, and the most important thing first.
-//! Used for standard error and standard output if they are terminals and `--log-format` is not given, unless the
+//! Log lines for a person at a terminal: the local time, warnings and errors in colour, and the most important thing
+//! first. Used for standard error and standard output if they are terminals and `--log-format` is not given, unless the
 //! program is started under etcd's name. Messages keep their words, so people can search for them.
 
 use std::fmt::Write as _;
@@ -61,8 +61,8 @@ impl Terminal {
     }
 }
 
-/// Whether the program stands in for etcd, through a link or as a copy. What starts it then expects etcd's output, even on
-/// a terminal: `docker run -t`, or a test harness.
+/// Whether the program stands in for etcd, through a link or as a copy. What starts it then expects etcd's output, even
+/// on a terminal: `docker run -t`, or a test harness.
 pub fn is_started_as_etcd() -> bool {
     let program = std::path::PathBuf::from(std::env::args_os().next().unwrap_or_default());
     program.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"etcd"))

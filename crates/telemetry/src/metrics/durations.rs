@@ -1,5 +1,5 @@
-//! How long requests take. Connection threads count for themselves, and the page shows the sum: counters that all threads
-//! update with every request would slow them down.
+//! How long requests take. Connection threads count for themselves, and the page shows the sum: counters that all
+//! threads update with every request would slow them down.
 
 use std::sync::Arc;
 use std::time::Duration;

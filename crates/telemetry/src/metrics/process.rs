@@ -48,8 +48,8 @@ pub fn machine_microseconds() -> u64 {
     let text = fs::read_to_string("/proc/stat").unwrap_or_default();
     let Some(line) = text.lines().find_map(|line| line.strip_prefix("cpu ")) else { return 0 };
     let ticks = line.split_whitespace().map(|ticks| ticks.parse::<u64>().unwrap_or(0));
-    // User, nice, system, idle, waiting for a disk, two kinds of interrupts, stolen by other virtual machines. The rest is
-    // contained in the first.
+    // User, nice, system, idle, waiting for a disk, two kinds of interrupts, stolen by other virtual machines. The rest
+    // is contained in the first.
     let busy: u64 =
         ticks.take(8).enumerate().filter(|(place, _)| ![3, 4].contains(place)).map(|(_, ticks)| ticks).sum();
     busy * 1_000_000 / rustix::param::clock_ticks_per_second()

@@ -13,7 +13,8 @@ pub(super) const SERIES_GAP_MILLISECONDS: u64 = 60_000;
 /// Stalls or pauses with less time between them are one incident.
 const SPAN_GAP_MILLISECONDS: i64 = 2_000;
 
-/// When members are stopped one after the other, the last ones have no leader for a while. Up to this long, that is no incident.
+/// When members are stopped one after the other, the last ones have no leader for a while. Up to this long, that is no
+/// incident.
 const SHUTDOWN_MILLISECONDS_MAX: u64 = 60_000;
 
 /// Oldest first.

@@ -1,7 +1,9 @@
-//! The file that keeps a member's incidents across restarts, and tells a start how the process before it ended. See `docs/formats.md`.
+//! The file that keeps a member's incidents across restarts, and tells a start how the process before it ended. See
+//! `docs/formats.md`.
 //!
-//! The file has a fixed size and is overwritten in place, so that a full disk can still be recorded. It is never synced, and no fault
-//! of it stops a member: a file that is damaged, or that belongs to another member, counts as empty.
+//! The file has a fixed size and is overwritten in place, so that a full disk can still be recorded. It is never
+//! synced, and no fault of it stops a member: a file that is damaged, or that belongs to another member, counts as
+//! empty.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -58,8 +60,8 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Adds the incidents of earlier processes, and how the last one ended. Only the process that holds the data directory may call
-    /// this, and then [`Self::save`].
+    /// Adds the incidents of earlier processes, and how the last one ended. Only the process that holds the data
+    /// directory may call this, and then [`Self::save`].
     pub fn open(
         member_directory: &Path,
         (member_id, cluster_id): (u64, u64),

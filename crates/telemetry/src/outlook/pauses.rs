@@ -1,5 +1,5 @@
-//! The times in the last minute at which a member's process did not run. Whatever is measured across a pause seems slow, so the
-//! rules about disks and the network ask here what to leave out. Times are milliseconds since 1970.
+//! The times in the last minute at which a member's process did not run. Whatever is measured across a pause seems
+//! slow, so the rules about disks and the network ask here what to leave out. Times are milliseconds since 1970.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,7 +8,8 @@ use kvorum_api::kvorumpb::{Incident, Outlook, incident::Kind};
 
 use super::before;
 
-/// A thread sleeps at most this long at a time, and notes how late it wakes. A pause may be longer than that delay by up to this time.
+/// A thread sleeps at most this long at a time, and notes how late it wakes. A pause may be longer than that delay by
+/// up to this time.
 pub const BEAT: Duration = Duration::from_millis(200);
 
 /// Shorter delays occur on any busy machine.
@@ -68,7 +69,8 @@ pub struct Paused {
 }
 
 impl Paused {
-    /// Their form in a report, which all releases read: one incident that is ongoing, so the rules about the last hour pass over it.
+    /// Their form in a report, which all releases read: one incident that is ongoing, so the rules about the last hour
+    /// pass over it.
     pub fn incident(self, now: i64) -> Option<Incident> {
         let ended = before(now, self.age);
         (self.count > 0).then(|| Incident {

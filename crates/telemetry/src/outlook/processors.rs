@@ -2,8 +2,8 @@
 
 use kvorum_api::kvorumpb::Condition;
 
-/// Threads that wait longer for a processor than this share of the time during which they want to run, and at least so much
-/// of the last minute, slow down requests.
+/// Threads that wait longer for a processor than this share of the time during which they want to run, and at least so
+/// much of the last minute, slow down requests.
 const WAITING_PERCENT: u64 = 25;
 const WAITING_OF_MINUTE_PERCENT: u64 = 10;
 const USED_PERCENT: u64 = 85;

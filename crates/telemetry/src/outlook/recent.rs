@@ -1,5 +1,5 @@
-//! What the incidents of one kind amount to: a notice, unless they repeat. A state that continues does not count, because the rules
-//! about the present report it.
+//! What the incidents of one kind amount to: a notice, unless they repeat. A state that continues does not count,
+//! because the rules about the present report it.
 
 use kvorum_api::kvorumpb::incident::Kind;
 use kvorum_api::kvorumpb::{Incident, Outlook, Severity};

@@ -1,4 +1,5 @@
-//! When a reserve is low, and what to tell the operator. Depends only on the reserve, which may come from another member.
+//! When a reserve is low, and what to tell the operator. Depends only on the reserve, which may come from another
+//! member.
 
 use std::time::Duration;
 

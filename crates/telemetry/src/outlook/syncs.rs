@@ -1,5 +1,5 @@
-//! When the syncs of a member's log are slow, and when a single one is a stall. Time in which its process did not run is not
-//! counted against the disk.
+//! When the syncs of a member's log are slow, and when a single one is a stall. Time in which its process did not run
+//! is not counted against the disk.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,8 +10,8 @@ use kvorum_base::units::count;
 use super::pauses::Paused;
 use crate::findings::words::took;
 
-/// A sync of the log should take less than 10 ms; an average above this is felt by clients. Few syncs say little, unless
-/// they took long together: those of a start create files.
+/// A sync of the log should take less than 10 ms; an average above this is felt by clients. Few syncs say little,
+/// unless they took long together: those of a start create files.
 pub const SLOW_SYNC_MICROSECONDS: u64 = 25_000;
 const SLOW_RECENT_SYNC_MICROSECONDS: u64 = 75_000;
 const SYNCS_MIN: u64 = 15;

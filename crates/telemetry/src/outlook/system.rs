@@ -1,5 +1,5 @@
-//! Measures the reserves that the operating system limits: disks, memory, descriptors and threads. Any of this may wait for a disk.
-//! What cannot be measured is reported as unchecked.
+//! Measures the reserves that the operating system limits: disks, memory, descriptors and threads. Any of this may wait
+//! for a disk. What cannot be measured is reported as unchecked.
 
 use std::fs;
 use std::io;
@@ -120,7 +120,8 @@ fn with_margin(reserve: Reserve, margin_max: i64) -> Reserve {
     Reserve { margin: (reserve.limit / 10).min(margin_max), ..reserve }
 }
 
-/// Connections have limits of their own, which leave more descriptors than this. So only something else can make them low.
+/// Connections have limits of their own, which leave more descriptors than this. So only something else can make them
+/// low.
 fn beside_connections(descriptors: Reserve) -> Reserve {
     with_margin(descriptors, 64)
 }

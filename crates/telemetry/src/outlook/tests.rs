@@ -343,7 +343,8 @@ fn a_busy_processor_is_remembered_unless_the_member_was_starting() {
     assert_eq!(after(5_000).len(), 0);
 }
 
-/// Starts a member at this second and ends it: with a stop, a failure, or neither. Returns what `why` says after the start.
+/// Starts a member at this second and ends it: with a stop, a failure, or neither. Returns what `why` says after the
+/// start.
 fn run(folder: &Path, member_id: u64, second: i64, end: Option<Option<&str>>) -> Vec<String> {
     let incidents = Mutex::new(Incidents::default());
     let mut journal = Journal::open(folder, (member_id, 7), second * SECOND, &mut incidents.lock());

@@ -1,5 +1,5 @@
-//! Forecasts when something that grows steadily reaches its limit. A burst, a single jump, and growth that is undone regularly, as by
-//! compactions, give no forecast.
+//! Forecasts when something that grows steadily reaches its limit. A burst, a single jump, and growth that is undone
+//! regularly, as by compactions, give no forecast.
 
 use std::collections::VecDeque;
 
@@ -39,8 +39,8 @@ impl Trend {
         }
     }
 
-    /// How long `left` lasts, judging by windows of at least `window_min`. If the reserve `is_low`, a forecast raises no
-    /// false alarm, so any steady growth counts.
+    /// How long `left` lasts, judging by windows of at least `window_min`. If the reserve `is_low`, a forecast raises
+    /// no false alarm, so any steady growth counts.
     pub fn seconds_left(&self, left: i64, is_low: bool, window_min: i64) -> Option<i64> {
         let forecast = |&(window, horizon): &(i64, i64)| {
             let seconds = (left.max(0) as f64 / self.growth_per_second(window)?) as i64;

@@ -1,5 +1,5 @@
-//! The thread that sends traces to an OpenTelemetry collector, with OTLP over gRPC, in batches. A missing, slow or broken
-//! collector costs traces and nothing else.
+//! The thread that sends traces to an OpenTelemetry collector, with OTLP over gRPC, in batches. A missing, slow or
+//! broken collector costs traces and nothing else.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

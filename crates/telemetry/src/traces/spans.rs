@@ -1,5 +1,5 @@
-//! The spans of a call, with etcd's names and attributes: one of kind `server`, in it one for the operation, and in this
-//! one for each stage, which etcd does not have. They name keys, as in etcd, but never values.
+//! The spans of a call, with etcd's names and attributes: one of kind `server`, in it one for the operation, and in
+//! this one for each stage, which etcd does not have. They name keys, as in etcd, but never values.
 
 use std::borrow::Cow;
 use std::time::{Duration, SystemTime};

@@ -1,5 +1,5 @@
-//! `archive restore-keys`: shows a plan, asks, and writes keys of an archive's point into the running cluster. It deletes
-//! nothing, and can be run again at any time.
+//! `archive restore-keys`: shows a plan, asks, and writes keys of an archive's point into the running cluster. It
+//! deletes nothing, and can be run again at any time.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kvorum_archive::{Beginning, Point, Timeline};

@@ -1,5 +1,5 @@
-//! Carries out the plan of `restore-keys`. Each transaction requires that its keys are as the plan saw them, so it cannot
-//! undo another client's write, and a second copy of it does nothing.
+//! Carries out the plan of `restore-keys`. Each transaction requires that its keys are as the plan saw them, so it
+//! cannot undo another client's write, and a second copy of it does nothing.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! Tells the page whose rights it has, which a member's page learns from the login. The page only uses this to offer what will
-//! work: the cluster decides about each call.
+//! Tells the page whose rights it has, which a member's page learns from the login. The page only uses this to offer
+//! what will work: the cluster decides about each call.
 
 use std::time::Duration;
 

@@ -80,7 +80,8 @@ impl Cluster {
                 Ok(Lease::new(&self.led).keep_alive_once(id).await?.encode_to_vec().into())
             }
             GrpcMethod::Txn => {
-                // It continues if the page leaves: early releases of etcd 3.5 crash when a reading transaction is canceled.
+                // It continues if the page leaves: early releases of etcd 3.5 crash when a reading transaction is
+                // canceled.
                 let led = self.led.clone();
                 let outcome = tokio::task::spawn_local(async move { led.forward(path, message).await }).await;
                 outcome.map_err(|error| Failure::new(Code::Internal, error.to_string(), Sent::Maybe))?
@@ -115,7 +116,8 @@ impl Cluster {
         Ok(answers.boxed_local())
     }
 
-    /// A connection to the member that the page shows, and its status, which some releases of etcd refuse to most users.
+    /// A connection to the member that the page shows, and its status, which some releases of etcd refuse to most
+    /// users.
     pub async fn home(&self) -> Result<(Connection, Result<StatusResponse>)> {
         if self.has_password {
             // At any member: all calls would wait for a login at one that is down.

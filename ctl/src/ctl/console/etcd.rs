@@ -1,6 +1,8 @@
-//! Kvorum's `Keys` service, answered with calls that etcd has. It only reads, and every answer takes a limited number of calls.
+//! Kvorum's `Keys` service, answered with calls that etcd has. It only reads, and every answer takes a limited number
+//! of calls.
 //!
-//! It uses no watch: for one that begins in the past, etcd reads the changes of all keys since then, and holds up writes meanwhile.
+//! It uses no watch: for one that begins in the past, etcd reads the changes of all keys since then, and holds up
+//! writes meanwhile.
 
 use std::time::Instant;
 
@@ -29,7 +31,8 @@ use super::limits::{
 const ENTRIES_DEFAULT: usize = 100;
 const REVISIONS_DEFAULT: usize = 10;
 
-/// A read asks for this many keys for each entry that the previous one found, since the others may be inside of one folder.
+/// A read asks for this many keys for each entry that the previous one found, since the others may be inside of one
+/// folder.
 const KEYS_PER_ENTRY: usize = 8;
 
 /// The default of `--max-txn-ops`.
@@ -130,7 +133,8 @@ async fn list_folder(etcd: &Connection, request: ListFolderRequest) -> Result<Li
     Ok(list)
 }
 
-/// Each value names the revision that wrote it, and the one before that has the previous value. Deletions leave no such trace.
+/// Each value names the revision that wrote it, and the one before that has the previous value. Deletions leave no such
+/// trace.
 async fn list_revisions(etcd: &Connection, request: ListRevisionsRequest) -> Result<ListRevisionsResponse> {
     let ListRevisionsRequest { key, before, limit } = request;
     let limit = if limit == 0 { REVISIONS_DEFAULT } else { LISTED_REVISIONS_MAX.min(limit as usize) };
@@ -173,8 +177,8 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// The revision that deleted the key, which does not exist at `from`. Beyond the last `exact` revisions, it misses a key that
-    /// existed for less than one in [`SAMPLES_PER_AGE`] of the revisions since.
+    /// The revision that deleted the key, which does not exist at `from`. Beyond the last `exact` revisions, it misses
+    /// a key that existed for less than one in [`SAMPLES_PER_AGE`] of the revisions since.
     async fn last_deletion(&mut self, from: i64, exact: i64) -> Result<Option<i64>> {
         let older = |revision: &i64| Some(revision - 1 - (from - revision - exact).max(0) / SAMPLES_PER_AGE);
         let mut absent = from;

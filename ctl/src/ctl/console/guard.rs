@@ -1,6 +1,8 @@
-//! Decides who may use the console. The link's secret is exchanged once for a session, which the page sends in a header.
+//! Decides who may use the console. The link's secret is exchanged once for a session, which the page sends in a
+//! header.
 //!
-//! The session is no cookie, because a browser sends cookies to all ports of a host, and also for pages of other origins.
+//! The session is no cookie, because a browser sends cookies to all ports of a host, and also for pages of other
+//! origins.
 
 use std::cell::Cell;
 use std::net::IpAddr;
@@ -50,8 +52,8 @@ impl Guard {
     }
 }
 
-/// Refuses pages of other origins, also those whose name resolves to this machine (DNS rebinding). Any port is accepted, because
-/// `ssh -L` may change it.
+/// Refuses pages of other origins, also those whose name resolves to this machine (DNS rebinding). Any port is
+/// accepted, because `ssh -L` may change it.
 pub fn check_origin(head: &Parts) -> Result<(), Status> {
     let mut hosts = head.headers.get_all(HOST).iter().map(|host| Authority::try_from(host.as_bytes()));
     let is_local = matches!((hosts.next(), hosts.next()), (Some(Ok(host)), None) if is_loopback(&host));

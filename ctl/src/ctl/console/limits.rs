@@ -21,8 +21,8 @@ pub const LISTED_REVISIONS_MAX: usize = 100;
 pub const FIRST_LEASES_MAX: usize = 50;
 pub const FIRST_LEASE_KEYS_MAX: usize = 200;
 
-/// After this many reads, or this time, the list of a folder must be continued. etcd counts all keys of a range for each read,
-/// whatever its limit.
+/// After this many reads, or this time, the list of a folder must be continued. etcd counts all keys of a range for
+/// each read, whatever its limit.
 pub const FOLDER_READS_MAX: usize = 100;
 pub const FOLDER_TIME_MAX: Duration = Duration::from_secs(2);
 

@@ -1,5 +1,5 @@
-//! Answers HTTP requests: the page's files, and its calls as the JSON gateway of a member does. Nothing of a call is read before
-//! the guard has admitted it. There are no WebSockets.
+//! Answers HTTP requests: the page's files, and its calls as the JSON gateway of a member does. Nothing of a call is
+//! read before the guard has admitted it. There are no WebSockets.
 
 use std::cell::Cell;
 use std::convert::Infallible;

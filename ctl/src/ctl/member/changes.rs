@@ -1,4 +1,5 @@
-//! Changes of the membership that never cost the quorum, as steps for `Waiting::until`. Each may be repeated after a lost answer.
+//! Changes of the membership that never cost the quorum, as steps for `Waiting::until`. Each may be repeated after a
+//! lost answer.
 
 use futures_util::future::join_all;
 use kvorum_base::urls::Url;

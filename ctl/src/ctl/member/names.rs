@@ -6,8 +6,8 @@ use kvorum_client::{Client, ErrorKind, MemberId};
 
 use crate::command::Failure;
 
-/// The id to send. A number that fits no member is sent as it is, so that the cluster refuses it as it does for etcdctl.
-/// `no_id` words etcdctl's error for any other text.
+/// The id to send. A number that fits no member is sent as it is, so that the cluster refuses it as it does for
+/// etcdctl. `no_id` words etcdctl's error for any other text.
 pub async fn resolve(
     client: &Client,
     operand: &str,

@@ -1,7 +1,7 @@
 //! `member replace`: removes a member, adds a learner, waits until that has the data, and promotes it.
 //!
-//! Each step first looks whether the member list already shows its result, so a lost answer or a repeated command does no
-//! harm. Only [`choose`] decides that a member is removed.
+//! Each step first looks whether the member list already shows its result, so a lost answer or a repeated command does
+//! no harm. Only [`choose`] decides that a member is removed.
 
 mod plan;
 

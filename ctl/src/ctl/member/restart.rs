@@ -1,4 +1,5 @@
-//! `member wait-safe-to-stop` and `member wait-ready`: the two waits of a rolling restart. They change nothing in the cluster.
+//! `member wait-safe-to-stop` and `member wait-ready`: the two waits of a rolling restart. They change nothing in the
+//! cluster.
 
 use kvorum_client::MemberId;
 use kvorum_client::response::Member;

@@ -1,9 +1,10 @@
-//! `member start`: the command of a container or a service, which is the same for a first start, a restart, a new member
-//! and one that has lost its data. It makes a place in the cluster if one is needed, and then becomes the server.
+//! `member start`: the command of a container or a service, which is the same for a first start, a restart, a new
+//! member and one that has lost its data. It makes a place in the cluster if one is needed, and then becomes the
+//! server.
 //!
-//! A new cluster is founded by the servers, because only they can answer each other at their peer ports. If no member answers
-//! here, the server starts with `--wait-for-founders`. Should the cluster turn out to exist, the server waits, and a second
-//! process of this command makes the place for it.
+//! A new cluster is founded by the servers, because only they can answer each other at their peer ports. If no member
+//! answers here, the server starts with `--wait-for-founders`. Should the cluster turn out to exist, the server waits,
+//! and a second process of this command makes the place for it.
 //!
 //! It never changes or deletes data, and removes only a member at its own peer URLs that runs nowhere.
 
@@ -238,7 +239,8 @@ fn start_promoter() -> Result<(), Failure> {
     started.map(drop).map_err(|error| Failure::new(EXIT_ERROR, format!("cannot start a second process: {error}")))
 }
 
-/// Makes a place for a server that waits for one, and promotes it. Ends when the member votes, or its process has ended.
+/// Makes a place for a server that waits for one, and promotes it. Ends when the member votes, or its process has
+/// ended.
 async fn promote_for(settings: &Settings, local: &Local<'_>, server: i64) -> Result<(), Failure> {
     let step = async |roster: &Roster| {
         if i64::from(std::os::unix::process::parent_id()) != server {

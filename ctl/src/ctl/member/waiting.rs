@@ -1,4 +1,5 @@
-//! Waits for a state of the cluster: probes it in rounds, says on standard error what is missing, and keeps the time limit.
+//! Waits for a state of the cluster: probes it in rounds, says on standard error what is missing, and keeps the time
+//! limit.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Parses the lines of a transaction: comparisons such as `mod("key") > "0"`, and requests in the syntax of `get`, `put` and
-//! `del`, with etcdctl's quoting.
+//! Parses the lines of a transaction: comparisons such as `mod("key") > "0"`, and requests in the syntax of `get`,
+//! `put` and `del`, with etcdctl's quoting.
 
 use kvorum_client::{Compare, Op};
 
@@ -14,8 +14,8 @@ fn invalid(text: impl Into<String>) -> Failure {
     Failure::new(EXIT_INVALID_INPUT, text)
 }
 
-/// Splits a line at white space, except in quotes. Go's escapes work in double quotes, but not in single quotes. Like etcdctl,
-/// it keeps a quote within a word, and ignores an unclosed one.
+/// Splits a line at white space, except in quotes. Go's escapes work in double quotes, but not in single quotes. Like
+/// etcdctl, it keeps a quote within a word, and ignores an unclosed one.
 ///
 /// # Errors
 /// When an escape is invalid.

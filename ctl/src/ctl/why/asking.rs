@@ -1,5 +1,5 @@
-//! Gets one diagnosis from all members that this machine can reach, whichever of them the endpoints name and in whichever
-//! order. Each endpoint has a client of its own: a member that is silent must not hold up the others.
+//! Gets one diagnosis from all members that this machine can reach, whichever of them the endpoints name and in
+//! whichever order. Each endpoint has a client of its own: a member that is silent must not hold up the others.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -137,7 +137,8 @@ async fn complete(
         |url: &&String| answer.members.iter().filter(|member| member.client_urls.contains(url)).count() == 1;
     let advertised: Vec<&String> =
         advertised.into_iter().filter(|url| has_one_owner(url) && is_worth_asking(settings, url)).collect();
-    // An endpoint that is no member's own may be a gateway or a load balancer, which gives each connection to another member.
+    // An endpoint that is no member's own may be a gateway or a load balancer, which gives each connection to another
+    // member.
     let is_shared = |endpoint: &&String| {
         let owners = answer.members.iter().filter(|member| member.client_urls.iter().any(|url| is_same(endpoint, url)));
         owners.count() != 1 && unanswered.iter().all(|silent| silent.endpoint != **endpoint)
@@ -172,8 +173,8 @@ struct Asking<'a> {
 }
 
 impl<'a> Asking<'a> {
-    /// Clients for the endpoints that answer. None of them if the reports settle that these are one cluster: each endpoint
-    /// gave one with its own ids, and no term has two leaders.
+    /// Clients for the endpoints that answer. None of them if the reports settle that these are one cluster: each
+    /// endpoint gave one with its own ids, and no term has two leaders.
     fn to_compare(&self, unanswered: &[Unanswered]) -> Vec<(&'a str, Client)> {
         let is_silent = |endpoint: &String| unanswered.iter().any(|one| one.endpoint == *endpoint && !is_older(one));
         let answering: BTreeSet<&String> = self.settings.endpoints.iter().filter(|one| !is_silent(one)).collect();
@@ -290,8 +291,8 @@ impl<'a> Asking<'a> {
         self.survey.ask(further).await;
     }
 
-    /// No endpoint gave a report. Members of older versions diagnose the cluster as they see it; the one that finds the least
-    /// is not cut off.
+    /// No endpoint gave a report. Members of older versions diagnose the cluster as they see it; the one that finds the
+    /// least is not cut off.
     async fn without_reports(&self, unanswered: &[Unanswered]) -> Result<ExamineResponse, Failure> {
         let answers =
             join_all(self.older(unanswered).iter().map(async |older| older.diagnostics().diagnose().await)).await;

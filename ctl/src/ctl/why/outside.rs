@@ -1,5 +1,5 @@
-//! What the tool concludes from its own connections: why endpoints give no report, and whether the advertised client URLs work.
-//! Members cannot see either.
+//! What the tool concludes from its own connections: why endpoints give no report, and whether the advertised client
+//! URLs work. Members cannot see either.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -119,8 +119,8 @@ fn remedy(silent: &SilentEndpoint) -> &'static str {
     }
 }
 
-/// Adds what the connections to the advertised URLs of running members show. `is_given` tells whether a URL is one of the
-/// endpoints, for which the diagnosis has findings already.
+/// Adds what the connections to the advertised URLs of running members show. `is_given` tells whether a URL is one of
+/// the endpoints, for which the diagnosis has findings already.
 pub fn add_client_urls(answer: &mut ExamineResponse, ports: &Ports, is_given: impl Fn(&str) -> bool) {
     let works = |member: &&MemberView| member.client_urls.iter().any(|url| ports.get(url) == Some(&Ok(())));
     let working = answer.members.iter().filter(works).count();

@@ -1,8 +1,8 @@
-//! Finds endpoints that are not one cluster, with calls that etcd has too. Members cannot see this if their ids are equal, as
-//! after restores of one snapshot: each takes the other's report for its own.
+//! Finds endpoints that are not one cluster, with calls that etcd has too. Members cannot see this if their ids are
+//! equal, as after restores of one snapshot: each takes the other's report for its own.
 //!
-//! All endpoints are asked in two rounds. So the first answer of each precedes the second of all others, and what changes
-//! meanwhile proves nothing.
+//! All endpoints are asked in two rounds. So the first answer of each precedes the second of all others, and what
+//! changes meanwhile proves nothing.
 
 use std::time::Duration;
 

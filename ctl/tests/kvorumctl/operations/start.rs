@@ -1,4 +1,5 @@
-//! `member start`, `member retire` and `auth enable --add-root`: the commands that a supervisor repeats until they succeed.
+//! `member start`, `member retire` and `auth enable --add-root`: the commands that a supervisor repeats until they
+//! succeed.
 
 use kvorum_testkit::process::{Member, Program, initial_cluster};
 use kvorum_testkit::tools;

@@ -178,8 +178,8 @@ fn another_cluster_is_written_only_on_request_and_within_its_limits() {
     });
 }
 
-/// Passes connections on to a member. When a client first sends `marker`, it gets no more answers, and the receiver gets a
-/// sender; to drop that closes the connection.
+/// Passes connections on to a member. When a client first sends `marker`, it gets no more answers, and the receiver
+/// gets a sender; to drop that closes the connection.
 async fn lose_reply(member: &Member, marker: &'static [u8]) -> (String, mpsc::Receiver<oneshot::Sender<()>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");

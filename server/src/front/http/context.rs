@@ -78,8 +78,8 @@ pub fn refuse(context: &HttpContext, head: &Parts, admission: Admission<'_>) -> 
     } else if !info.is_secure {
         config.access.refuse(&head.uri, &head.headers)?
     } else {
-        // The gateway's callers log in with a token. A client that presents a user's certificate would be surprised to be
-        // nobody.
+        // The gateway's callers log in with a token. A client that presents a user's certificate would be surprised to
+        // be nobody.
         let names_user = info.client_certificate_common_name.as_ref().is_some_and(|name| !name.is_empty());
         if !names_user || !is_call() || !has_users() {
             return None;

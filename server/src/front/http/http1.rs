@@ -71,8 +71,8 @@ pub async fn serve(context: HttpContext, stream: Stream) {
     }
 }
 
-/// Closes a connection from which the client may not have read everything yet. If a socket is closed while it has unread
-/// input, the client can lose the end of the response.
+/// Closes a connection from which the client may not have read everything yet. If a socket is closed while it has
+/// unread input, the client can lose the end of the response.
 async fn close(mut stream: SharedStream) {
     let mut ignored = [0; 1024];
     let closing = async {

@@ -1,5 +1,5 @@
-//! Serves plain HTTP requests over HTTP/2, for clients with TLS such as curl and Prometheus: Go's server offers it to them.
-//! Without TLS they are served over HTTP/1.1 only.
+//! Serves plain HTTP requests over HTTP/2, for clients with TLS such as curl and Prometheus: Go's server offers it to
+//! them. Without TLS they are served over HTTP/1.1 only.
 
 use std::future::poll_fn;
 use std::rc::Rc;

@@ -1,8 +1,8 @@
-//! The stream of an HTTP/1.1 connection. While hyper waits for a response it does not read, so it does not notice that the
-//! client has closed the connection. Calls that can wait for long look at the socket themselves.
+//! The stream of an HTTP/1.1 connection. While hyper waits for a response it does not read, so it does not notice that
+//! the client has closed the connection. Calls that can wait for long look at the socket themselves.
 //!
-//! It also limits how long a client may take to send the head of a request. hyper's own limit begins when the previous request
-//! ends, and would close idle connections while their clients begin another request.
+//! It also limits how long a client may take to send the head of a request. hyper's own limit begins when the previous
+//! request ends, and would close idle connections while their clients begin another request.
 
 use std::cell::RefCell;
 use std::io;
@@ -30,8 +30,8 @@ pub struct SharedStream {
 enum Reading {
     /// The head of a request, until the time is over.
     Head(Pin<Box<Sleep>>),
-    /// The rest of a request, which has limits of its own, as long as an [`OpenRequest`] exists. Then nothing: it may take
-    /// its time.
+    /// The rest of a request, which has limits of its own, as long as an [`OpenRequest`] exists. Then nothing: it may
+    /// take its time.
     Rest(Weak<()>),
 }
 

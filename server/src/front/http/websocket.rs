@@ -1,5 +1,5 @@
-//! The JSON gateway over a WebSocket, as etcd offers it for streams: each message from the client is a piece of the request
-//! body, and each line of the response body is a message to the client.
+//! The JSON gateway over a WebSocket, as etcd offers it for streams: each message from the client is a piece of the
+//! request body, and each line of the response body is a message to the client.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -142,8 +142,8 @@ fn text(line: Vec<u8>) -> Message {
     Message::Text(String::from_utf8(line).expect("JSON is text").into())
 }
 
-/// The headers for the gateway. Browsers cannot set `Authorization` here, so the token comes in the list of protocols, as
-/// `Bearer, <token>`, or in the cookie `token`.
+/// The headers for the gateway. Browsers cannot set `Authorization` here, so the token comes in the list of protocols,
+/// as `Bearer, <token>`, or in the cookie `token`.
 fn credentials(headers: &HeaderMap) -> HeaderMap {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let cookie =

@@ -1,5 +1,5 @@
-//! The Election service: campaigns for a caller that brings its lease and keeps it alive. It leads until it resigns or the
-//! lease ends.
+//! The Election service: campaigns for a caller that brings its lease and keeps it alive. It leads until it resigns or
+//! the lease ends.
 
 use bytes::Bytes;
 use kvorum_api::Code;

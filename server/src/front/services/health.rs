@@ -1,5 +1,5 @@
-//! The standard gRPC health service. It knows only the server as a whole, which is SERVING as long as it answers, except
-//! during a defragmentation with the feature gate StopGRPCServiceOnDefrag.
+//! The standard gRPC health service. It knows only the server as a whole, which is SERVING as long as it answers,
+//! except during a defragmentation with the feature gate StopGRPCServiceOnDefrag.
 
 use std::collections::HashMap;
 use std::future::poll_fn;

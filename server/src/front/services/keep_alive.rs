@@ -1,7 +1,8 @@
-//! Keep-alive streams. Go's client sends the renewals of all its leases on one stream, so a stream reads on while renewals wait.
+//! Keep-alive streams. Go's client sends the renewals of all its leases on one stream, so a stream reads on while
+//! renewals wait.
 //!
-//! Answers keep the order of the requests, as in etcd, unless one would hold up later ones for long. etcd's clients find the
-//! lease of an answer by its id.
+//! Answers keep the order of the requests, as in etcd, unless one would hold up later ones for long. etcd's clients
+//! find the lease of an answer by its id.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -82,8 +83,8 @@ struct Stream<'a> {
 }
 
 impl Stream<'_> {
-    /// Adds `next` and the messages that have arrived after it, which are renewed together. Returns how the stream ends after
-    /// them, if it does.
+    /// Adds `next` and the messages that have arrived after it, which are renewed together. Returns how the stream ends
+    /// after them, if it does.
     async fn read(
         &mut self,
         mut next: Option<Result<Bytes, Status>>,
@@ -119,8 +120,8 @@ impl Stream<'_> {
         self.groups.len() == needed && self.open.count() < STREAM_RENEWALS_MAX
     }
 
-    /// The caller must be permitted to write all keys of the lease. That is checked at every renewal, because a stream can
-    /// outlive a permission.
+    /// The caller must be permitted to write all keys of the lease. That is checked at every renewal, because a stream
+    /// can outlive a permission.
     async fn add(&mut self, message: Result<Bytes, Status>) -> Result<i64, Status> {
         let CallContext { core, callers, .. } = &*self.service.context;
         let message = message?;
@@ -134,8 +135,8 @@ impl Stream<'_> {
             callers.check_leases(call, Access::Write, &[id])?;
         }
         self.identity = admitted.and_then(|call| call.identity);
-        // The header has the revision from before the renewal. A watch that starts there misses no delete that the lease's
-        // expiry would have caused.
+        // The header has the revision from before the renewal. A watch that starts there misses no delete that the
+        // lease's expiry would have caused.
         let response = LeaseKeepAliveResponse { header: core.current_header(), id, ttl: 0 };
         self.open.push(Renewal { response, received_bytes, is_answered: false });
         Ok(id)

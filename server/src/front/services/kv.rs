@@ -1,5 +1,5 @@
-//! The KV service: ranges are answered from memory on the connection thread, all writes go through the log. A call with a
-//! short reply needs no task of its own.
+//! The KV service: ranges are answered from memory on the connection thread, all writes go through the log. A call with
+//! a short reply needs no task of its own.
 
 pub mod log_entry;
 mod pending_reply;
@@ -58,7 +58,8 @@ enum Work {
     Write(Bytes),
     /// The same for a compaction that is answered only when its revisions are gone.
     PhysicalCompaction(Bytes),
-    /// A write of this cost exceeds the quota. As in etcd, that raises the NOSPACE alarm, unless its caller may not write.
+    /// A write of this cost exceeds the quota. As in etcd, that raises the NOSPACE alarm, unless its caller may not
+    /// write.
     NoSpace(u64),
 }
 

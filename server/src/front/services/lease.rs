@@ -1,4 +1,5 @@
-//! The unary calls of the Lease service: grants and revocations go through the log, remaining times come from the leader's timers.
+//! The unary calls of the Lease service: grants and revocations go through the log, remaining times come from the
+//! leader's timers.
 
 use bytes::Bytes;
 use kvorum_api::EtcdError;

@@ -1,5 +1,5 @@
-//! The Lock service: takes a lock for a caller that brings its lease and keeps it alive. The lock is the caller's until it
-//! deletes the key or the lease ends.
+//! The Lock service: takes a lock for a caller that brings its lease and keeps it alive. The lock is the caller's until
+//! it deletes the key or the lease ends.
 
 use bytes::Bytes;
 use kvorum_api::Code;

@@ -1,6 +1,6 @@
 //! Calls that are parts of another call, such as the transaction that creates a lock's key. They go through the same
-//! services as a client's own calls, with the caller's credentials, so that authorization, validation and limits are the
-//! same.
+//! services as a client's own calls, with the caller's credentials, so that authorization, validation and limits are
+//! the same.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -111,7 +111,8 @@ impl Events {
     /// The next event.
     ///
     /// # Errors
-    /// If the watch is canceled, for example because the caller may no longer read the key, or if the member is left behind.
+    /// If the watch is canceled, for example because the caller may no longer read the key, or if the member is left
+    /// behind.
     pub async fn next(&mut self) -> Result<mvccpb::Event, Status> {
         loop {
             if let Some(event) = self.events.pop_front() {

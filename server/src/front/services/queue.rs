@@ -1,6 +1,6 @@
 //! The queue of callers that want the same lock or leadership, as in Go's `concurrency` package: each has a key below a
-//! common prefix, bound to its lease, and the oldest key owns. So these callers and clients that use that package exclude
-//! each other.
+//! common prefix, bound to its lease, and the oldest key owns. So these callers and clients that use that package
+//! exclude each other.
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -78,8 +78,8 @@ pub fn if_created_at(key: &Bytes, revision: i64, then: Request, otherwise: Optio
     TxnRequest { compare: vec![compare], success: vec![op(then)], failure: otherwise.into_iter().map(op).collect() }
 }
 
-/// Waits until the place is the first. Returns false if the caller's key is gone by then: its lease has expired, or another
-/// client deleted it. If the caller leaves, its deadline passes or the member is stopped, it loses its place.
+/// Waits until the place is the first. Returns false if the caller's key is gone by then: its lease has expired, or
+/// another client deleted it. If the caller leaves, its deadline passes or the member is stopped, it loses its place.
 pub async fn wait_for_turn(
     parts: &Parts<'_>,
     name: &[u8],

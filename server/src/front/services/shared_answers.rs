@@ -1,5 +1,5 @@
-//! Answers about the whole cluster, for which many consoles ask at the same time. The first who asks makes the answer; the others
-//! get the same, for a second.
+//! Answers about the whole cluster, for which many consoles ask at the same time. The first who asks makes the answer;
+//! the others get the same, for a second.
 
 use std::collections::HashMap;
 use std::sync::Arc;

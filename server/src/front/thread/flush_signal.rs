@@ -17,7 +17,8 @@ impl FlushSignal {
         }
     }
 
-    /// Clears the signal. Ready at the end of the turn in which it was first set: tasks that are already awake run first.
+    /// Clears the signal. Ready at the end of the turn in which it was first set: tasks that are already awake run
+    /// first.
     pub fn poll(&self, context: &mut Context<'_>) -> Poll<()> {
         if self.is_set.take() {
             return Poll::Ready(());

@@ -1,5 +1,5 @@
-//! What becomes of calls that require a leader while the cluster elects one. [`kvorum_replica::failover`] decides how long a
-//! member expects the next leader.
+//! What becomes of calls that require a leader while the cluster elects one. [`kvorum_replica::failover`] decides how
+//! long a member expects the next leader.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! Proposes the writes of one turn of the event loop as a batch, and keeps their calls until the replica replies. Only that
-//! reply ends a call, also at its deadline.
+//! Proposes the writes of one turn of the event loop as a batch, and keeps their calls until the replica replies. Only
+//! that reply ends a call, also at its deadline.
 
 use std::cell::RefCell;
 use std::collections::HashSet;

@@ -91,8 +91,8 @@ impl Replies {
         ended.trace();
     }
 
-    /// Begins a reply that is sent at the client's pace: for the metrics and the log the call ends now, for the member's
-    /// records when the result is dropped.
+    /// Begins a reply that is sent at the client's pace: for the metrics and the log the call ends now, for the
+    /// member's records when the result is dropped.
     pub fn begin_streamed(self: &Rc<Self>, method: GrpcMethod, respond: &mut Responder, bytes: usize) -> StreamedCall {
         let record = respond.take_record();
         if let Some(record) = &record {
@@ -133,7 +133,8 @@ impl Replies {
         self.core.count_failures(failures::UNKNOWN_RENEWAL, caller, renewals);
     }
 
-    /// Tells the member's records which watchers of this thread stand out. That takes a search, so it is done only on request.
+    /// Tells the member's records which watchers of this thread stand out. That takes a search, so it is done only on
+    /// request.
     pub fn collect_watchers(&self, hub: &WatchHub) {
         let most = hub.most_watching(NAMED_WATCHERS_MIN).map(|most| WatchingClient {
             client: most.client.map(|client| client.to_string()).unwrap_or_default(),

@@ -12,8 +12,8 @@ use crate::front::transport::{Call, Responder, Status, StreamResponder, deadline
 use crate::member::core::Core;
 use crate::member::core::lifecycle::Lifecycle;
 
-/// How long a member that is left behind waits before it refuses a new watch stream. Go's client pauses for at most 100 ms
-/// before it opens the next stream, so it would spin if it has no other endpoint.
+/// How long a member that is left behind waits before it refuses a new watch stream. Go's client pauses for at most
+/// 100 ms before it opens the next stream, so it would spin if it has no other endpoint.
 const REFUSAL_DELAY: Duration = Duration::from_millis(500);
 
 /// Why a stream was aborted.

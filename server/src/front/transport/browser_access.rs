@@ -1,9 +1,10 @@
-//! Decides which web pages may make requests. A browser sends any request that a web page tells it to, even to a member on the
-//! same host, and presents its user's client certificate.
+//! Decides which web pages may make requests. A browser sends any request that a web page tells it to, even to a member
+//! on the same host, and presents its user's client certificate.
 //!
 //! - `--cors` is about the page's origin, and covers every request.
-//! - `--host-whitelist` is about the host name that the page was loaded from (CVE-2018-5702, "DNS rebinding"). Over TLS the
-//!   host is not checked: no certificate would match it. Nor is it for gRPC: browsers do not speak HTTP/2 without TLS.
+//! - `--host-whitelist` is about the host name that the page was loaded from (CVE-2018-5702, "DNS rebinding"). Over TLS
+//!   the host is not checked: no certificate would match it. Nor is it for gRPC: browsers do not speak HTTP/2 without
+//!   TLS.
 
 use bytes::Bytes;
 use http::header::{ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN};
@@ -22,8 +23,8 @@ pub const NOT_LOGGED_IN: &str = "it must not use the browser's client certificat
 #[derive(Clone, Copy)]
 pub enum Admission<'a> {
     Full,
-    /// The browser's certificate opened the connection, and is not the page's to use. The page may only log in and make calls
-    /// with a token.
+    /// The browser's certificate opened the connection, and is not the page's to use. The page may only log in and make
+    /// calls with a token.
     TokenOnly(ForeignPage<'a>),
     Unlisted(ForeignPage<'a>),
 }

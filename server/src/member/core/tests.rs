@@ -63,7 +63,8 @@ fn after_proposals_are_refused_raft_takes_none_that_was_gathered_before() {
     assert_eq!(core.reader.revision(), revision);
 }
 
-/// With the feature gate FastLeaseKeepAlive, which is on by default, renewals continue while entries wait to be applied.
+/// With the feature gate FastLeaseKeepAlive, which is on by default, renewals continue while entries wait to be
+/// applied.
 #[test]
 fn renewals_wait_for_applied_entries_if_the_operator_wants_that() {
     for is_fast in [true, false] {

@@ -1,5 +1,5 @@
-//! The JSON gateway, and the Lock and Election services, which most of their users call through it. That all routes answer
-//! like etcd's is tested in `interop`.
+//! The JSON gateway, and the Lock and Election services, which most of their users call through it. That all routes
+//! answer like etcd's is tested in `interop`.
 
 use futures_util::{SinkExt, StreamExt};
 use kvorum_api::framing::frame_of;

@@ -137,8 +137,8 @@ async fn watch(client: &Client, time: Duration, watches: usize) -> Outcome {
     Ok(())
 }
 
-/// Caches the keys of 43 bytes that are `cache/` and a number from 0 on, then reads them in a scattered order on several
-/// threads. Every get asks the cache anew, and must find its key.
+/// Caches the keys of 43 bytes that are `cache/` and a number from 0 on, then reads them in a scattered order on
+/// several threads. Every get asks the cache anew, and must find its key.
 async fn cache(client: &Client, time: Duration, threads: usize) -> Outcome {
     let cache = Cache::of(&client.with_timeout(CACHE_TIMEOUT), "cache/").await?;
     let keys = cache.view()?.len();

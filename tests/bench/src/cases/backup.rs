@@ -1,5 +1,5 @@
-//! What backups cost, and how long a restore takes. A server with `--with archive` uses its archive, any other snapshots.
-//! `etcdutl` and `kvorumutl` must be in the folder of their server's program.
+//! What backups cost, and how long a restore takes. A server with `--with archive` uses its archive, any other
+//! snapshots. `etcdutl` and `kvorumutl` must be in the folder of their server's program.
 
 use std::fs::File;
 use std::io::Write;

@@ -1,5 +1,6 @@
-//! An ordinary load at each of three members: puts at a fixed rate, renewals of a lease, and a watcher of the next member's
-//! keys. A put that fails counts as an error, and with its latency. A lost lease or a broken stream fails the run.
+//! An ordinary load at each of three members: puts at a fixed rate, renewals of a lease, and a watcher of the next
+//! member's keys. A put that fails counts as an error, and with its latency. A lost lease or a broken stream fails the
+//! run.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! What must not grow with the number of keys, and what may grow only as fast: `--keys` keys of 57 bytes, put in random order,
-//! with values of 512 bytes. Compare two sizes.
+//! What must not grow with the number of keys, and what may grow only as fast: `--keys` keys of 57 bytes, put in random
+//! order, with values of 512 bytes. Compare two sizes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

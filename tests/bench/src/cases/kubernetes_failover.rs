@@ -1,9 +1,9 @@
-//! What the clients of a real `kube-apiserver` notice when the leader of its three members is killed, 20 times. They watch
-//! twelve kinds of objects, and change and read config maps at a fixed rate.
+//! What the clients of a real `kube-apiserver` notice when the leader of its three members is killed, 20 times. They
+//! watch twelve kinds of objects, and change and read config maps at a fixed rate.
 //!
-//! If the store ends a watch of the API server, the server's watch cache lists all objects of that kind again, and ends the
-//! watches of its own clients. A write that fails in the store is answered with 500. Some of those cannot be avoided: the
-//! API server does not repeat a write that it has sent to the member that is killed.
+//! If the store ends a watch of the API server, the server's watch cache lists all objects of that kind again, and ends
+//! the watches of its own clients. A write that fails in the store is answered with 500. Some of those cannot be
+//! avoided: the API server does not repeat a write that it has sent to the member that is killed.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -104,7 +104,8 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     Ok(vec![row])
 }
 
-/// Each leader is down for the time of a run, and is up for that time before the next kill. Returns the number of relists.
+/// Each leader is down for the time of a run, and is up for that time before the next kill. Returns the number of
+/// relists.
 fn kill_leaders(trial: &Trial, cluster: &mut Cluster, plane: &ControlPlane, control: &Control) -> Result<f64, String> {
     let lists = || {
         let page = call(plane, Method::GET, "/metrics", String::new())?;

@@ -1,5 +1,5 @@
-//! One member below the load of [`crate::api_server`], with `--keys` versions of pods: 300,000 are 3 GB. If the disk has too
-//! little room, the store is smaller, and the rows say so.
+//! One member below the load of [`crate::api_server`], with `--keys` versions of pods: 300,000 are 3 GB. If the disk
+//! has too little room, the store is smaller, and the rows say so.
 
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! 10,000 puts a second through the leader of three members. At a fixed rate, a feature of `--with` shows its cost in CPU
-//! time and latency, where at full speed it would also change the size of batches.
+//! 10,000 puts a second through the leader of three members. At a fixed rate, a feature of `--with` shows its cost in
+//! CPU time and latency, where at full speed it would also change the size of batches.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Linearizable ranges over 1000 keys with values of 300 bytes: replies of about 360 KB, on 10 connections with 2 streams
-//! each.
+//! Linearizable ranges over 1000 keys with values of 300 bytes: replies of about 360 KB, on 10 connections with 2
+//! streams each.
 
 use super::Case;
 use crate::requests::{self, RANGE, RANGE_VALUE_BYTES};

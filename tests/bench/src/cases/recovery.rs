@@ -23,8 +23,8 @@ pub const RECOVERY_TIME_MAX: Duration = Duration::from_secs(900);
 /// Interval between checks of the new member's progress.
 const JOIN_CHECK: Duration = Duration::from_millis(100);
 
-/// Adds a learner, and waits until it has applied what the leader had at the previous check. Returns the learner too: its end
-/// should not be measured.
+/// Adds a learner, and waits until it has applied what the leader had at the previous check. Returns the learner too:
+/// its end should not be measured.
 pub fn join(trial: &Trial, server: &Server, label: String) -> Result<(Row, Server), String> {
     let mut joining = Server::prepare(&trial.program, &trial.folder)?;
     joining.member.name = "joining".to_owned();

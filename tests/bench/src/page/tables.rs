@@ -1,5 +1,5 @@
-//! The tables of `docs/performance.md`, in its order. Their times and sizes are chosen so that all of them together take
-//! about two hours on two cores.
+//! The tables of `docs/performance.md`, in its order. Their times and sizes are chosen so that all of them together
+//! take about two hours on two cores.
 
 use crate::figures::Figure::{self, *};
 

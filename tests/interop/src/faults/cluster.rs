@@ -203,7 +203,8 @@ impl Cluster {
         Some(self.status(member).await?.header?.member_id)
     }
 
-    /// Whether some member gets an entry committed quickly. The entry changes nothing: it revokes a lease that does not exist.
+    /// Whether some member gets an entry committed quickly. The entry changes nothing: it revokes a lease that does not
+    /// exist.
     pub async fn is_writable(&self) -> bool {
         let commits = async |channel: &Connection| {
             let mut client = pb::lease_client::LeaseClient::new(channel.clone());
@@ -279,8 +280,8 @@ impl Cluster {
         tokio::time::timeout(QUESTION, moved).await.is_ok_and(|moved| moved.is_ok())
     }
 
-    /// Asks all members at once to transfer leadership, since any may lead when the request arrives. The requests do not
-    /// borrow the cluster, so that others can overlap them. Any may be refused.
+    /// Asks all members at once to transfer leadership, since any may lead when the request arrives. The requests do
+    /// not borrow the cluster, so that others can overlap them. Any may be refused.
     pub fn request_leader(&self, target_id: u64) -> impl Future<Output = ()> + use<> {
         let ask = move |connection| async move {
             let mut client = pb::maintenance_client::MaintenanceClient::new(connection);
@@ -381,8 +382,8 @@ impl Cluster {
         self.start(member)
     }
 
-    /// Promotes a learner to a voter as soon as it has caught up. With `then_leads`, a request to make it the leader follows
-    /// at once.
+    /// Promotes a learner to a voter as soon as it has caught up. With `then_leads`, a request to make it the leader
+    /// follows at once.
     pub async fn promote(&mut self, member: usize, then_leads: bool) -> Result<(), String> {
         let url = self.members[member].advertised_url();
         let is_learner = |found: &&pb::Member| found.peer_urls.contains(&url) && found.is_learner;

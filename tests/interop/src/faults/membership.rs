@@ -1,5 +1,5 @@
-//! Administrative calls that overlap or follow each other at once. The cluster may refuse any of them, but it must keep a
-//! voter, and grow back to its size.
+//! Administrative calls that overlap or follow each other at once. The cluster may refuse any of them, but it must keep
+//! a voter, and grow back to its size.
 
 use futures_util::future::join_all;
 use tokio::time::Instant;
@@ -7,8 +7,8 @@ use tokio::time::Instant;
 use super::cluster::{Cluster, RECOVERY};
 use crate::random::Random;
 
-/// Requests the removal of several members or of all, the last two or more at the same moment, while the leadership moves.
-/// Then replaces those that were removed. All members must serve before.
+/// Requests the removal of several members or of all, the last two or more at the same moment, while the leadership
+/// moves. Then replaces those that were removed. All members must serve before.
 pub async fn shrink_and_grow(cluster: &mut Cluster, random: &mut Random) -> Result<(), String> {
     let size = cluster.size();
     let ids: Vec<u64> = cluster.ids().await?.into_iter().flatten().collect();

@@ -39,7 +39,8 @@ pub enum Fault {
     IsolateAll,
     CutPair,
     Delay,
-    /// One kind of traffic to or from the leader waits, so other kinds overtake it. Sometimes the leader changes meanwhile.
+    /// One kind of traffic to or from the leader waits, so other kinds overtake it. Sometimes the leader changes
+    /// meanwhile.
     StallStreams,
     /// A member must post its messages. Then connections break that wait for responses.
     BreakPosts,

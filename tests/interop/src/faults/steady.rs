@@ -1,5 +1,5 @@
-//! The steady client of a member: it puts at a fixed rate and renews a lease, without waiting for earlier replies, and never
-//! turns to another member. [`check_leases`] judges what such clients saw.
+//! The steady client of a member: it puts at a fixed rate and renews a lease, without waiting for earlier replies, and
+//! never turns to another member. [`check_leases`] judges what such clients saw.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -109,8 +109,8 @@ pub fn key(client: u32) -> Bytes {
     format!("s{client}").into()
 }
 
-/// Timely renewals keep a lease: it may end only if its member was without a working majority. The puts of the same client
-/// tell whether it was, so a busy machine does not cause a violation.
+/// Timely renewals keep a lease: it may end only if its member was without a working majority. The puts of the same
+/// client tell whether it was, so a busy machine does not cause a violation.
 pub fn check_leases(history: &History) -> Result<(), String> {
     let is_done = |operation: &&Operation| matches!(operation.outcome, Outcome::Done { .. });
     for lost in history.operations.iter().filter(|operation| operation.client >= FIRST_NUMBER) {

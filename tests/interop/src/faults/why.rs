@@ -1,7 +1,7 @@
 //! Asks `kvorumctl why` during the faults, and compares its findings with what was injected.
 //!
-//! No fault here loses a member's data for good, so advice that destroys something is harmful at any moment, and fails the
-//! round. The other grades depend on the machine's speed, and are only counted.
+//! No fault here loses a member's data for good, so advice that destroys something is harmful at any moment, and fails
+//! the round. The other grades depend on the machine's speed, and are only counted.
 
 use std::fmt;
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! Opens what [`store`](super::store()) has written into a folder with other programs, and asserts that nothing is missing.
+//! Opens what [`store`](super::store()) has written into a folder with other programs, and asserts that nothing is
+//! missing.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -52,8 +53,8 @@ pub async fn assert_snapshot_restores(stored: &Path, programs: &Programs) {
     assert_restores(stored, programs, &unpack(&stored.join(FILES)), &[SNAPSHOT]).await;
 }
 
-/// The database serves as a backup. With the log it gives the last revision. Alone it holds as much as the snapshot, which
-/// shows that only the log has the rest.
+/// The database serves as a backup. With the log it gives the last revision. Alone it holds as much as the snapshot,
+/// which shows that only the log has the rest.
 pub async fn assert_database_restores(stored: &Path, programs: &Programs) {
     let files = unpack(&stored.join(FILES));
     let arguments = ["data/member/snap/db", "--skip-hash-check"];

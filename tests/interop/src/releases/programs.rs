@@ -96,7 +96,8 @@ fn add_features_package(work: &Path) -> io::Result<()> {
     fs::write(package.join("Cargo.toml"), FEATURES_PACKAGE)
 }
 
-/// Copies what cargo has built of other people's crates. Cargo decides which of them fit, by version, features and profile.
+/// Copies what cargo has built of other people's crates. Cargo decides which of them fit, by version, features and
+/// profile.
 fn copy_libraries(source: &Path, target: &Path) -> io::Result<()> {
     // In this order, a library that is being built does not count as complete.
     for folder in [".fingerprint", "build", "deps"] {

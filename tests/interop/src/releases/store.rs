@@ -98,7 +98,8 @@ fn has_archived(member: &Member) -> bool {
     metrics.lines().any(|line| line.strip_prefix("kvorum_archive_revision ").is_some_and(|revision| revision != "0"))
 }
 
-/// Leaves a removed member and a learner. Whoever opens the data calls the learner, so its port is 0, where nobody listens.
+/// Leaves a removed member and a learner. Whoever opens the data calls the learner, so its port is 0, where nobody
+/// listens.
 async fn add_members(member: &Member) {
     let mut cluster = member.client().cluster();
     let learner = |url: &str| pb::MemberAddRequest { peer_urls: vec![url.to_owned()], is_learner: true };

@@ -1,12 +1,13 @@
-//! Decides whether a correct cluster could have shown a history to its clients. The simulator's checkers do most of the work:
+//! Decides whether a correct cluster could have shown a history to its clients. The simulator's checkers do most of the
+//! work:
 //!
-//! - One order of all requests explains every reply with its revision. So no acknowledged write is lost, no read is stale,
-//!   no write that was "not executed" has an effect, and one in doubt has at most one.
+//! - One order of all requests explains every reply with its revision. So no acknowledged write is lost, no read is
+//!   stale, no write that was "not executed" has an effect, and one in doubt has at most one.
 //! - Every watch receives each event of that order once, in order, and whole revisions at a time.
 //! - No lease ends before its TTL is over, and grants and renewals return the TTL that was requested.
 //!
-//! A history needs a watch of all its keys, during the run or after it. Without one, the search must guess which writes in
-//! doubt were executed: it is slow, and may end undecided.
+//! A history needs a watch of all its keys, during the run or after it. Without one, the search must guess which writes
+//! in doubt were executed: it is slow, and may end undecided.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,8 @@ pub enum Writers {
 pub fn check(history: &mut History, keys: &Interval, writers: Writers) -> Result<Witness, String> {
     let recorded = history.operations.len();
     if writers == Writers::AlsoOthers {
-        // Each revision that no reply claims may be another program's. A put of the first key after `keys` stands for it.
+        // Each revision that no reply claims may be another program's. A put of the first key after `keys` stands for
+        // it.
         let request = Request::Put { key: keys.range_end.clone(), value: "".into(), lease: 0 };
         let other = Operation { client: 0, call: 0, end: 0, request, outcome: Outcome::Unknown };
         history.operations.resize(recorded + unclaimed_revisions(history), other);

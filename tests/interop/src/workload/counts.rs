@@ -27,7 +27,8 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// A request counts in the period in which it began, even if it fails seconds later. `errors` has the time of each call.
+    /// A request counts in the period in which it began, even if it fails seconds later. `errors` has the time of each
+    /// call.
     pub fn of(operations: &[Operation], errors: &[(Time, String)], period: Range<Time>) -> Counts {
         let mut counts = Counts::default();
         let mut write_times = Vec::new();

@@ -1,4 +1,5 @@
-//! The token that all clients of a workload share, so that one member issues it and the others get it, also those that lag.
+//! The token that all clients of a workload share, so that one member issues it and the others get it, also those that
+//! lag.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -124,8 +124,8 @@ impl Recorder {
         }
     }
 
-    /// The record of a watch of all keys from a revision on. It has no headers: those of a watch that the client library
-    /// resumes at another member may go back.
+    /// The record of a watch of all keys from a revision on. It has no headers: those of a watch that the client
+    /// library resumes at another member may go back.
     pub fn begin_watch(&self, start_revision: i64) -> WatchRecord {
         let interval = self.keys.clone();
         let messages = vec![(self.now(), WatchMessage::Created { revision: 0 })];
@@ -163,8 +163,8 @@ impl Recorder {
         self.lock().newest
     }
 
-    /// Up to this revision, one watcher has seen every event. Later ones must not be compacted: the events tell the checker
-    /// which writes without a reply were executed, and how often.
+    /// Up to this revision, one watcher has seen every event. Later ones must not be compacted: the events tell the
+    /// checker which writes without a reply were executed, and how often.
     pub fn watched_revision(&self) -> i64 {
         self.lock().watched
     }
@@ -185,8 +185,8 @@ impl Recorder {
         std::mem::take(&mut self.lock().history)
     }
 
-    /// Checks the history, which must end with a read of all keys, and returns all violations. The next history begins with
-    /// the result of that read, and with the writes that may still be executed.
+    /// Checks the history, which must end with a read of all keys, and returns all violations. The next history begins
+    /// with the result of that read, and with the writes that may still be executed.
     pub fn check(&self) -> Vec<String> {
         let mut history = self.take();
         let checked = checker::check(&mut history, &self.keys, self.writers);

@@ -111,7 +111,8 @@ impl Operator {
         self.ctl_until_done(&["endpoint", "health", "--cluster"]);
     }
 
-    /// Adds a machine to the cluster as a learner, starts it with the settings that `member add` prints, and promotes it.
+    /// Adds a machine to the cluster as a learner, starts it with the settings that `member add` prints, and promotes
+    /// it.
     fn join(&mut self, machine: Member) {
         let name = machine.name.clone();
         let urls = format!("--peer-urls={}", machine.peer_url());
@@ -125,7 +126,8 @@ impl Operator {
         });
         self.start_with(self.members.len() - 1, &added);
         let id = self.id(&name);
-        // The answer to an earlier attempt may have been lost. The same text continues if the learner has not caught up yet.
+        // The answer to an earlier attempt may have been lost. The same text continues if the learner has not caught up
+        // yet.
         drop(self.ctl_until(&["member", "promote", &id], "can only promote a learner member\n"));
         self.ctl_until_done(&["endpoint", "health", "--cluster"]);
     }
@@ -167,7 +169,8 @@ impl Operator {
         }
     }
 
-    /// First everybody trusts the old and the new authority, then all get new certificates, then the old one is dropped.
+    /// First everybody trusts the old and the new authority, then all get new certificates, then the old one is
+    /// dropped.
     fn rotate(&mut self) {
         let old_files = ["client.crt", "client.key"].map(|name| {
             let old = self.file(&format!("old-{name}"));

@@ -95,8 +95,8 @@ impl Operator {
         self.ctl_until(arguments, "no such text").unwrap_or_else(|output| panic!("{output}"))
     }
 
-    /// Types a command for a running cluster until it succeeds, or is refused for a reason that contains `done`: then an
-    /// earlier attempt succeeded, and its answer was lost.
+    /// Types a command for a running cluster until it succeeds, or is refused for a reason that contains `done`: then
+    /// an earlier attempt succeeded, and its answer was lost.
     pub fn ctl_until(&mut self, arguments: &[&str], done: &str) -> Result<String, String> {
         let program = self.programs.ctl.clone();
         let began = Instant::now();
@@ -248,8 +248,8 @@ impl Operator {
         id
     }
 
-    /// Compares the hashes of all members' data while no client writes. Members that are behind get time to catch up. Returns
-    /// a difference that remains.
+    /// Compares the hashes of all members' data while no client writes. Members that are behind get time to catch up.
+    /// Returns a difference that remains.
     ///
     /// # Panics
     /// If a member does not answer.

@@ -60,8 +60,8 @@ impl Programs {
         version.or_else(|| Some(format!("etcd {}", value("etcd Version:")?))).ok_or(printed)
     }
 
-    /// Whether a running member notices that the file with its certificate authorities has changed. etcd reads it only at
-    /// the start.
+    /// Whether a running member notices that the file with its certificate authorities has changed. etcd reads it only
+    /// at the start.
     pub fn reloads_authorities(&self) -> bool {
         self.is_kvorum()
     }

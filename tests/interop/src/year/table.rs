@@ -1,5 +1,5 @@
-//! Reports as text: some lines for each chapter while the year runs, and tables in Markdown with several servers side by
-//! side.
+//! Reports as text: some lines for each chapter while the year runs, and tables in Markdown with several servers side
+//! by side.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -57,8 +57,8 @@ pub fn transcript(report: &Report) -> String {
     text
 }
 
-/// A table of all chapters, with one value for each year in every cell, then the failed requests by kind, then the commands
-/// of the first year.
+/// A table of all chapters, with one value for each year in every cell, then the failed requests by kind, then the
+/// commands of the first year.
 pub fn markdown(years: &[Vec<Report>]) -> String {
     let Some(first) = years.first() else { return String::new() };
     let mut text = format!("| chapter |{}\n", COLUMNS.map(|(name, _)| format!(" {name} |")).concat());

@@ -1,6 +1,6 @@
 //! Kubernetes on the server under test: its API server runs on a cluster of three members while they are killed, moved,
-//! compacted and defragmented. The Go program `tests/clients/kubernetes/cmd/apiserver` contains the API server and its clients,
-//! and checks what they saw.
+//! compacted and defragmented. The Go program `tests/clients/kubernetes/cmd/apiserver` contains the API server and its
+//! clients, and checks what they saw.
 //!
 //! `KVORUM_TEST_SERVER` selects the server: the same test passes on etcd 3.7.
 

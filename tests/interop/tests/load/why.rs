@@ -1,5 +1,5 @@
-//! A cause is planted in real processes, and `kvorumctl why` must name it first. `KVORUM_CAUSE_REPEATS` plants each cause that
-//! often and prints how often it was named.
+//! A cause is planted in real processes, and `kvorumctl why` must name it first. `KVORUM_CAUSE_REPEATS` plants each
+//! cause that often and prints how often it was named.
 
 use std::io::{BufReader, Write as _};
 use std::net::TcpStream;
@@ -98,8 +98,8 @@ async fn from_many(member: &Member, times: usize, send: impl AsyncFn(Client)) {
     .await;
 }
 
-/// Makes 20,000 calls of the KV service, given as method and message. They are raw frames in bursts: a client library needs
-/// about as much processor time as the member, which would then be idle half of the time.
+/// Makes 20,000 calls of the KV service, given as method and message. They are raw frames in bursts: a client library
+/// needs about as much processor time as the member, which would then be idle half of the time.
 fn flood(address: &str, call: impl Fn(usize) -> (&'static str, Vec<u8>) + Sync) {
     const CONNECTIONS: usize = 20;
     const BURSTS: usize = 10;

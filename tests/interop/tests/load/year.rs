@@ -1,7 +1,7 @@
-//! An operator's year on processes, while clients work: form and grow a cluster of the previous release, upgrade it to this
-//! workspace, then repair, change certificates, restore, fill, and survive the loss of a quorum. No acknowledged write may be
-//! lost and no read be stale. `cargo xtask year` runs it with more load, moves the cluster to etcd and back, and repeats the
-//! year on etcd for comparison.
+//! An operator's year on processes, while clients work: form and grow a cluster of the previous release, upgrade it to
+//! this workspace, then repair, change certificates, restore, fill, and survive the loss of a quorum. No acknowledged
+//! write may be lost and no read be stale. `cargo xtask year` runs it with more load, moves the cluster to etcd and
+//! back, and repeats the year on etcd for comparison.
 
 use std::time::Duration;
 

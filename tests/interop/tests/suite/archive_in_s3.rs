@@ -1,5 +1,5 @@
-//! An encrypted archive in S3, from the member's flags to the restored member. Every process has an empty environment but
-//! for the credentials.
+//! An encrypted archive in S3, from the member's flags to the restored member. Every process has an empty environment
+//! but for the credentials.
 
 use std::process::Command;
 use std::time::Duration;

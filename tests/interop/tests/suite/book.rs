@@ -1,5 +1,6 @@
-//! Types the commands that the pages of the book (`docs`) show, and compares their output. Each page has its own folder, and pages
-//! run beside each other. `KVORUM_TEST_PAGE=start` runs only pages with this in their path. `page.rs` says how to mark blocks.
+//! Types the commands that the pages of the book (`docs`) show, and compares their output. Each page has its own
+//! folder, and pages run beside each other. `KVORUM_TEST_PAGE=start` runs only pages with this in their path. `page.rs`
+//! says how to mark blocks.
 
 mod compare;
 mod page;
@@ -161,8 +162,8 @@ fn is_available(programs: &Programs, name: &str) -> bool {
     programs.0.iter().any(|(known, _)| *known == name) || (!OWN.contains(&name) && tools::program(name).is_ok())
 }
 
-/// Programs that the test provides: an installed etcd may be of any version, and what `go` and `cargo` run in the pages is built
-/// before.
+/// Programs that the test provides: an installed etcd may be of any version, and what `go` and `cargo` run in the pages
+/// is built before.
 const OWN: [&str; 3] = ["cargo", "etcd", "go"];
 
 /// The programs that pages may call by name, and of the others those that these pages need.

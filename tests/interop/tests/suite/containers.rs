@@ -25,8 +25,8 @@ fn start_limited(limit: &str, flags: &[&str]) -> Result<Member, String> {
     member.restart().map(|_| member)
 }
 
-/// The member will start in a mount namespace of its own, after a script that runs in its folder and finds the tools in `$TOOL`.
-/// `None` if the test is skipped.
+/// The member will start in a mount namespace of its own, after a script that runs in its folder and finds the tools in
+/// `$TOOL`. `None` if the test is skipped.
 fn with_mounts(mut member: Member, script: &str) -> Option<Member> {
     let mut probe = Command::new("unshare");
     probe.args(["--mount", "mount", "-t", "tmpfs", "none"]).arg(member.folder().path());

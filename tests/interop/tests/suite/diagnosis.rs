@@ -1,5 +1,5 @@
-//! `kvorumctl why` sees the whole cluster, whichever member it asks. Only causes that a busy machine cannot produce or hide
-//! are compared, and each answer is awaited.
+//! `kvorumctl why` sees the whole cluster, whichever member it asks. Only causes that a busy machine cannot produce or
+//! hide are compared, and each answer is awaited.
 
 use std::io::Write;
 use std::net::TcpStream;

@@ -1,5 +1,5 @@
-//! Members and clients of etcd and of the server under test find each other: through a discovery service, and at sockets
-//! in the file system.
+//! Members and clients of etcd and of the server under test find each other: through a discovery service, and at
+//! sockets in the file system.
 
 use std::path::Path;
 use std::process::Command;

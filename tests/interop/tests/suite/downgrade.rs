@@ -1,5 +1,5 @@
-//! The way back without a command: after `downgrade enable`, a member of Kvorum that is stopped leaves its data directory
-//! to etcd 3.6, and takes it over again when it is started on it.
+//! The way back without a command: after `downgrade enable`, a member of Kvorum that is stopped leaves its data
+//! directory to etcd 3.6, and takes it over again when it is started on it.
 //!
 //! `KVORUM_TEST_ETCD` and `KVORUM_TEST_ETCD_36` select the etcd versions.
 

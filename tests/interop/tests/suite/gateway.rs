@@ -1,5 +1,5 @@
-//! The JSON gateway beside etcd's: the same requests to every route, valid and invalid, must get the same status and the same
-//! JSON.
+//! The JSON gateway beside etcd's: the same requests to every route, valid and invalid, must get the same status and
+//! the same JSON.
 
 use std::io::BufRead;
 

@@ -1,5 +1,5 @@
-//! Members that are restored, or whose disks are rolled back, without the others. None may serve; those that are restored
-//! together must.
+//! Members that are restored, or whose disks are rolled back, without the others. None may serve; those that are
+//! restored together must.
 
 use std::path::Path;
 use std::process::Command;

@@ -176,7 +176,8 @@ async fn join_by_snapshot(initial: [&Program; 3], joiner: &Program) {
     cluster.promote(joined, 0).await;
     let log = cluster.members[joined].log();
     assert!(log.contains("received and saved database snapshot"), "the new member receives a database snapshot");
-    // etcd applies nothing while it compacts, and for these values that can take longer than a request of the load may wait.
+    // etcd applies nothing while it compacts, and for these values that can take longer than a request of the load may
+    // wait.
     let (revision, _) = cluster.agree().await;
     cluster.client(0).compact(revision, false).await.expect("a compaction");
     for member in &cluster.members {

@@ -136,7 +136,8 @@ fn port_of(url: &str) -> u16 {
     url.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
 }
 
-/// While the result exists, the port on `::1` answers nothing: Linux drops connections that a listener's queue cannot take.
+/// While the result exists, the port on `::1` answers nothing: Linux drops connections that a listener's queue cannot
+/// take.
 fn silence(port: u16) -> (TcpListener, TcpStream) {
     let listener = TcpListener::bind((Ipv6Addr::LOCALHOST, port)).expect("a free port");
     rustix::net::listen(&listener, 0).expect("a shorter queue");
@@ -284,7 +285,8 @@ fn calls_are_counted_by_the_version_of_their_client() {
     });
 }
 
-/// The restored members have another cluster id. In turn, the first of them and the last old one are without a majority.
+/// The restored members have another cluster id. In turn, the first of them and the last old one are without a
+/// majority.
 #[test]
 fn members_that_are_restored_in_place_one_by_one_keep_running() {
     use kvorum_api::etcdserverpb::RangeRequest;

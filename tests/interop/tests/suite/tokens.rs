@@ -1,5 +1,5 @@
-//! Tokens at a member that was restarted, received a database, lags or was restored, compared with a member that applied
-//! every entry. `KVORUM_TOKEN_SEED` and `KVORUM_TOKEN_ROUNDS` select the first seed and the number of troubles.
+//! Tokens at a member that was restarted, received a database, lags or was restored, compared with a member that
+//! applied every entry. `KVORUM_TOKEN_SEED` and `KVORUM_TOKEN_ROUNDS` select the first seed and the number of troubles.
 
 use std::path::Path;
 use std::time::Duration;

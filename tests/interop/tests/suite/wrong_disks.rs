@@ -1,5 +1,5 @@
-//! Members that start on an empty, old or damaged disk, or at the wrong address. None may serve wrong data, and a start that is
-//! refused changes no file.
+//! Members that start on an empty, old or damaged disk, or at the wrong address. None may serve wrong data, and a start
+//! that is refused changes no file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -66,8 +66,8 @@ async fn put(member: &Member, key: &str) {
     until("a put succeeds", async || member.client().try_put(request.clone()).await).await;
 }
 
-/// A cluster as kubeadm builds it: the flags of the first member name only itself. `copy` in that member's folder has its data
-/// from before the others joined.
+/// A cluster as kubeadm builds it: the flags of the first member name only itself. `copy` in that member's folder has
+/// its data from before the others joined.
 async fn grown_cluster(others: &Program) -> Cluster {
     let mut cluster = Cluster::bootstrap(&[&kvorum()], &[QUICK_ELECTIONS]).await;
     let first = &mut cluster.members[0];

@@ -1,5 +1,5 @@
-//! How a process finds out what to do with its disk. As in the server, it gathers evidence and lets [`verdict::decide`] judge:
-//! before every start, whenever raft reports lost data, and again and again while it is the only voter.
+//! How a process finds out what to do with its disk. As in the server, it gathers evidence and lets [`verdict::decide`]
+//! judge: before every start, whenever raft reports lost data, and again and again while it is the only voter.
 //!
 //! Questions, answers and calls travel over the simulated links, so a peer may be silent although it has the data.
 
@@ -21,7 +21,8 @@ use crate::bug::Bug;
 /// Time between two looks at the evidence, and between two calls of a member that is not connected.
 const POLL_MILLISECONDS: u64 = 50;
 
-/// As in the server: how long a peer may take to answer, how long it counts as starting, and how long a caller is remembered.
+/// As in the server: how long a peer may take to answer, how long it counts as starting, and how long a caller is
+/// remembered.
 const ANSWER_MILLISECONDS_MAX: u64 = 1_000;
 const STARTING_MILLISECONDS_MAX: u64 = 10_000;
 const CALLER_MILLISECONDS_MAX: u64 = 3_000;

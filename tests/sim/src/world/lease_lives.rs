@@ -1,5 +1,5 @@
-//! Leases whose ids are used again, and whose renewals often come too late. Clients alone cannot tell which lease of an id
-//! answered them, so their answers are compared with the log instead: with the *lives* of each id.
+//! Leases whose ids are used again, and whose renewals often come too late. Clients alone cannot tell which lease of an
+//! id answered them, so their answers are compared with the log instead: with the *lives* of each id.
 
 use std::collections::BTreeMap;
 

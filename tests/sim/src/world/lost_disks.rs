@@ -1,5 +1,6 @@
-//! Disks that are lost or damaged. A cluster runs through its faults. Then some members start on empty disks with their original
-//! flags, while the members that have the data are silent for a time. Or one member starts on an old copy, or a damaged log.
+//! Disks that are lost or damaged. A cluster runs through its faults. Then some members start on empty disks with their
+//! original flags, while the members that have the data are silent for a time. Or one member starts on an old copy, or
+//! a damaged log.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -166,7 +167,8 @@ impl World {
         Ok(())
     }
 
-    /// One sector of a stopped member's log reads as zeros. If its start is refused, the log must still be there for a repair.
+    /// One sector of a stopped member's log reads as zeros. If its start is refused, the log must still be there for a
+    /// repair.
     fn damage_log(&mut self, machine: usize) -> Result<(), Violation> {
         self.kill(machine);
         let disk = self.machines[machine].disk.clone();

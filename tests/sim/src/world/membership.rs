@@ -81,7 +81,8 @@ impl World {
         self.step_raft(machine, |raft, _, _| _ = raft.consensus_mut().propose(std::iter::once(entry)))
     }
 
-    /// Promotes a learner, adds a member, or removes one. Like the calls below, it returns whether it has asked the member.
+    /// Promotes a learner, adds a member, or removes one. Like the calls below, it returns whether it has asked the
+    /// member.
     pub(super) fn change_members(&mut self, machine: usize, purpose: Purpose) -> Result<bool, Violation> {
         let may_grow = self.roster.voters.len() < VOTERS_MAX;
         let learner = self.random.pick(&self.roster.learners).copied();

@@ -1,5 +1,6 @@
-//! Lease renewals, driven as by the server: a member's [`Renewer`] says what it asks the leader and when, and the leader's
-//! replica answers. Leaders that behave like Go's etcd take no lists, and answer a request only once it is decided.
+//! Lease renewals, driven as by the server: a member's [`Renewer`] says what it asks the leader and when, and the
+//! leader's replica answers. Leaders that behave like Go's etcd take no lists, and answer a request only once it is
+//! decided.
 
 use std::collections::BTreeMap;
 

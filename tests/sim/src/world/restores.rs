@@ -1,5 +1,6 @@
-//! Restores, and disks that are rolled back. A cluster runs through its faults, possibly after all its members were restored or
-//! went back to an earlier moment. Then one member starts on a disk that does not belong to it, as a [stranger](super::strangers).
+//! Restores, and disks that are rolled back. A cluster runs through its faults, possibly after all its members were
+//! restored or went back to an earlier moment. Then one member starts on a disk that does not belong to it, as a
+//! [stranger](super::strangers).
 //!
 //! The same seed gives the same run, so an earlier state of a disk is that of a second run which ends early.
 
@@ -178,8 +179,8 @@ impl World {
         if confirmed.is_some_and(|confirmed| tail.contains(&confirmed)) {
             return Ok(false);
         }
-        // A restored member that needs nobody's vote is a cluster of its own. So is a copy of the only voter that knows other
-        // members, which it takes for its learners: a limit that the manual states.
+        // A restored member that needs nobody's vote is a cluster of its own. So is a copy of the only voter that knows
+        // other members, which it takes for its learners: a limit that the manual states.
         let is_restored = own.raft.consensus().history_name().is_some_and(|name| name != HistoryName::ORIGINAL);
         if own.raft.consensus().voters() == [machine.id]
             && (is_restored || self.is_restored || own.has_known_others(machine.id))

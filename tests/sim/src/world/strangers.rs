@@ -1,6 +1,7 @@
-//! A *stranger* is a process that runs under a member's id on a disk that does not belong to the cluster: an empty one, an older
-//! copy, or one of another history. It runs beside the simulated cluster, whose invariants do not apply to it. Its own disk is
-//! infinitely fast. It must not follow the cluster's leader, vote or confirm anything, and it must stop.
+//! A *stranger* is a process that runs under a member's id on a disk that does not belong to the cluster: an empty one,
+//! an older copy, or one of another history. It runs beside the simulated cluster, whose invariants do not apply to it.
+//! Its own disk is infinitely fast. It must not follow the cluster's leader, vote or confirm anything, and it must
+//! stop.
 
 use kvorum_api::MemberId;
 use kvorum_api::raftpb::{Message, MessageType};
@@ -27,7 +28,8 @@ const REACHED_MILLISECONDS_MAX: u64 = 1_500;
 pub struct Stranger {
     pub machine: Machine,
     inbox: Vec<Message>,
-    /// It is the others whose disks were rolled back. One of them that has no leader may learn that, and must stop then.
+    /// It is the others whose disks were rolled back. One of them that has no leader may learn that, and must stop
+    /// then.
     has_newer_data: bool,
     has_stopped_another: bool,
     is_serving: bool,
@@ -71,7 +73,8 @@ impl World {
         Ok(())
     }
 
-    /// Lets a tick pass. Returns false if the run ends here, because the strangers have prevailed in a way that the manual states.
+    /// Lets a tick pass. Returns false if the run ends here, because the strangers have prevailed in a way that the
+    /// manual states.
     pub(super) fn tick_with_strangers(&mut self) -> Result<bool, Violation> {
         self.run_for(TICK_MILLISECONDS)?;
         for place in self.running_strangers() {

@@ -1,5 +1,5 @@
-//! The bytes between members. Every message passes the real codecs of `peer`, and gets the labels that the transport adds, so
-//! a field that a frame cannot carry is lost here too.
+//! The bytes between members. Every message passes the real codecs of `peer`, and gets the labels that the transport
+//! adds, so a field that a frame cannot carry is lost here too.
 
 use bytes::BytesMut;
 use kvorum_api::raftpb::{Message, MessageType};

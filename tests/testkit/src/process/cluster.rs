@@ -40,8 +40,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Bootstraps a cluster with one member per program; all get `flags`. Its leader is stable unless they set an election
-    /// timeout, such as [`QUICK_ELECTIONS`].
+    /// Bootstraps a cluster with one member per program; all get `flags`. Its leader is stable unless they set an
+    /// election timeout, such as [`QUICK_ELECTIONS`].
     ///
     /// # Panics
     /// If a member does not start.

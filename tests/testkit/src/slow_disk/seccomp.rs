@@ -1,5 +1,5 @@
-//! Holds the syncs of a child process with a seccomp filter; see `seccomp_unotify(2)`. Unlike a preloaded library, this also
-//! works for Go's programs, and unlike a tracer it does not stop the process for signals or new threads.
+//! Holds the syncs of a child process with a seccomp filter; see `seccomp_unotify(2)`. Unlike a preloaded library, this
+//! also works for Go's programs, and unlike a tracer it does not stop the process for signals or new threads.
 
 #![allow(unsafe_code)] // The safe wrapper of seccomp notifications needs the C library libseccomp.
 

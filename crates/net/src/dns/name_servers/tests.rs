@@ -84,8 +84,8 @@ async fn a_target_with_separators_is_refused() {
     assert!(error.to_string().contains("invalid names"), "{error}");
 }
 
-/// Answers with another id, another question or without the answer bit may come from anybody. Nonsense and failures make
-/// the next name server answer.
+/// Answers with another id, another question or without the answer bit may come from anybody. Nonsense and failures
+/// make the next name server answer.
 #[tokio::test]
 async fn broken_answers_are_not_believed() {
     let good = NameServer::start([("a.org", vec![record(0, 0, 1, "b.org")])]);

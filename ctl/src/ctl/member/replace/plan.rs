@@ -1,6 +1,6 @@
 //! What a replacement shall achieve, and the file in which it outlasts an interruption: between the removal and the
-//! addition, the cluster knows neither the name nor the peer URLs. The file is on this machine, so that nothing is written
-//! among the users' keys, which an alarm may also forbid.
+//! addition, the cluster knows neither the name nor the peer URLs. The file is on this machine, so that nothing is
+//! written among the users' keys, which an alarm may also forbid.
 
 use std::io;
 use std::path::PathBuf;

@@ -29,8 +29,9 @@ impl StoreReply {
         Arc::clone(&self.context.replies.long_turns).acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    /// Whether a read must be refused because its client leaves too much unread. Calls that wait for the same read index
-    /// were all accepted before the first of them had a reply. A part of another call, such as `Lock`, is not refused.
+    /// Whether a read must be refused because its client leaves too much unread. Calls that wait for the same read
+    /// index were all accepted before the first of them had a reply. A part of another call, such as `Lock`, is not
+    /// refused.
     pub fn is_overloaded(&self) -> bool {
         matches!(self.owner, ReplyOwner::ReadOnly(_))
             && self.respond.record().is_some()

@@ -1,5 +1,6 @@
-//! The files in `packaging/kubernetes`, as the Go program `tests/clients/kubernetes/cmd/manifests` decodes them with the code
-//! of Kubernetes, cert-manager and Prometheus. kubeadm's member runs as a process: only addresses and folders are replaced.
+//! The files in `packaging/kubernetes`, as the Go program `tests/clients/kubernetes/cmd/manifests` decodes them with
+//! the code of Kubernetes, cert-manager and Prometheus. kubeadm's member runs as a process: only addresses and folders
+//! are replaced.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! Stands in for the controllers, the kubelet and the service, for the release `db` of the chart: runs the pods of the stateful
-//! set and of the jobs that an API server has, as processes. Only addresses and folders are replaced.
+//! Stands in for the controllers, the kubelet and the service, for the release `db` of the chart: runs the pods of the
+//! stateful set and of the jobs that an API server has, as processes. Only addresses and folders are replaced.
 
 use std::collections::BTreeMap;
 use std::fs;

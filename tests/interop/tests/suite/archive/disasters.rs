@@ -1,5 +1,5 @@
-//! All members are killed at a random moment under load, and a new one is restored from nothing but the archive. The old
-//! members then start once more without `--archive`, only to tell what the cluster held at the restored revision.
+//! All members are killed at a random moment under load, and a new one is restored from nothing but the archive. The
+//! old members then start once more without `--archive`, only to tell what the cluster held at the restored revision.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,8 @@ use kvorum_testkit::wait::LONG;
 use super::load::{Load, check_leases_and_users};
 use super::*;
 
-/// What a steady leader may lose. It is checked only if the number of rounds is given, because it needs a quiet machine.
+/// What a steady leader may lose. It is checked only if the number of rounds is given, because it needs a quiet
+/// machine.
 const LOSS_MAX: Duration = Duration::from_secs(2);
 
 /// What happens before the disaster.

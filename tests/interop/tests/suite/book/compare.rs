@@ -1,8 +1,8 @@
 //! Compares a command's output with the one that a page shows. Pages show real output, with real ids and times, so what
 //! differs between any two runs is recognized by its form:
 //!
-//! - The first time that a page shows an id, a port or the number of a process, the real one is remembered. Later output must
-//!   agree, and later commands use the real one.
+//! - The first time that a page shows an id, a port or the number of a process, the real one is remembered. Later
+//!   output must agree, and later commands use the real one.
 //! - Durations (`1.2ms`) and sizes (`25 kB`) may have other values, and spaces and lines in tables other lengths.
 //! - `…` stands for any text, and on a line of its own for any lines.
 
@@ -18,8 +18,8 @@ const ID_LENGTH_MIN: usize = 8;
 
 const ANY: &str = "…";
 
-/// Whether `found` is what the page shows. `any_numbers` allows all numbers to differ. Names learned on the way are added to
-/// `names` if so.
+/// Whether `found` is what the page shows. `any_numbers` allows all numbers to differ. Names learned on the way are
+/// added to `names` if so.
 pub fn is_shown(shown: &str, found: &str, any_numbers: bool, names: &mut Names) -> bool {
     let shown = tokens(shown);
     let found = tokens(found);

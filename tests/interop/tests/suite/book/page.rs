@@ -7,8 +7,8 @@
 //! ```
 //! ````
 //!
-//! A command continues after a line that ends with a backslash. Other blocks, and sessions with special needs, follow a comment that
-//! readers do not see, with one or more of these, separated by `;`:
+//! A command continues after a line that ends with a backslash. Other blocks, and sessions with special needs, follow a
+//! comment that readers do not see, with one or more of these, separated by `;`:
 //!
 //! | `<!-- test: … -->` | meaning |
 //! |---|---|

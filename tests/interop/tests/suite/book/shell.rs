@@ -1,5 +1,5 @@
-//! Types the commands of one page into a shell, in a folder of its own. Commands named `kvorum` or `etcd` are servers: they run on
-//! as in another terminal, with the free ports of this run.
+//! Types the commands of one page into a shell, in a folder of its own. Commands named `kvorum` or `etcd` are servers:
+//! they run on as in another terminal, with the free ports of this run.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fs;
@@ -260,8 +260,8 @@ pub fn is_server(command: &str) -> bool {
     command.split(' ').find(|word| !word.contains('=')).is_some_and(|word| SERVERS.contains(&word))
 }
 
-/// A free port for each one in the text, and for the one after it, which `kvorum demo-cluster` uses. Ports that follow each other
-/// continue to do so.
+/// A free port for each one in the text, and for the one after it, which `kvorum demo-cluster` uses. Ports that follow
+/// each other continue to do so.
 fn free_ports(text: &str) -> Names {
     let after_colon = text.split(':').skip(1).map(|rest| {
         let end = rest.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(rest.len());

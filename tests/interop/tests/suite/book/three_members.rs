@@ -1,13 +1,15 @@
-//! Turns a page about one member into the same page about a cluster. Operators type its commands with several endpoints, and some
-//! commands then print several answers, or refuse to run.
+//! Turns a page about one member into the same page about a cluster. Operators type its commands with several
+//! endpoints, and some commands then print several answers, or refuse to run.
 
 use super::page::{Action, Part, Tolerance};
 use super::shell::is_server;
 
-/// Name, client port and peer port. The first member is the one that the page shows, so its data directory has the same name.
+/// Name, client port and peer port. The first member is the one that the page shows, so its data directory has the same
+/// name.
 const MEMBERS: [(&str, u16, u16); 3] = [("default", 2379, 2380), ("m2", 22379, 22380), ("m3", 32379, 32380)];
 
-/// The page's first server becomes three members with its flags, all of them endpoints. The next Ctrl-C stops all three.
+/// The page's first server becomes three members with its flags, all of them endpoints. The next Ctrl-C stops all
+/// three.
 pub fn rewrite(parts: &[Part]) -> Result<Vec<Part>, String> {
     let server = parts.iter().enumerate().find_map(|(at, part)| match &part.action {
         Action::Run { command, .. } if is_server(command) => Some((at, command)),

@@ -1,5 +1,6 @@
-//! Large values, deletes of over 10,000 keys, clients that pause, compactions and kills, in random order. Replies must equal
-//! etcd's. etcd leaves open what a paused watcher gets, so watchers are compared with one of etcd that is always read.
+//! Large values, deletes of over 10,000 keys, clients that pause, compactions and kills, in random order. Replies must
+//! equal etcd's. etcd leaves open what a paused watcher gets, so watchers are compared with one of etcd that is always
+//! read.
 
 use std::time::{Duration, Instant};
 

@@ -203,7 +203,8 @@ fn the_check_tries_the_certificates() {
     }
 }
 
-/// Arguments of `unshare` that run Kvorum without privileges, locked memory and journal, in a network of its own if asked.
+/// Arguments of `unshare` that run Kvorum without privileges, locked memory and journal, in a network of its own if
+/// asked.
 fn confined(has_own_network: bool) -> Option<(PathBuf, Vec<String>)> {
     let unshare = tools::or_skip(tools::program("unshare"))?;
     let script = r#"mount -t tmpfs none /run && ulimit -l 0 && exec "$0" -U "$@""#;

@@ -10,7 +10,8 @@ use kvorum_testkit::slow_disk::LOG_FILES;
 
 use super::*;
 
-/// A call that is refused is answered sooner than this. One that waits cannot be answered while its test holds the election.
+/// A call that is refused is answered sooner than this. One that waits cannot be answered while its test holds the
+/// election.
 const REFUSAL_TIME: Duration = Duration::from_millis(300);
 
 /// A request to the JSON gateway that requires a leader. Returns the status code and the first line of the body.
@@ -118,7 +119,8 @@ async fn a_write_on_its_way_to_a_leader_that_is_killed_is_applied_once() {
     cluster.members[LEADER].kill();
     write.await.expect("the task ends").expect("the next leader applies the write");
 
-    // If the follower has won the election, the former leader cannot become ready while the follower's messages are held.
+    // If the follower has won the election, the former leader cannot become ready while the follower's messages are
+    // held.
     cluster.members[LEADER].launch().expect("the former leader starts");
     eventually(|| cluster.members[LEADER].log().matches("starting local member").count() == 2).await;
     network.heal();

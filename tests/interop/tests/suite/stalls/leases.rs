@@ -24,7 +24,8 @@ async fn renew(client: &Client, leases: &[i64]) -> Result<(), Status> {
     Ok(())
 }
 
-/// Renews after a third of the TTL, and soon after an error, as etcd's client does, until the leases have outlived their TTL.
+/// Renews after a third of the TTL, and soon after an error, as etcd's client does, until the leases have outlived
+/// their TTL.
 async fn keep_beyond_ttl(client: &Client, leases: &[i64], ttl_seconds: i64) {
     let began = Instant::now();
     let ttl = Duration::from_secs(ttl_seconds.unsigned_abs());

@@ -1,4 +1,5 @@
-//! Work that takes long in a large store, which a stalled disk stands for: it shows its progress, and only a lack of progress ends the wait for it.
+//! Work that takes long in a large store, which a stalled disk stands for: it shows its progress, and only a lack of
+//! progress ends the wait for it.
 
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
