@@ -19,8 +19,8 @@ pub const PANICKED: &str =
 const MISSING: &str =
     "no tokio runtime: call the client from async code that tokio runs, such as a function under `#[tokio::main]`";
 
-const NO_TIMERS: &str = "cannot start the thread that times leases, so a loss is reported late while the client's runtime is \
-     blocked; raise the limit of threads (ulimit -u, pids.max), and restart the program";
+const NO_TIMERS: &str = "cannot start the thread that times leases, so a loss is reported late while the client's \
+    runtime is blocked; raise the limit of threads (ulimit -u, pids.max), and restart the program";
 
 /// Fails if called outside of a tokio runtime.
 pub fn check() -> Result<()> {

@@ -276,7 +276,8 @@ fn explain_alert(alert: AlertDescription) -> &'static str {
         }
         // Older versions of Go send the first for a missing certificate, and with TLS 1.2 the second.
         AlertDescription::BadCertificate | AlertDescription::HandshakeFailure => {
-            "the server may need another client certificate (--cert, --key); its log says why, as \"rejected connection\""
+            "the server may need another client certificate (--cert, --key); its log says why, as \"rejected \
+             connection\""
         }
         _ => "the server's log says why, as \"rejected connection\"",
     }

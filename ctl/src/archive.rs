@@ -183,8 +183,8 @@ fn warnings(chosen: &Chosen, wanted: &Wanted, now: SystemTime) -> String {
     if let (At::Time(_), Some(last)) = (wanted.at, chosen.last.filter(|last| last.time > now + CLOCK_TOLERANCE)) {
         let end = time_text(last.time);
         lines.push(format!(
-            "Warning: the archive ends in the future, with revision {} of {end}: this machine's clock is behind, or the \
-             leader's was ahead. Check the point with `kvorumctl archive diff`, or choose by revision",
+            "Warning: the archive ends in the future, with revision {} of {end}: this machine's clock is behind, or \
+             the leader's was ahead. Check the point with `kvorumctl archive diff`, or choose by revision",
             last.revision
         ));
     }

@@ -35,7 +35,8 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(50);
 pub static PROGRAM: Program = Program {
     root: Command {
         name: "kvorumutl",
-        about: "Restore and check backups, make certificates, and work on the data directory of a member that is stopped.",
+        about: "Restore and check backups, make certificates, and work on the data directory of a member that is \
+            stopped.",
         examples: &[
             ("Check a backup that `kvorumctl snapshot save` wrote", "kvorumutl snapshot status backup.db -w table"),
             ("Make a new data directory from it", "kvorumutl snapshot restore backup.db --data-dir new-data"),
@@ -51,12 +52,13 @@ pub static PROGRAM: Program = Program {
                         name: "restore",
                         operands: "<filename> --data-dir {output dir} [options]",
                         about: "Make a new data directory from a backup",
-                        long: "Make a new data directory from a backup of Kvorum or etcd. Its member belongs to a new cluster. For\n\
-                               a cluster of several members, run this once for each, with the same file and --initial-cluster\n\
-                               and its own --name, --initial-advertise-peer-urls and --data-dir.\n\n\
-                               With --archive and --at in place of the file, it restores any moment of a continuous backup. It then\n\
-                               raises the revision above all in the archive and marks history as compacted, so that watchers begin\n\
-                               again, and prints the arguments that give the other members the same data.",
+                        long: "Make a new data directory from a backup of Kvorum or etcd. Its member belongs to a new \
+                            cluster. For\na cluster of several members, run this once for each, with the same file and \
+                            --initial-cluster\nand its own --name, --initial-advertise-peer-urls and --data-dir.\n\n\
+                            With --archive and --at in place of the file, it restores any moment of a continuous \
+                            backup. It then\nraises the revision above all in the archive and marks history as \
+                            compacted, so that watchers begin\nagain, and prints the arguments that give the other \
+                            members the same data.",
                         examples: &[
                             ("A single member", "kvorumutl snapshot restore backup.db --data-dir new-data"),
                             (
@@ -71,12 +73,13 @@ pub static PROGRAM: Program = Program {
                             ),
                             (
                                 "Without a backup, from the database of a stopped member",
-                                "kvorumutl snapshot restore old-data/member/snap/db --skip-hash-check --data-dir new-data",
+                                "kvorumutl snapshot restore old-data/member/snap/db --skip-hash-check --data-dir \
+                                 new-data",
                             ),
                             (
                                 "Let clients see that revisions changed, so that their watches and caches begin again",
-                                "kvorumutl snapshot restore backup.db --data-dir new-data --bump-revision 1000000000 \\\n  \
-                                 --mark-compacted",
+                                "kvorumutl snapshot restore backup.db --data-dir new-data --bump-revision 1000000000 \
+                                 \\\n  --mark-compacted",
                             ),
                         ],
                         flags: restore::FLAGS,

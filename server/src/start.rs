@@ -500,7 +500,8 @@ fn become_leader(core: &Core, config: &Config, client_urls: &[Url]) -> Result<()
         }
         if began.elapsed() > BECOME_LEADER_TIME_MAX {
             return Err(StartError::of(format!(
-                "this member is the only voting member, but did not become leader within {BECOME_LEADER_TIME_MAX:?}: is the disk slow?"
+                "this member is the only voting member, but did not become leader within {BECOME_LEADER_TIME_MAX:?}: \
+                 is the disk slow?"
             )));
         }
         core.raft().campaign_if_alone();

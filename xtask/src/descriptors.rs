@@ -58,7 +58,8 @@ fn describe(field: &FieldDescriptor) -> String {
     };
     let oneof = field.containing_oneof().map(|oneof| oneof.full_name().to_owned());
     format!(
-        "FieldDescriptor {{ number: {}, name: \"{}\", json_name: \"{}\", kind: Kind::{kind}, is_list: {}, oneof: {oneof:?} }}",
+        "FieldDescriptor {{ number: {}, name: \"{}\", json_name: \"{}\", kind: Kind::{kind}, is_list: {}, oneof: \
+         {oneof:?} }}",
         field.number(),
         field.name(),
         field.json_name(),

@@ -63,7 +63,8 @@ mod tests {
 
     #[test]
     fn a_metric_must_be_written() {
-        let text = "x\nmetrics! {\n    /// Help.\n    puts: Counter = \"a\" as counter;\n    took: Histogram(B) =\n}\nfn x() {}\n";
+        let text = "x\nmetrics! {\n    /// Help.\n    puts: Counter = \"a\" as counter;\n    took: Histogram(B) =\n}\n\
+            fn x() {}\n";
         assert_eq!(declared(text), ["puts", "took"]);
         assert!(is_written("self.puts.add(1)", "puts") && !is_written("other_puts.value()", "puts"));
     }

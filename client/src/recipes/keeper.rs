@@ -356,7 +356,10 @@ impl Keeper {
             match outcome {
                 Ok(()) => break self.keys.record_release(&self.full_key, revision),
                 Err(error) if is_revoked || !may_pass(&error) => {
-                    tracing::debug!(%error, "cannot delete the key of a lock or election; it is deleted when its lease ends");
+                    tracing::debug!(
+                        %error,
+                        "cannot delete the key of a lock or election; it is deleted when its lease ends"
+                    );
                     self.in_doubt_until = None;
                     break;
                 }

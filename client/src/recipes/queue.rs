@@ -240,7 +240,10 @@ impl Drop for Taken {
 }
 
 fn warn_of_loss(error: &Error) {
-    tracing::warn!(%error, "a queue's pop was cancelled while it took an entry; that entry may be lost, and is then not delivered");
+    tracing::warn!(
+        %error,
+        "a queue's pop was cancelled while it took an entry; that entry may be lost, and is then not delivered"
+    );
 }
 
 fn next_number(key: &[u8], prefix: &str) -> Result<u64> {

@@ -43,7 +43,8 @@ const CLUSTER_CHOICE_WAIT: Duration = Duration::from_millis(500);
 const CLUSTER_MEMORY: Duration = Duration::from_secs(30);
 
 /// The reason given for an endpoint that neither refuses a connection nor answers.
-const NO_ANSWER: &str = "no answer: the member is starting (it waits for a leader), has no connections left, hangs, or cannot be reached; see its log";
+const NO_ANSWER: &str = "no answer: the member is starting (it waits for a leader), has no connections left, hangs, or \
+    cannot be reached; see its log";
 
 /// The transport over HTTP/2.
 #[derive(Clone)]
@@ -107,8 +108,8 @@ impl Slot {
                 endpoint = %self.endpoint.name(),
                 cluster_id = %format_args!("{theirs:x}"),
                 chosen_cluster_id = %format_args!("{ours:x}"),
-                "an endpoint belongs to a different cluster from the other endpoints and is not used; correct the list of endpoints, or start \
-                 that member with its own data"
+                "an endpoint belongs to a different cluster from the other endpoints and is not used; correct the list \
+                 of endpoints, or start that member with its own data"
             );
         }
         state.is_excluded = excluded;

@@ -8,8 +8,15 @@ use kvorum_testkit::{Folder, tools};
 
 use crate::world::{World, retry_transient, tests_on};
 
-tests_on!(crate::world::ALL_SERVERS => users_and_roles, logging_in, tokens_are_renewed, configured_tokens, authentication_enabled_later,
-    the_password_is_changed_at_run_time, the_user_is_changed_at_run_time);
+tests_on!(
+    crate::world::ALL_SERVERS => users_and_roles,
+    logging_in,
+    tokens_are_renewed,
+    configured_tokens,
+    authentication_enabled_later,
+    the_password_is_changed_at_run_time,
+    the_user_is_changed_at_run_time
+);
 tests_on!(crate::world::CURRENT_SERVERS => a_refused_renewal_ends_no_other_lease);
 
 /// Enables authentication, with root and a user who may read and write keys with the prefix "app/".

@@ -32,7 +32,10 @@ use tokio::time::{Instant, timeout};
 use crate::watch::poll_and_drop;
 use crate::world::{LONG, Mode, World, retry_transient, soon, tests_on};
 
-tests_on!(crate::world::CURRENT_SERVERS => every_future_ends_when_nothing_answers, a_dropped_future_affects_no_other_call);
+tests_on!(
+    crate::world::CURRENT_SERVERS => every_future_ends_when_nothing_answers,
+    a_dropped_future_affects_no_other_call
+);
 
 /// The timeout of each call.
 const SHORT: Duration = Duration::from_millis(700);

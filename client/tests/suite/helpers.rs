@@ -21,7 +21,10 @@ tests_on!(crate::world::ALL_SERVERS =>
     a_failed_batch_says_how_far_it_got,
     the_example_runs,
 );
-tests_on!(crate::world::CURRENT_SERVERS => nothing_is_applied_twice_after_a_lost_answer, only_a_verified_snapshot_gets_the_name);
+tests_on!(
+    crate::world::CURRENT_SERVERS => nothing_is_applied_twice_after_a_lost_answer,
+    only_a_verified_snapshot_gets_the_name
+);
 
 /// Runs a program that connects as etcdctl does.
 pub fn run_example(program: &str, world: &World, arguments: &[&str]) -> String {
@@ -112,7 +115,10 @@ async fn count(client: &Client) -> i64 {
     client.get("p").prefix().count_only().await.unwrap().count
 }
 
-tests_on!(crate::world::ALL_SERVERS, &["--max-txn-ops=10", "--max-request-bytes=20000"] => batches_adapt_to_lower_limits);
+tests_on!(
+    crate::world::ALL_SERVERS,
+    &["--max-txn-ops=10", "--max-request-bytes=20000"] => batches_adapt_to_lower_limits
+);
 
 async fn batches_adapt_to_lower_limits(world: World) {
     let narrow = Client::connect_with(world.config().max_send_bytes(3_000)).await.unwrap();

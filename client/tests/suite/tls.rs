@@ -130,7 +130,8 @@ async fn variables_mean_what_they_mean_to_etcdctl() {
         // An untrusted server is tried until the timeout.
         let limit = if words.contains("stranger") || words.contains("TRANSPORT") { "1s" } else { "2m" };
         let words = format!(
-            "ENDPOINTS= localhost:{},DIAL_TIMEOUT={limit},COMMAND_TIMEOUT={limit},CERT=client.crt,KEY=client.key,{words}",
+            "ENDPOINTS= \
+             localhost:{},DIAL_TIMEOUT={limit},COMMAND_TIMEOUT={limit},CERT=client.crt,KEY=client.key,{words}",
             server.port
         );
         let variables = words.split(',').map(|word| word.split_once('=').unwrap()).map(|(name, value)| {

@@ -45,8 +45,8 @@ pub enum LocationError {
     UnknownScheme(String),
     #[cfg(not(feature = "cloud"))]
     #[error(
-        "this program was built without support for {0}://; give a folder, or build it with the feature archive-cloud of \
-         kvorum-server"
+        "this program was built without support for {0}://; give a folder, or build it with the feature archive-cloud \
+         of kvorum-server"
     )]
     NotBuilt(String),
     #[cfg(feature = "cloud")]

@@ -253,7 +253,11 @@ async fn fetch_members(urls: &[String], timeout: Duration, peers: &impl Peers) -
             }
             Ok(answer) => return Ok(answer),
             Err(error) => {
-                tracing::warn!(address = %format!("{url}{}", super::MEMBERS_PATH), error = %error, "failed to get cluster response");
+                tracing::warn!(
+                    address = %format!("{url}{}", super::MEMBERS_PATH),
+                    error = %error,
+                    "failed to get cluster response"
+                );
             }
         }
     }

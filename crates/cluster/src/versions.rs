@@ -122,13 +122,23 @@ pub fn is_compatible(others: &[Answer], (lowest, highest): &(Version, Version)) 
         };
 
         if cluster < *lowest {
-            tracing::warn!(remote_member_id = %id, member, remote_member_cluster_version = %cluster,
-                minimum_cluster_version_supported = %lowest, "cluster version of remote member is not compatible; too low");
+            tracing::warn!(
+                remote_member_id = %id,
+                member,
+                remote_member_cluster_version = %cluster,
+                minimum_cluster_version_supported = %lowest,
+                "cluster version of remote member is not compatible; too low"
+            );
             return false;
         }
         if cluster > *highest {
-            tracing::warn!(remote_member_id = %id, member, remote_member_cluster_version = %cluster,
-                maximum_cluster_version_supported = %highest, "cluster version of remote member is not compatible; too high");
+            tracing::warn!(
+                remote_member_id = %id,
+                member,
+                remote_member_cluster_version = %cluster,
+                maximum_cluster_version_supported = %highest,
+                "cluster version of remote member is not compatible; too high"
+            );
             return false;
         }
         any_reported = true;
@@ -199,8 +209,13 @@ pub fn all_members_run(target: &Version, answers: &[Answer]) -> bool {
         let Some(versions) = versions else { return false };
         let server = versions.server.parse::<Version>().ok().map(|version| version.cluster());
         if server.as_ref() != Some(&target.cluster()) {
-            tracing::warn!(remote_member_id = %format!("{member_id:x}"), member, current_server_version = %versions.server,
-                target_version = %target, "remotes server has mismatching etcd version");
+            tracing::warn!(
+                remote_member_id = %format!("{member_id:x}"),
+                member,
+                current_server_version = %versions.server,
+                target_version = %target,
+                "remotes server has mismatching etcd version"
+            );
             return false;
         }
         true

@@ -105,8 +105,8 @@ impl DiscoveryConfig {
         let sources = [!initial_cluster.is_empty(), !self.srv_domain.is_empty(), !endpoints.is_empty()];
         if sources.into_iter().filter(|is_set| *is_set).count() > 1 {
             return error(
-                "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery-endpoints\" \
-                 or \"discovery-srv\"",
+                "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \
+                 \"discovery-endpoints\" or \"discovery-srv\"",
             );
         }
         if token.is_empty() != endpoints.is_empty() {
@@ -166,9 +166,9 @@ mod tests {
 
     #[test]
     fn the_discovery_section_of_a_file_has_the_settings_of_the_flags_and_more() {
-        let text = "discovery-config:\n  token: t\n  client:\n    endpoints: [a, b]\n    request-timeout: 1000000000\n    \
-                    max-recv-bytes: 1000\n    secure: {cacert: /ca, server-name: x, insecure-transport: false}\n    \
-                    auth: {username: u, password: p, token: jwt}\n";
+        let text = "discovery-config:\n  token: t\n  client:\n    endpoints: [a, b]\n    request-timeout: \
+            1000000000\n    max-recv-bytes: 1000\n    secure: {cacert: /ca, server-name: x, insecure-transport: \
+            false}\n    auth: {username: u, password: p, token: jwt}\n";
         let service = from_file(text).discovery.service;
         assert_eq!((service.token.as_str(), service.endpoints.join(",").as_str()), ("t", "a,b"));
         assert_eq!((service.request_timeout, service.dial_timeout), (Duration::from_secs(1), Duration::from_secs(2)));

@@ -104,8 +104,8 @@ pub(super) enum FileError {
     #[error("line {line}: invalid value {} of {name}: {error}", quote(.text))]
     InvalidValue { line: usize, name: &'static str, text: String, error: ValueError },
     #[error(
-        "line {line}: {name} is a field of etcd's Go code that Kvorum does not have; remove it, and use the settings of \
-         {side}-transport-security"
+        "line {line}: {name} is a field of etcd's Go code that Kvorum does not have; remove it, and use the settings \
+         of {side}-transport-security"
     )]
     UnsupportedField { line: usize, name: String, side: &'static str },
 }

@@ -17,8 +17,8 @@ pub(super) fn deprecations(values: &Values) -> Vec<Notice> {
         ("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
         (
             "v2-deprecation",
-            "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, \
-             ignoring user input.",
+            "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring \
+             user input.",
         ),
     ]
     .into_iter()
@@ -41,7 +41,8 @@ impl Config {
         if self.feature_gates.lease_checkpoint && !self.feature_gates.lease_checkpoint_persist {
             notices.push(Notice::new(
                 Level::Warn,
-                "feature gate LeaseCheckpoint is on without LeaseCheckpointPersist: leases get their full time back after a restart",
+                "feature gate LeaseCheckpoint is on without LeaseCheckpointPersist: leases get their full time back \
+                 after a restart",
                 Vec::new(),
             ));
         }

@@ -61,7 +61,8 @@ const OLD_NAMES: &[OldName] = &[
     OldName { name: "experimental-enable-v2v3", now: Now::Nothing("", NO_V2) },
     OldName { name: "next-cluster-version-compatible", now: Now::NoSwitch("it only concerned upgrades to etcd 3.5") },
     OldName { name: "log-package-levels", now: Now::Nothing("", "--log-level sets one level for everything") },
-    OldName { name: "discovery", now: Now::Nothing("", "the v2 discovery service no longer exists; see --discovery-endpoints") },
+    OldName { name: "discovery", now: Now::Nothing("", "the v2 discovery service no longer exists; see \
+        --discovery-endpoints") },
     OldName { name: "discovery-proxy", now: Now::Nothing("", "the v2 discovery service no longer exists") },
     OldName { name: "proxy", now: Now::Nothing("off", NO_PROXY) },
     OldName { name: "proxy-dial-timeout", now: Now::Nothing("1000", NO_PROXY) },

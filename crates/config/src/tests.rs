@@ -123,8 +123,8 @@ fn flags_can_be_written_in_several_ways() {
     let given = config(
         "--data-dir /d --wal-dir /w --election-timeout 3000 --quota-backend-bytes -1 --max-concurrent-streams 7 \
          --watch-progress-notify-interval 1ms --backend-batch-interval 1s --snapshot-count 0 --connection-threads 3 \
-         --value-budget-bytes 0 --wal-segment-bytes 7 --socket-reuse-port --unsafe-no-fsync --initial-cluster-state existing \
-         --grpc-keepalive-interval 0 --enable-grpc-gateway=false --raft-read-timeout 1s",
+         --value-budget-bytes 0 --wal-segment-bytes 7 --socket-reuse-port --unsafe-no-fsync --initial-cluster-state \
+         existing --grpc-keepalive-interval 0 --enable-grpc-gateway=false --raft-read-timeout 1s",
     );
     assert_eq!(
         (given.files.data_dir.as_path(), given.effective_wal_dir().as_path()),
@@ -648,7 +648,8 @@ fn notices_are_logged_as_in_etcd() {
         messages(&format!("{quiet} --max-snapshots 3 --v2-deprecation gone"), &[]),
         [
             "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.",
-            "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring user input."
+            "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring \
+             user input."
         ]
     );
     assert!(

@@ -202,7 +202,8 @@ impl Side<'_> {
         }
         if options.is_empty() && (options.client_cert_file.is_some() || options.client_key_file.is_some()) {
             return error(format!(
-                "--{prefix}client-cert-file and --{prefix}client-key-file need --{prefix}cert-file and --{prefix}key-file"
+                "--{prefix}client-cert-file and --{prefix}client-key-file need --{prefix}cert-file and \
+                 --{prefix}key-file"
             ));
         }
         Ok(())

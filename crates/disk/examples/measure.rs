@@ -63,7 +63,8 @@ fn log(folder: &Path) -> Result<(), Box<dyn Error>> {
         turns.sort();
         let count = batches * entries as u64;
         println!(
-            "wal: {entries:>3} entries a batch: {:>7.0} entries/s, turn p50 {:?} p99 {:?} max {:?}, append {:?} an entry",
+            "wal: {entries:>3} entries a batch: {:>7.0} entries/s, turn p50 {:?} p99 {:?} max {:?}, append {:?} an \
+             entry",
             count as f64 / total.as_secs_f64(),
             turns[turns.len() / 2],
             turns[turns.len() * 99 / 100],

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 /// Advice that error messages give the operator when a member's data is unusable. The member leaves such data
 /// unchanged.
-pub const REPLACE: &str = "Run `kvorumctl member replace` for this member, and start it on an empty data directory; if it is the \
-                           only member, restore a snapshot";
+pub const REPLACE: &str = "Run `kvorumctl member replace` for this member, and start it on an empty data directory; if \
+    it is the only member, restore a snapshot";
 
 /// A failed disk call, with the operation ("sync", "write"), the file and the system's error. Clones share the cause,
 /// since a failed log repeats its first error to every later caller.

@@ -25,15 +25,15 @@ pub(crate) const TEXT_BYTES_MAX: usize = 32;
 #[derive(Debug, thiserror::Error)]
 pub enum FormatError {
     #[error(
-        "{path}: the data format is {format}, but this release of Kvorum reads formats up to {FORMAT}. Nothing was changed. \
-         Use the newer release that wrote these data. To go back, save a snapshot with that release, and restore it \
-         with this one"
+        "{path}: the data format is {format}, but this release of Kvorum reads formats up to {FORMAT}. Nothing was \
+         changed. Use the newer release that wrote these data. To go back, save a snapshot with that release, and \
+         restore it with this one"
     )]
     Newer { path: PathBuf, format: u64 },
     #[error(
-        "{path}: the data format is \"{}\", which is no format number: it is damaged, or a newer release of Kvorum wrote it. \
-         Nothing was changed. Use the release that wrote these data. If that refuses them too, replace the member, or \
-         restore a snapshot",
+        "{path}: the data format is \"{}\", which is no format number: it is damaged, or a newer release of Kvorum \
+         wrote it. Nothing was changed. Use the release that wrote these data. If that refuses them too, replace the \
+         member, or restore a snapshot",
         text.escape_ascii()
     )]
     NoNumber { path: PathBuf, text: Vec<u8> },

@@ -32,23 +32,24 @@ pub enum RecoveryError {
     #[error("database: {0}")]
     Members(UnreadableConfState),
     #[error(
-        "database and write-ahead log do not belong together: the database holds entries up to {applied}, the log those \
-         from {first} to {last}. Wrong --data-dir or --wal-dir, or was one of them replaced?"
+        "database and write-ahead log do not belong together: the database holds entries up to {applied}, the log \
+         those from {first} to {last}. Wrong --data-dir or --wal-dir, or was one of them replaced?"
     )]
     Mismatch { applied: LogIndex, first: LogIndex, last: LogIndex },
     #[error(
-        "database and write-ahead log do not belong together: entry {index} has the term {in_database} in the database, and \
-         {in_log} in the log. Wrong --wal-dir, or was one of them replaced?"
+        "database and write-ahead log do not belong together: entry {index} has the term {in_database} in the \
+         database, and {in_log} in the log. Wrong --wal-dir, or was one of them replaced?"
     )]
     OtherTerm { index: LogIndex, in_database: Term, in_log: Term },
     #[error(
-        "database and write-ahead log do not belong together: they have no member in common. Wrong --wal-dir, or was one of \
-         them replaced?"
+        "database and write-ahead log do not belong together: they have no member in common. Wrong --wal-dir, or was \
+         one of them replaced?"
     )]
     OtherCluster,
     #[error(
-        "database and write-ahead log do not belong together: the database was restored, but the log is from before that. \
-         Move the data directory and the --wal-dir away, and restore again with the --wal-dir that this member starts with"
+        "database and write-ahead log do not belong together: the database was restored, but the log is from before \
+         that. Move the data directory and the --wal-dir away, and restore again with the --wal-dir that this member \
+         starts with"
     )]
     BeforeRestore,
     #[error("write-ahead log: {0}")]

@@ -113,7 +113,8 @@ impl Identity {
     pub fn describe_mismatch(&self, member: &str, cluster_id: &str) -> String {
         let directory = self.data_dir.display();
         format!(
-            "data directory {directory} belongs to cluster {}, but member {member} is of cluster {cluster_id}: wrong --data-dir?",
+            "data directory {directory} belongs to cluster {}, but member {member} is of cluster {cluster_id}: wrong \
+             --data-dir?",
             self.cluster_hex
         )
     }

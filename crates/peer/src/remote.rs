@@ -86,7 +86,11 @@ impl Remote {
             tasks.push(shared.runtime.spawn(Arc::clone(&remote).read_stream(kind)).abort_handle());
         }
         remote.tasks.lock().extend(tasks);
-        tracing::info!(remote_peer_id = remote.status.hex(), remote_peer_url = %remote.pick_url(), "started remote peer");
+        tracing::info!(
+            remote_peer_id = remote.status.hex(),
+            remote_peer_url = %remote.pick_url(),
+            "started remote peer"
+        );
         remote
     }
 

@@ -79,7 +79,8 @@ impl SharedTransport {
                 tracing::warn!(
                     local_member_id = local.as_str(),
                     mismatch_member_id = other.as_str(),
-                    error = "the message is for another member: are the peer URLs of this member correct in the member list?",
+                    error = "the message is for another member: are the peer URLs of this member correct in the member \
+                        list?",
                     repeated,
                     "rejected Raft message to mismatch member"
                 );

@@ -42,9 +42,9 @@ struct Subcommand {
 const GATEWAY: Subcommand = Subcommand {
     name: "gateway",
     about: "Pass TCP connections on to the members of a cluster",
-    start: "Start a TCP proxy that passes connections on to the members of a cluster, round-robin.\n\n\
-            TLS and authentication stay between client and member. A member that cannot be reached is left out until it\n\
-            accepts connections again.",
+    start: "Start a TCP proxy that passes connections on to the members of a cluster, round-robin.\n\nTLS and \
+        authentication stay between client and member. A member that cannot be reached is left out until it\naccepts \
+        connections again.",
     examples: "  kvorum gateway start --endpoints=10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379",
     flags: GATEWAY_FLAGS,
 };

@@ -84,7 +84,8 @@ pub const ORDERING: Flag = Flag::switch(
 );
 pub const LEASING_PREFIX: Flag = Flag::text(
     "experimental-leasing-prefix",
-    "prefix under which etcd's leasing clients record the keys that they cache; writes wait until they have given them up",
+    "prefix under which etcd's leasing clients record the keys that they cache; writes wait until they have given them \
+     up",
 );
 pub const GRPC_LOGGING: Flag = Flag::switch("experimental-enable-grpc-logging", "log every call");
 pub const DEBUG: Flag = Flag::switch("debug", "enable debug logging");

@@ -76,8 +76,8 @@ pub async fn run(parsed: &Parsed, start_log: fn(bool), announce: fn()) -> anyhow
     let ownership = Ownership::new(parsed.value(&flags::LEASING_PREFIX).to_owned().into());
     if ownership.is_some() {
         tracing::warn!(
-            "--experimental-leasing-prefix: writes respect the keys that leasing clients own, but this proxy owns none; \
-             linearizable reads are always answered by the cluster"
+            "--experimental-leasing-prefix: writes respect the keys that leasing clients own, but this proxy owns \
+             none; linearizable reads are always answered by the cluster"
         );
     }
     let advertised = parsed.value(&flags::ADVERTISE_CLIENT_URL);
@@ -233,7 +233,8 @@ fn may_serve_calls(parsed: &Parsed) -> anyhow::Result<bool> {
         false if parsed.is_given(&flags::METRICS_ADDR) => {
             tracing::warn!(
                 common_name = name,
-                "serving only metrics and health, no gRPC: --cert has a common name, and every client would act as that user"
+                "serving only metrics and health, no gRPC: --cert has a common name, and every client would act as \
+                 that user"
             );
             Ok(false)
         }

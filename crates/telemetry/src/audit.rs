@@ -124,7 +124,10 @@ impl Audit {
         });
         let is_own = |last: &Last| last.index <= index || (log.term_of)(last.index) == Some(last.term);
         if found.is_some_and(|last| !is_own(&last)) {
-            tracing::warn!(path = %path, "the audit file does not match this member's data; its new lines begin after the line \"Start\"");
+            tracing::warn!(
+                path = %path,
+                "the audit file does not match this member's data; its new lines begin after the line \"Start\""
+            );
         }
         // An error is reported when the first line is written.
         let (file, _) = RotatingFile::open(&config.path, config.rotation, SystemTime::now);
@@ -310,7 +313,13 @@ impl Audit {
         let lost_lines = self.metrics.audit_lines_lost_total.value();
         let refused_writes = self.metrics.audit_refused_writes_total.value();
         LIMIT.report(|repeated| match written {
-            Ok(()) => tracing::warn!(path = %path, lost_lines, refused_writes, repeated, "the audit file can be written again"),
+            Ok(()) => tracing::warn!(
+                path = %path,
+                lost_lines,
+                refused_writes,
+                repeated,
+                "the audit file can be written again"
+            ),
             Err(error) => {
                 let effect = match self.config.refuse_writes {
                     true => "this member refuses writes until the file can be written",

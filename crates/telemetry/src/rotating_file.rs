@@ -282,7 +282,8 @@ fn local_offset_seconds(time: SystemTime) -> i64 {
 fn clean_up(path: &Path, rotation: Rotation, now: SystemTime) {
     let name = Name::of(path);
     let failed = |path: &Path, error: &io::Error| {
-        warn!(path = %path.display(), error = %error, "cannot delete or compress old log files; check the permissions of their folder");
+        warn!(path = %path.display(), error = %error, "cannot delete or compress old log files; check the permissions \
+            of their folder");
     };
     let mut backups: Vec<(SystemTime, bool, PathBuf)> = match fs::read_dir(&name.folder) {
         Ok(entries) => entries

@@ -360,9 +360,9 @@ mod tests {
         };
         work(1_160_000, 150, "the backend committed 40000 operations");
         work(1_190_000, 20, "a snapshot was saved");
-        let expected = "170ms waiting for the disk (fdatasync of the log), while the backend committed 40000 operations; \
-                        20ms applying it and the entries before it; 10ms waiting for its turn; \
-                        5ms waiting for a majority of the members; 2ms making the reply";
+        let expected = "170ms waiting for the disk (fdatasync of the log), while the backend committed 40000 \
+            operations; 20ms applying it and the entries before it; 10ms waiting for its turn; 5ms waiting for a \
+            majority of the members; 2ms making the reply";
         let explain = |slow: Slow| timeline.explain(&slow, &timeline.waits(&slow));
         assert_eq!(explain(slow(990_000, 1_197_500, 9)).as_deref(), Some(expected));
         assert_eq!(explain(slow(1_197_000, 1_197_900, 9)), None);

@@ -13,8 +13,9 @@ pub const COMMAND: Command = Command {
     name: "archive",
     operands: "<subcommand>",
     about: "Show what changed, or bring keys back, from a continuous backup",
-    long: "Show what changed, or bring keys back, from the archive that members with --archive write. To restore a whole\n\
-           cluster, use `kvorumutl snapshot restore --archive`; to list or verify the archive, `kvorumutl archive`.",
+    long: "Show what changed, or bring keys back, from the archive that members with --archive write. To restore a \
+        whole\ncluster, use `kvorumutl snapshot restore --archive`; to list or verify the archive, `kvorumutl \
+        archive`.",
     flags: &[ARCHIVE, TIMELINE, IDENTITY, INSTANCE_CREDENTIALS],
     action: Action::Group(&[diff::COMMAND, restore_keys::COMMAND]),
     ..Command::EMPTY

@@ -20,8 +20,8 @@ pub const COMMAND: Command = Command {
     name: "auth",
     operands: "<enable or disable>",
     about: "Turn authentication on or off",
-    long: "Turn authentication on or off. Without it, every client may read and write everything. Add the user root first: it\n\
-           may do everything, and is the one who can turn authentication off again.",
+    long: "Turn authentication on or off. Without it, every client may read and write everything. Add the user root \
+        first: it\nmay do everything, and is the one who can turn authentication off again.",
     examples: &[
         ("First the user root, whose password is asked for", "kvorumctl user add root"),
         ("Then require every client to log in", "kvorumctl auth enable"),

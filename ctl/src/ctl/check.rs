@@ -182,8 +182,8 @@ fn data_scale(parsed: &Parsed) -> Result<(), Failure> {
         let before = memory_bytes(&settings, "before").await?;
         let bytes = load.key_bytes + load.value_bytes;
         let text = format!(
-            "Start data scale check for work load [{writes} key-value pairs, {bytes} bytes per key-value, {} concurrent \
-             clients].\n",
+            "Start data scale check for work load [{writes} key-value pairs, {bytes} bytes per key-value, {} \
+             concurrent clients].\n",
             load.clients
         );
         print_bytes(text.as_bytes())?;

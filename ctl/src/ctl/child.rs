@@ -140,7 +140,8 @@ pub async fn run_until(
             () = &mut notice, if !is_noticed => {
                 is_noticed = true;
                 let numbers: Vec<String> = left.iter().map(|process| process.as_raw_nonzero().to_string()).collect();
-                eprintln!("waiting for processes of the command that got SIGTERM: {}; Ctrl-C or SIGTERM ends the wait", numbers.join(" "));
+                eprintln!("waiting for processes of the command that got SIGTERM: {}; Ctrl-C or SIGTERM ends the \
+                    wait", numbers.join(" "));
             }
         }
     }

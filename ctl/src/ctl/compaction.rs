@@ -17,8 +17,8 @@ pub const COMMAND: Command = Command {
     operands: "[options] <revision>",
     about: "Remove the history before a revision",
     long: "Remove overwritten values and deleted keys from the history before a revision. The latest values stay, but\n\
-           `get --rev` and `watch --rev` fail for older revisions afterwards. The current revision is the \"revision\" that\n\
-           `get x -w json` prints.",
+        `get --rev` and `watch --rev` fail for older revisions afterwards. The current revision is the \"revision\" \
+        that\n`get x -w json` prints.",
     examples: &[("Keep the history from revision 1000 on", "kvorumctl compaction 1000")],
     flags: &[PHYSICAL],
     action: Action::Perform(run),

@@ -9,8 +9,8 @@ pub const COMMAND: Command = Command {
     name: "completion",
     operands: "[bash|zsh|fish|powershell]",
     about: "Print the script for Tab completion in your shell",
-    long: "Print the script for Tab completion in a shell. To have it in every new shell, put the line for yours into the file\n\
-           that the shell reads when it starts, such as ~/.bashrc.",
+    long: "Print the script for Tab completion in a shell. To have it in every new shell, put the line for yours into \
+        the file\nthat the shell reads when it starts, such as ~/.bashrc.",
     examples: &[
         ("bash", "source <(kvorumctl completion bash)"),
         ("zsh", "source <(kvorumctl completion zsh)"),

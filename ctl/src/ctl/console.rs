@@ -39,9 +39,9 @@ pub const COMMAND: Command = Command {
     name: "console",
     operands: "[options]",
     about: "Show keys, leases, users and members in a browser",
-    long: "Serve the console for a browser on this machine until Ctrl-C, and print the link that opens it. The link works once;\n\
-           the browser that opens it can do all that this command's certificate and user may do, and needs no certificate\n\
-           itself. Works with Kvorum, and with etcd from 3.4 on, which has no load and diagnosis to show.",
+    long: "Serve the console for a browser on this machine until Ctrl-C, and print the link that opens it. The link \
+        works once;\nthe browser that opens it can do all that this command's certificate and user may do, and needs \
+        no certificate\nitself. Works with Kvorum, and with etcd from 3.4 on, which has no load and diagnosis to show.",
     examples: &[
         ("Open the console", "kvorumctl console"),
         ("Use a fixed port, for ssh -L 8080:127.0.0.1:8080", "kvorumctl console --listen=127.0.0.1:8080"),

@@ -14,8 +14,8 @@ use kvorum_base::golang::duration_text;
 pub const COMMAND: Command = Command {
     name: "defrag",
     about: "Shrink the database files of members",
-    long: "Return free space in the database files of the members of --endpoints to the file system, one member after the\n\
-           other. Compaction and deletion free space within the file only.",
+    long: "Return free space in the database files of the members of --endpoints to the file system, one member after \
+        the\nother. Compaction and deletion free space within the file only.",
     examples: &[("Defragment every member", "kvorumctl defrag --cluster")],
     flags: &[ALL_OF_CLUSTER],
     action: Action::Perform(run),

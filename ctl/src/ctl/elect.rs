@@ -14,7 +14,8 @@ pub const COMMAND: Command = Command {
     name: "elect",
     operands: "<election-name> [proposal]",
     about: "Take part in an election among programs, or show its leader",
-    long: "Take part in an election. Waits until the proposal wins, prints its key and value, and leads until interrupted.",
+    long: "Take part in an election. Waits until the proposal wins, prints its key and value, and leads until \
+        interrupted.",
     examples: &[
         ("Become the leader, and tell others where to find it", "kvorumctl elect scheduler host-a:8080"),
         ("Show the leader", "kvorumctl elect scheduler --listen"),

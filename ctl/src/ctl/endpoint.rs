@@ -42,9 +42,10 @@ pub const COMMAND: Command = Command {
         Command {
             name: "status",
             about: "Show version, database size, leader and errors of members",
-            long: "Show version, database size, leader and errors of members. The simple format has these columns: endpoint,\n\
-                   ID, version, storage version, db size, in use, percentage not in use, quota, is leader, is learner,\n\
-                   raft term, raft index, raft applied index, errors, downgrade target version, downgrade enabled.",
+            long: "Show version, database size, leader and errors of members. The simple format has these columns: \
+                endpoint,\nID, version, storage version, db size, in use, percentage not in use, quota, is leader, is \
+                learner,\nraft term, raft index, raft applied index, errors, downgrade target version, downgrade \
+                enabled.",
             action: Action::Perform(status),
             ..Command::EMPTY
         },

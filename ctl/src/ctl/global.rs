@@ -377,7 +377,8 @@ fn tls_paths(parsed: &Parsed, endpoints: &[String]) -> Result<[String; 3], Failu
     if let Some(endpoint) = endpoints.iter().find(|endpoint| endpoint.to_ascii_lowercase().starts_with("http://")) {
         let endpoint = kvorum_client::without_password(endpoint);
         return Err(Failure::usage(format!(
-            "the endpoint {endpoint} would bypass the TLS of --certs-dir: write https://, or leave that flag and its variable out"
+            "the endpoint {endpoint} would bypass the TLS of --certs-dir: write https://, or leave that flag and its \
+             variable out"
         )));
     }
     let folder = CertsDir::new(parsed.value(&CERTS_DIR));

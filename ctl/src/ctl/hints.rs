@@ -5,8 +5,8 @@ use kvorum_client::EtcdError;
 use kvorum_net::certificate::CertificateFields;
 
 /// For a request that a member accepted but did not answer in time.
-pub const NO_ANSWER: &str = "the member took the request and did not answer in time: a majority of the members may be down or \
-                             unreachable. `endpoint status` with all --endpoints shows which ones answer";
+pub const NO_ANSWER: &str = "the member took the request and did not answer in time: a majority of the members may be \
+    down or unreachable. `endpoint status` with all --endpoints shows which ones answer";
 
 /// For a login that fails with none of etcd's known errors.
 pub const NO_PASSWORD: &str = "a user without a password logs in with its client certificate: leave out --user";
@@ -15,8 +15,8 @@ pub const NO_PASSWORD: &str = "a user without a password logs in with its client
 pub fn hint(error: EtcdError) -> Option<&'static str> {
     Some(match error {
         EtcdError::NoSpace => {
-            "`endpoint status` names the prefixes that use most. To make room: `del`, then `compaction`; the alarm then ends by \
-             itself. etcd also needs `defrag` and `alarm disarm`"
+            "`endpoint status` names the prefixes that use most. To make room: `del`, then `compaction`; the alarm \
+             then ends by itself. etcd also needs `defrag` and `alarm disarm`"
         }
         EtcdError::UserEmpty => "authentication is on: log in with --user name[:password]",
         EtcdError::PermissionDenied => {
@@ -25,8 +25,8 @@ pub fn hint(error: EtcdError) -> Option<&'static str> {
         }
         EtcdError::RootUserNotExist => "add it first: `user add root`",
         EtcdError::AuthFailed => {
-            "check the name and password in --user, --password and their variables; root sets a new password with `user \
-             passwd NAME`"
+            "check the name and password in --user, --password and their variables; root sets a new password with \
+             `user passwd NAME`"
         }
         EtcdError::InvalidAuthToken => "the token has expired or is for another cluster: log in again, with --user",
         EtcdError::UserNotFound => "`user list` shows the users, and `user add` adds one",
@@ -44,15 +44,17 @@ pub fn hint(error: EtcdError) -> Option<&'static str> {
         | EtcdError::Timeout
         | EtcdError::TimeoutDueToLeaderFail
         | EtcdError::TimeoutDueToConnectionLost => {
-            "there is no leader without a majority of the members: `endpoint status` with all --endpoints shows which ones \
-             answer; the others' logs say why they do not"
+            "there is no leader without a majority of the members: `endpoint status` with all --endpoints shows which \
+             ones answer; the others' logs say why they do not"
         }
         EtcdError::Unhealthy => {
-            "a member can be added only while all are connected, and removed only if a connected majority remains: see `endpoint \
-             health --cluster`, and try again in a few seconds. For a member that is gone for good, use `member replace`"
+            "a member can be added only while all are connected, and removed only if a connected majority remains: see \
+             `endpoint health --cluster`, and try again in a few seconds. For a member that is gone for good, use \
+             `member replace`"
         }
         EtcdError::MemberNotEnoughStarted => {
-            "a majority of the members would not be running: start those that `member list` shows as unstarted, or remove them"
+            "a majority of the members would not be running: start those that `member list` shows as unstarted, or \
+             remove them"
         }
         EtcdError::MemberNotFound => "`member list` shows the names and ids",
         EtcdError::LearnerNotReady => {

@@ -22,7 +22,8 @@ pub const COMMAND: Command = Command {
     name: "lease",
     operands: "<subcommand>",
     about: "Manage leases, which delete keys after a time",
-    long: "Manage leases. A key that is attached to a lease is deleted when the lease ends, unless it is renewed in time.",
+    long: "Manage leases. A key that is attached to a lease is deleted when the lease ends, unless it is renewed in \
+        time.",
     examples: &[
         ("Create a lease of 60 seconds", "kvorumctl lease grant 60"),
         ("Attach a key to it, by the id that this printed", "kvorumctl put /hosts/a up --lease=694d77aa9e38260f"),

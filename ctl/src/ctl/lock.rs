@@ -19,10 +19,11 @@ pub const COMMAND: Command = Command {
     name: "lock",
     operands: "<lockname> [exec-command arg1 arg2 ...]",
     about: "Hold a lock that only one program has at a time",
-    long: "Wait for a lock, print its key, and hold it until interrupted. With a command, hold it while the command runs, and\n\
-           exit with its exit code; SIGTERM is passed on to it. The command finds the lock's key in ETCD_LOCK_KEY and the\n\
-           revision in ETCD_LOCK_REV. If the lock is lost, the command gets SIGTERM, and the exit code is 1.\n\
-           On Linux, so do the processes that it has started; elsewhere it must pass the signal on, with exec or trap.",
+    long: "Wait for a lock, print its key, and hold it until interrupted. With a command, hold it while the command \
+        runs, and\nexit with its exit code; SIGTERM is passed on to it. The command finds the lock's key in \
+        ETCD_LOCK_KEY and the\nrevision in ETCD_LOCK_REV. If the lock is lost, the command gets SIGTERM, and the exit \
+        code is 1.\nOn Linux, so do the processes that it has started; elsewhere it must pass the signal on, with exec \
+        or trap.",
     examples: &[
         ("Hold a lock until interrupted", "kvorumctl lock nightly"),
         ("Run a command that must not run twice at a time", "kvorumctl lock nightly ./backup.sh"),

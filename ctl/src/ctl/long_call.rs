@@ -172,19 +172,20 @@ impl Answer {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Stall {
     #[error(
-        "the member has made no progress for {}; its disk may hang. It may still finish the work. See `kvorumctl why`, or \
-         give --command-timeout to wait longer",
+        "the member has made no progress for {}; its disk may hang. It may still finish the work. See `kvorumctl why`, \
+         or give --command-timeout to wait longer",
         units::time(IDLE_TIME_MAX)
     )]
     NoProgress,
     #[error(
-        "the member has not answered for {}; its process may be frozen, or its machine gone. It may still finish the work",
+        "the member has not answered for {}; its process may be frozen, or its machine gone. It may still finish the \
+         work",
         units::time(IDLE_TIME_MAX)
     )]
     Silent,
     #[error(
-        "the member reports no progress, and has not finished in the {} that the size of its database allows; its disk may \
-         hang. It may still finish the work. Give --command-timeout to wait longer",
+        "the member reports no progress, and has not finished in the {} that the size of its database allows; its disk \
+         may hang. It may still finish the work. Give --command-timeout to wait longer",
         units::time(*.0)
     )]
     Overdue(Duration),

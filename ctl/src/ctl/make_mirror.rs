@@ -48,8 +48,8 @@ pub const COMMAND: Command = Command {
     name: "make-mirror",
     operands: "[options] <destination>",
     about: "Copy keys, and all later changes, to another cluster",
-    long: "Copy keys to another cluster, and all later changes until interrupted. Leases, users and revisions are not copied.\n\
-           Prints the number of copied keys every 30 seconds. <destination> is an endpoint of the other cluster.",
+    long: "Copy keys to another cluster, and all later changes until interrupted. Leases, users and revisions are not \
+        copied.\nPrints the number of copied keys every 30 seconds. <destination> is an endpoint of the other cluster.",
     examples: &[
         ("Copy everything", "kvorumctl make-mirror other-host:2379"),
         ("Copy /app/ to /copy/", "kvorumctl make-mirror --prefix=/app/ --dest-prefix=/copy/ other-host:2379"),

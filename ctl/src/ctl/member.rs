@@ -43,8 +43,8 @@ pub const COMMAND: Command = Command {
         Command {
             name: "list",
             about: "List the members of the cluster",
-            long: "List the members of the cluster. The simple format has these columns: ID, Status, Name, Peer Addrs, Client\n\
-                   Addrs, Is Learner.",
+            long: "List the members of the cluster. The simple format has these columns: ID, Status, Name, Peer Addrs, \
+                Client\nAddrs, Is Learner.",
             flags: &[CONSISTENCY],
             action: Action::Perform(list),
             ..Command::EMPTY
@@ -53,7 +53,8 @@ pub const COMMAND: Command = Command {
             name: "add",
             operands: "<memberName> [options]",
             about: "Add a member, before it is started",
-            long: "Add a member, before it is started. Start it on an empty data directory with the settings that this prints.",
+            long: "Add a member, before it is started. Start it on an empty data directory with the settings that this \
+                prints.",
             examples: &[
                 ("Add a member", "kvorumctl member add d --peer-urls=http://10.0.0.4:2380"),
                 (

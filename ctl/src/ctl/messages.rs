@@ -155,9 +155,9 @@ mod tests {
         let kv = r#"{"key":"YQ==","create_revision":2,"mod_revision":6,"version":2,"value":"PDE+JiL/Cg==","lease":5007617971713029750}"#;
         let json = format!("{{\"header\":{header},\"kvs\":[{kv}],\"more\":true,\"count\":2}}\n");
         assert_eq!(print(&answer, Format::Json, HEX), json);
-        let fields = "\"ClusterID\" : 7801232528081817440\n\"MemberID\" : 13458989633860879742\n\"Revision\" : 9\n\
-                      \"RaftTerm\" : 2\n\"Key\" : \"a\"\n\"CreateRevision\" : 2\n\"ModRevision\" : 6\n\"Version\" : 2\n\
-                      \"Value\" : \"<1>&\\\"\\xff\\n\"\n\"Lease\" : 5007617971713029750\n\"More\" : true\n\"Count\" : 2\n";
+        let fields = "\"ClusterID\" : 7801232528081817440\n\"MemberID\" : 13458989633860879742\n\"Revision\" : \
+            9\n\"RaftTerm\" : 2\n\"Key\" : \"a\"\n\"CreateRevision\" : 2\n\"ModRevision\" : 6\n\"Version\" : \
+            2\n\"Value\" : \"<1>&\\\"\\xff\\n\"\n\"Lease\" : 5007617971713029750\n\"More\" : true\n\"Count\" : 2\n";
         assert_eq!(print(&answer, Format::Fields, PLAIN), fields);
         let hex = print(&answer, Format::Fields, HEX);
         assert!(hex.starts_with("\"ClusterID\" : 6c438ba6ce8a0f60\n\"MemberID\" : bac7efc361f1457e\n"), "{hex}");

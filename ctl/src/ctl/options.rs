@@ -13,8 +13,8 @@ pub const COMMAND: Command = Command {
 fn options(_: &Parsed) -> Result<String, Failure> {
     let flags = usage_of_flags(global::FLAGS);
     Ok(format!(
-        "The following options can be passed to any command:\n\n{flags}\n\
-         Each can also be set by a variable, such as KVORUMCTL_ENDPOINTS for --endpoints; a flag on the command line overrides it.\n\
-         The variables of etcdctl, such as ETCDCTL_ENDPOINTS, work too, but not together with the flag.\n"
+        "The following options can be passed to any command:\n\n{flags}\nEach can also be set by a variable, such as \
+         KVORUMCTL_ENDPOINTS for --endpoints; a flag on the command line overrides it.\nThe variables of etcdctl, such \
+         as ETCDCTL_ENDPOINTS, work too, but not together with the flag.\n"
     ))
 }

@@ -58,8 +58,8 @@ pub const COMMAND: Command = Command {
             name: "grant-permission",
             operands: "[options] <role name> <permission type> <key> [endkey]",
             about: "Allow a role to read or write keys",
-            long: "Allow a role to read or write one key, or the keys from <key> up to but not including [endkey]. The type\n\
-                   is read, write or readwrite. A star in <key> has no special meaning: use --prefix.",
+            long: "Allow a role to read or write one key, or the keys from <key> up to but not including [endkey]. The \
+                type\nis read, write or readwrite. A star in <key> has no special meaning: use --prefix.",
             examples: &[
                 ("All keys that begin with /app/", "kvorumctl role grant-permission app readwrite /app/ --prefix"),
                 ("One key", "kvorumctl role grant-permission app read /shared/motd"),

@@ -31,11 +31,11 @@ pub const COMMAND: Command = Command {
     name: "support-bundle",
     operands: "<filename>",
     about: "Save what is needed to investigate a problem, without keys, values or secrets",
-    long: "Save the diagnosis, and each member's status, settings, metrics and incidents, in one JSON file. It has no keys, key\n\
-           prefixes, values, passwords or tokens; it does name hosts, paths, users and the addresses of clients. It needs no\n\
-           quorum, and says why something is missing. etcd gives its status, command line and metrics.\n\
-           With authentication, this needs the role root.\n\n\
-           If no member answers, the file has the reasons, and the exit code is 1.",
+    long: "Save the diagnosis, and each member's status, settings, metrics and incidents, in one JSON file. It has no \
+        keys, key\nprefixes, values, passwords or tokens; it does name hosts, paths, users and the addresses of \
+        clients. It needs no\nquorum, and says why something is missing. etcd gives its status, command line and \
+        metrics.\nWith authentication, this needs the role root.\n\nIf no member answers, the file has the reasons, \
+        and the exit code is 1.",
     examples: &[("Save a bundle", "kvorumctl support-bundle bundle.json")],
     action: Action::Perform(run),
     ..Command::EMPTY
@@ -255,8 +255,8 @@ mod tests {
         let line = "etcd --name a --discovery-password -x -initial-cluster-token=x --discovery-insecure-transport \
                     --discovery-user u:x --max-wals=3";
         let shown = without_secrets(line.split(' ').map(str::to_owned).collect()).join(" ");
-        let expected = "etcd --name a --discovery-password *** -initial-cluster-token=*** --discovery-insecure-transport \
-                        *** *** --max-wals=3";
+        let expected = "etcd --name a --discovery-password *** -initial-cluster-token=*** \
+            --discovery-insecure-transport *** *** --max-wals=3";
         assert_eq!(shown, expected);
     }
 

@@ -32,10 +32,10 @@ pub const COMMAND: Command = Command {
     name: "top",
     operands: "[options]",
     about: "Show the members' current load and the clients that cause it",
-    long: "Show live what the members are doing: requests, and what they spend their time on, then the key prefixes, users,\n\
-           clients and methods with the most requests, and watchers that lag behind. With authentication, this needs the\n\
-           role root.\n\n\
-           Keys: t, c and b sort by time, calls and bytes; m and h show the last minute and hour; q quits.",
+    long: "Show live what the members are doing: requests, and what they spend their time on, then the key prefixes, \
+        users,\nclients and methods with the most requests, and watchers that lag behind. With authentication, this \
+        needs the\nrole root.\n\nKeys: t, c and b sort by time, calls and bytes; m and h show the last minute and \
+        hour; q quits.",
     examples: &[
         ("See who causes the load", "kvorumctl top"),
         ("Print who sent most requests in the last hour", "kvorumctl top --once --hour --sort=calls"),

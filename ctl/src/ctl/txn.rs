@@ -22,10 +22,10 @@ pub const COMMAND: Command = Command {
     name: "txn",
     operands: "[options]",
     about: "Compare keys, and write or read depending on the result, in one step",
-    long: "Run a transaction, which is read from standard input as three lists of lines: comparisons, what to do if all of\n\
-           them are true, and what to do otherwise. An empty line ends each list, even an empty list.\n\n\
-           A comparison is create, mod, version, value or lease of a key, then =, !=, < or >, and a value in quotes. A key\n\
-           that does not exist has version \"0\". The requests are put, get and del with their flags.",
+    long: "Run a transaction, which is read from standard input as three lists of lines: comparisons, what to do if \
+        all of\nthem are true, and what to do otherwise. An empty line ends each list, even an empty list.\n\nA \
+        comparison is create, mod, version, value or lease of a key, then =, !=, < or >, and a value in quotes. A key\n\
+        that does not exist has version \"0\". The requests are put, get and del with their flags.",
     examples: &[
         (
             "Change a key only if it is still \"blue\"",

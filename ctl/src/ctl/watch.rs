@@ -33,10 +33,10 @@ pub const COMMAND: Command = Command {
     operands: "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
     about: "Print changes of keys as they happen",
     long: "Print changes of a key, or of the keys from one up to but not including [range_end], until interrupted.\n\n\
-           A command after -- runs for each change, which it finds in the variables ETCD_WATCH_EVENT_TYPE (\"PUT\" or\n\
-           \"DELETE\"), ETCD_WATCH_KEY, ETCD_WATCH_VALUE (all three in quotes) and ETCD_WATCH_REVISION. The key can also\n\
-           come from KVORUMCTL_WATCH_KEY and KVORUMCTL_WATCH_RANGE_END.\n\n\
-           With --interactive, each line of standard input is a watch, such as `watch --prefix /app/`, or `progress`.",
+        A command after -- runs for each change, which it finds in the variables ETCD_WATCH_EVENT_TYPE (\"PUT\" \
+        or\n\"DELETE\"), ETCD_WATCH_KEY, ETCD_WATCH_VALUE (all three in quotes) and ETCD_WATCH_REVISION. The key can \
+        also\ncome from KVORUMCTL_WATCH_KEY and KVORUMCTL_WATCH_RANGE_END.\n\nWith --interactive, each line of \
+        standard input is a watch, such as `watch --prefix /app/`, or `progress`.",
     examples: &[
         ("Watch one key", "kvorumctl watch /app/color"),
         ("Watch all keys that begin with /app/", "kvorumctl watch /app/ --prefix"),

@@ -32,12 +32,12 @@ const LINE_CHARACTERS_MAX: usize = 100;
 pub const COMMAND: Command = Command {
     name: "why",
     about: "Say what is wrong in the cluster, why it is slow, and what to do",
-    long: "Say what is wrong in the cluster, why it is slow, and what to do, most important first, followed by the slowest\n\
-           requests of the last minutes. All endpoints are asked, and the members ask each other; a member that the others\n\
-           do not reach is asked at its advertised client URL. With authentication, this needs the role root.\n\
-           If no member answers, it says what it saw at each endpoint.\n\n\
-           The exit code is 0 if nothing is wrong (there may be notices), 10 after a warning, 11 if something critical is\n\
-           wrong, such as no leader, and 1 or 2 if no member could be asked.",
+    long: "Say what is wrong in the cluster, why it is slow, and what to do, most important first, followed by the \
+        slowest\nrequests of the last minutes. All endpoints are asked, and the members ask each other; a member that \
+        the others\ndo not reach is asked at its advertised client URL. With authentication, this needs the role \
+        root.\nIf no member answers, it says what it saw at each endpoint.\n\nThe exit code is 0 if nothing is wrong \
+        (there may be notices), 10 after a warning, 11 if something critical is\nwrong, such as no leader, and 1 or 2 \
+        if no member could be asked.",
     examples: &[
         ("Find out why the cluster is slow", "kvorumctl why"),
         ("Print only the names of the causes", "kvorumctl why -w json | jq -r '.findings[].cause'"),
@@ -69,9 +69,9 @@ pub fn failure(error: &Error) -> Failure {
     }
     let message = "this member runs etcd, or an older version of Kvorum, and cannot diagnose itself";
     Failure::new(EXIT_BAD_FEATURE, message).with_detail(
-        "ask a member that runs Kvorum, directly if this is a proxy of etcd or of an older version. With etcd, use `endpoint status \
-         --cluster -w table`, `endpoint health --cluster`, and the lines \"apply request took too long\" in the \
-         members' logs",
+        "ask a member that runs Kvorum, directly if this is a proxy of etcd or of an older version. With etcd, use \
+         `endpoint status --cluster -w table`, `endpoint health --cluster`, and the lines \"apply request took too \
+         long\" in the members' logs",
     )
 }
 

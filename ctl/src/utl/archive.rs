@@ -43,9 +43,9 @@ pub(super) const COMMAND: Command = Command {
         Command {
             name: "verify",
             about: "Read every object, restore to a temporary folder, and compare with the cluster's hashes",
-            long: "Read every object of each timeline, restore it to a folder in $TMPDIR, and compare keys, leases and users with\n\
-                   the hashes that the cluster recorded. It needs the disk space and memory of a member.\n\n\
-                   Exit codes: 0 sound; 3 an object is damaged, missing or foreign; 1 the archive could not be checked.",
+            long: "Read every object of each timeline, restore it to a folder in $TMPDIR, and compare keys, leases and \
+                users with\nthe hashes that the cluster recorded. It needs the disk space and memory of a member.\n\n\
+                Exit codes: 0 sound; 3 an object is damaged, missing or foreign; 1 the archive could not be checked.",
             examples: &[("For a script", "kvorumutl archive verify --archive /mnt/archive -w json")],
             action: Action::Perform(verify),
             ..Command::EMPTY
@@ -53,8 +53,8 @@ pub(super) const COMMAND: Command = Command {
         Command {
             name: "prune",
             about: "Remove what is only needed to restore old points",
-            long: "Remove what is only needed to restore points before a time. The newest full copy of each timeline stays, and\n\
-                   all after it. Members prune their own timeline: see their --archive-retention.",
+            long: "Remove what is only needed to restore points before a time. The newest full copy of each timeline \
+                stays, and\nall after it. Members prune their own timeline: see their --archive-retention.",
             examples: &[
                 ("Show the plan", "kvorumutl archive prune --archive /mnt/archive --before -7d --dry-run"),
                 ("Remove a timeline", "kvorumutl archive prune --archive /mnt/archive --timeline 2 --whole-timeline"),
@@ -288,8 +288,8 @@ fn limit_to_archive(before: SystemTime, age: Duration, end: Option<SystemTime>) 
     let limit = end.and_then(|end| (end + SILENCE_MAX).checked_sub(age)).filter(|limit| *limit < before);
     let Some((end, limit)) = end.zip(limit) else { return before };
     eprintln!(
-        "Warning: the archive ends at {}, so this machine's clock may be ahead. Pruning only before {}; to remove more, give \
-         --before a time",
+        "Warning: the archive ends at {}, so this machine's clock may be ahead. Pruning only before {}; to remove \
+         more, give --before a time",
         time_text(end),
         time_text(limit)
     );

@@ -38,21 +38,22 @@ pub(super) const COMMAND: Command = Command {
     name: "certs",
     operands: "<subcommand>",
     about: "Make, list and renew certificates for members and users",
-    long: "Make, list and renew the certificates in a folder that kvorum and kvorumctl take as --certs-dir. A member needs\n\
-           ca.crt and its own two files, and so does a user. Only these commands need ca.key: keep it elsewhere.",
+    long: "Make, list and renew the certificates in a folder that kvorum and kvorumctl take as --certs-dir. A member \
+        needs\nca.crt and its own two files, and so does a user. Only these commands need ca.key: keep it elsewhere.",
     examples: &[],
     flags: &[CERTS_DIR],
     action: Action::Group(&[
         Command {
             name: "create",
             about: "Make an authority and certificates, as far as they are missing",
-            long: "Make an authority and certificates, as far as they are missing. Keys that exist stay: to replace one, delete\n\
-                   it first. A member's certificate is valid for localhost, its earlier hosts and those given here, which may be\n\
-                   names, wildcards, IP addresses or URLs, as in --initial-cluster.",
+            long: "Make an authority and certificates, as far as they are missing. Keys that exist stay: to replace \
+                one, delete\nit first. A member's certificate is valid for localhost, its earlier hosts and those \
+                given here, which may be\nnames, wildcards, IP addresses or URLs, as in --initial-cluster.",
             examples: &[
                 (
                     "Three members and the user root",
-                    "kvorumutl certs create --certs-dir certs --members m1=10.0.0.1,m2=10.0.0.2,m3=10.0.0.3 --users root",
+                    "kvorumutl certs create --certs-dir certs --members m1=10.0.0.1,m2=10.0.0.2,m3=10.0.0.3 --users \
+                     root",
                 ),
                 ("One more name for m1", "kvorumutl certs create --certs-dir certs --members m1=etcd.example.com"),
             ],

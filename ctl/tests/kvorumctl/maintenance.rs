@@ -238,7 +238,8 @@ fn check_datascale_measures_memory() {
     let server = TestServer::start();
     let outcome = server.run("check datascale --auto-compact");
     let lines: Vec<&str> = outcome.output.lines().collect();
-    let first_line = "Start data scale check for work load [10000 key-value pairs, 1024 bytes per key-value, 50 concurrent clients].";
+    let first_line = "Start data scale check for work load [10000 key-value pairs, 1024 bytes per key-value, 50 \
+        concurrent clients].";
     assert_eq!((outcome.code, lines.first()), (0, Some(&first_line)), "{outcome:?}");
     assert!(lines.contains(&"Compacted with revision 10002"), "{outcome:?}");
     assert!(

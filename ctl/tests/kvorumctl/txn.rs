@@ -6,7 +6,8 @@ use super::server::TestServer;
 fn transaction_from_a_pipe() {
     let server = TestServer::start();
     server.output("put a 1");
-    let input = "value(\"a\") = \"1\"\nversion(\"b\") = \"0\"\n\nput a \"2 \\\"two\\\"\" --prev-kv\nget a\ndel nosuch\n\nput a 3\n\n";
+    let input = "value(\"a\") = \"1\"\nversion(\"b\") = \"0\"\n\nput a \"2 \\\"two\\\"\" --prev-kv\nget a\ndel \
+        nosuch\n\nput a 3\n\n";
     let outcome = server.run_with_input("txn", input);
     assert_eq!(outcome.output, "SUCCESS\n\nOK\na\n1\n\na\n2 \"two\"\n\n0\n");
     let outcome = server.run_with_input("txn", input);

@@ -88,8 +88,8 @@ impl Entrance {
                 full.report(|repeated| {
                     tracing::warn!(
                         repeated,
-                        "client connection limit reached; new connections wait until others close. The limit follows from \
-                         the process's limit of open files (ulimit -n)"
+                        "client connection limit reached; new connections wait until others close. The limit follows \
+                         from the process's limit of open files (ulimit -n)"
                     );
                 });
             }

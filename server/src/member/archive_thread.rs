@@ -231,8 +231,8 @@ impl Member for ArchivedMember {
                 );
             }
             Event::Began { timeline, .. } if event.is_warning() => {
-                let hint = "expected after a restore by etcdutl; otherwise check whether the data directory is a copy, or the \
-                    archive was emptied or unmounted";
+                let hint = "expected after a restore by etcdutl; otherwise check whether the data directory is a copy, \
+                    or the archive was emptied or unmounted";
                 tracing::warn!(archive, timeline, reason, hint, "began a new timeline in the archive");
             }
             Event::Began { timeline, .. } => {

@@ -407,8 +407,8 @@ impl Core {
     /// The message that this member's files were deleted or moved; `None` if they are intact. The message names no
     /// path, so any client may see it.
     pub fn lost_files_text(&self) -> Option<String> {
-        let text = "its files are no longer in its data directory; do not stop it, save its data with `kvorumctl snapshot \
-                    save`, and see `kvorumctl why`";
+        let text = "its files are no longer in its data directory; do not stop it, save its data with `kvorumctl \
+            snapshot save`, and see `kvorumctl why`";
         self.files.are_lost().then(|| text.to_owned())
     }
 

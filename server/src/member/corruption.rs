@@ -173,7 +173,11 @@ impl<V: View> Checks<V> {
 
     /// Compares all data at every `interval`, until the task is dropped.
     pub async fn compare_all_data(&self, interval: Duration) {
-        tracing::info!(local_member_id = %to_hex(self.view.member_id()), interval = ?interval, "enabled corruption checking");
+        tracing::info!(
+            local_member_id = %to_hex(self.view.member_id()),
+            interval = ?interval,
+            "enabled corruption checking"
+        );
         loop {
             tokio::time::sleep(interval).await;
             if self.view.is_leader()

@@ -61,7 +61,11 @@ pub fn stop(core: &Core, verdict: &Verdict, evidence: &Evidence) {
         let directory = MemberPaths::new(&evidence.flags.data_dir, None).member;
         if let Err(error) = write_data_loss_file(&RealFileSystem, &directory, &description) {
             let directory = directory.display();
-            tracing::error!(%error, %directory, "failed to write the data-loss file; do not start this member on this directory again");
+            tracing::error!(
+                %error,
+                %directory,
+                "failed to write the data-loss file; do not start this member on this directory again"
+            );
         }
     }
 }

@@ -102,8 +102,9 @@ impl Databases {
             // also have grown during the copy by more than is still free.
             if free < self.limits.free_bytes_min.min(grown) {
                 return format!(
-                    "not enough disk space in {}: writes during this snapshot enlarged the database by {grown} bytes, and \
-                     {free} bytes are free. Free some space, pause writes, or take the snapshot from another member",
+                    "not enough disk space in {}: writes during this snapshot enlarged the database by {grown} bytes, \
+                     and {free} bytes are free. Free some space, pause writes, or take the snapshot from another \
+                     member",
                     self.folder.display()
                 );
             }

@@ -174,7 +174,10 @@ pub fn shrink_at_start(backend: &Arc<LmdbBackend>, threshold_megabytes: u64) -> 
 
     let retired = backend.switch(prepared).map_err(|error| error.to_string())?;
     if let Err(error) = retired.remove().map(drop) {
-        tracing::warn!(error = %error, "failed to remove the old database after defragmenting; the next start removes it");
+        tracing::warn!(
+            error = %error,
+            "failed to remove the old database after defragmenting; the next start removes it"
+        );
     }
     tracing::info!(
         current_db_size_bytes_diff = i128::from(backend.size_bytes()) - i128::from(size),
@@ -238,7 +241,10 @@ pub fn remove(retired: RetiredGeneration, is_stopping: impl Fn() -> bool) {
             Ok(ReclaimStatus::HasReaders | ReclaimStatus::More) => std::thread::sleep(FREED_PAUSE),
             Ok(ReclaimStatus::Done) => return,
             Err(error) => {
-                tracing::warn!(error = %error, "failed to free the space of a removed database in steps; it is freed at once");
+                tracing::warn!(
+                    error = %error,
+                    "failed to free the space of a removed database in steps; it is freed at once"
+                );
                 return;
             }
         }

@@ -51,7 +51,8 @@ pub fn give_back(backend: &LmdbBackend, places: &MemberPaths, target: &Version) 
     tracing::info!(
         etcd_version,
         path = %places.member.display(),
-        "the cluster is being downgraded: converting the data directory for etcd; starting Kvorum on it also remains possible"
+        "the cluster is being downgraded: converting the data directory for etcd; starting Kvorum on it also remains \
+         possible"
     );
 
     service_manager::extend_timeout();
@@ -75,7 +76,8 @@ pub fn give_back(backend: &LmdbBackend, places: &MemberPaths, target: &Version) 
         Err(error) => tracing::error!(
             etcd_version,
             error = %error,
-            "cannot convert the data directory for etcd: start Kvorum on it again, remove the cause, and stop it once more"
+            "cannot convert the data directory for etcd: start Kvorum on it again, remove the cause, and stop it once \
+             more"
         ),
     }
 }
@@ -84,8 +86,8 @@ pub fn give_back(backend: &LmdbBackend, places: &MemberPaths, target: &Version) 
 pub fn warn_of_pending_downgrade(target: &str) {
     tracing::warn!(
         target_version = target,
-        "the data directory is not converted for etcd, because the cluster still has its old version: start Kvorum again, and \
-         stop it after the log line \"The server is ready to downgrade\""
+        "the data directory is not converted for etcd, because the cluster still has its old version: start Kvorum \
+         again, and stop it after the log line \"The server is ready to downgrade\""
     );
 }
 

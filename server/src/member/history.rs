@@ -68,7 +68,11 @@ impl HistoryKeeper {
         if let Err(error) = file.write(history) {
             static FAILED: RepeatLimit = RepeatLimit::per_minute(1);
             FAILED.report(|repeated| {
-                tracing::warn!(%error, repeated, "after a restart, this member may not notice that another has lost data");
+                tracing::warn!(
+                    %error,
+                    repeated,
+                    "after a restart, this member may not notice that another has lost data"
+                );
             });
         }
     }

@@ -147,10 +147,21 @@ pub async fn move_leader(core: &Core, target: MemberId) -> Result<(), EtcdError>
     let from = to_hex(core.config.member_id);
     let to = to_hex(target);
     let member = core.reader.members().describe(target);
-    tracing::info!(current_leader_member_id = %from, transferee_member_id = %to, member = member.as_str(), "leadership transfer starting");
+    tracing::info!(
+        current_leader_member_id = %from,
+        transferee_member_id = %to,
+        member = member.as_str(),
+        "leadership transfer starting"
+    );
     begin_transfer(core, Some(target)).await.unwrap_or(Err(EtcdError::Stopped))?;
     let took_milliseconds = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-    tracing::info!(old_leader_member_id = %from, new_leader_member_id = %to, member, took_milliseconds, "leadership transfer finished");
+    tracing::info!(
+        old_leader_member_id = %from,
+        new_leader_member_id = %to,
+        member,
+        took_milliseconds,
+        "leadership transfer finished"
+    );
     Ok(())
 }
 

@@ -216,7 +216,8 @@ impl MisplacedDataCheck {
                 member_id = %to_hex(*member_id),
                 member = %self.core.reader.members().describe(*member_id),
                 cluster_id = %to_hex(*cluster_id),
-                "another cluster answers at a member's address: start that member with its own data directory, or remove it"
+                "another cluster answers at a member's address: start that member with its own data directory, or \
+                 remove it"
             );
         }
     }

@@ -101,7 +101,11 @@ impl PeerBridge {
         let own = self.core.upgrade().map(|core| core.config.member_id);
         for member in initial_peers.iter().filter(|member| Some(member.id) != own) {
             if let Err(reason) = transport.add_peer(member.id, &member.peer_urls) {
-                tracing::warn!(member = %member, error = %reason, "cannot connect to a member: its peer URLs are invalid");
+                tracing::warn!(
+                    member = %member,
+                    error = %reason,
+                    "cannot connect to a member: its peer URLs are invalid"
+                );
             }
             self.known_peers.lock().insert(member.id, member.peer_urls.clone());
         }
@@ -149,7 +153,11 @@ impl PeerBridge {
                 None => transport.add_peer(*id, &member.peer_urls),
             };
             if let Err(reason) = done {
-                tracing::warn!(member = %member, error = %reason, "cannot connect to a member: its peer URLs are invalid");
+                tracing::warn!(
+                    member = %member,
+                    error = %reason,
+                    "cannot connect to a member: its peer URLs are invalid"
+                );
             }
             known_peers.insert(*id, member.peer_urls.clone());
         }
@@ -171,8 +179,8 @@ impl PeerBridge {
         let body = move || {
             std::thread::sleep(grace);
             tracing::warn!(error = "the member has been permanently removed from the cluster", "server error");
-            let hint = "if nobody removed this member, another was started with --force-new-cluster: then keep the directory, \
-                which may have the only copy of later writes";
+            let hint = "if nobody removed this member, another was started with --force-new-cluster: then keep the \
+                directory, which may have the only copy of later writes";
             tracing::warn!(directory = %directory.display(), hint, "data-dir used by this member must be removed");
             core.stop();
         };
@@ -191,7 +199,8 @@ impl PeerBridge {
         if arrival == Arrival::Post {
             tracing::warn!(
                 reason = verdict.explain(&evidence),
-                "ignored an unconfirmed report of data loss; if the leader confirms it, this member stops and says what to do"
+                "ignored an unconfirmed report of data loss; if the leader confirms it, this member stops and says \
+                 what to do"
             );
             return;
         }

@@ -135,8 +135,8 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
     let archive = archive.filter(|_| matches!(plan, BootstrapPlan::New { .. }) && !evidence.shows_running_cluster());
     if archive.is_some() {
         tracing::warn!(
-            "the archive has not answered, so it is unknown whether this cluster had data before; founding a new cluster, which \
-             stops if the archive turns out to have data"
+            "the archive has not answered, so it is unknown whether this cluster had data before; founding a new \
+             cluster, which stops if the archive turns out to have data"
         );
     }
     Ok((plan, inquiry(evidence, network, archive)))

@@ -162,8 +162,11 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
     }
     match log_id::write(&*file_system, &config.member_paths(), SystemTime::now()) {
         Err(error) if error.is_full() => {
-            tracing::warn!(error = %error, "the disk is full, so the file log-id was not updated. No data are lost, and the member \
-                starts. Free space on this disk");
+            tracing::warn!(
+                error = %error,
+                "the disk is full, so the file log-id was not updated. No data are lost, and the member starts. Free \
+                 space on this disk"
+            );
         }
         written => written.map_err(StartError::of)?,
     }
@@ -227,8 +230,11 @@ fn obtain_verdict(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Resu
         tracing::warn!("{warning}");
     }
     for path in LmdbBackend::unused_folders(&config.member_paths().backend()).unwrap_or_default() {
-        tracing::warn!(path = %path.display(), "this folder is not used and takes up disk space; an earlier release may have left \
-            it when a defragmentation or a database transfer was interrupted. Remove it, unless it is a copy of yours");
+        tracing::warn!(
+            path = %path.display(),
+            "this folder is not used and takes up disk space; an earlier release may have left it when a \
+             defragmentation or a database transfer was interrupted. Remove it, unless it is a copy of yours"
+        );
     }
 
     // Files that cannot be used are evidence too: the verdict refuses the start with the text of their error.
@@ -377,8 +383,11 @@ fn reopen_log(unopened: Unopened, judged: JudgedLog, snap: &SnapDirectory) -> Re
 
     let (wal, Repairs { torn_tail, broken }) = unopened.open(snap).map_err(StartError::of)?;
     for (path, reason) in &broken {
-        tracing::warn!(path = %path.display(), reason = %reason, "ignored a corrupt snapshot file and renamed it; the log holds \
-            the same data, so the file may be removed");
+        tracing::warn!(
+            path = %path.display(),
+            reason = %reason,
+            "ignored a corrupt snapshot file and renamed it; the log holds the same data, so the file may be removed"
+        );
     }
     if let Some(repair) = &torn_tail {
         tracing::warn!(
@@ -449,7 +458,8 @@ impl Log {
             local_member_id = %to_hex(own),
             wal_commit_index = before.commit.0,
             commit_index = hard_state.commit.0,
-            "--force-new-cluster: this member continues alone as a new cluster; all entries of its log count as committed"
+            "--force-new-cluster: this member continues alone as a new cluster; all entries of its log count as \
+             committed"
         );
         let entries = kept.into_iter().chain(written).collect();
         Ok(RecoveredLog { hard_state, snapshot, conf_state, entries })

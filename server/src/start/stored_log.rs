@@ -33,15 +33,16 @@ impl JudgedLog {
 #[derive(Debug, thiserror::Error)]
 pub enum Warning {
     #[error(
-        "the database is older than the log: it holds entries up to {applied}, but held those up to {snapshot} before. The \
-         member catches up from its log. Unless the database was replaced, check --data-dir, and that the disk honours syncs"
+        "the database is older than the log: it holds entries up to {applied}, but held those up to {snapshot} before. \
+         The member catches up from its log. Unless the database was replaced, check --data-dir, and that the disk \
+         honours syncs"
     )]
     OlderDatabase { applied: LogIndex, snapshot: LogIndex },
     #[error("{REMOVED}")]
     Removed,
     #[error(
-        "the flags describe another cluster than the data, which decide: {0}. Wrong --data-dir? After a restore without \
-         this member's --name, --initial-cluster and --initial-advertise-peer-urls, restore again with them"
+        "the flags describe another cluster than the data, which decide: {0}. Wrong --data-dir? After a restore \
+         without this member's --name, --initial-cluster and --initial-advertise-peer-urls, restore again with them"
     )]
     Flags(#[from] FlagsDiffer),
 }

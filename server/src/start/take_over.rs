@@ -116,7 +116,11 @@ impl Progress {
 fn make_all_private(places: &MemberPaths) {
     for folder in [&places.snapshots(), &places.wal] {
         if let Err(error) = make_private(folder) {
-            tracing::warn!(path = %folder.display(), error = %error, "cannot restrict the permissions of files that etcd wrote: other users can read them");
+            tracing::warn!(
+                path = %folder.display(),
+                error = %error,
+                "cannot restrict the permissions of files that etcd wrote: other users can read them"
+            );
         }
     }
 }

@@ -91,7 +91,8 @@ fn a_disk_that_fills_is_reported_before_the_member_stops() {
         else {
             return;
         };
-        let mount = "mkdir data wal && mount -t tmpfs -o size=40m,nr_inodes=100 none data && mount -t tmpfs -o size=100m none wal";
+        let mount = "mkdir data wal && mount -t tmpfs -o size=40m,nr_inodes=100 none data && mount -t tmpfs -o \
+            size=100m none wal";
         let watched = Watched::prepare(folder, &["--wal-dir=wal"]).start_after(&["unshare", "--mount", "sh"], mount);
         for (kind, name, severity) in
             [("disk-space", "--data-dir", 0.0), ("disk-space", "--wal-dir", 0.0), ("disk-for-quota", "--data-dir", 1.0)]

@@ -614,7 +614,8 @@ fn invalid_tls_flags_are_refused() {
     for (flags, expected) in [
         (
             https.to_owned(),
-            "TLS key/cert (--cert-file, --key-file) must be provided for client url https://127.0.0.1:2379 with HTTPS scheme",
+            "TLS key/cert (--cert-file, --key-file) must be provided for client url https://127.0.0.1:2379 with HTTPS \
+             scheme",
         ),
         (
             "--listen-peer-urls https://127.0.0.1:2380".to_owned(),
@@ -651,11 +652,13 @@ fn invalid_tls_flags_are_refused() {
         ),
         (
             format!("{peers} --peer-cert-allowed-cn a"),
-            "--peer-cert-allowed-cn needs --peer-trusted-ca-file or --peer-client-cert-auth: without them no certificate is asked for",
+            "--peer-cert-allowed-cn needs --peer-trusted-ca-file or --peer-client-cert-auth: without them no \
+             certificate is asked for",
         ),
         (
             format!("{https} --client-cert-allowed-hostname a"),
-            "--client-cert-allowed-hostname needs --trusted-ca-file or --client-cert-auth: without them no certificate is asked for",
+            "--client-cert-allowed-hostname needs --trusted-ca-file or --client-cert-auth: without them no certificate \
+             is asked for",
         ),
         (
             format!("{https} --client-crl-file a"),
@@ -663,8 +666,8 @@ fn invalid_tls_flags_are_refused() {
         ),
         (
             format!("{https} --auto-tls --client-cert-auth"),
-            "--auto-tls does not ask for certificates: it cannot be used with --trusted-ca-file or --client-cert-auth. Remove \
-             these, or give --cert-file and --key-file",
+            "--auto-tls does not ask for certificates: it cannot be used with --trusted-ca-file or --client-cert-auth. \
+             Remove these, or give --cert-file and --key-file",
         ),
         (
             format!("{peers} --peer-client-cert-file a --peer-client-key-file b"),

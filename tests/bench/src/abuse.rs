@@ -63,7 +63,8 @@ impl Usage {
 pub fn run(arguments: &[String]) -> Result<(), String> {
     let options = parse(arguments)?;
     println!(
-        "| attack | server | put p50, p99 ms | get p50, p99 ms | resident MB before, most, after | descriptors before, most, after | attempts/s | others' CPU |"
+        "| attack | server | put p50, p99 ms | get p50, p99 ms | resident MB before, most, after | descriptors before, \
+         most, after | attempts/s | others' CPU |"
     );
     println!("|---|---|---|---|---|---|---|---|");
     for attack in &options.attacks {

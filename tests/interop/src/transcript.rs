@@ -625,7 +625,8 @@ mod tests {
 
     #[test]
     fn a_script_is_parsed() {
-        let text = "# comment\n\nETCDCTL_HEX=1 put a '1 \\x41' <\"in\\n\"\n@lines 2\nwatch a <<END\nx y\nEND\n@help\nput --no\nget a";
+        let text = "# comment\n\nETCDCTL_HEX=1 put a '1 \\x41' <\"in\\n\"\n@lines 2\nwatch a <<END\nx y\nEND\n@help\n\
+            put --no\nget a";
         let steps = parse(text).expect("a script");
         let shapes: Vec<_> = steps.iter().map(|step| (step.line, step.words.join("|"), step.lines)).collect();
         let expected = [(3, "put|a|1 A", None), (5, "watch|a", Some(2)), (9, "put|--no", None), (10, "get|a", None)];

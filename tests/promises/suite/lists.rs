@@ -18,9 +18,9 @@ use kvorum_testkit::{ports, tools};
 const RECORD: &str = "KVORUM_RECORD_RELEASE";
 
 /// Pages to ask every port for. A server cannot list its own.
-const PAGES: &str = "/console /console/ /debug/pprof/ /debug/pprof/cmdline /debug/pprof/symbol /debug/vars /health /livez \
-    /livez/serializable_read /metrics /proxy/health /proxy/metrics /readyz /readyz/data_corruption /readyz/linearizable_read \
-    /readyz/non_learner /readyz/serializable_read /version";
+const PAGES: &str = "/console /console/ /debug/pprof/ /debug/pprof/cmdline /debug/pprof/symbol /debug/vars /health \
+    /livez /livez/serializable_read /metrics /proxy/health /proxy/metrics /readyz /readyz/data_corruption \
+    /readyz/linearizable_read /readyz/non_learner /readyz/serializable_read /version";
 
 /// Subjects, each with one thing that it offers.
 type Offers = BTreeSet<(String, String)>;

@@ -130,10 +130,9 @@ CONNECTION WITH THE SOFTWARE OR THE USE OR OTHER DEALINGS IN THE SOFTWARE.";
 
 /// One text with all licences. Each different text is in it once, below the names of the libraries that it belongs to.
 pub fn licences(libraries: &[Library]) -> Result<String, String> {
-    let mut text = "Kvorum contains the following libraries, and Rust's standard library (MIT OR Apache-2.0). A library \
-                    without a text of its own offers the Apache License 2.0, which Kvorum has too: see LICENSE.\n\
-                    To use another version of a library, change Cargo.lock, or the machine's C library, and build Kvorum \
-                    again.\n\n"
+    let mut text = "Kvorum contains the following libraries, and Rust's standard library (MIT OR Apache-2.0). A \
+        library without a text of its own offers the Apache License 2.0, which Kvorum has too: see LICENSE.\nTo use \
+        another version of a library, change Cargo.lock, or the machine's C library, and build Kvorum again.\n\n"
         .to_owned();
     let mut users: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for Library { name, version, licence, texts, .. } in libraries {

@@ -8,7 +8,11 @@ use kvorum_client::{Client, EtcdError, LeaseEnd};
 use super::tampering::{drop_after, lasting};
 use crate::world::{Mode, World, tests_on};
 
-tests_on!(crate::world::ALL_SERVERS => a_session_resumes_a_lease, each_loss_is_reported, a_session_returns_after_an_outage);
+tests_on!(
+    crate::world::ALL_SERVERS => a_session_resumes_a_lease,
+    each_loss_is_reported,
+    a_session_returns_after_an_outage
+);
 
 async fn a_session_resumes_a_lease(world: World) {
     let client = &world.client;

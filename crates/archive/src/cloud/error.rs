@@ -22,7 +22,8 @@ pub enum InvalidSetting {
 #[derive(Debug, thiserror::Error)]
 pub enum AddressError {
     #[error(
-        "the URL must not hold credentials, which come from variables or files; in a prefix, write %40 for @ and %23 for #"
+        "the URL must not hold credentials, which come from variables or files; in a prefix, write %40 for @ and %23 \
+         for #"
     )]
     Credentials,
     #[error("{error}, as in {scheme}://BUCKET/PREFIX?endpoint=https://HOST:PORT")]

@@ -54,21 +54,21 @@ impl fmt::Display for Doubt {
             }
             Self::UnknownTimes { until } => write!(
                 formatter,
-                "the changes after this point were made at unknown times before {}, some perhaps before the wanted time; \
-                 choose by revision to include them",
+                "the changes after this point were made at unknown times before {}, some perhaps before the wanted \
+                 time; choose by revision to include them",
                 utc_text(*until)
             ),
             Self::Silence { from, until } => write!(
                 formatter,
-                "nothing was archived between {} and {}: the cluster was down, or a leader's clock was wrong. In that case, \
-                 choose by revision",
+                "nothing was archived between {} and {}: the cluster was down, or a leader's clock was wrong. In that \
+                 case, choose by revision",
                 utc_text(*from),
                 utc_text(*until)
             ),
             Self::ClockJumped(Jump { revision, from, to, .. }) => write!(
                 formatter,
-                "the leaders' clock jumped from {} to {} near revision {revision}, so the times before or after that are \
-                 wrong. Check the point with `kvorumctl archive diff`, or choose by revision",
+                "the leaders' clock jumped from {} to {} near revision {revision}, so the times before or after that \
+                 are wrong. Check the point with `kvorumctl archive diff`, or choose by revision",
                 utc_text(*from),
                 utc_text(*to)
             ),

@@ -107,7 +107,8 @@ fn mistakes_in_flags() {
         (
             "--initial-advertise-peer-urls http://127.0.0.1:23800,http://127.0.0.1:23801 \
              --initial-cluster a=http://127.0.0.1:23800,b=http://127.0.0.1:23802",
-            "--initial-advertise-peer-urls has http://127.0.0.1:23801 but missing from --initial-cluster=a=http://127.0.0.1:23800,a=http://127.0.0.1:23801",
+            "--initial-advertise-peer-urls has http://127.0.0.1:23801 but missing from \
+             --initial-cluster=a=http://127.0.0.1:23800,a=http://127.0.0.1:23801",
         ),
         (
             "--initial-cluster a=http://127.0.0.1:23800,b=http://127.0.0.1:23800",
@@ -221,11 +222,11 @@ fn clusters_that_cannot_be_joined() {
                  ClientURLs:[http://127.0.0.1:24501]}}] RemovedMemberIDs:[]}: member count is unequal";
     assert_eq!(outcome(JOIN, &one), Err(alone.to_owned()));
     let other_url = "error validating peerURLs {ClusterID:6659246c29ed93c4 Members:[&{ID:3dc6453508cdbddd \
-                     RaftAttributes:{PeerURLs:[http://127.0.0.1:24512] IsLearner:true} Attributes:{Name: ClientURLs:[]}} \
-                     &{ID:7291e3a05705d00b RaftAttributes:{PeerURLs:[http://127.0.0.1:24511] IsLearner:false} \
-                     Attributes:{Name:m0 ClientURLs:[http://127.0.0.1:24501]}}] RemovedMemberIDs:[]}: PeerURLs: no match \
-                     found for existing member (3dc6453508cdbddd, [http://127.0.0.1:24512]), last resolver error \
-                     (resolved urls: \"http://127.0.0.1:24512\" != \"http://127.0.0.1:24513\")";
+        RaftAttributes:{PeerURLs:[http://127.0.0.1:24512] IsLearner:true} Attributes:{Name: ClientURLs:[]}} \
+        &{ID:7291e3a05705d00b RaftAttributes:{PeerURLs:[http://127.0.0.1:24511] IsLearner:false} Attributes:{Name:m0 \
+        ClientURLs:[http://127.0.0.1:24501]}}] RemovedMemberIDs:[]}: PeerURLs: no match found for existing member \
+        (3dc6453508cdbddd, [http://127.0.0.1:24512]), last resolver error (resolved urls: \"http://127.0.0.1:24512\" \
+        != \"http://127.0.0.1:24513\")";
     let flags = JOIN.replace("m1=http://127.0.0.1:24512", "m1=http://127.0.0.1:24513");
     assert_eq!(outcome(&flags, &cluster(24512)), Err(other_url.to_owned()));
     let mut empty = cluster(24512);

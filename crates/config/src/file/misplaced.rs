@@ -65,8 +65,8 @@ impl Misplaced {
         }
         let Self { name, line, .. } = self;
         error(format!(
-            "line {line} of the configuration file: {name} is not read in this place, by etcd either, so {who} {effect} \
-             would be accepted. Set {remedy}, or remove the line"
+            "line {line} of the configuration file: {name} is not read in this place, by etcd either, so {who} \
+             {effect} would be accepted. Set {remedy}, or remove the line"
         ))
     }
 }

@@ -11,7 +11,8 @@ fn flags_variables_and_files_give_the_same_archive() {
         recipients: vec!["age1a".to_owned(), "age1b".to_owned()],
         instance_credentials: true,
     });
-    let line = "--archive s3://backups/a --archive-retention 2h --archive-recipient age1a,age1b --archive-instance-credentials";
+    let line = "--archive s3://backups/a --archive-retention 2h --archive-recipient age1a,age1b \
+        --archive-instance-credentials";
     assert_eq!(config(line).archive, expected);
     let variables = pairs(&[
         ("ETCD_ARCHIVE", "s3://backups/a"),

@@ -59,15 +59,15 @@ tls-max-version: 'TLS1.2'
 socket-options: {reuse-port: true}
 ";
     let (config, notices) = from_file(text).expect("a valid configuration");
-    let by_flags = "--name m1 --data-dir /d --snapshot-count 5 --listen-client-urls https://127.0.0.1:1,https://127.0.0.1:2 \
-        --advertise-client-urls https://127.0.0.1:1 --listen-peer-urls https://127.0.0.1:3 --initial-advertise-peer-urls \
-        https://127.0.0.1:3 --initial-cluster m1=https://127.0.0.1:3 --listen-metrics-urls http://127.0.0.1:4 \
-        --strict-reconfig-check=false --backend-batch-interval 200ms --log-outputs stderr --quota-backend-bytes -1 \
-        --cert-file c --key-file k --client-cert-auth --trusted-ca-file ca --peer-cert-file pc --peer-key-file pk \
-        --peer-trusted-ca-file pca --peer-client-cert-file pcc --peer-client-key-file pck --peer-cert-allowed-hostname a,b \
-        --peer-skip-client-san-verification --cipher-suites \
-        TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384 --tls-max-version TLS1.2 \
-        --socket-reuse-port";
+    let by_flags = "--name m1 --data-dir /d --snapshot-count 5 --listen-client-urls \
+        https://127.0.0.1:1,https://127.0.0.1:2 --advertise-client-urls https://127.0.0.1:1 --listen-peer-urls \
+        https://127.0.0.1:3 --initial-advertise-peer-urls https://127.0.0.1:3 --initial-cluster m1=https://127.0.0.1:3 \
+        --listen-metrics-urls http://127.0.0.1:4 --strict-reconfig-check=false --backend-batch-interval 200ms \
+        --log-outputs stderr --quota-backend-bytes -1 --cert-file c --key-file k --client-cert-auth --trusted-ca-file \
+        ca --peer-cert-file pc --peer-key-file pk --peer-trusted-ca-file pca --peer-client-cert-file pcc \
+        --peer-client-key-file pck --peer-cert-allowed-hostname a,b --peer-skip-client-san-verification \
+        --cipher-suites TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384 --tls-max-version \
+        TLS1.2 --socket-reuse-port";
     let mut expected = self::config(by_flags);
     expected.listen.client_tls.allowed_cns = vec!["first".to_owned(), "second".to_owned()];
     assert_eq!(config, expected);
@@ -112,7 +112,8 @@ fn a_file_means_what_it_means_in_etcd() {
         ),
         ("log-output: stdout\nexperimental-corrupt-check-time: 1h", "--log-outputs stdout --corrupt-check-time 1h"),
         (
-            "experimental-max-learners: [x]\nenable-v2: 'true'\nproxy: {}\nexperimental-enable-lease-checkpoint-persist: on",
+            "experimental-max-learners: [x]\nenable-v2: 'true'\nproxy: {}\n\
+             experimental-enable-lease-checkpoint-persist: on",
             "",
         ),
         (

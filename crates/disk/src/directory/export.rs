@@ -42,7 +42,8 @@ pub fn export<E: std::error::Error>(
 
     let backend = LmdbBackend::open(&places.backend(), LmdbOptions::default())?;
     if backend.has_received_mark() {
-        let reason = "its database came from another member just before the stop. Start Kvorum on it once, stop it, and try again";
+        let reason = "its database came from another member just before the stop. Start Kvorum on it once, stop it, \
+            and try again";
         return Err(DirectoryError::refused(data_directory, reason));
     }
     check_log(&backend.generation()).map_err(|error| DirectoryError::refused(&places.wal, error.to_string()))?;
@@ -91,7 +92,8 @@ fn commit_log(target: &MemberPaths, exported: &Exported) -> Result<(), Directory
         return Err(DirectoryError::refused(&target.wal, reason));
     }
     if exported.consistent_index < from.index {
-        let reason = "the database is older than the log, so etcd would not start. Start Kvorum on it once, stop it, and try again";
+        let reason = "the database is older than the log, so etcd would not start. Start Kvorum on it once, stop it, \
+            and try again";
         return Err(DirectoryError::refused(&target.wal, reason));
     }
 

@@ -99,7 +99,8 @@ pub fn is_given_back(file_system: &dyn FileSystem, places: &MemberPaths) -> Resu
     let index = consistent_index(&BoltFile::open(file_system, &database)?)?;
     if index < marked {
         let reason = format!(
-            "it holds entries up to {index} only, but Kvorum's database beside it ({}) those up to {marked}: move this file away",
+            "it holds entries up to {index} only, but Kvorum's database beside it ({}) those up to {marked}: move this \
+             file away",
             first.display()
         );
         return Err(DirectoryError::refused(&database, reason));

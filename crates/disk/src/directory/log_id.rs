@@ -25,8 +25,8 @@ struct LogId {
 /// The log is not the one with which the member last ran.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{} is not the log with which this member last ran, but an older one or another member's: check its --wal-dir. If you are \
-     certain that it is, remove the file {FILE} there and in {}",
+    "{} is not the log with which this member last ran, but an older one or another member's: check its --wal-dir. If \
+     you are certain that it is, remove the file {FILE} there and in {}",
     .log.display(),
     .member.display()
 )]

@@ -33,15 +33,15 @@ pub enum UnfitLog {
     #[error(transparent)]
     OtherLog(#[from] OtherLog),
     #[error(
-        "database and write-ahead log may not belong together: the database was restored, and the data directory has another log \
-         than --wal-dir. If --wal-dir is from before the restore, empty it, and move the files of member/wal there. If it began \
-         as a copy of them, remove member/wal"
+        "database and write-ahead log may not belong together: the database was restored, and the data directory has \
+         another log than --wal-dir. If --wal-dir is from before the restore, empty it, and move the files of \
+         member/wal there. If it began as a copy of them, remove member/wal"
     )]
     TwoLogs,
     #[error(
-        "data loss: this member had stored log entries up to {stored}, but its log ends at {last}: the log is damaged, or an older \
-         copy. Run `kvorumctl member replace` for this member, and start it with an empty data directory and log. If it is the \
-         only member, restore a backup, or accept the loss with --force-new-cluster"
+        "data loss: this member had stored log entries up to {stored}, but its log ends at {last}: the log is damaged, \
+         or an older copy. Run `kvorumctl member replace` for this member, and start it with an empty data directory \
+         and log. If it is the only member, restore a backup, or accept the loss with --force-new-cluster"
     )]
     LostEntries { stored: LogIndex, last: LogIndex },
 }

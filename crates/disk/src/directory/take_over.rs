@@ -89,16 +89,16 @@ pub fn find(places: &MemberPaths) -> Result<DirectoryContents, DirectoryError> {
 
     if has_backend {
         let reason = format!(
-            "there is a database of etcd beside Kvorum's ({}*/data.mdb), and only one can be current: move the old one away. \
-             `kvorumutl snapshot status` shows the revision of Kvorum's, and of a copy of etcd's",
+            "there is a database of etcd beside Kvorum's ({}*/data.mdb), and only one can be current: move the old one \
+             away. `kvorumutl snapshot status` shows the revision of Kvorum's, and of a copy of etcd's",
             places.backend().display()
         );
         return Err(DirectoryError::refused(&database, reason));
     }
     if !wal::Wal::exists(&RealFileSystem, &places.wal)? {
         let reason = format!(
-            "there is no write-ahead log in {} for this database of etcd: name the log's directory with --wal-dir, or restore \
-             a snapshot into a new data directory",
+            "there is no write-ahead log in {} for this database of etcd: name the log's directory with --wal-dir, or \
+             restore a snapshot into a new data directory",
             places.wal.display()
         );
         return Err(DirectoryError::refused(&database, reason));
@@ -220,8 +220,8 @@ fn open_database(places: &MemberPaths, newest: LogIndex) -> Result<BoltFile, Dir
             return Ok(file);
         }
         let reason = format!(
-            "it holds entries up to {index}, but the log begins after {newest}: the database of that snapshot ({}) is missing. \
-             {REPLACE}",
+            "it holds entries up to {index}, but the log begins after {newest}: the database of that snapshot ({}) is \
+             missing. {REPLACE}",
             received.display()
         );
         return Err(DirectoryError::refused(&path, reason));
@@ -257,8 +257,8 @@ fn release_of(file: &BoltFile, is_just_restored: bool) -> Result<&'static str, D
         return Ok(release);
     }
     let reason = format!(
-        "its storage version is {text:?}, but only those of etcd 3.5 to 3.7 can be taken over. Migrate it first with `etcdutl \
-         migrate --target-version 3.7`, or downgrade the cluster"
+        "its storage version is {text:?}, but only those of etcd 3.5 to 3.7 can be taken over. Migrate it first with \
+         `etcdutl migrate --target-version 3.7`, or downgrade the cluster"
     );
     Err(DirectoryError::refused(file.path(), reason))
 }
@@ -276,8 +276,8 @@ fn missing_configuration(places: &MemberPaths, file: &BoltFile) -> Result<Option
     let known: Vec<_> = known.into_iter().filter(|snapshot| snapshot.index <= index).collect();
     let newest = SnapDirectory::read_newest(Arc::new(RealFileSystem), &places.snapshots(), &known)?;
     let Some(newest) = newest else {
-        let reason = "neither the database nor a snapshot file holds the members of the cluster. Start etcd 3.5 or later on it until it \
-                      has saved a snapshot (--snapshot-count 1 and a few writes), stop it, and try again";
+        let reason = "neither the database nor a snapshot file holds the members of the cluster. Start etcd 3.5 or \
+            later on it until it has saved a snapshot (--snapshot-count 1 and a few writes), stop it, and try again";
         return Err(DirectoryError::refused(file.path(), reason));
     };
 
@@ -289,8 +289,8 @@ fn missing_configuration(places: &MemberPaths, file: &BoltFile) -> Result<Option
         next = LogIndex(last.index() + 1);
         if let Some(entry) = entries.iter().find(|entry| entry.r#type() != raftpb::EntryType::EntryNormal) {
             let reason = format!(
-                "it does not hold the members of the cluster, which changed after the newest snapshot, in entry {}. Start etcd \
-                 3.5 or later on it once, stop it, and try again",
+                "it does not hold the members of the cluster, which changed after the newest snapshot, in entry {}. \
+                 Start etcd 3.5 or later on it once, stop it, and try again",
                 entry.index()
             );
             return Err(DirectoryError::refused(file.path(), reason));

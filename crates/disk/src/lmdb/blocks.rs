@@ -116,8 +116,8 @@ impl<'s> BlockReader<'s> {
 
 fn damaged(detail: impl Display) -> io::Error {
     io::Error::other(format!(
-        "the leader's database arrived damaged ({detail}). This member's data are unchanged, and the leader will send it \
-         again. If this repeats, check the network and any proxy between the two, and the memory of both machines"
+        "the leader's database arrived damaged ({detail}). This member's data are unchanged, and the leader will send \
+         it again. If this repeats, check the network and any proxy between the two, and the memory of both machines"
     ))
 }
 

@@ -448,8 +448,8 @@ fn check_succession(first: &Path, numbers: &[u64], newest: u64) -> Result<(), Ba
         let newest_index = index(newest)?;
         if older_index > newest_index || (older_index == newest_index && !numbers.contains(&(older + 1))) {
             return Err(BackendError(format!(
-                "{} is not the successor of {}, and only one can be current. Nothing was removed: move the copy out of that \
-                 folder",
+                "{} is not the successor of {}, and only one can be current. Nothing was removed: move the copy out of \
+                 that folder",
                 generation_directory(first, newest).display(),
                 generation_directory(first, older).display()
             )));

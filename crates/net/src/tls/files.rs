@@ -138,9 +138,15 @@ impl<T> LastGood<T> {
             load(reader)
         });
         loaded.or_else(|error| {
-            let Some(last) = self.cached.current.lock().as_ref().map(|(_, last)| Arc::clone(last)) else { return Err(error) };
+            let Some(last) = self.cached.current.lock().as_ref().map(|(_, last)| Arc::clone(last)) else {
+                return Err(error);
+            };
             self.warnings.report(|repeated| {
-                tracing::warn!(%error, repeated, "cannot reload a TLS file; using the last good one until it is repaired");
+                tracing::warn!(
+                    %error,
+                    repeated,
+                    "cannot reload a TLS file; using the last good one until it is repaired"
+                );
             });
             Ok(last)
         })

@@ -110,8 +110,8 @@ impl<'a> Search<'a> {
                     _ => "",
                 };
                 return Err(refusal(format!(
-                    "x509: unhandled critical extension {}{detail} in {}: have it issued without this extension, or with it not \
-                     marked critical",
+                    "x509: unhandled critical extension {}{detail} in {}: have it issued without this extension, or \
+                     with it not marked critical",
                     shown(id),
                     certificate.describe()
                 )));
@@ -120,8 +120,8 @@ impl<'a> Search<'a> {
                 return Err(match position {
                     0 => CertificateError::InvalidPurpose,
                     _ => refusal(format!(
-                        "x509: certificate specifies an incompatible key usage: the extendedKeyUsage of the authority's {} \
-                         lacks {}; use an authority that has it",
+                        "x509: certificate specifies an incompatible key usage: the extendedKeyUsage of the \
+                         authority's {} lacks {}; use an authority that has it",
                         certificate.describe(),
                         self.purpose.usage_name()
                     )),
@@ -158,8 +158,8 @@ impl<'a> Search<'a> {
                 }
             }
             PathFault::NotAnAuthority(position) => format!(
-                "x509: certificate is not authorized to sign other certificates: {} needs basicConstraints with CA:TRUE, \
-                 and keyCertSign if it has a keyUsage",
+                "x509: certificate is not authorized to sign other certificates: {} needs basicConstraints with \
+                 CA:TRUE, and keyCertSign if it has a keyUsage",
                 path[position].describe()
             ),
             PathFault::TooLong(position) => format!(
@@ -237,8 +237,8 @@ fn entry<'a>(certificate: &'a Certificate, above: &[&Certificate]) -> Result<Pat
     let above: Vec<_> = above.iter().filter_map(|authority| authority.constraints.as_ref()).collect();
     let names = translate_names(&certificate.alternative_names, &above).map_err(|name| {
         refusal(format!(
-            "x509: a root or intermediate certificate is not authorized to sign for this name: {} in {} cannot be matched \
-             against the authority's name constraints; have it issued without that name",
+            "x509: a root or intermediate certificate is not authorized to sign for this name: {} in {} cannot be \
+             matched against the authority's name constraints; have it issued without that name",
             names_text(std::slice::from_ref(name)),
             certificate.describe()
         ))

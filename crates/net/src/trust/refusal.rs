@@ -26,13 +26,14 @@ pub fn explain(error: &CertificateError, purpose: Purpose, authorities: &str) ->
     };
     Some(match error {
         CertificateError::UnknownIssuer => format!(
-            "x509: certificate signed by unknown authority: no trusted authority signed {whose}; name the one that did in \
-             {authorities}, and append any intermediate certificates to the certificate's file"
+            "x509: certificate signed by unknown authority: no trusted authority signed {whose}; name the one that did \
+             in {authorities}, and append any intermediate certificates to the certificate's file"
         ),
         CertificateError::ExpiredContext { time, not_after: limit }
         | CertificateError::NotValidYetContext { time, not_before: limit } => outside_validity(whose, *time, *limit),
         CertificateError::InvalidPurpose => format!(
-            "x509: certificate specifies an incompatible key usage: have {whose} issued with {} in its extendedKeyUsage",
+            "x509: certificate specifies an incompatible key usage: have {whose} issued with {} in its \
+             extendedKeyUsage",
             purpose.usage_name()
         ),
         CertificateError::NotValidForNameContext { expected, presented } if presented.is_empty() => format!(
@@ -41,8 +42,8 @@ pub fn explain(error: &CertificateError, purpose: Purpose, authorities: &str) ->
             expected.to_str()
         ),
         CertificateError::NotValidForNameContext { expected, presented } => format!(
-            "x509: certificate is valid for {}, not {1}: connect to one of these, or have {whose} issued with {1} in its \
-             subjectAltName",
+            "x509: certificate is valid for {}, not {1}: connect to one of these, or have {whose} issued with {1} in \
+             its subjectAltName",
             list(presented.iter().map(|name| name.escape_default().collect())),
             expected.to_str()
         ),
@@ -65,8 +66,8 @@ pub(super) fn outside_validity(whose: &str, now: UnixTime, limit: UnixTime) -> S
         |time: UnixTime| utc_text(SystemTime::UNIX_EPOCH + Duration::from_secs(time.as_secs())).replace(".000000", "");
     let (relation, remedy) = if now < limit { ("before", "wait until then for") } else { ("after", "renew") };
     format!(
-        "x509: certificate has expired or is not yet valid: current time {} is {relation} {}: {remedy} {whose}, or correct \
-         the clock",
+        "x509: certificate has expired or is not yet valid: current time {} is {relation} {}: {remedy} {whose}, or \
+         correct the clock",
         text(now),
         text(limit)
     )

@@ -45,8 +45,8 @@ pub enum DataLoss {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidMessage {
     #[error(
-        "the sender's data are of another history: one of the two was restored without the other, from another point, or from \
-         an older copy of its disk. Restore all members from the same snapshot, or replace the one that differs"
+        "the sender's data are of another history: one of the two was restored without the other, from another point, \
+         or from an older copy of its disk. Restore all members from the same snapshot, or replace the one that differs"
     )]
     OtherHistory,
     #[error("message type {0} is never sent between members")]

@@ -84,7 +84,8 @@ pub fn moved(cluster: &Cluster, member: &Member) -> Option<Finding> {
     let name = &member.name;
     let listed = joined(member.peer_urls());
     let summary = format!(
-        "The other members cannot reach {name} at {listed}, its peer URL in the member list. It advertises {} and listens on {}.",
+        "The other members cannot reach {name} at {listed}, its peer URL in the member list. It advertises {} and \
+         listens on {}.",
         joined(&member.report.advertised_peer_urls),
         joined(&member.report.listen_peer_urls)
     );
@@ -92,17 +93,17 @@ pub fn moved(cluster: &Cluster, member: &Member) -> Option<Finding> {
     let update = format!("`kvorumctl member update {} --peer-urls={new}`", to_hex(member.id));
     let remedy = match cluster.leader() {
         Some(_) => format!(
-            "The flags do not change the member list. If {name} is meant to be at the new URL, run {update}. Otherwise start it \
-             at {listed}, and check the network to it."
+            "The flags do not change the member list. If {name} is meant to be at the new URL, run {update}. Otherwise \
+             start it at {listed}, and check the network to it."
         ),
         None => format!(
-            "The flags do not change the member list, and {update} needs a leader: first make a majority reachable at the URLs \
-             in the list, then move one member at a time."
+            "The flags do not change the member list, and {update} needs a leader: first make a majority reachable at \
+             the URLs in the list, then move one member at a time."
         ),
     };
     let caution = format!(
-        "That update drops TLS for {name}: what the others send to it is not encrypted. To keep TLS, start it with its peer \
-         certificate and the URL in the list."
+        "That update drops TLS for {name}: what the others send to it is not encrypted. To keep TLS, start it with its \
+         peer certificate and the URL in the list."
     );
     let advice = sentences(&[&remedy, if drops_tls { &caution } else { "" }]);
     Some(Finding::warning(Cause::WrongPeerUrl, member.subject(), summary).with_advice(advice))
@@ -112,8 +113,8 @@ pub fn moved(cluster: &Cluster, member: &Member) -> Option<Finding> {
 pub fn listens_elsewhere(member: &Member) -> Option<String> {
     PeerUrls::of(member).filter(|urls| !urls.listens_as_listed() && !urls.have_moved())?;
     Some(format!(
-        "{} listens on {}, but the member list has {}: unless that is forwarded, correct --listen-peer-urls, or the list with \
-         `kvorumctl member update`.",
+        "{} listens on {}, but the member list has {}: unless that is forwarded, correct --listen-peer-urls, or the \
+         list with `kvorumctl member update`.",
         member.name,
         joined(&member.report.listen_peer_urls),
         joined(member.peer_urls())

@@ -45,13 +45,15 @@ pub fn remedies(kinds: impl Iterator<Item = FailureKind>, target: Target) -> Str
 pub fn remedy(kind: FailureKind, target: Target) -> &'static str {
     match (kind, target) {
         (FailureKind::Tls | FailureKind::Protocol, _) => {
-            "TLS between the members fails: check --peer-cert-file, --peer-trusted-ca-file, --peer-crl-file, allowed names, \
-             https in the peer URLs, and the clocks. The member that refuses a certificate logs the reason as \"rejected connection\"."
+            "TLS between the members fails: check --peer-cert-file, --peer-trusted-ca-file, --peer-crl-file, allowed \
+             names, https in the peer URLs, and the clocks. The member that refuses a certificate logs the reason as \
+             \"rejected connection\"."
         }
         (FailureKind::OtherCluster, _) => {
-            "A member of another cluster answers at that peer URL: check which data directory it was started with. Both keep \
-             their data. If one of them was just added with `member add`, it has founded a cluster of its own: stop only that new \
-             member, move its data directory aside, and start it with --initial-cluster-state=existing."
+            "A member of another cluster answers at that peer URL: check which data directory it was started with. \
+             Both keep their data. If one of them was just added with `member add`, it has founded a cluster of its \
+             own: stop only that new member, move its data directory aside, and start it with \
+             --initial-cluster-state=existing."
         }
         (FailureKind::Starting, _) => "Wait for the member that is starting: a restart would begin that again.",
         (FailureKind::OtherMember, _) => {
@@ -61,16 +63,17 @@ pub fn remedy(kind: FailureKind, target: Target) -> &'static str {
             "The name in the peer URL cannot be resolved: check the name service, and `kvorumctl member list`."
         }
         (FailureKind::Refused, Target::Missing) => {
-            "Start the member if it does not run; its log says why it stopped. If a running member refuses connections, compare \
-             --listen-peer-urls with its peer URL in `kvorumctl member list`, and look for a firewall that rejects them."
+            "Start the member if it does not run; its log says why it stopped. If a running member refuses \
+             connections, compare --listen-peer-urls with its peer URL in `kvorumctl member list`, and look for a \
+             firewall that rejects them."
         }
         (FailureKind::Refused, Target::Running) => {
-            "A running member refuses connections: compare --listen-peer-urls with its peer URL in `kvorumctl member list`, and \
-             look for a firewall that rejects them."
+            "A running member refuses connections: compare --listen-peer-urls with its peer URL in `kvorumctl member \
+             list`, and look for a firewall that rejects them."
         }
         (_, Target::Missing) => {
-            "Check that the machines are up and the processes not paused, and the network and firewalls between the peer ports, \
-             in both directions."
+            "Check that the machines are up and the processes not paused, and the network and firewalls between the \
+             peer ports, in both directions."
         }
         (_, Target::Running) => "Check the network and firewalls between the peer ports, in both directions.",
     }

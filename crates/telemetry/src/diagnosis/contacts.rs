@@ -172,16 +172,16 @@ fn no_majority(cluster: &Cluster, down: &[&Member]) -> (String, String) {
     let answering = names(cluster.answering());
     let others = names(down.iter().copied());
     let summary = format!(
-        "There is no leader for {answering}: {counts}. {answering} cannot know what {others} do: they may be down, or may \
-         have a leader and take writes."
+        "There is no leader for {answering}: {counts}. {answering} cannot know what {others} do: they may be down, or \
+         may have a leader and take writes."
     );
     (summary, format!("Ask {others} before you change anything: give `kvorumctl why` their endpoints. {remedies}"))
 }
 
 /// The summary and the advice.
 fn no_election(cluster: &Cluster, down: &[&Member], broken: &[BrokenLink]) -> (String, String) {
-    const WAIT: &str = "Wait a few seconds for an election. If there is still no leader, check the peer URLs, the firewall and \
-                        the certificates between the members, and their disks.";
+    const WAIT: &str = "Wait a few seconds for an election. If there is still no leader, check the peer URLs, the \
+        firewall and the certificates between the members, and their disks.";
     let voters = cluster.voters().count();
     let older = names(cluster.voters().filter(|member| member.activity.has_no_diagnostics));
     let doubt = if older.is_empty() { older } else { format!(" (whether {older} have one cannot be asked)") };
@@ -247,18 +247,19 @@ fn never_started(member: &Member, effect: &str) -> Finding {
     let reason = &activity.unavailable;
     if member.failure == Some(FailureKind::OtherCluster) {
         let summary = format!(
-            "The member {name} was added, but what runs at its peer URL belongs to another cluster ({reason}); {effect}."
+            "The member {name} was added, but what runs at its peer URL belongs to another cluster ({reason}); \
+             {effect}."
         );
         return Finding::warning(Cause::UnreachableMember, member.subject(), summary).with_advice(
-            "It was started without --initial-cluster-state=existing, or on an old data directory, and that directory keeps it in \
-             the other cluster. Unless the peer URL is wrong: stop it, move its data directory aside, and start it with the \
-             settings that `member add` printed. What clients wrote to it is only in that directory.",
+            "It was started without --initial-cluster-state=existing, or on an old data directory, and that directory \
+             keeps it in the other cluster. Unless the peer URL is wrong: stop it, move its data directory aside, and \
+             start it with the settings that `member add` printed. What clients wrote to it is only in that directory.",
         );
     }
     let summary = format!("The member {name} was added, but has not started yet ({reason}); {effect}.");
     let advice = format!(
-        "Start it with --initial-cluster-state=existing and the other settings that `member add` printed. It has never served, \
-         so if it was added by mistake, `kvorumctl member remove {}` loses nothing.",
+        "Start it with --initial-cluster-state=existing and the other settings that `member add` printed. It has never \
+         served, so if it was added by mistake, `kvorumctl member remove {}` loses nothing.",
         to_hex(member.id)
     );
     Finding::new(warning_if(!activity.is_learner), Cause::UnreachableMember, member.subject(), summary)

@@ -45,12 +45,12 @@ fn different_histories(cluster: &Cluster) -> Option<Finding> {
     }
     let described = |member: &&Member| format!("{} has {}", member.name, HistoryName(member.report.history_name));
     let summary = format!(
-        "The members' data are of different histories, so they ignore each other: {}. They were not all restored, or not from \
-         the same point.",
+        "The members' data are of different histories, so they ignore each other: {}. They were not all restored, or \
+         not from the same point.",
         listed(&named.iter().map(described).collect::<Vec<_>>())
     );
-    let advice = "Keep a copy of each data directory. A majority with the history that you want is enough: start its members, and \
-         replace the others. Otherwise stop all members, and restore each from the same snapshot.";
+    let advice = "Keep a copy of each data directory. A majority with the history that you want is enough: start its \
+        members, and replace the others. Otherwise stop all members, and restore each from the same snapshot.";
     Some(Finding::critical(Cause::DifferentData, Subject::Cluster, summary).with_advice(advice))
 }
 
@@ -107,8 +107,8 @@ fn is_dispensable(cluster: &Cluster, member: &Member) -> bool {
 
 fn replace(member: &Member) -> String {
     format!(
-        "{COMPARE} If it confirms that only {} differs, run `kvorumctl member replace {}`, move its data directory away, and \
-         start it with the printed settings.",
+        "{COMPARE} If it confirms that only {} differs, run `kvorumctl member replace {}`, move its data directory \
+         away, and start it with the printed settings.",
         member.name,
         to_hex(member.id)
     )

@@ -106,7 +106,8 @@ fn slow_database(cluster: &Cluster, member: &Member) -> Option<Finding> {
         return None;
     }
     let summary = format!(
-        "The disk of {} is slow: a commit of its database took {} on average in the last minute, and {} on another member.",
+        "The disk of {} is slow: a commit of its database took {} on average in the last minute, and {} on another \
+         member.",
         member.name,
         took(own),
         took(fastest)

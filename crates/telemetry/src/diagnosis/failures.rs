@@ -152,8 +152,8 @@ fn blocked_addition(cluster: &Cluster) -> Option<Finding> {
         failed.details()
     );
     let advice = format!(
-        "Bring back {down}. For a member that is gone for good, use `kvorumctl member replace`, which removes it before it \
-         adds the new one."
+        "Bring back {down}. For a member that is gone for good, use `kvorumctl member replace`, which removes it \
+         before it adds the new one."
     );
     Some(Finding::notice(Cause::FailingRequests, Subject::Cluster, summary).with_advice(advice))
 }

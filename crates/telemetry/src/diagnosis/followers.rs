@@ -73,8 +73,8 @@ fn late_follower(cluster: &Cluster, leader: &Member, late: &LateFollower) -> Opt
     let summary = match late.needs_database {
         true => format!("{name} has been behind for {lasted}, and is being sent the leader's whole database."),
         false => format!(
-            "{name} is connected to the leader {}, but does not catch up: it lacks {} entries, the oldest for at least {lasted}. \
-             Its clients wait, or read old data.",
+            "{name} is connected to the leader {}, but does not catch up: it lacks {} entries, the oldest for at least \
+             {lasted}. Its clients wait, or read old data.",
             leader.name,
             count(late.entries)
         ),

@@ -199,7 +199,8 @@ fn too_many_leases(cluster: &Cluster) -> Option<Finding> {
     let expired = cluster.conditions().map(|(_, condition)| condition.leases_expired).max().unwrap_or(0);
     let caller = cluster.main_caller(|usage| usage.calls).filter(|_| is_fast);
     let summary = format!(
-        "Too many leases: in the last minute clients created {per_second} per second and {} expired; now there are {}{}.",
+        "Too many leases: in the last minute clients created {per_second} per second and {} expired; now there are \
+         {}{}.",
         count(expired),
         count(leases),
         caller.map_or(String::new(), |caller| format!("; most requests came from {caller}"))
@@ -233,7 +234,8 @@ fn expensive_logins(cluster: &Cluster) -> Option<Finding> {
     let waited = cluster.stage_time(&[Stage::Login]);
     let caller = cluster.main_caller(|usage| usage.microseconds);
     let summary = format!(
-        "Expensive logins: {} checked {} passwords in the last minute, each for {} of processor time; callers waited {}{}.",
+        "Expensive logins: {} checked {} passwords in the last minute, each for {} of processor time; callers waited \
+         {}{}.",
         member.name,
         count(condition.logins),
         took(condition.login_microseconds / condition.logins),

@@ -83,8 +83,8 @@ fn slow_network(cluster: &Cluster, waited: u64) -> Option<Finding> {
 
     let timeouts = match is_too_slow {
         true => {
-            "If the members are in different regions, keep --heartbeat-interval above the round trip and --election-timeout at \
-             ten times the round trip, on all members."
+            "If the members are in different regions, keep --heartbeat-interval above the round trip and \
+             --election-timeout at ten times the round trip, on all members."
         }
         false => "If the members are in different regions, nothing is to be done: their timeouts suit this round trip.",
     };
@@ -112,7 +112,8 @@ fn slow_network(cluster: &Cluster, waited: u64) -> Option<Finding> {
         return (!is_processor).then(|| finding(Subject::Cluster, summary, advice));
     }
     let summary = format!(
-        "The network to {} is slow: a round trip takes {}, and {} between other members. Requests waited {} for other members.",
+        "The network to {} is slow: a round trip takes {}, and {} between other members. Requests waited {} for other \
+         members.",
         slowest.name,
         took(round_trip),
         took(fastest),
@@ -124,13 +125,13 @@ fn slow_network(cluster: &Cluster, waited: u64) -> Option<Finding> {
 fn advice_for_distant(cluster: &Cluster, Member { id, name, .. }: &Member) -> String {
     if cluster.leader() == Some(*id) && cluster.voters().count() > 2 {
         format!(
-            "{name} leads, so every write waits for its network: `kvorumctl move-leader` transfers leadership to another member. \
-             Then check the network of {name}: `ping` and `mtr` from another member."
+            "{name} leads, so every write waits for its network: `kvorumctl move-leader` transfers leadership to \
+             another member. Then check the network of {name}: `ping` and `mtr` from another member."
         )
     } else {
         format!(
-            "Check the network of {name}: `ping` and `mtr` from another member. Writes do not wait for {name} while the others are \
-             a majority."
+            "Check the network of {name}: `ping` and `mtr` from another member. Writes do not wait for {name} while \
+             the others are a majority."
         )
     }
 }
@@ -160,8 +161,8 @@ fn lossy_network(cluster: &Cluster) -> Option<Finding> {
     }
     let name = &member.name;
     let summary = format!(
-        "The network of {name} loses packets, or pauses: {delayed} of {all} probes from and to it in the last minute took at \
-         least 200 ms longer than usual."
+        "The network of {name} loses packets, or pauses: {delayed} of {all} probes from and to it in the last minute \
+         took at least 200 ms longer than usual."
     );
     let advice =
         format!("Check `mtr` to {name} from another member, and `ip -s link`, the name service and swapping on it.");

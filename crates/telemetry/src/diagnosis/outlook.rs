@@ -31,8 +31,8 @@ fn of_incidents(cluster: &Cluster, member: &Member, outlook: &Outlook, kind: inc
         // Members that work together are not the ones that went astray. The caller may be at the URL of one of them.
         Stranger if cluster.answering().count() > 1 && cluster.leader().is_some() => {
             let is_listed = cluster.members.iter().any(|other| other.failure == Some(FailureKind::OtherCluster));
-            let advice = "The members of this cluster work together, so look at the caller: it has another data directory or \
-                          --initial-cluster-token, or its cluster still lists this address.";
+            let advice = "The members of this cluster work together, so look at the caller: it has another data \
+                directory or --initial-cluster-token, or its cluster still lists this address.";
             (!is_listed).then(|| finding.with_advice(advice))
         }
         _ => Some(finding),

@@ -62,8 +62,8 @@ fn busy_processor(member: &Member, condition: &Condition) -> Option<Finding> {
     let is_machine_idle = (own + others) * 2 < measured(condition) * u64::from(condition.machine_processors);
     let processors = |microseconds: u64| format!("{:.1}", microseconds as f64 / measured(condition) as f64);
     let summary = format!(
-        "The processor of {name} is busy: its threads waited {} for a turn in the last minute. It uses {} of {} processors, and \
-         other programs on the machine use {}.",
+        "The processor of {name} is busy: its threads waited {} for a turn in the last minute. It uses {} of {} \
+         processors, and other programs on the machine use {}.",
         took(condition.processor_wait_microseconds),
         processors(own),
         condition.processors,
@@ -76,8 +76,8 @@ fn busy_processor(member: &Member, condition: &Condition) -> Option<Finding> {
         .independent_if(others > own);
     Some(if is_machine_idle && condition.processor_wait_microseconds > own {
         finding.with_advice(format!(
-            "Its machine has idle processors, so {name} is throttled or bound to a busy one: raise its limit (the container's CPU \
-             limit, CPUQuota=, taskset)."
+            "Its machine has idle processors, so {name} is throttled or bound to a busy one: raise its limit (the \
+             container's CPU limit, CPUQuota=, taskset)."
         ))
     } else if others > own {
         finding.with_advice(format!(

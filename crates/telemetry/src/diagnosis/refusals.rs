@@ -44,8 +44,8 @@ pub const REFUSALS: &[Refusal] = &[
         errors: &[E::AuthFailed.text()],
         kind: Kind::Abnormal { calls_min: 5 },
         what: "Logins fail",
-        advice: "A client has a wrong or old password, or somebody guesses passwords. The lines \"invalid authentication was \
-                 requested\" in the log have the names of unknown users too.",
+        advice: "A client has a wrong or old password, or somebody guesses passwords. The lines \"invalid \
+            authentication was requested\" in the log have the names of unknown users too.",
     },
     Refusal {
         errors: &[E::PermissionDenied.text()],
@@ -65,14 +65,15 @@ pub const REFUSALS: &[Refusal] = &[
         errors: &[E::InvalidAuthToken.text()],
         kind: Kind::Retried,
         what: "Tokens are refused",
-        advice: "A client does not log in again after its token has expired, or the members differ in --auth-token or its keys.",
+        advice: "A client does not log in again after its token has expired, or the members differ in --auth-token or \
+            its keys.",
     },
     Refusal {
         errors: &[E::Compacted.text(), COMPACTED_WATCH],
         kind: Kind::Abnormal { calls_min: 10 },
         what: "Clients ask for compacted revisions",
-        advice: "Such a client must read its keys again, and continue from the revision of that reply. If it does, keep more \
-                 history: --auto-compaction-retention.",
+        advice: "Such a client must read its keys again, and continue from the revision of that reply. If it does, \
+            keep more history: --auto-compaction-retention.",
     },
     Refusal {
         errors: &[E::RequestTooLarge.text(), MESSAGE_TOO_LARGE],
@@ -90,8 +91,8 @@ pub const REFUSALS: &[Refusal] = &[
         errors: &[E::RequestTooManyRequests.text()],
         kind: Kind::Abnormal { calls_min: 10 },
         what: "A queue is full",
-        advice: "Let clients pause before they try again, read their replies, and keep their tokens. `kvorumctl top` shows who \
-                 sends the requests.",
+        advice: "Let clients pause before they try again, read their replies, and keep their tokens. `kvorumctl top` \
+            shows who sends the requests.",
     },
     over_http(
         &[API_V2],
@@ -117,14 +118,14 @@ pub const REFUSALS: &[Refusal] = &[
         errors: &[TOO_MANY_PINGS],
         kind: Kind::Abnormal { calls_min: 3 },
         what: "Connections are closed because clients ping too often",
-        advice: "Their watches and keep-alives end with them. Raise the client's keepalive time above --grpc-keepalive-min-time, \
-                 or lower that, and let it ping only while it has calls.",
+        advice: "Their watches and keep-alives end with them. Raise the client's keepalive time above \
+            --grpc-keepalive-min-time, or lower that, and let it ping only while it has calls.",
     },
     over_http(
         &[REFUSED_HTTP],
         "HTTP requests are refused",
-        "The reply that the client gets says which it is. Add a web page's origin to --cors, or the host name to --host-whitelist. \
-         With authentication, a client certificate for the JSON gateway must have no common name.",
+        "The reply that the client gets says which it is. Add a web page's origin to --cors, or the host name to \
+         --host-whitelist. With authentication, a client certificate for the JSON gateway must have no common name.",
     ),
     // Clients with several endpoints try the next one.
     Refusal {
@@ -136,8 +137,8 @@ pub const REFUSALS: &[Refusal] = &[
     ordinary(
         &[E::LeaseNotFound.text(), UNKNOWN_RENEWAL],
         "Clients use leases that do not exist",
-        "The lease has expired or was revoked, and its keys are deleted. The client must grant a new one and write its keys \
-         again. If leases expire too early, renew them more often or give them a longer TTL.",
+        "The lease has expired or was revoked, and its keys are deleted. The client must grant a new one and write its \
+         keys again. If leases expire too early, renew them more often or give them a longer TTL.",
     ),
     ordinary(
         &[E::LeaseExist.text(), E::LeaseTTLTooLarge.text()],
@@ -147,7 +148,8 @@ pub const REFUSALS: &[Refusal] = &[
     ordinary(
         &[E::FutureRev.text()],
         "Clients ask for revisions that do not exist yet",
-        "The client has its revision from another cluster, or from before a restore: restart it, so that it reads its keys again.",
+        "The client has its revision from another cluster, or from before a restore: restart it, so that it reads its \
+         keys again.",
     ),
     ordinary(
         &[E::KeyNotFound.text()],
@@ -167,8 +169,8 @@ pub const REFUSALS: &[Refusal] = &[
             E::MemberBadURLs.text(),
         ],
         "Requests are invalid",
-        "Correct the client or its settings: such a request fails however often it is sent. A key or name must not be empty, \
-         and a transaction may change each key only once.",
+        "Correct the client or its settings: such a request fails however often it is sent. A key or name must not be \
+         empty, and a transaction may change each key only once.",
     ),
     ordinary(
         &[
@@ -183,8 +185,8 @@ pub const REFUSALS: &[Refusal] = &[
             E::InvalidAuthMgmt.text(),
         ],
         "Requests about users and roles fail",
-        "Compare what the client expects with `kvorumctl user list` and `kvorumctl role list`. Authentication needs the user \
-         root with the role root.",
+        "Compare what the client expects with `kvorumctl user list` and `kvorumctl role list`. Authentication needs \
+         the user root with the role root.",
     ),
     ordinary(
         &[E::AuthNotEnabled.text()],
@@ -194,7 +196,8 @@ pub const REFUSALS: &[Refusal] = &[
     ordinary(
         &[E::AuthOldRevision.text()],
         "Tokens are older than the users and roles",
-        "Each change of a user or role outdates all JWT tokens: let the client log in again, and make such changes less often.",
+        "Each change of a user or role outdates all JWT tokens: let the client log in again, and make such changes \
+         less often.",
     ),
     ordinary(
         &[

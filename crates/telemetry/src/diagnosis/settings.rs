@@ -49,7 +49,8 @@ fn flags(cluster: &Cluster) -> Option<Finding> {
     let summary = format!("The members have different settings: {}.", differences.join(", "));
     Some(match refuses_tokens {
         true => Finding::warning(Cause::DifferentSettings, Subject::Cluster, summary).with_advice(
-            "The members refuse each other's tokens with \"invalid auth token\": give all the same --auth-token and the same keys.",
+            "The members refuse each other's tokens with \"invalid auth token\": give all the same --auth-token and \
+             the same keys.",
         ),
         false => Finding::notice(Cause::DifferentSettings, Subject::Cluster, summary),
     })

@@ -72,8 +72,9 @@ fn no_space(cluster: &Cluster) -> Option<Finding> {
         if others.is_empty() { String::new() } else { format!(" This also concerns {}.", listed(&others)) }
     );
     let remedy = if is_history {
-        "Most revisions are history: run `kvorumctl compaction` with the current revision, and the alarm ends by itself. \
-         --auto-compaction-retention does that regularly. If it is not enough, delete what is not needed and compact again."
+        "Most revisions are history: run `kvorumctl compaction` with the current revision, and the alarm ends by \
+         itself. --auto-compaction-retention does that regularly. If it is not enough, delete what is not needed and \
+         compact again."
     } else {
         catalog::entry(Cause::NoSpace).remedy
     };

@@ -31,8 +31,8 @@ fn other_cluster(cluster: &Cluster, foreign: &[&Member]) -> Option<Finding> {
     foreign.first()?;
     let described = |one: &&Member| format!("{} to {}", plain(&one.report.endpoint), to_hex(one.report.cluster_id));
     let summary = format!(
-        "The endpoints belong to different clusters: {}, and the others to {}, which this diagnosis is about. Clients with these \
-         endpoints may get the data of either.",
+        "The endpoints belong to different clusters: {}, and the others to {}, which this diagnosis is about. Clients \
+         with these endpoints may get the data of either.",
         listed(&foreign.iter().map(described).collect::<Vec<_>>()),
         to_hex(cluster.id)
     );
@@ -51,9 +51,9 @@ fn restarting_after_removal(cluster: &Cluster) -> Option<Finding> {
         lasted(caller.age_milliseconds)
     );
     Some(Finding::warning(Cause::RemovedMember, Subject::Cluster, summary).with_advice(
-        "It stops each time: turn it off, and take it out of the clients' endpoints. The line \"rejected stream from remote peer \
-         because it was removed\" in the log has its address. To use that machine again, run `kvorumctl member add`, and start it \
-         with another --data-dir.",
+        "It stops each time: turn it off, and take it out of the clients' endpoints. The line \"rejected stream from \
+         remote peer because it was removed\" in the log has its address. To use that machine again, run `kvorumctl \
+         member add`, and start it with another --data-dir.",
     ))
 }
 
@@ -68,8 +68,8 @@ fn forced(cluster: &Cluster, member: &Member) -> Finding {
         return Finding::notice(Cause::ForcedNewCluster, member.subject(), summary).with_advice(advice);
     }
     let summary = format!(
-        "{name} was started with --force-new-cluster while {} of its former members still ran. They were told that they are \
-         removed, and stop. Writes that only they have are missing here.",
+        "{name} was started with --force-new-cluster while {} of its former members still ran. They were told that \
+         they are removed, and stop. Writes that only they have are missing here.",
         report.removed_callers
     );
     let advice = format!(
@@ -86,8 +86,8 @@ fn split(cluster: &Cluster) -> Option<Finding> {
     let following = || cluster.members.iter().chain(&cluster.strangers).filter(has_side);
     let (one, other) = following().find_map(|one| Some((one, following().find(|other| excludes(one, other))?)))?;
     let summary = format!(
-        "The cluster is split: {} and {} have different leaders and different member lists. Both take writes that the other \
-         never gets.",
+        "The cluster is split: {} and {} have different leaders and different member lists. Both take writes that the \
+         other never gets.",
         one.name, other.name
     );
     Some(Finding::critical(Cause::SplitCluster, Subject::Cluster, summary))

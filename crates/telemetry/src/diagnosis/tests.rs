@@ -169,8 +169,8 @@ fn of(member: &mut MemberActivity) -> &mut Condition {
 #[test]
 fn a_healthy_cluster_has_no_findings_and_says_why() {
     assert_eq!(findings(&healthy(), &[slow("Put", 12_000)]), []);
-    let expected = "All 3 members answer, m1 leads; in the last minute there were 3,000 requests per second, which took 0.70 ms \
-                    on average and 12 ms at most; the database uses 12 % of its quota.";
+    let expected = "All 3 members answer, m1 leads; in the last minute there were 3,000 requests per second, which \
+        took 0.70 ms on average and 12 ms at most; the database uses 12 % of its quota.";
     assert_eq!(summary(&healthy()), expected);
     let idle = MemberActivity { member_id: 31, ..MemberActivity::default() };
     let expected = "The only member answers, there is no leader; there were no requests in the last minute.";

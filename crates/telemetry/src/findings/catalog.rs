@@ -61,8 +61,8 @@ pub fn entry(cause: Cause) -> Entry {
         FailedMember => row("The error with which a member stopped or did not start.",
             "Remove that cause before you start the member again; `kvorum --check` with its flags tests its machine."),
         LateFollower => row("A member is connected to the leader, but does not get or store its entries.",
-            "If this lasts, the network to that member may drop large packets (MTU: `ping -M do -s 1472` from the leader), lose \
-             packets, or lack bandwidth. Otherwise check its disk and its log.")
+            "If this lasts, the network to that member may drop large packets (MTU: `ping -M do -s 1472` from the \
+             leader), lose packets, or lack bandwidth. Otherwise check its disk and its log.")
             .explains(&[LaggingMember, PromotableLearner, MemberNotServing]),
         MemberNotServing => row("A member has a leader, but has served no clients since its start.",
             "Use the other members meanwhile. The line \"failed to publish local member\" in its log has the reason."),
@@ -71,11 +71,11 @@ pub fn entry(cause: Cause) -> Entry {
         WrongPeerUrl => row("Nobody reaches a member, and its flags name another peer URL than the member list.",
             "Start it at the URL in the list, or change the list with `kvorumctl member update`.").explains(OF_LINKS),
         FlappingMember => row("The connections with a member end again and again.",
-            "Look in the logs for restarts, and for the reasons in \"lost TCP streaming connection\": a process that is killed or \
-             paused, packet loss, or a proxy or firewall that ends long connections.").explains(&[LeaderChanges]),
+            "Look in the logs for restarts, and for the reasons in \"lost TCP streaming connection\": a process that \
+             is killed or paused, packet loss, or a proxy or firewall that ends long connections.").explains(&[LeaderChanges]),
         UnreachableEndpoint => row("The members work, but `kvorumctl` cannot connect to one of its endpoints.",
-            "Compare the endpoints with the client URLs in `kvorumctl member list`: a member that was removed stops. Otherwise \
-             check --listen-client-urls, the firewall and the certificate of that member's client port."),
+            "Compare the endpoints with the client URLs in `kvorumctl member list`: a member that was removed stops. \
+             Otherwise check --listen-client-urls, the firewall and the certificate of that member's client port."),
         WrongClientUrl => row("A member's advertised client URL does not work, or is that of another member.",
             "Clients that take their endpoints from the member list miss a member: correct --advertise-client-urls."),
         NoReport => row("No endpoint gave a report. The finding says what `kvorumctl` saw at each.",
@@ -85,28 +85,31 @@ pub fn entry(cause: Cause) -> Entry {
         ForcedNewCluster => row("A member runs with `--force-new-cluster`. Critical if its former members still ran.",
             "Take the flag out of its configuration: each start with it removes all other members."),
         OtherCluster => row("An endpoint leads to [another cluster](../problems/wrong-data-directory.md).",
-            "Keep clients away from the other cluster. Unless the endpoint is wrong, that member was restored alone, or started \
-             with another data directory or --initial-cluster; `kvorumctl endpoint status` shows all of them."),
+            "Keep clients away from the other cluster. Unless the endpoint is wrong, that member was restored alone, \
+             or started with another data directory or --initial-cluster; `kvorumctl endpoint status` shows all of \
+             them."),
         RemovedMember => row("A member that was removed still runs, or is started again and again.",
             "Its data are no longer updated: take it out of the clients' endpoints."),
         SplitCluster => row("Two sides have their own leaders and member lists.",
-            "One side was started as a new cluster while the other still had a majority. Send all clients to one side, and save a \
-             snapshot of each before you change anything else.")
+            "One side was started as a new cluster while the other still had a majority. Send all clients to one side, \
+             and save a snapshot of each before you change anything else.")
             .explains(&[RemovedMember, UnreachableMember, MemberWithoutLeader, BrokenLink, LaggingMember]),
         Corrupt => row("The alarm [CORRUPT](../problems/corrupt-cluster.md) is raised.", COMPARE_DATA)
             .explains(&[FailingRequests, DifferentData]).cluster_wide(),
-        DifferentData => row("Members have different histories, or [different revisions](../problems/corrupt-cluster.md) after the same log.", COMPARE_DATA),
+        DifferentData => row("Members have different histories, or [different \
+            revisions](../problems/corrupt-cluster.md) after the same log.", COMPARE_DATA),
 
-        LostFiles => row("The [data directory of a running member](../problems/deleted-data-directory.md) was deleted, moved, replaced or unmounted.",
-            "Do not stop or restart the member: its open files may be the last copy of the data. Save them with `kvorumctl \
-             --endpoints=THIS_MEMBER snapshot save FILE`. If the files were moved or unmounted, put them back, and the member \
-             continues. Otherwise replace the member if the others have a leader. If they have none, save a snapshot of each \
-             of them too, and restore the one with the highest revision.")
+        LostFiles => row("The [data directory of a running member](../problems/deleted-data-directory.md) was deleted, \
+            moved, replaced or unmounted.",
+            "Do not stop or restart the member: its open files may be the last copy of the data. Save them with \
+             `kvorumctl --endpoints=THIS_MEMBER snapshot save FILE`. If the files were moved or unmounted, put them \
+             back, and the member continues. Otherwise replace the member if the others have a leader. If they have \
+             none, save a snapshot of each of them too, and restore the one with the highest revision.")
             .explains(&[NoLeader, MemberWithoutLeader, MemberNotServing, StalledDisk, StalledWrites, FailingRequests,
                         LeaderChanges, LaggingMember, LateFollower, RecentNoLeader, RecentDiskStall]),
         StalledDisk => row("A write to the log, or a commit of the database, does not end.",
-            "Look at that disk: `dmesg`, `iostat -x 1`, a frozen file system, or a volume that has lost its connection. The \
-             member continues by itself when the disk answers.").explains(OF_DELAYS),
+            "Look at that disk: `dmesg`, `iostat -x 1`, a frozen file system, or a volume that has lost its \
+             connection. The member continues by itself when the disk answers.").explains(OF_DELAYS),
         StalledMember => row("A member applies no committed entries.",
             "Look for a huge delete or transaction in its log, and check the disk of its database.")
             .explains(&[LaggingMember, FailingRequests]),
@@ -114,98 +117,110 @@ pub fn entry(cause: Cause) -> Entry {
             "Writes wait. Check the disks of the other members, and whether large packets reach them (MTU).")
             .explains(&[LaggingMember, FailingRequests]),
         SlowDisk => row("[The disk](../problems/slow-disk.md) takes long to sync the log, or to commit the database.",
-            "Look for what else uses this disk (`iostat -x 1`): backups, log files, other programs, or a limit of the cloud \
-             provider. A disk of its own for the log helps: --wal-dir.")
+            "Look for what else uses this disk (`iostat -x 1`): backups, log files, other programs, or a limit of the \
+             cloud provider. A disk of its own for the log helps: --wal-dir.")
             .explains(&[LeaderChanges, FailingRequests, LaggingMember, RecentSlowDisk]),
-        SlowNetwork => row("Round trips take long, or packets get lost. Only a notice if the timeouts suit the round trip.",
-            "Check the route with `ping` and `mtr`. Between regions, keep --heartbeat-interval above the round trip and \
-             --election-timeout at ten times the round trip.").explains(OF_DELAYS),
+        SlowNetwork => row("Round trips take long, or packets get lost. Only a notice if the timeouts suit the round \
+            trip.",
+            "Check the route with `ping` and `mtr`. Between regions, keep --heartbeat-interval above the round trip \
+             and --election-timeout at ten times the round trip.").explains(OF_DELAYS),
         PausedMember => row("The process of a member is stopped again and again.",
-            "Look for what stops it: a CPU limit (nr_throttled in cpu.stat), a paused virtual machine or swapping (st, si and so \
-             in `vmstat 1`), an overloaded machine, or SIGSTOP. Its clients wait meanwhile, and all writes do if it leads.")
+            "Look for what stops it: a CPU limit (nr_throttled in cpu.stat), a paused virtual machine or swapping (st, \
+             si and so in `vmstat 1`), an overloaded machine, or SIGSTOP. Its clients wait meanwhile, and all writes \
+             do if it leads.")
             .explains(&[LeaderChanges, FailingRequests, LaggingMember, RecentPause]),
-        BusyProcessor => row("The member, or other programs on its machine, need more processors; or the member is throttled.",
-            "Give the member more processors, or reduce the load: `kvorumctl top` shows which prefixes, users and clients cause \
-             it. Reads can be spread over all members.").explains(&[LeaderChanges, LaggingMember]),
+        BusyProcessor => row("The member, or other programs on its machine, need more processors; or the member is \
+            throttled.",
+            "Give the member more processors, or reduce the load: `kvorumctl top` shows which prefixes, users and \
+             clients cause it. Reads can be spread over all members.").explains(&[LeaderChanges, LaggingMember]),
         LaggingMember => row("A member has not applied many entries that are committed.",
-            "Its reads are delayed or stale until it has caught up. If the number does not shrink, its disk, processor or network \
-             is too slow for this load."),
+            "Its reads are delayed or stale until it has caught up. If the number does not shrink, its disk, processor \
+             or network is too slow for this load."),
         LeaderChanges => row("The leader changed often in the last minute, and no other finding says why.",
-            "Usually a disk, a processor or the network is too slow for the election timeout: raise --heartbeat-interval and \
-             --election-timeout on all members, and look for `no leader` in their logs.").explains(&[RecentLeaderChanges]),
+            "Usually a disk, a processor or the network is too slow for the election timeout: raise \
+             --heartbeat-interval and --election-timeout on all members, and look for `no leader` in their \
+             logs.").explains(&[RecentLeaderChanges]),
 
         HotPrefix => row("The processor is busy, mostly with requests for one key or prefix.",
-            "Let clients watch these keys instead of reading them again and again, keep a copy, or spread the writes over several \
-             keys. `kvorumctl top` shows who does it.").explains(&[BusyProcessor]),
+            "Let clients watch these keys instead of reading them again and again, keep a copy, or spread the writes \
+             over several keys. `kvorumctl top` shows who does it.").explains(&[BusyProcessor]),
         HugeRanges => row("A client reads a lot of data at once.",
-            "Let this client read in pages (`limit`, then from the last key on), only the keys (`keys_only`) or only their number \
-             (`count_only`), or watch the prefix instead of reading it again.").explains(OF_LOAD),
+            "Let this client read in pages (`limit`, then from the last key on), only the keys (`keys_only`) or only \
+             their number (`count_only`), or watch the prefix instead of reading it again.").explains(OF_LOAD),
         HugeDelete => row("A request deleted so many keys that others waited for it.",
             "Delete in batches of a few thousand keys.").explains(OF_LONG_WRITES),
         SlowWatcher => row("A watcher lags behind.",
-            "This client reads its events more slowly than they occur: let it handle them on another thread, or watch a smaller \
-             prefix. If the history is compacted meanwhile, its watch is cancelled."),
+            "This client reads its events more slowly than they occur: let it handle them on another thread, or watch \
+             a smaller prefix. If the history is compacted meanwhile, its watch is cancelled."),
         ManyWatchers => row("A member has so many watchers that a client may leak them.",
-            "If etcd_debugging_mvcc_watcher_total keeps growing, a client does not cancel the watches that it has finished with. \
-             One watch of a prefix can replace many of single keys."),
+            "If etcd_debugging_mvcc_watcher_total keeps growing, a client does not cancel the watches that it has \
+             finished with. One watch of a prefix can replace many of single keys."),
         FutureWatcher => row("A watcher begins at a revision that the cluster has not reached.",
-            "Unless that is intended, the client has its revision from before a restore, or from another cluster: restart such \
-             clients, so that they read their keys again. A restore with --bump-revision and --mark-compacted prevents this."),
+            "Unless that is intended, the client has its revision from before a restore, or from another cluster: \
+             restart such clients, so that they read their keys again. A restore with --bump-revision and \
+             --mark-compacted prevents this."),
         TooManyLeases => row("Clients create leases at a high rate. Many that merely exist are a notice.",
-            "Let each client create one lease when it starts, renew it, and attach all its keys to it, instead of one lease for \
-             each key or request. `kvorumctl lease list` shows them.").explains(&[BusyProcessor]),
+            "Let each client create one lease when it starts, renew it, and attach all its keys to it, instead of one \
+             lease for each key or request. `kvorumctl lease list` shows them.").explains(&[BusyProcessor]),
         SlowCompaction => row("A compaction holds up other requests.",
             "Compact more often, so that each compaction removes less (--auto-compaction-mode=periodic \
              --auto-compaction-retention=5m), or set a smaller --compaction-batch-limit.").explains(OF_LONG_WRITES),
         ExpensiveLogins => row("Clients log in so often that checking passwords takes much processor time.",
-            "Let clients log in once and use their token until it expires, instead of logging in for each request: check scripts \
-             with --user that run in a loop. Client certificates need no password. --bcrypt-cost sets how expensive a new \
-             password is.").explains(OF_LOAD),
-        FailingRequests => row("[Requests fail](diagnosis.md#failing-requests). The finding names the error, the client and its user.",
+            "Let clients log in once and use their token until it expires, instead of logging in for each request: \
+             check scripts with --user that run in a loop. Client certificates need no password. --bcrypt-cost sets \
+             how expensive a new password is.").explains(OF_LOAD),
+        FailingRequests => row("[Requests fail](diagnosis.md#failing-requests). The finding names the error, the \
+            client and its user.",
             "The clients' logs have the errors; `kvorumctl top` shows which clients and methods are affected."),
 
         NoSpace => row("The alarm [NOSPACE](../problems/database-space-exceeded.md) is raised.",
-            "Delete what is not needed, then run `kvorumctl compaction` with the current revision: the alarm ends by itself.")
+            "Delete what is not needed, then run `kvorumctl compaction` with the current revision: the alarm ends by \
+             itself.")
             .explains(&[DatabaseNearlyFull, DatabaseFillsUp, FailingRequests, FreeSpace]).cluster_wide(),
         DatabaseNearlyFull => row("The data use most of their quota.",
-            "Compact the history (--auto-compaction-retention does it regularly) and delete what is not needed, or raise \
-             --quota-backend-bytes on all members."),
+            "Compact the history (--auto-compaction-retention does it regularly) and delete what is not needed, or \
+             raise --quota-backend-bytes on all members."),
         DatabaseFillsUp => row("The data grow steadily, and will reach their quota.",
-            "`kvorumctl top` shows who writes. Compact the history (--auto-compaction-retention does it regularly), or raise \
-             --quota-backend-bytes on all members.").explains(&[DatabaseNearlyFull]).cluster_wide(),
+            "`kvorumctl top` shows who writes. Compact the history (--auto-compaction-retention does it regularly), or \
+             raise --quota-backend-bytes on all members.").explains(&[DatabaseNearlyFull]).cluster_wide(),
         FreeSpace => row("Much of the database file is free.",
             "The space is used again for new data. To return it to the file system: `kvorumctl defrag --cluster`."),
         HistoryNotCompacted => row("Nothing compacts the history, so it grows until the quota is reached.",
-            "Decide how much history the clients need, and set that on all members, such as --auto-compaction-retention=1h."),
+            "Decide how much history the clients need, and set that on all members, such as \
+             --auto-compaction-retention=1h."),
         DatabaseFileLimit => row("The database file is close to a limit of the process.",
-            "Raise the limit (`ulimit -v` or LimitAS= for the address space, `ulimit -f` or LimitFSIZE= for files), and restart \
-             the member."),
+            "Raise the limit (`ulimit -v` or LimitAS= for the address space, `ulimit -f` or LimitFSIZE= for files), \
+             and restart the member."),
         DiskNearlyFull => row("A disk of the member is [running out](../problems/running-out.md) of space.",
-            "Enlarge the disk, or move other files off it (`du -x` finds them). Delete nothing inside the data directory or \
-             --wal-dir.").explains(&[DiskTooSmall]),
+            "Enlarge the disk, or move other files off it (`du -x` finds them). Delete nothing inside the data \
+             directory or --wal-dir.").explains(&[DiskTooSmall]),
         InodesNearlyUsedUp => row("A disk of the member is running out of inodes.",
-            "Find the folder with many small files (`du -x --inodes`), and move them off this disk. Delete nothing inside the data \
-             directory or --wal-dir."),
-        DiskTooSmall => row("The disk is smaller than the quota, or has no room for the copy that a defragmentation makes.",
+            "Find the folder with many small files (`du -x --inodes`), and move them off this disk. Delete nothing \
+             inside the data directory or --wal-dir."),
+        DiskTooSmall => row("The disk is smaller than the quota, or has no room for the copy that a defragmentation \
+            makes.",
             "Enlarge the disk, or lower --quota-backend-bytes."),
         MemoryNearlyFull => row("The member is running out of memory.",
-            "Allow more memory, or move other programs away. The member needs less after a compaction, and with a lower \
-             --value-budget-bytes."),
+            "Allow more memory, or move other programs away. The member needs less after a compaction, and with a \
+             lower --value-budget-bytes."),
         BuffersNearlyFull => row("Unread replies and incomplete requests fill the buffers of a thread.",
-            "`kvorumctl top` shows which clients get the most bytes. They should read their replies, and ask for less at a time."),
+            "`kvorumctl top` shows which clients get the most bytes. They should read their replies, and ask for less \
+             at a time."),
         DescriptorsNearlyUsedUp => row("The member is running out of file descriptors.",
             "Raise the limit of open files (`ulimit -n`, LimitNOFILE=). `ls -l /proc/PID/fd` shows what is open."),
         ThreadsNearlyUsedUp => row("The member can soon start no more threads.",
             "Raise the limit (TasksMax=, the pod's limit of PIDs, `ulimit -u`), or end other processes that share it."),
         TooManyConnections => row("A port is close to its limit of connections.",
-            "Find the client that opens so many (`ss -tn`), or raise the limit of open files (`ulimit -n`, LimitNOFILE=) and \
-             restart the member."),
+            "Find the client that opens so many (`ss -tn`), or raise the limit of open files (`ulimit -n`, \
+             LimitNOFILE=) and restart the member."),
         TooManyWatchers => row("A thread is close to its limit of watchers.",
-            "Find the client that does not cancel its watches (`kvorumctl top`). One watch of a prefix can replace many."),
+            "Find the client that does not cancel its watches (`kvorumctl top`). One watch of a prefix can replace \
+             many."),
         TooManyTokens => row("The member is close to its limit of simple tokens.",
             "Clients should keep their token instead of logging in for each request. Or lower --auth-token-ttl."),
 
-        CertificateExpires => row("A [certificate or authority](../problems/running-out.md#certificates) of the member ends soon.", RENEW),
+        CertificateExpires => row("A [certificate or authority](../problems/running-out.md#certificates) of the member \
+            ends soon.", RENEW),
         CertificateExpired => row("A certificate or authority of the member has ended.", RENEW),
         CertificateNotYetValid => row("A certificate or authority of the member is not valid yet.",
             "Check the clock of this machine, and of the one that issued it."),
@@ -223,17 +238,18 @@ pub fn entry(cause: Cause) -> Entry {
             "Repair the store of --archive, or the access to it. The archive then catches up by itself.")
             .explains(&[ArchiveNotWritten, RecentArchiveFailures]).cluster_wide(),
         ArchiveNotWritten => row("A follower finds that its archive lacks recent changes.",
-            "Only the leader writes the archive. Run Kvorum with the same --archive on all members. A folder must be one that they \
-             share, such as a network file system; otherwise use a bucket."),
+            "Only the leader writes the archive. Run Kvorum with the same --archive on all members. A folder must be \
+             one that they share, such as a network file system; otherwise use a bucket."),
         ArchiveGap => row("The archive continued after [a gap](../problems/archive-lags.md#a-gap).",
-            "Points before and after it can be restored; `kvorumutl archive list` shows them. To survive longer outages of the \
-             store, compact less history."),
+            "Points before and after it can be restored; `kvorumutl archive list` shows them. To survive longer \
+             outages of the store, compact less history."),
 
         LongTask => row("A member transfers or compacts [a large database](../size.md). A warning if that has stopped.",
             "Wait: a restart would begin it again. Without progress, check the disks and the network."),
         PromotableLearner => row("A learner has caught up.", "Promote it with `kvorumctl member promote`."),
         DifferentVersions => row("The members run different versions.",
-            "This is expected during an upgrade. Finish it: new features stay off until all members have the new version."),
+            "This is expected during an upgrade. Finish it: new features stay off until all members have the new \
+             version."),
         DifferentSettings => row("Flags that should be equal differ. Different keys for tokens are a warning.",
             "Give all members the same values: otherwise elections, and which requests succeed, depend on the member."),
         LocalClientUrls => row("Several members advertise the same loopback URL.",
@@ -241,42 +257,52 @@ pub fn entry(cause: Cause) -> Entry {
         ClockDifference => row("The clock of a member differs from those of the others.",
             "Check the time service on its machine, such as chrony. Certificates, tokens and logs depend on it."),
 
-        RecentCrash => row("In [the last hour](diagnosis.md#the-last-hour), the member was killed, or its machine restarted.",
-            "Find out what ended it: `journalctl -k` names processes that were killed for lack of memory, and `kubectl describe \
-             pod` failed probes."),
+        RecentCrash => row("In [the last hour](diagnosis.md#the-last-hour), the member was killed, or its machine \
+            restarted.",
+            "Find out what ended it: `journalctl -k` names processes that were killed for lack of memory, and `kubectl \
+             describe pod` failed probes."),
         RecentFailure => row("The member stopped after a fatal error.",
-            "Remove the cause, or it will stop again. Its log has the line \"stopping this member after a fatal error\"."),
+            "Remove the cause, or it will stop again. Its log has the line \"stopping this member after a fatal \
+             error\"."),
         RecentRestarts => row("The member was stopped and started often.",
-            "If that was not intended, look at what supervises it. A liveness probe should use /livez, not /health or /readyz."),
+            "If that was not intended, look at what supervises it. A liveness probe should use /livez, not /health or \
+             /readyz."),
         RecentLeaderChanges => row("There were elections that no leader asked for.",
-            "Unless members were killed, a disk, a processor or the network is too slow at times for --election-timeout.")
+            "Unless members were killed, a disk, a processor or the network is too slow at times for \
+             --election-timeout.")
             .cluster_wide(),
         RecentNoLeader => row("The member had no leader.",
-            "Its clients could not write then. The line \"no leader\" in its log names the members that it did not reach."),
+            "Its clients could not write then. The line \"no leader\" in its log names the members that it did not \
+             reach."),
         RecentDiskStall => row("The disk of the member stalled.",
             "Look for what else used the disk then, such as a backup, and for errors in `journalctl -k`.").explains(&[RecentSlowDisk]),
         RecentSlowDisk => row("The disk of the member was slow.",
             "Look for what else used the disk then, such as a backup, and for a limit of the cloud provider."),
         RecentSlowNetwork => row("Round trips from the member took too long for its timeouts.",
-            "Look for what else used the network then, such as a backup, and for maintenance of the route between the members."),
+            "Look for what else used the network then, such as a backup, and for maintenance of the route between the \
+             members."),
         RecentBusyProcessor => row("The member lacked processor time.",
-            "Look for a burst of requests then, for other programs on its machine, and for a CPU limit (nr_throttled in cpu.stat)."),
+            "Look for a burst of requests then, for other programs on its machine, and for a CPU limit (nr_throttled \
+             in cpu.stat)."),
         RecentPause => row("The process of the member did not run.",
-            "The process did not run: look for a frozen or migrated virtual machine, swapping, a limit of processor time, or SIGSTOP."),
+            "The process did not run: look for a frozen or migrated virtual machine, swapping, a limit of processor \
+             time, or SIGSTOP."),
         RecentAlarm => row("The alarm NOSPACE or CORRUPT was raised.",
-            "Writes were refused then. The line \"alarm raised\" in the log names the member; make sure that the cause is gone."),
+            "Writes were refused then. The line \"alarm raised\" in the log names the member; make sure that the cause \
+             is gone."),
         RecentShortage => row("A reserve of space, memory or connections was used up.",
             "The line \"something runs out or expires\" in its log says what to do so that it does not happen again."),
         RecentOverload => row("Calls were refused with [too many requests](../problems/too-many-requests.md).",
             "A queue was full. `kvorumctl top` shows who sends the requests; clients should pause before they retry."),
         RecentLargeRequests => row("Calls were refused as [too large](../problems/request-too-large.md).",
-            "The client should split its request or transaction. Or raise --max-request-bytes or --max-txn-ops on all members."),
+            "The client should split its request or transaction. Or raise --max-request-bytes or --max-txn-ops on all \
+             members."),
         RecentTlsFailures => row("[TLS handshakes](../problems/certificates.md) failed.",
-            "Correct the certificate or the settings that the reason names. The lines \"rejected connection\" in the log have all \
-             addresses."),
+            "Correct the certificate or the settings that the reason names. The lines \"rejected connection\" in the \
+             log have all addresses."),
         RecentStrangers => row("A member of [another cluster](../problems/wrong-data-directory.md) called.",
-            "Another cluster takes this member for one of its own. If this one was restored alone or got a new data directory, keep \
-             clients away from it, and run `kvorumctl why` with the endpoints of the others."),
+            "Another cluster takes this member for one of its own. If this one was restored alone or got a new data \
+             directory, keep clients away from it, and run `kvorumctl why` with the endpoints of the others."),
         RecentArchiveFailures => row("The store of the [archive](../problems/archive-lags.md) failed.",
             "Check the store of --archive, and that the member may list, read, create and delete objects there."),
     }

@@ -122,7 +122,11 @@ impl Journal {
         self.contents.incidents = incidents.list().to_vec();
         drop(incidents);
         if let Err(error) = self.write() {
-            tracing::info!(path = %self.path.display(), %error, "cannot record this stop; the next start may report it as unclean");
+            tracing::info!(
+                path = %self.path.display(),
+                %error,
+                "cannot record this stop; the next start may report it as unclean"
+            );
         }
     }
 

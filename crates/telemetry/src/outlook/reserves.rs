@@ -128,9 +128,9 @@ fn advice(reserve: &Reserve, rule: &Rule) -> &'static str {
     match (reserve.kind(), rule.measure) {
         (_, Measure::Date { .. }) if reserve.used < 0 => catalog::entry(Cause::CertificateNotYetValid).remedy,
         (Kind::Certificate, _) if reserve.name.ends_with("trusted-ca-file") => {
-            "Append the new authority to this file on all members and clients, then reissue the certificates. Remove the old \
-             authority last: without it, all that it signed is refused at once. With --certs-dir, `kvorumutl certs \
-             authority` does these steps."
+            "Append the new authority to this file on all members and clients, then reissue the certificates. Remove \
+             the old authority last: without it, all that it signed is refused at once. With --certs-dir, `kvorumutl \
+             certs authority` does these steps."
         }
         (Kind::AutomaticCertificate, _) => {
             "Move cert.pem and key.pem out of that folder, and restart the member: it generates new ones."
@@ -209,7 +209,8 @@ fn rule(reserve: &Reserve) -> Option<Rule> {
         Kind::Certificate => row(OWN, Critical, of_certificate, "uses",
             "While it is not valid, new connections fail; open ones continue."),
         Kind::AutomaticCertificate => row(OWN, Warning, of_certificate, "generated",
-            "While it is not valid, those that verify it cannot connect; members with --peer-auto-tls do not verify it."),
+            "While it is not valid, those that verify it cannot connect; members with --peer-auto-tls do not verify \
+             it."),
         Kind::ClientCertificate => row(FOREIGN, Warning, ClientCertificateExpires, "has a client with",
             "After that, the client cannot connect again."),
         Kind::RevocationList => row(FOREIGN, Warning, RevocationListOutdated, "uses",

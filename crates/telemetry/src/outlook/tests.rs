@@ -92,10 +92,8 @@ fn steady_growth_tells_the_time_left() {
     let last = follow(Kind::Quota, MINUTE, |now| GB + now * 2 * MB).pop().expect("measured");
     assert_eq!(
         said(&[with(last.clone()), with(last)]),
-        [
-            "Warning database-fills-up: m1 is running out of quota (flag): 880 MB of 2.0 GB are left, which lasts 7 min at the \
-          current rate. At the quota, nothing can be written, only deleted. This also concerns m2."
-        ]
+        ["Warning database-fills-up: m1 is running out of quota (flag): 880 MB of 2.0 GB are left, which lasts 7 min \
+            at the current rate. At the quota, nothing can be written, only deleted. This also concerns m2."]
     );
 }
 
@@ -159,7 +157,8 @@ fn certificates_are_judged_by_their_time_left_and_their_validity() {
         ),
         (
             368 * DAY,
-            "Critical certificate-not-yet-valid: m1 uses the certificate \"a\" (--cert-file), which becomes valid only in 3 days.",
+            "Critical certificate-not-yet-valid: m1 uses the certificate \"a\" (--cert-file), which becomes valid only \
+             in 3 days.",
         ),
     ] {
         let found = said(&[with(dated(Origin::CertFile, 365 * DAY, left))]);
@@ -222,8 +221,10 @@ fn an_incident_is_a_notice_once_it_has_ended_and_a_warning_if_it_repeats() {
     let mut incidents = Incidents::default();
     let mut expected = [
         "Notice recent-no-leader: m1 had no leader 60 s ago, for 20 s.",
-        "Notice recent-no-leader: m1 had no leader 2 times in the last hour, most recently 60 s ago, for 40 s in total.",
-        "Warning recent-no-leader: m1 had no leader 3 times in the last hour, most recently 60 s ago, for 60 s in total.",
+        "Notice recent-no-leader: m1 had no leader 2 times in the last hour, most recently 60 s ago, for 40 s in \
+         total.",
+        "Warning recent-no-leader: m1 had no leader 3 times in the last hour, most recently 60 s ago, for 60 s in \
+         total.",
     ]
     .into_iter();
     for start in [0, 600, 1_200] {
@@ -337,8 +338,8 @@ fn a_busy_processor_is_remembered_unless_the_member_was_starting() {
             records.record_processors(105 * SECOND, &Condition { processor_wait_microseconds: 0, ..busy });
         })
     };
-    let expected = "Notice recent-busy-processor: m1 had a busy processor 70 s ago: it used 0.5 of 2 processors, and other \
-                    programs on the machine 1.5.";
+    let expected = "Notice recent-busy-processor: m1 had a busy processor 70 s ago: it used 0.5 of 2 processors, and \
+        other programs on the machine 1.5.";
     assert_eq!(after(60_000), [expected]);
     assert_eq!(after(5_000).len(), 0);
 }

@@ -29,8 +29,8 @@ pub const COMMAND: Command = Command {
     name: "diff",
     operands: "[prefix]",
     about: "Show the keys that were added, changed or deleted between two points",
-    long: "Show the keys whose value or lease differs between two points, and when each was last written. Reads only the\n\
-           archive, and needs no cluster.",
+    long: "Show the keys whose value or lease differs between two points, and when each was last written. Reads only \
+        the\narchive, and needs no cluster.",
     examples: &[
         ("The last ten minutes", "kvorumctl archive diff --archive /mnt/archive --from -10m /app/"),
         ("Between two times", "kvorumctl archive diff --archive /mnt/archive --from 14:00 --to 14:05 --keys-only"),

@@ -29,8 +29,9 @@ pub const COMMAND: Command = Command {
     operands: "<prefix>",
     about: "Bring keys back into the running cluster, as they were at a point",
     long: "Bring keys back into the running cluster, as they were at a point. Shows its plan and asks first. Without\n\
-           --overwrite it only creates keys that are absent. It deletes nothing, and leaves a key alone that changes after the\n\
-           plan was made; the exit code is then 1. Many keys take several transactions. After an interruption, run it again.",
+        --overwrite it only creates keys that are absent. It deletes nothing, and leaves a key alone that changes \
+        after the\nplan was made; the exit code is then 1. Many keys take several transactions. After an interruption, \
+        run it again.",
     examples: &[
         ("Undo a delete", "kvorumctl archive restore-keys --archive /mnt/archive --at -10m /app/"),
         (

@@ -19,8 +19,8 @@ use kvorum_net::origins::ForeignPage;
 
 use crate::command::{EXIT_ERROR, Failure};
 
-const USED: &str = "This link has been used already, and works only once. If that was not you, stop kvorumctl console now. \
-                    Start it again for a new link.";
+const USED: &str = "This link has been used already, and works only once. If that was not you, stop kvorumctl console \
+    now. Start it again for a new link.";
 const UNKNOWN: &str = "Open the link that kvorumctl console printed when it started. Start it again for a new link.";
 
 pub struct Guard {

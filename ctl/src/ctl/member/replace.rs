@@ -35,12 +35,12 @@ pub const COMMAND: Command = Command {
     name: "replace",
     operands: "<name or ID> [options]",
     about: "Replace a member by a new one with the same name",
-    long: "Replace a member by a new one with the same name: remove it, add a learner, print the settings to start that with,\n\
-           wait until it has the data, and promote it. Without --peer-urls, the new member has those of the old one.\n\n\
-           After an interruption, repeat the command. It keeps its plan in ~/.local/state/kvorumctl ($XDG_STATE_HOME); on\n\
-           another machine, add --peer-urls. So that a repetition never removes the new member, one that still runs is\n\
-           replaced only if you give its id, or other peer URLs.\n\n\
-           The exit code is 10 after --timeout, and 11 if the removal is refused, for example because it would cost the quorum.",
+    long: "Replace a member by a new one with the same name: remove it, add a learner, print the settings to start \
+        that with,\nwait until it has the data, and promote it. Without --peer-urls, the new member has those of the \
+        old one.\n\nAfter an interruption, repeat the command. It keeps its plan in ~/.local/state/kvorumctl \
+        ($XDG_STATE_HOME); on\nanother machine, add --peer-urls. So that a repetition never removes the new member, \
+        one that still runs is\nreplaced only if you give its id, or other peer URLs.\n\nThe exit code is 10 after \
+        --timeout, and 11 if the removal is refused, for example because it would cost the quorum.",
     examples: &[
         ("Replace a member that has lost its data", "kvorumctl member replace m1"),
         ("Move one to another machine", "kvorumctl member replace m1 --peer-urls=http://10.0.0.4:2380"),
@@ -94,8 +94,8 @@ async fn prepare(
     if let Err(error) = plan.save(roster.cluster_id) {
         let arguments = format!("{} --peer-urls={}", plan.name, plan.peer_urls.join(","));
         eprintln!(
-            "Warning: cannot save the plan ({error}). After an interruption, run `member add {0} --learner`, unless it is \
-             listed, and `member replace {0}`",
+            "Warning: cannot save the plan ({error}). After an interruption, run `member add {0} --learner`, unless it \
+             is listed, and `member replace {0}`",
             printable(&arguments)
         );
     }
@@ -158,7 +158,8 @@ async fn choose(
 
 fn unknown(roster: &Roster, operand: &str) -> Failure {
     let failure = names::unknown(&roster.members, operand);
-    let hint = "to continue what another machine began, give --peer-urls; if no learner is listed, `member add --learner` first";
+    let hint = "to continue what another machine began, give --peer-urls; if no learner is listed, `member add \
+        --learner` first";
     let detail = format!("{}\n{hint}", failure.detail);
     failure.with_detail(detail)
 }
@@ -191,8 +192,9 @@ fn print_start(roster: &Roster, plan: &Plan, id: MemberId) -> Result<(), Hold> {
     let member = new_member(roster, id)?;
     if member.name.is_empty() {
         eprintln!(
-            "Start it on an empty data directory with these settings. Either export them, and leave out the flags --name, \
-             --initial-cluster, --initial-advertise-peer-urls and --initial-cluster-state; or give the values to those flags:"
+            "Start it on an empty data directory with these settings. Either export them, and leave out the flags \
+             --name, --initial-cluster, --initial-advertise-peer-urls and --initial-cluster-state; or give the values \
+             to those flags:"
         );
         print_bytes(start_settings(&plan.name, &member.peer_urls.join(","), id, &roster.members).as_bytes())?;
     }

@@ -23,10 +23,10 @@ pub const WAIT_SAFE_TO_STOP: Command = Command {
     name: "wait-safe-to-stop",
     operands: "<name or ID>",
     about: "Wait until the cluster keeps its quorum without a member",
-    long: "Wait until the cluster keeps its quorum without a member: enough other voters have caught up and are connected.\n\
-           Then print when the member's process began, for `member wait-ready --started-after`; 0 if that is not known.\n\
-           It reserves nothing, so stop one member at a time.\n\n\
-           The exit code is 10 after --timeout, and 11 if there are only one or two voters.",
+    long: "Wait until the cluster keeps its quorum without a member: enough other voters have caught up and are \
+        connected.\nThen print when the member's process began, for `member wait-ready --started-after`; 0 if that is \
+        not known.\nIt reserves nothing, so stop one member at a time.\n\nThe exit code is 10 after --timeout, and 11 \
+        if there are only one or two voters.",
     examples: &[("Before m1 is stopped", "kvorumctl member wait-safe-to-stop m1")],
     flags: &[LIMIT, ALLOW_DOWNTIME],
     action: Action::Perform(wait_safe_to_stop),
@@ -36,9 +36,8 @@ pub const WAIT_READY: Command = Command {
     name: "wait-ready",
     operands: "<name or ID>",
     about: "Wait until a member is back and has caught up",
-    long: "Wait until a member is back and has caught up. If the command that restarts it may return before the old process\n\
-           has ended, give --started-after.\n\n\
-           The exit code is 10 after --timeout.",
+    long: "Wait until a member is back and has caught up. If the command that restarts it may return before the old \
+        process\nhas ended, give --started-after.\n\nThe exit code is 10 after --timeout.",
     examples: &[("After m1 was started again", "kvorumctl member wait-ready m1")],
     flags: &[LIMIT, STARTED_AFTER],
     action: Action::Perform(wait_ready),

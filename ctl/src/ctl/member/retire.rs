@@ -18,8 +18,8 @@ pub const COMMAND: Command = Command {
     name: "retire",
     operands: "<name, ID or peer URL>...",
     about: "Remove members, each as soon as the others keep a quorum",
-    long: "Remove members one after another, each as soon as the others keep a quorum. A leader first hands over. Unlike for\n\
-           `member remove`, one that is no member any more is no error.",
+    long: "Remove members one after another, each as soon as the others keep a quorum. A leader first hands over. \
+        Unlike for\n`member remove`, one that is no member any more is no error.",
     examples: &[("Shrink from five members to three", "kvorumctl member retire m5 m4")],
     flags: &[LIMIT],
     action: Action::Perform(run),

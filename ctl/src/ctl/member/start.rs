@@ -45,13 +45,14 @@ pub const COMMAND: Command = Command {
     name: "start",
     operands: "<name> [options] -- <server> [its flags]",
     about: "Start a member, and first add or replace it if it has no data",
-    long: "Start a member. If it has no data, first ask the cluster at --endpoints: remove the member that had these peer URLs,\n\
-           as soon as that costs no quorum, and add a learner. A second process promotes the learner once it has caught up.\n\n\
-           The server replaces this process. It gets --name, --data-dir and the --initial- flags after its own, so it cannot\n\
-           use --config-file.",
+    long: "Start a member. If it has no data, first ask the cluster at --endpoints: remove the member that had these \
+        peer URLs,\nas soon as that costs no quorum, and add a learner. A second process promotes the learner once it \
+        has caught up.\n\nThe server replaces this process. It gets --name, --data-dir and the --initial- flags after \
+        its own, so it cannot\nuse --config-file.",
     examples: &[(
         "Join a cluster, or continue in it",
-        "kvorumctl member start d --endpoints=10.0.0.1:2379 --peer-urls=http://10.0.0.4:2380 --data-dir=d.etcd -- kvorum",
+        "kvorumctl member start d --endpoints=10.0.0.1:2379 --peer-urls=http://10.0.0.4:2380 --data-dir=d.etcd -- \
+         kvorum",
     )],
     flags: &[PEER_URLS, DATA_DIR, FOUNDERS, PROMOTE_FOR],
     action: Action::Perform(run),

@@ -82,39 +82,40 @@ fn no_report(alike: &[&SilentEndpoint]) -> Finding {
 fn remedy(silent: &SilentEndpoint) -> &'static str {
     match silent.kind() {
         FailureKind::Starting => {
-            "Wait: a restart would begin the start again. If this lasts, read its log: a new member needs the others, or its discovery service."
+            "Wait: a restart would begin the start again. If this lasts, read its log: a new member needs the others, \
+             or its discovery service."
         }
         _ if silent.is_connected => {
-            "A server answers there, but makes no diagnosis. If it is a proxy, its members may be down: ask them directly. If it \
-             is no member, correct --endpoints; clients use port 2379 by default."
+            "A server answers there, but makes no diagnosis. If it is a proxy, its members may be down: ask them \
+             directly. If it is no member, correct --endpoints; clients use port 2379 by default."
         }
         FailureKind::Lookup => {
             "The name cannot be resolved: check its spelling in --endpoints and the name service, or use the address."
         }
         FailureKind::Protocol => {
-            "The port speaks another protocol. Check http:// or https:// in --endpoints, and that this is the client port (2379 \
-             by default), not the one for peers or metrics, nor another program."
+            "The port speaks another protocol. Check http:// or https:// in --endpoints, and that this is the client \
+             port (2379 by default), not the one for peers or metrics, nor another program."
         }
         FailureKind::Tls => {
-            "TLS fails. If the reason is the server's certificate, check its dates and names, and --cacert; if it is this \
-             client's, check --cert and --key, and the member's --trusted-ca-file and --client-crl-file. The member logs its \
-             side as \"rejected connection\"."
+            "TLS fails. If the reason is the server's certificate, check its dates and names, and --cacert; if it is \
+             this client's, check --cert and --key, and the member's --trusted-ca-file and --client-crl-file. The \
+             member logs its side as \"rejected connection\"."
         }
         FailureKind::Refused => {
-            "Nothing listens there. Start the member if it does not run; its log says why it stopped. If it runs, compare \
-             --endpoints with its --listen-client-urls, and look for a firewall that rejects connections."
+            "Nothing listens there. Start the member if it does not run; its log says why it stopped. If it runs, \
+             compare --endpoints with its --listen-client-urls, and look for a firewall that rejects connections."
         }
         FailureKind::Unreachable => {
             "The machine is down, the address is wrong, or a firewall drops the packets to the client port."
         }
         FailureKind::TimedOut | FailureKind::Silent => {
-            "The process is paused or hangs (`ps` shows T or D). etcd, and older versions of Kvorum, \
-             are also silent while they open their data or look for their cluster, without a leader since their start, and at their limit of connections. \
-             Its log tells which."
+            "The process is paused or hangs (`ps` shows T or D). etcd, and older versions of Kvorum, are also silent \
+             while they open their data or look for their cluster, without a leader since their start, and at their \
+             limit of connections. Its log tells which."
         }
         _ => {
-            "The connection was closed. If a proxy or load balancer is there, its members may be down: ask them directly. \
-             Otherwise read the member's log."
+            "The connection was closed. If a proxy or load balancer is there, its members may be down: ask them \
+             directly. Otherwise read the member's log."
         }
     }
 }

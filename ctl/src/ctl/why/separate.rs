@@ -168,8 +168,8 @@ fn describe(one: &str, other: &str, evidence: Evidence) -> Finding {
         ),
     };
     let advice = format!(
-        "{remedy} If one snapshot was restored on each machine by itself, restore the best one on all of them, with the same \
-         --initial-cluster and each member's own --name and --initial-advertise-peer-urls."
+        "{remedy} If one snapshot was restored on each machine by itself, restore the best one on all of them, with \
+         the same --initial-cluster and each member's own --name and --initial-advertise-peer-urls."
     );
     finding(severity, cause, 0, summary, advice)
 }

@@ -13,9 +13,9 @@ pub fn diagnosis(reports: &[MemberReport], error: &str) -> ExamineResponse {
         severity: if has_leader { Severity::Warning } else { Severity::Critical }.into(),
         cause: Cause::NoDiagnosis.name().to_owned(),
         summary: format!("{} But the call for the diagnosis failed: {error}.", told.join(" ")),
-        advice: "That call is larger and takes longer than the one for a report. The network to the member may drop large \
-                 packets (MTU: `ping -M do -s 1472`), or the member is overloaded. Give `why` the endpoints of the other \
-                 members, or a longer --command-timeout."
+        advice: "That call is larger and takes longer than the one for a report. The network to the member may drop \
+            large packets (MTU: `ping -M do -s 1472`), or the member is overloaded. Give `why` the endpoints of the \
+            other members, or a longer --command-timeout."
             .to_owned(),
         member_id: 0,
     };

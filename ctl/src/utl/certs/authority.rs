@@ -20,8 +20,9 @@ pub const COMMAND: Command = Command {
     name: "authority",
     operands: "<add, switch or drop>",
     about: "Replace the authority without a stop, in three steps",
-    long: "Replace the authority without a stop: run add, switch and drop, in this order. After each step, copy the changed\n\
-           .crt files to all members and clients before you go on. Kvorum reads them while it runs; restart a member of etcd.",
+    long: "Replace the authority without a stop: run add, switch and drop, in this order. After each step, copy the \
+        changed\n.crt files to all members and clients before you go on. Kvorum reads them while it runs; restart a \
+        member of etcd.",
     action: Action::Group(&[
         Command {
             name: "add",

@@ -14,7 +14,8 @@ use crate::front::transport::{Status, decode, frame_of};
 use crate::member::core::Core;
 use crate::member::{diagnostics, reports};
 
-const OLD_USERS: &str = "this member has not caught up with the cluster's users, so it does not show the reports of others: ask another member";
+const OLD_USERS: &str = "this member has not caught up with the cluster's users, so it does not show the reports of \
+    others: ask another member";
 
 pub struct Diagnostics<'a> {
     pub core: &'a Core,

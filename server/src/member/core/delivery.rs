@@ -125,7 +125,11 @@ impl Core {
             });
         }
         for (to, reason) in withheld {
-            tracing::error!(member_id = %to_hex(*to), reason = %reason, "did not send an invalid raft message; this is a bug, please report it");
+            tracing::error!(
+                member_id = %to_hex(*to),
+                reason = %reason,
+                "did not send an invalid raft message; this is a bug, please report it"
+            );
         }
     }
 

@@ -74,7 +74,11 @@ impl Snapshots {
 
     fn remove(&self, file: &Path) {
         if let Err(error) = self.file_system.remove_file(file) {
-            tracing::warn!(path = %file.display(), error = %error, "failed to remove a received database file; delete it to free its space");
+            tracing::warn!(
+                path = %file.display(),
+                error = %error,
+                "failed to remove a received database file; delete it to free its space"
+            );
         }
     }
 

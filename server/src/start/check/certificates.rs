@@ -63,7 +63,8 @@ fn check_peers(config: &Config, is_alone: bool, findings: &mut Findings<'_>) -> 
     let allowed = [std::mem::take(&mut options.allowed_cns), std::mem::take(&mut options.allowed_hostnames)].concat();
     if !allowed.is_empty() && !is_alone {
         findings.warn(format!(
-            "only {} may connect to this member; whether its own name is allowed is not known here: the others must list it",
+            "only {} may connect to this member; whether its own name is allowed is not known here: the others must \
+             list it",
             allowed.join(", ")
         ));
     }

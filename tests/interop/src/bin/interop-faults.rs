@@ -9,8 +9,8 @@ use kvorum_interop::faults::{Programs, Report, Round, repeat, run as run_round};
 use kvorum_testkit::profile::Profile;
 use kvorum_testkit::tools;
 
-const USAGE: &str = "usage: cargo xtask faults [--profile local|cloud|distant] [--kvorum PATH] [--minutes N] [--seed S] \
-                     [--members 3|5] [--round-seconds N] [--rounds N] [--why-percent N]";
+const USAGE: &str = "usage: cargo xtask faults [--profile local|cloud|distant] [--kvorum PATH] [--minutes N] [--seed \
+    S] [--members 3|5] [--round-seconds N] [--rounds N] [--why-percent N]";
 
 /// Leases in each cluster of the local profile.
 const LEASES: usize = 100_000;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use kvorum_interop::migration::{Migration, Pace, Programs, Report, Step, run};
 use kvorum_testkit::tools;
 
-const USAGE: &str = "usage: cargo xtask migrate [--rounds N] [--calm-seconds N] [--in-place | --replace] [--kvorum PATH] \
-                     [--etcd PATH]";
+const USAGE: &str = "usage: cargo xtask migrate [--rounds N] [--calm-seconds N] [--in-place | --replace] [--kvorum \
+    PATH] [--etcd PATH]";
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -76,7 +76,8 @@ async fn migrate(mut arguments: impl Iterator<Item = String>) -> Result<(), Stri
 
 fn print_table(sums: &BTreeMap<Step, Vec<Report>>) {
     println!(
-        "\n| step | members changed | requests | failed | of these writes in doubt | longest pause of writes | slowest request |"
+        "\n| step | members changed | requests | failed | of these writes in doubt | longest pause of writes | slowest \
+         request |"
     );
     println!("|---|---|---|---|---|---|---|");
     for (step, reports) in sums {

@@ -125,8 +125,8 @@ pub fn check_leases(history: &History) -> Result<(), String> {
         let seconds: BTreeSet<_> = puts.map(|put| (put.end - first_in_vain) / NANOSECONDS_PER_SECOND).collect();
         if seconds.len() >= SERVING_SECONDS_MIN {
             return Err(format!(
-                "timely renewals keep a lease: lease {id} ended after its renewal at {renewed}, although m{} acknowledged \
-                 puts in {} of the next {LEASE_SECONDS} seconds",
+                "timely renewals keep a lease: lease {id} ended after its renewal at {renewed}, although m{} \
+                 acknowledged puts in {} of the next {LEASE_SECONDS} seconds",
                 lost.client - FIRST_NUMBER,
                 seconds.len()
             ));

@@ -199,8 +199,8 @@ impl Site {
     fn hook(&self, request: &str) -> String {
         let folder = self.folder.path().display();
         format!(
-            "printf %s \"${{INITIAL_CLUSTER:-}}\" >'{folder}/initial'; mkdir '{folder}/{request}'; while [ -d '{folder}/{request}' ]; do \
-             sleep 0.02; done; [ ! -e '{folder}/failed' ]"
+            "printf %s \"${{INITIAL_CLUSTER:-}}\" >'{folder}/initial'; mkdir '{folder}/{request}'; while [ -d \
+             '{folder}/{request}' ]; do sleep 0.02; done; [ ! -e '{folder}/failed' ]"
         )
     }
 

@@ -50,7 +50,8 @@ fn the_client_sends_no_more_requests_and_loses_no_more_sessions_than_earlier_rel
         let (our_requests, their_requests) = sums(&ours, theirs, |seed| seed.requests);
         let (our_losses, their_losses) = sums(&ours, theirs, |seed| seed.lost_sessions);
         println!(
-            "where {name} recovers: {our_requests} to {their_requests} requests, {our_losses} to {their_losses} lost sessions"
+            "where {name} recovers: {our_requests} to {their_requests} requests, {our_losses} to {their_losses} lost \
+             sessions"
         );
         assert!(our_requests * 100 <= their_requests * (100 + extra_percent), "more requests than {name}");
         assert!(our_losses <= their_losses, "more lost sessions than {name}");

@@ -75,8 +75,9 @@ async fn volumes_may_be_mount_points_below_a_closed_folder() {
     source.client().put("a", "1").await;
     let backup = read_to_end(begin_backup(&source).await).await.expect("a backup");
     // Without its capabilities, root has only the permissions of an owner.
-    let mount = "mkdir -p closed/data closed/log closed/export; for volume in closed/*; do mount -t tmpfs none $volume; \
-                 mkdir -m 0 $volume/lost+found; done; chmod 100 closed; BEFORE='setpriv --bounding-set=-all --inh-caps=-all'";
+    let mount = "mkdir -p closed/data closed/log closed/export; for volume in closed/*; do mount -t tmpfs none \
+        $volume; mkdir -m 0 $volume/lost+found; done; chmod 100 closed; BEFORE='setpriv --bounding-set=-all \
+        --inh-caps=-all'";
     let restore = "$BEFORE \"$TOOL\" snapshot restore backup.db --data-dir closed/data";
     let export = "$BEFORE \"$TOOL\" snapshot restore backup.db --data-dir plain; \
                   $BEFORE \"$TOOL\" export --data-dir plain --to closed/export";

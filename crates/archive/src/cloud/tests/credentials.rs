@@ -94,8 +94,8 @@ async fn given_credentials_win_and_contact_only_what_they_need() {
     let folder = tempfile::tempdir().unwrap();
     let home = ("HOME", folder.path().to_str().unwrap());
     std::fs::create_dir(folder.path().join(".aws")).unwrap();
-    let keys = "# [default]\n[default]\r\naws_access_key_id=USUAL\r\naws_secret_access_key = s=\r\n[other]\nAWS_ACCESS_KEY_ID = \
-                OTHER\naws_secret_access_key = s\naws_session_token = SESSION\n";
+    let keys = "# [default]\n[default]\r\naws_access_key_id=USUAL\r\naws_secret_access_key = s=\r\n[other]\n\
+        AWS_ACCESS_KEY_ID = OTHER\naws_secret_access_key = s\naws_session_token = SESSION\n";
     file(folder.path(), ".aws/credentials", keys);
     file(
         folder.path(),

@@ -186,9 +186,9 @@ mod tests {
 
     #[test]
     fn a_page_is_read_in_order() {
-        let page = "# Page\n\n```console\n$ echo \\\n  a\na\n$ true\n```\n\n<!-- test: needs go; file a.go -->\n```go\nx\n```\n\
-            <!-- test: Ctrl-C infra1 -->\n<!-- test: setup true -->\n<!-- test: not run, it takes minutes -->\n```sh\nx\n```\n```text\nx\n```\n\
-            <!-- test: copy of a.rs -->\n```rust\nx\n```\n";
+        let page = "# Page\n\n```console\n$ echo \\\n  a\na\n$ true\n```\n\n<!-- test: needs go; file a.go -->\n```go\n\
+            x\n```\n<!-- test: Ctrl-C infra1 -->\n<!-- test: setup true -->\n<!-- test: not run, it takes minutes -->\n\
+            ```sh\nx\n```\n```text\nx\n```\n<!-- test: copy of a.rs -->\n```rust\nx\n```\n";
         let parts = read(page).expect("a valid page");
         let run = |command: &str, output: &str| Action::Run {
             command: command.to_owned(),

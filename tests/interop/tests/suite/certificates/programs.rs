@@ -71,7 +71,8 @@ impl Company {
 
     fn put(&self, tool: &Path, url: &str, name: &str) -> Result<String, String> {
         let line = format!(
-            "--endpoints={url} --cacert=ca.crt --cert={name}.crt --key={name}.key --dial-timeout=30s --command-timeout=30s put a b"
+            "--endpoints={url} --cacert=ca.crt --cert={name}.crt --key={name}.key --dial-timeout=30s \
+             --command-timeout=30s put a b"
         );
         tools::run(Command::new(tool).current_dir(self.folder.path()).args(line.split(' ')))
     }
