@@ -1,6 +1,6 @@
 # docs/kubernetes.md explains how the cluster starts, recovers and changes its size.
 
-# Required, such as kvorum:0.1.0. docs/packages.md says how to make the image.
+# Required, such as kvorum:0.2.0. docs/packages.md says how to make the image.
 image: ""
 imagePullSecrets: []
 

@@ -58,7 +58,7 @@ tolerations: {{ toJson .Values.tolerations }}
 {{- end }}
 
 {{- define "kvorum.container" -}}
-image: {{ required "set image to the image of Kvorum that you use, such as kvorum:0.1.0" .Values.image | quote }}
+image: {{ required "set image to the image of Kvorum that you use, such as kvorum:0.2.0" .Values.image | quote }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true

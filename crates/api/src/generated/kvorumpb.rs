@@ -303,7 +303,7 @@ pub struct MemberActivity {
     /// Why there is no answer from this member; then the following fields are empty.
     #[prost(string, tag = "3")]
     pub unavailable: ::prost::alloc::string::String,
-    /// `Kvorum 0.1.0`
+    /// `Kvorum 0.2.0`
     #[prost(string, tag = "4")]
     pub version: ::prost::alloc::string::String,
     #[prost(bool, tag = "5")]
