@@ -7,7 +7,6 @@ pub(crate) mod compaction;
 pub(crate) mod compare;
 mod encoded_keys;
 pub mod folder;
-pub(crate) mod go_sort;
 pub mod hash;
 pub mod history;
 pub(crate) mod index;

@@ -20,11 +20,14 @@ use crate::Position;
 use crate::apply::{Effects, EntryError, Writer};
 use crate::backend::Bucket;
 use crate::keyspace::{auth, meta};
-use crate::kv::go_sort::go_sort;
 use crate::reply::Reply;
 
 /// The bcrypt cost for passwords that an entry contains in plain text, as written by etcd before 3.5.
 const OLD_ENTRY_BCRYPT_COST: u32 = 10;
+
+/// etcd sorts a role's permissions by start key. In a role with at most this many permissions, those with the same
+/// start key stay in the order in which they were granted. In a larger role, etcd's sort may reorder them.
+const ORDERED_PERMISSIONS_MAX: usize = 12;
 
 impl Writer {
     /// Applies a request of the Auth service; `None` if the entry contains none.
@@ -277,8 +280,8 @@ impl Writer {
         Ok(())
     }
 
-    /// If the role has a permission for the same keys already, only its kind changes. As in etcd, only the first
-    /// permission with the same start key is compared, and the order among those is the result of Go's sort.
+    /// Changes the type (read, write or both) of the role's permission for the same range, or adds a permission.
+    /// [`replaceable`] says when a permission for the same range stays beside the new permission instead.
     fn role_grant_permission(&mut self, grant: &AuthRoleGrantPermissionRequest) -> Result<(), EtcdError> {
         let new = grant.perm.as_ref().ok_or(EtcdError::PermissionNotGiven)?;
         if !is_valid(&new.key, &new.range_end) {
@@ -286,18 +289,21 @@ impl Writer {
         }
         let mut role = self.role(&grant.name)?;
         let permissions = &mut role.key_permission;
-        let position = permissions.partition_point(|permission| permission.key < new.key);
-        match permissions.get_mut(position) {
-            Some(old) if old.key == new.key && old.range_end == new.range_end => old.perm_type = new.perm_type,
-            _ => {
-                // Copy the keys: the request shares its buffer with other log entries, and the role would keep that
-                // buffer alive.
-                let key = new.key.to_vec().into();
-                let range_end = new.range_end.to_vec().into();
-                permissions.push(kvorum_api::authpb::Permission { perm_type: new.perm_type, key, range_end });
-                go_sort(permissions, |left, right| left.key < right.key);
-            }
+
+        let mut replaced = false;
+        for old in replaceable(permissions, &new.key).filter(|old| old.range_end == new.range_end) {
+            old.perm_type = new.perm_type;
+            replaced = true;
         }
+        if !replaced {
+            // Copy the keys: the request shares its buffer with other log entries, and the role would keep that buffer
+            // alive.
+            let key = new.key.to_vec().into();
+            let range_end = new.range_end.to_vec().into();
+            permissions.push(Permission { perm_type: new.perm_type, key, range_end });
+            permissions.sort_by(|left, right| left.key.cmp(&right.key));
+        }
+
         self.set_role(role);
         Ok(())
     }
@@ -387,6 +393,19 @@ impl AuthState {
         }
         self.roles.insert(name, Arc::new(role));
     }
+}
+
+/// The permissions of a role that a grant with the start key `key` replaces if their range ends match the grant's.
+///
+/// etcd considers only the first permission with that start key. If a role may write the key `a` and the prefix `a`,
+/// granted in this order, then a grant of `read` for the prefix adds a third permission, and the prefix stays writable.
+/// Up to [`ORDERED_PERMISSIONS_MAX`] permissions, Kvorum does the same, so that a mixed cluster agrees on the rights.
+///
+/// In a larger role, members may have stored these permissions in different orders, so all of them are considered. The
+/// range then has exactly the rights of the latest grant, which are never more than etcd gives it.
+fn replaceable<'a>(permissions: &'a mut [Permission], key: &[u8]) -> impl Iterator<Item = &'a mut Permission> {
+    let count = if permissions.len() <= ORDERED_PERMISSIONS_MAX { 1 } else { permissions.len() };
+    permissions.iter_mut().filter(move |permission| permission.key == key).take(count)
 }
 
 fn remove_role(user: &mut authpb::User, role: &str) -> bool {

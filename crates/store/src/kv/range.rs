@@ -12,7 +12,6 @@ use kvorum_api::etcdserverpb::RangeRequest;
 use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::encoded_keys::EncodedKeys;
-use super::go_sort::go_sort;
 use super::index::{Index, Interval, IntervalEnd, KeyEntry, Stamp};
 use super::measure::{RangeMeasurement, RemainingRange};
 use crate::backend::{BackendError, Bucket, ReadTransaction};
@@ -566,6 +565,8 @@ impl Walk {
         };
     }
 
+    /// Sorts the collected keys and applies the limit. The keys were collected in ascending key order and the sort is
+    /// stable, so keys with equal sort values stay in that order.
     fn sort_collected(&mut self) {
         self.phase = Phase::Emit;
         let Some((target, order)) = self.sort else { return };
@@ -577,10 +578,10 @@ impl Walk {
         };
         match (target, order) {
             (SortTarget::Key, _) => items.reverse(),
-            (SortTarget::Value, SortOrder::Descend) => go_sort(items, |a, b| sort_value(b) < sort_value(a)),
-            (SortTarget::Value, _) => go_sort(items, |a, b| sort_value(a) < sort_value(b)),
-            (_, SortOrder::Descend) => go_sort(items, |a, b| number(b) < number(a)),
-            (_, _) => go_sort(items, |a, b| number(a) < number(b)),
+            (SortTarget::Value, SortOrder::Descend) => items.sort_by(|a, b| sort_value(b).cmp(sort_value(a))),
+            (SortTarget::Value, _) => items.sort_by(|a, b| sort_value(a).cmp(sort_value(b))),
+            (_, SortOrder::Descend) => items.sort_by_key(|found| std::cmp::Reverse(number(found))),
+            (_, _) => items.sort_by_key(number),
         }
         if let Some(limit) = self.limit
             && items.len() > limit

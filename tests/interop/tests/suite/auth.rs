@@ -1,7 +1,8 @@
 //! Compares users, roles and permissions with etcd's: the same random requests, from a seed, are sent to both servers
 //! and must get equal responses. In a mixed cluster, all members must end up with the same data.
 //!
-//! `KVORUM_AUTH_SEED` and `KVORUM_AUTH_STEPS` select the requests.
+//! `KVORUM_AUTH_SEED` and `KVORUM_AUTH_STEPS` select the requests. With many more steps than the default, a role can
+//! get more than 12 permissions, and then differ from etcd's on purpose (`docs/differences.md`).
 
 use std::collections::BTreeMap;
 
