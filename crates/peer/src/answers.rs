@@ -31,10 +31,10 @@ pub const HASH_KV: &str = "/members/hashkv";
 pub const LEASES: &str = "/leases";
 pub const LEASES_INTERNAL: &str = "/leases/internal";
 /// The path that renews many leases with one request. A renewal that the leader cannot decide yet gets the TTL
-/// [`UNDECIDED`]. etcd and release 49e52aa5 answer 404.
+/// [`UNDECIDED`]. etcd and the first three releases of Kvorum answer 404.
 pub const RENEWALS: &str = "/kvorum/renewals";
 pub const UNDECIDED: i64 = -1;
-/// The path at which members of release 49e52aa5 renew many leases with one request. They do not understand
+/// The path at which members of the third release renew many leases with one request. They do not understand
 /// `UNDECIDED`, so the response waits until every renewal is decided.
 pub const MANY_LEASES: &str = "/kvorum/leases";
 /// The path prefix of diagnostics requests; a method of the gRPC service Diagnostics follows it. etcd answers 404.

@@ -53,7 +53,7 @@ const STREAMS_SINCE: Version = Version::of(2, 1);
 /// Whether a peer supports Kvorum's extensions of etcd's peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// The peer speaks only etcd's protocol: it runs etcd, or a release of Kvorum up to 49e52aa5.
+    /// The peer speaks only etcd's protocol: it runs etcd, or one of the first three releases of Kvorum.
     Etcd,
     /// The peer sends its history with its messages, and accepts snapshots in the `Records` format. If its store is
     /// large, it expects hashes for only some compactions.

@@ -240,8 +240,8 @@ impl LmdbBackend {
         file.is_some_and(|file| fcntl_getlk(file, &FlockType::WriteLock.into()).is_ok_and(|lock| lock.is_some()))
     }
 
-    /// Lists the folders named `<directory>.<n>.tmp`. The releases f1c0894 and 966bc37 build environments under these
-    /// names, and can leave them behind after a crash. They are never removed, because an operator's copy can have the
+    /// Lists the folders named `<directory>.<n>.tmp`. The first two releases build environments under these names,
+    /// and can leave them behind after a crash. The folders are never removed, because an operator's copy can have the
     /// same name and the same files.
     pub fn unused_folders(directory: &Path) -> Result<Vec<PathBuf>, BackendError> {
         let paths = siblings(&RealFileSystem, directory)?.into_iter();
