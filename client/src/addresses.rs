@@ -20,8 +20,8 @@ use std::sync::mpsc::Receiver;
 /// # let _ = (one, three, same, again);
 /// ```
 ///
-/// The compiler infers `M`. Leave it out to implement the trait. If your type is also an iterator of strings, name it:
-/// `Config::new::<Hosts>(hosts)`.
+/// The compiler infers the type parameter `M`; omit it when you implement the trait. If your type is also an iterator
+/// of strings, name the type in the call: `Config::new::<Hosts>(hosts)`.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is neither an address nor a list of addresses",
     label = "expected a string such as \"localhost:2379\", or an iterator, array, slice or `Vec` of strings",
@@ -80,11 +80,13 @@ impl<T: AsRef<str>, const N: usize> IntoAddresses for &[T; N] {
     }
 }
 
-/// The `M` of iterators. Without it, their implementation would conflict with all others.
+/// The type parameter `M` of [`IntoAddresses`] for iterators. Without it, the implementation for iterators would
+/// conflict with all other implementations.
 #[derive(Debug)]
 pub enum Iterated {}
 
-// Not `IntoIterator`: `Vec<String>` would have two implementations, and the compiler could not infer `M`.
+// The bound is `Iterator` and not `IntoIterator`, because `Vec<String>` would otherwise have two implementations, and
+// the compiler could not infer `M`.
 impl<I: Iterator<Item: Into<String>>> IntoAddresses<Iterated> for I {
     fn into_addresses(self) -> Vec<String> {
         self.map(Into::into).collect()
@@ -113,7 +115,7 @@ collections!(
     <T> Receiver<T>, <T> VecDeque<T>
 );
 
-/// As from `std::env::var`: like its string, and no address after an error.
+/// Accepts a result such as that of `std::env::var`. `Ok` is split like a single string, and `Err` gives no address.
 impl<T, E> IntoAddresses for Result<T, E>
 where
     Self: IntoIterator<Item: Into<String>>,
@@ -125,7 +127,8 @@ where
 
 collections!(@one <T, E> &Result<T, E>);
 
-/// An address for messages. A password may contain any character, so all before the last `@` is hidden.
+/// Returns an address with its password hidden, for messages. A password may contain any character, so everything
+/// between the scheme and the last `@` is hidden.
 pub fn without_password(address: &str) -> Cow<'_, str> {
     let is_socket = address.starts_with("unix:") || address.starts_with("unixs:");
     let Some((before, host)) = address.rsplit_once('@').filter(|_| !is_socket) else { return address.into() };
@@ -137,8 +140,8 @@ pub fn without_password(address: &str) -> Cow<'_, str> {
     }
 }
 
-/// The addresses that are pieces of one URL if a list was split at a password's comma: all up to the last with an `@`,
-/// unless that is the first.
+/// The addresses that may be pieces of one URL, if the list was split at a comma inside a password: all addresses up to
+/// the last that contains an `@`. Empty if no address after the first contains an `@`.
 pub fn password_pieces(addresses: &[String]) -> &[String] {
     let last = addresses.iter().rposition(|address| address.contains('@')).filter(|last| *last > 0);
     last.map_or(&[], |last| &addresses[..=last])

@@ -47,7 +47,7 @@ pub struct Auth {
 }
 
 impl Auth {
-    /// Uses a connection, which may be shared with other modules.
+    /// Creates the authentication API on a connection, which may be shared with other modules.
     #[must_use]
     pub fn new(connection: &Connection) -> Self {
         Self { connection: connection.clone() }

@@ -28,8 +28,8 @@ impl Backoff {
         self.next = self.base;
     }
 
-    /// The same after a connection or stream has ended. If they end soon after they are accepted, the pauses keep
-    /// growing.
+    /// Returns to the shortest pause if a connection or stream has lasted longer than the longest pause. If connections
+    /// end soon after they are accepted, the pauses keep growing.
     pub fn reset_if_lasted(&mut self, lasted: Duration) {
         if lasted > self.max {
             self.reset();
@@ -52,7 +52,7 @@ pub fn random() -> u64 {
 
 #[cfg(test)]
 thread_local! {
-    /// Tests seed it.
+    /// The generator behind `random` in tests. Simulations seed it, so that their runs are repeatable.
     pub static RANDOM: std::cell::RefCell<kvorum_base::random::Random> = kvorum_base::random::Random::new(0).into();
 }
 

@@ -1,4 +1,4 @@
-//! The boxed stream inside public streams.
+//! A boxed stream that is `Sync`, which the crate's public stream types wrap.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -7,7 +7,8 @@ use futures_core::Stream;
 use futures_util::stream::{BoxStream, StreamExt as _};
 use parking_lot::Mutex;
 
-/// A [`BoxStream`] that is `Sync`, so that a task may borrow the value that holds it. The lock is never taken.
+/// A [`BoxStream`] that is `Sync`, so that a task may borrow the value that holds it. The mutex is never locked; it
+/// only provides `Sync`.
 pub struct SyncStream<T>(Mutex<BoxStream<'static, T>>);
 
 impl<T> SyncStream<T> {

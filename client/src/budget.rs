@@ -3,11 +3,12 @@
 //! do.
 //!
 //! One bad member and an overloaded cluster look alike at first: an answer is late. With a bad member, the next request
-//! goes to another one and is answered promptly, which refills the budget. With an overloaded cluster it is late too,
-//! so the budget runs out, and the pauses between draws double.
+//! goes to another member and is answered promptly, which refills the budget. With an overloaded cluster the next
+//! answer is late too, so the budget runs out, and the pauses between draws double.
 //!
-//! A retry after a prompt refusal, such as a closed port or "no leader", only follows [`crate::backoff`]. That server
-//! is not slow, and the client must be back as soon as the server is.
+//! A retry after a prompt refusal, such as a closed port or "no leader", does not draw on the budget, and only follows
+//! [`crate::backoff`]. A server that refuses promptly is not overloaded, and the client must be back as soon as the
+//! server is.
 
 use std::time::Duration;
 
@@ -17,24 +18,28 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::backoff::jittered_by;
 
-/// How many draws need no pause.
+/// How many draws a full budget allows without a pause.
 const BURST: u32 = 3;
 
-/// The pause after the burst. It doubles with each further draw, up to [`DOUBLINGS_MAX`] times.
+/// The pause before the first draw after [`BURST`] draws. It doubles with each further draw, up to [`DOUBLINGS_MAX`]
+/// times.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const DOUBLINGS_MAX: u32 = 4;
 
-/// The share by which a pause varies in both directions, since all clients of a cluster see it slow at the same time.
+/// The share by which a pause varies in both directions. All clients notice a slow cluster at the same time, and must
+/// not retry in step.
 const JITTER: f64 = 0.25;
 
-/// Further draws without a pause for [`Priority::Lease`]. They last for all of the time that a lease of 5 s can wait.
+/// How many further draws [`Priority::Lease`] gets without a pause. This is enough for the whole time that a lease with
+/// a TTL of 5 s can wait for a renewal.
 const LEASE_RESERVE: u32 = 8;
 
 /// One draw is refunded at this interval, so that the budget of a client without calls refills too.
 const REFUND_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An answer is *prompt*, and shows that its member is not overloaded, if it takes at most this many times as long as
-/// the client's fastest call, within the bounds below. A fixed time would take a distant cluster for an overloaded one.
+/// the client's fastest call, bounded by [`PROMPT_ANSWER_MIN`] and [`PROMPT_ANSWER_MAX`]. With a fixed time, a distant
+/// cluster would be mistaken for an overloaded cluster.
 const PROMPT_ROUND_TRIPS: u32 = 3;
 pub const PROMPT_ANSWER_MIN: Duration = Duration::from_millis(250);
 const PROMPT_ANSWER_MAX: Duration = Duration::from_secs(3);
@@ -42,13 +47,13 @@ const PROMPT_ANSWER_MAX: Duration = Duration::from_secs(3);
 /// What is at stake if a request has to wait for the budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
-    /// Something takes longer.
+    /// Waiting for the budget only delays the request.
     Normal,
-    /// A lease may expire. These requests have a reserve that no others can use up.
+    /// Waiting for the budget may let a lease expire. These requests have a reserve that other requests cannot use.
     Lease,
 }
 
-/// The budget, shared by all calls, streams and connections of a client.
+/// The retry budget, shared by all calls, streams and connections of a client.
 pub struct Budget {
     balance: Mutex<Balance>,
     /// Held by the background task whose turn it is, so that these tasks draw in the order of their arrival.
@@ -80,8 +85,9 @@ impl Budget {
         Self { balance: Mutex::new(balance), queue: tokio::sync::Mutex::default(), refilled: Notify::new() }
     }
 
-    /// Waits until one more request may be sent, and counts it. Dropping the future costs nothing.
-    /// Only for background tasks: a future that is not polled would hold up all others.
+    /// Waits until the budget allows one more request, and counts that request. Dropping the future costs nothing. Only
+    /// background tasks may call this: draws wait in a queue, so a future that is not polled would block all other
+    /// draws.
     pub async fn draw(&self, priority: Priority) {
         tokio::select! {
             biased;
@@ -100,7 +106,8 @@ impl Budget {
         self.balance.lock().prompt_answer_time()
     }
 
-    /// As [`Self::record_answer`], for a unary call, whose time is at least one round trip.
+    /// Records the answer to a unary call: refunds like [`Self::record_answer`], and updates the time of the fastest
+    /// call. Only unary calls count for that time, because they take at least one round trip.
     pub fn record_call(&self, sent_at: Instant) {
         let took = sent_at.elapsed();
         let mut balance = self.balance.lock();
@@ -113,8 +120,8 @@ impl Budget {
         self.refund_if_prompt(&mut self.balance.lock(), awaited_since.elapsed());
     }
 
-    /// As [`Self::draw`], for a future that a caller polls. It takes no place in the queue, since the caller's runtime
-    /// may be busy.
+    /// Waits for the budget like [`Self::draw`], but without joining the queue of draws. This is for futures that the
+    /// application polls: its runtime may be busy, which would block the queue.
     pub async fn draw_out_of_turn(&self) {
         loop {
             let refilled = self.refilled.notified();
@@ -175,7 +182,7 @@ impl Balance {
         self.pause_unit = jittered_by(FIRST_PAUSE, JITTER);
     }
 
-    /// False if the reserve is used up.
+    /// Takes one draw from the reserve for leases. Returns false if the reserve is used up.
     fn spend_reserve(&mut self) -> bool {
         self.refund_for_elapsed_time();
         let is_left = self.reserve_spent < LEASE_RESERVE;

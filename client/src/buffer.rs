@@ -1,5 +1,6 @@
-//! A bounded queue between a task and the consumer of its answers, so that a slow consumer uses a limited amount of
-//! memory. The task sets the limit, and stops when [`Buffer::is_full`] says that it is reached.
+//! A bounded queue between a background task and the consumer of its answers, so that a slow consumer uses a limited
+//! amount of memory. Each item has a *weight*. The task chooses the limit for the total weight, and stops adding items
+//! when [`Buffer::is_full`] says that the limit is reached.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ struct BufferState<T> {
     is_closed: bool,
     /// The producer stopped because the queue was full, and waits until it is empty.
     is_parked: bool,
-    /// The number of [`Hold`]s.
+    /// How many [`Hold`]s exist. The consumer gets no item until all are dropped.
     holds: usize,
 }
 
@@ -65,15 +66,16 @@ impl<T> Buffer<T> {
         self.0.lock().is_full(limit)
     }
 
-    /// As [`Self::is_full`]. If so, the consumer reports when the queue is empty ([`Taken::was_parked`]).
+    /// Returns whether the queue is full, and if so, marks the producer as parked. The consumer then learns from
+    /// [`Taken::was_parked`] when it has emptied the queue and must resume the producer.
     pub fn park_if_full(&self, limit: usize) -> bool {
         let mut state = self.0.lock();
         state.is_parked = state.is_full(limit);
         state.is_parked
     }
 
-    /// Adds an item without weight. It replaces the last one if `replaces` returns true; beyond `limit` items the
-    /// oldest are dropped.
+    /// Adds an item of weight 0. It replaces the newest item if that also has weight 0 and `replaces` returns true for
+    /// it. While there are more than `limit` items, items of weight 0 are dropped from the front.
     pub fn push_newest(&self, item: T, limit: usize, replaces: impl FnOnce(&T) -> bool) {
         let waker = {
             let mut state = self.0.lock();
@@ -92,7 +94,7 @@ impl<T> Buffer<T> {
         wake(waker);
     }
 
-    /// Adds the last item, regardless of limits.
+    /// Adds a final item, regardless of limits, and closes the queue.
     pub fn finish(&self, item: T) {
         let waker = {
             let mut state = self.0.lock();
@@ -105,7 +107,7 @@ impl<T> Buffer<T> {
         wake(waker);
     }
 
-    /// Replaces all items with a last one.
+    /// Discards all waiting items, adds a final item, and closes the queue.
     pub fn abort(&self, item: T) {
         let waker = {
             let mut state = self.0.lock();
@@ -117,7 +119,7 @@ impl<T> Buffer<T> {
         wake(waker);
     }
 
-    /// Keeps all items from the consumer until the result is dropped.
+    /// Blocks the delivery of items to the consumer until the result is dropped.
     pub fn hold(&self) -> Hold<T> {
         self.0.lock().holds += 1;
         Hold(self.clone())
@@ -152,7 +154,7 @@ impl<T> Buffer<T> {
     }
 }
 
-/// See [`Buffer::hold`].
+/// Blocks the delivery of a [`Buffer`]'s items to its consumer until this value is dropped.
 pub struct Hold<T>(Buffer<T>);
 
 impl<T> Drop for Hold<T> {
@@ -169,7 +171,8 @@ impl<T> Drop for Hold<T> {
 /// An item taken from the queue.
 pub struct Taken<T> {
     pub item: T,
-    /// The producer had stopped, and the queue is empty now: the producer should continue.
+    /// Whether the producer was parked and this item was the last in the queue. The consumer must then resume the
+    /// producer.
     pub was_parked: bool,
 }
 

@@ -35,9 +35,9 @@
 //! cluster that has kept its id and passed the cache's revision. Such a restore is **not noticed** behind a gRPC proxy
 //! that hides the interruption. A restore with `--bump-revision` and `--mark-compacted` is always noticed.
 //!
-//! A cheaper comparison, in which the server sends only the number of keys and the newest ones, confirms the cache's
-//! revision after writes to other keys if it has no reliable progress notifications: with etcd before 3.4.31 or 3.5.13,
-//! behind etcd's gRPC proxy, or if the user may not ask for the server's version.
+//! The cache also has a cheaper comparison, in which the server sends only the number of keys and the newest keys. The
+//! cache uses it to confirm its revision after writes outside its prefix, if it has no reliable progress notifications:
+//! with etcd before 3.4.31 or 3.5.13, behind etcd's gRPC proxy, or if the user may not ask for the server's version.
 
 #[cfg(feature = "serde")]
 mod json;
@@ -116,8 +116,8 @@ impl Cache {
         self.0.shared.state.borrow().view.clone()
     }
 
-    /// The keys with all writes that were acknowledged before this call, like a linearizable read. It asks the cluster
-    /// for its revision and waits until the cache is there. Calls at the same time share that work.
+    /// The keys with all writes that were acknowledged before this call, like a linearizable read. The call asks the
+    /// cluster for its revision, and waits until the cache has reached that revision. Concurrent calls share that work.
     ///
     /// # Errors
     /// Fails if the cache has ended, or is not up to date within the client's request timeout.
@@ -142,8 +142,9 @@ impl Cache {
         Freshness { age: state.confirmed_at.elapsed(), error: state.error.clone() }
     }
 
-    /// All keys, then every change. Subscribers share the cache's watch, and a slow one delays nobody: once it is more
-    /// than [`BACKLOG_BYTES_MAX`] behind, it gets all keys again, with [`ResetReason::Lagged`].
+    /// Returns a stream with all keys, and then every change. Subscribers share the cache's watch, and a slow
+    /// subscriber delays nobody: once it is more than [`BACKLOG_BYTES_MAX`] behind, it gets all keys again, with
+    /// [`ResetReason::Lagged`].
     pub fn subscribe(&self) -> Subscription {
         let next = async |subscriber: Option<(Cache, Option<Cursor>)>| {
             let (cache, mut cursor) = subscriber?;
@@ -163,7 +164,7 @@ impl Cache {
                     return Ok(update);
                 }
             }
-            // This cache keeps the sender alive.
+            // This cannot fail, because `self` keeps the sender alive.
             states.changed().await.ok();
         }
     }
@@ -214,7 +215,7 @@ impl IntoFuture for CacheRequest {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Freshness {
-    /// The cache has every write that was acknowledged longer ago than this. While all is well, it has later ones too,
+    /// The cache has every write that was acknowledged longer ago than this. Normally the cache also has later writes,
     /// and the age hardly exceeds [`CacheRequest::check_interval`].
     pub age: Duration,
     /// What went wrong last, if the cache has not been up to date since.

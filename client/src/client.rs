@@ -18,7 +18,8 @@ use crate::watcher::{WatchRequest, Watcher};
 
 /// A client of a cluster. Cheap to clone: create one and share it within the whole program. All calls take `&self`.
 ///
-/// The connections close once all clones are dropped, and all modules, watches and leases created from them.
+/// The connections close once all clones of the client are dropped, together with all modules, watches and leases that
+/// were created from them.
 #[derive(Clone)]
 pub struct Client {
     connection: Connection,

@@ -30,7 +30,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Uses a connection, which may be shared with other modules.
+    /// Creates the membership API on a connection, which may be shared with other modules.
     #[must_use]
     pub fn new(connection: &Connection) -> Self {
         Self { connection: connection.clone() }
@@ -93,7 +93,7 @@ impl Cluster {
     }
 
     /// Replaces the endpoints with the client URLs of all members, except for learners and members that have not
-    /// started (they have no name yet). clientv3's `Sync`.
+    /// started (they have no name yet). This is clientv3's `Sync`.
     ///
     /// # Errors
     /// The errors of listing members. If no URL is found, nothing changes.

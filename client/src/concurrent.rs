@@ -1,5 +1,6 @@
 //! `spawn` and `join_all` for requests. A request is a builder, which becomes a future when it is awaited, so the
-//! functions of tokio and `futures` take only its `into_future()`. These take requests and futures alike.
+//! functions of tokio and `futures` take only its `into_future()`. The functions of this module take requests and
+//! futures alike.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -34,7 +35,7 @@ pub fn join_all<R: IntoFuture>(requests: impl IntoIterator<Item = R>) -> impl Fu
     future::join_all(requests.into_iter().map(R::into_future))
 }
 
-/// As [`join_all`], but an error cancels the unanswered requests, which may have been executed.
+/// Like [`join_all`], but the first error cancels the unanswered requests, which may have been executed.
 ///
 /// # Errors
 /// The first error of a request.

@@ -99,19 +99,19 @@ pub(crate) enum Credentials {
     },
     /// A fixed token that is never refreshed, as in clientv3.
     Token(String),
-    /// Asked for a new token whenever the server rejects the last one as stale.
+    /// A source that is asked for a new token whenever the server rejects the last token as stale.
     Source(std::sync::Arc<dyn TokenSource>),
 }
 
 /// A source of tokens that the client cannot request from the server, such as JSON web tokens that you sign.
 pub trait TokenSource: Send + Sync + 'static {
     /// Returns a fresh token. Called when the client logs in, whenever the server rejects the last token as stale, and
-    /// when the server answers requests without that token but lets those with it wait. If a call takes seconds, a
-    /// further one may begin beside it.
+    /// when the server answers requests without that token but lets requests with it wait. If a call of this method
+    /// takes seconds, a second call may begin beside it.
     ///
     /// # Errors
-    /// Convert a [`crate::error::Failure`] to make one. With [`crate::Code::Unavailable`], watches and leases ask
-    /// again.
+    /// To return an error, convert a [`crate::error::Failure`]. After an error with [`crate::Code::Unavailable`],
+    /// watches and leases ask for a token again.
     fn token(&self) -> BoxFuture<'_, Result<String, Error>>;
 }
 
@@ -143,8 +143,8 @@ impl Config {
         }
     }
 
-    /// Marks the connections, so that a member answers `Report` and `Examine` on them even while other clients must
-    /// wait.
+    /// Marks the connections as diagnostic, so that a member answers `Report` and `Examine` on them even while other
+    /// clients must wait.
     #[doc(hidden)]
     #[must_use]
     pub fn for_diagnosis(mut self) -> Self {
@@ -169,9 +169,10 @@ impl Config {
     }
 
     /// Pings the server after `time` (at least [`KEEPALIVE_TIME_MIN`]) without received data while calls are in flight,
-    /// and closes the connection if nothing arrives within `timeout`. A `time` of zero disables these pings: a watch
-    /// then does not notice that the server's machine or network has failed, until a call times out on its connection.
-    /// That still causes a ping.
+    /// and closes the connection if nothing arrives within `timeout`.
+    ///
+    /// A `time` of zero disables these pings. A watch then does not notice that the server's machine or network has
+    /// failed, until a call times out on its connection: a timeout on a silent connection still causes a ping.
     #[must_use]
     pub fn keepalive(mut self, time: Duration, timeout: Duration) -> Self {
         self.keepalive_time = if time.is_zero() { time } else { time.max(KEEPALIVE_TIME_MIN) };
@@ -179,8 +180,9 @@ impl Config {
         self
     }
 
-    /// Also sends keepalive pings while no call is in flight (clientv3's `PermitWithoutStream`). Off by default: a port
-    /// without TLS, or only for gRPC, disconnects clients that ping an idle connection more than every two hours.
+    /// Also sends keepalive pings while no call is in flight (clientv3's `PermitWithoutStream`). Off by default,
+    /// because a server's port without TLS, or a port only for gRPC, disconnects clients that ping an idle connection
+    /// more often than every two hours.
     #[must_use]
     pub fn keepalive_when_idle(mut self, when_idle: bool) -> Self {
         self.keepalive_when_idle = when_idle;
@@ -227,8 +229,8 @@ impl Config {
         self
     }
 
-    /// Refuses to connect unless some member runs the previous minor version or a later one (clientv3's
-    /// `RejectOldCluster`).
+    /// Refuses to connect unless some member runs version 3.6 or later, the minor version before this client's API
+    /// (clientv3's `RejectOldCluster`).
     #[must_use]
     pub fn reject_old_cluster(mut self) -> Self {
         self.reject_old_cluster = true;
@@ -244,8 +246,8 @@ impl Config {
         self
     }
 
-    /// Logs in with a password when connecting, and again whenever the server rejects the token as stale.
-    /// [`crate::Client::set_user`] changes them later.
+    /// Logs in with a user name and password when connecting, and again whenever the server rejects the token as stale.
+    /// [`crate::Client::set_user`] changes the name and password later.
     #[must_use]
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
         self.credentials = Credentials::Password { user: name.into(), password: password.into() };

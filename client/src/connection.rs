@@ -27,14 +27,15 @@ use crate::runtime;
 use crate::transport::{CallHead, Failure, Http2, ReceiveHalf, SendHalf, Sent, Transport};
 use crate::watched_members::Monitor;
 
-/// How often one call may log in again. The second login covers a change of users between login and call.
+/// How often one call may log in again. The second login covers users or roles that change between the first login and
+/// the call.
 const LOGINS_MAX: usize = 2;
 
 /// How often one call may pause, with growing pauses, until a lagging member has applied the last login.
 const TOKEN_PAUSES_MAX: usize = 5;
 
-/// Minimum time for one attempt of a call that may be retried. An attempt gets half of the remaining time, but at least
-/// this much, so that a member that never answers does not use up all of it.
+/// Minimum time for one attempt of a call that may be retried. An attempt gets half of the call's remaining time, so
+/// that a member that never answers does not use up all of it, but never less than this minimum.
 const ATTEMPT_MIN: Duration = Duration::from_millis(500);
 
 /// A request is overdue after a quarter of the configured request timeout, within these bounds.
@@ -67,10 +68,11 @@ const NO_USER: &str = "authentication is on, and this client has no user";
 ///
 /// After a restore from a snapshot, etcd neither accepts nor rejects an old token: it lets the call wait. So if
 /// requests have waited for a second, the client probes whether the cluster answers without the token but not with it,
-/// and only then logs in again. The calls that were sent before may time out.
+/// and only then logs in again. Calls that were sent with the old token may time out.
 ///
 /// A slow cluster gets few further requests. Probes, further logins, repeated reads and replacement streams share one
-/// budget. Once that is used up, their pauses double up to about 8 s, until answers are prompt again.
+/// retry budget. Once the budget is used up, the pauses between these requests double up to about 8 s, until answers
+/// are prompt again.
 #[derive(Clone)]
 pub struct Connection {
     inner: Arc<Inner>,
@@ -94,7 +96,7 @@ pub(crate) struct Inner {
     config: Config,
     syncer: parking_lot::Mutex<Option<AbortHandle>>,
     watch_monitor: parking_lot::Mutex<Weak<Monitor>>,
-    /// See [`Connection::runtime`].
+    /// The runtime on which the client's background tasks run; see [`Connection::runtime`].
     runtime: OnceLock<Handle>,
 }
 
@@ -157,6 +159,7 @@ impl Connection {
             runtime: OnceLock::new(),
             config,
         };
+
         let timeout = inner.config.request_timeout;
         let connection = Self { inner: Arc::new(inner), timeout, endpoint: None };
         if let Some(interval) = connection.inner.config.auto_sync {
@@ -197,7 +200,7 @@ impl Connection {
         let answer: Result<MemberListResponse> = self.call(method::MEMBER_LIST.without_leader(), &request).await;
         match answer {
             Err(error) if error.is(EtcdError::UserEmpty) => Err(error),
-            // Other failures say nothing about users, and may be over when the next call is made.
+            // Ignore other failures: they do not show whether a user is required, and may be over by the next call.
             _ => Ok(()),
         }
     }
@@ -216,13 +219,14 @@ impl Connection {
         self.inner.login.set_user(name.into(), password.into());
     }
 
-    /// Fails unless some endpoint runs the previous minor version or a later one (clientv3's `checkVersion`). All are
-    /// queried at the same time, so that one that never answers does not delay the rest.
+    /// Fails unless some endpoint runs at least version 3.[`OLDEST_MINOR`] (clientv3's `checkVersion`). All endpoints
+    /// are queried at the same time, so that an endpoint that never answers does not delay the rest.
     async fn reject_old_version(&self) -> Result<()> {
         let ask = async |asked: Self| -> Result<StatusResponse> { asked.call(method::STATUS, &StatusRequest {}).await };
         let endpoints = self.endpoints();
         let mut asked: FuturesUnordered<_> =
             endpoints.iter().map(|endpoint| ask(self.with_endpoint(endpoint))).collect();
+
         let mut newest = None;
         let mut failure = None;
         while let Some(answer) = asked.next().await {
@@ -234,6 +238,7 @@ impl Connection {
                 return Ok(());
             }
         }
+
         match (newest, failure) {
             (Some((major, minor)), _) => Err(Error::configuration(format!(
                 "the cluster runs version {major}.{minor}, but `reject_old_cluster` requires at least 3.{OLDEST_MINOR}"
@@ -280,7 +285,8 @@ impl Connection {
         self.inner.transport.set_endpoints(&endpoints.into_addresses())
     }
 
-    /// See [`crate::Cluster::sync_endpoints`].
+    /// Replaces the endpoints with the client URLs of the started voting members; see
+    /// [`crate::Cluster::sync_endpoints`].
     pub(crate) async fn sync_endpoints(&self) -> Result<()> {
         let list: MemberListResponse =
             self.call(method::MEMBER_LIST, &MemberListRequest { linearizable: true }).await?;
@@ -289,13 +295,13 @@ impl Connection {
         if endpoints.is_empty() { Ok(()) } else { self.set_endpoints(endpoints) }
     }
 
-    /// The client's runtime: the one in which it was connected. With a transport of the user's, which may be wrapped
-    /// outside of any runtime, it is the one that starts the first task.
+    /// The runtime for the client's background tasks: the one in which the client was created. A connection over a
+    /// custom transport may be created outside of any runtime; it uses the runtime that starts its first task.
     pub(crate) fn runtime(&self) -> &Handle {
         self.inner.runtime.get_or_init(Handle::current)
     }
 
-    /// Starts background work on the client's runtime. The caller's runtime may be another one, which is busy or ends.
+    /// Starts background work on the client's runtime, not on the caller's, which may be busy or may end earlier.
     pub(crate) fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
         self.runtime().spawn(work)
     }
@@ -304,12 +310,13 @@ impl Connection {
         Backoff::new(self.inner.config.backoff_base, self.inner.config.backoff_max)
     }
 
-    /// The budget for all that the client sends because an answer is late. Prompt answers to calls refill it.
+    /// The retry budget for all requests that the client sends because an answer is late. Prompt answers to calls
+    /// refill it.
     pub(crate) fn budget(&self) -> &Arc<Budget> {
         &self.inner.budget
     }
 
-    /// The monitor of the members that serve watches, while there is one.
+    /// The monitor that probes the members that serve watches. The reference is dead while no watch stream is probed.
     pub(crate) fn watch_monitor(&self) -> &parking_lot::Mutex<Weak<Monitor>> {
         &self.inner.watch_monitor
     }
@@ -374,8 +381,8 @@ impl Connection {
         }
     }
 
-    /// Sends an encoded request to one endpoint, without retrying. A login that it needs may go to any member, and does
-    /// not count towards `timeout`. A late answer starts no login.
+    /// Sends an encoded request to one endpoint, without retrying. If a login is needed first, it may go to any member,
+    /// and does not count towards `timeout`. A late answer starts no login.
     pub(crate) async fn call_once_at(
         &self,
         endpoint: &str,
@@ -414,6 +421,7 @@ impl Connection {
             endpoint: self.endpoint.clone(),
             may_move: false,
         };
+
         let opening = self.inner.transport.stream(head);
         let opened = match deadline {
             Some(deadline) => timeout_at(deadline, opening).await.map_err(|_| {
@@ -444,7 +452,8 @@ impl Connection {
                     let first = timeout_at(deadline, self.wait_for_answer(method, &token, stream.receive()));
                     let first =
                         first.unwrap_or_else(|_| Err(Error::deadline("context deadline exceeded", Sent::Maybe)));
-                    // The first part of a range or snapshot may take long, on any member.
+                    // Only a keep-alive moves to another member when its answer is late. The first part of a range or
+                    // snapshot may take long on any member.
                     let is_quick = method.path == method::LEASE_KEEP_ALIVE.path;
                     let error = match if is_quick { attempts.wait_or_move(first).await } else { first.await } {
                         Ok(first) => return Ok((stream, first)),
@@ -461,8 +470,8 @@ impl Connection {
         }
     }
 
-    /// How long a request may be without an answer before it is overdue. This is the same for all callers, since what
-    /// follows concerns the token and the streams that they share.
+    /// How long a request may be without an answer before it is overdue. The time does not depend on the caller's own
+    /// timeout, because an overdue request leads to checking the token or replacing a stream, which all callers share.
     pub(crate) fn overdue_after(&self) -> Duration {
         (self.inner.config.request_timeout / 4).clamp(OVERDUE_MIN, OVERDUE_MAX)
     }
@@ -495,7 +504,8 @@ impl Connection {
         outcome
     }
 
-    /// Finds out in the background whether the cluster hangs on the token of an overdue request, and replaces it if so.
+    /// Finds out in the background whether the cluster hangs on the token of an overdue request. If it does, the token
+    /// is marked as stale, so that the next request logs in again.
     pub(crate) fn check_token(&self, token: &Token) {
         if self.inner.login.can_refresh() {
             self.inner.login.check_token(token, self.overdue_after(), self.runtime());
@@ -503,8 +513,8 @@ impl Connection {
     }
 
     /// Waits until an overdue stream should be replaced, after `tried` streams have been silent for `interval` each.
-    /// While there are other members to try, that needs only the budget. After that, the cluster may be slow as a
-    /// whole, so a member must first answer a health check.
+    /// While there are untried members, a replacement only draws on the retry budget. Once all were tried, the whole
+    /// cluster may be slow, so a member must first answer a health check.
     pub(crate) async fn wait_to_replace_stream(self, tried: usize, interval: Duration, priority: Priority) {
         if self.endpoint.is_none() && tried < self.inner.transport.endpoint_count() {
             self.inner.budget.draw(priority).await;
@@ -522,8 +532,9 @@ impl Connection {
         self.inner.login.invalidate(token);
     }
 
-    /// Whether an error means that the same request may succeed after a new login. Members that know the caller by its
-    /// certificate need none: users or roles changed while the request was on its way, and it was not executed.
+    /// Whether an error means that the same request may succeed after a new login. For a client that is identified by
+    /// its certificate, "old auth revision" counts too, although no login is needed: users or roles changed while the
+    /// request was in flight, so it was not executed and can be sent again.
     pub(crate) fn login_may_help(&self, error: &Error) -> bool {
         let login = &self.inner.login;
         (error.is_stale_login() && login.can_refresh())
@@ -584,17 +595,19 @@ pub(crate) fn deadline_after(timeout: Duration) -> Instant {
     now.checked_add(timeout).unwrap_or_else(|| now + Duration::from_secs(365 * 24 * 3600))
 }
 
-/// Derives from the server's status whether the request was executed.
+/// Converts a transport's failure to an error, and marks the request as not executed if the server's status proves
+/// that.
 fn classify(failure: Failure) -> Error {
     let error = Error::from(failure);
     if !error.maybe_applied() {
         return error;
     }
     let refused = match error.kind() {
-        // A write gets this only before it is proposed (in etcd, from `v3rpc/interceptor.go`). If the leader is lost
-        // afterwards, it times out.
+        // A write gets "no leader" only before it is proposed (in etcd, from `v3rpc/interceptor.go`). If the leader is
+        // lost afterwards, the write times out instead.
         ErrorKind::Etcd(EtcdError::NoLeader) => true,
-        // The write that exceeds the quota is applied before it gets this error, and a transfer may still succeed.
+        // The write that exceeds the quota is applied before it gets "no space", and a leadership transfer may still
+        // succeed after its timeout.
         ErrorKind::Etcd(EtcdError::NoSpace | EtcdError::TimeoutLeaderTransfer) => false,
         ErrorKind::Etcd(other) => {
             !matches!(other.code(), Code::Unavailable | Code::Canceled | Code::DeadlineExceeded | Code::DataLoss)
@@ -627,7 +640,8 @@ impl<'a> Attempts<'a> {
         self.connection.token(Some(self.deadline)).await
     }
 
-    /// Whether an attempt may be given up for one at another member.
+    /// Whether a slow attempt may be abandoned and sent to another member: the method is safe to repeat, and there is
+    /// another member.
     fn may_move(&self) -> bool {
         let has_others = self.connection.endpoint.is_none() && self.connection.inner.transport.endpoint_count() > 1;
         self.method.repeat == Repeat::Always && has_others
@@ -644,8 +658,9 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Waits for the answer to an attempt. If the call may move, this fails after half of the remaining time, provided
-    /// that the budget allows another attempt. On a slow cluster it does not, and this attempt gets all of the time.
+    /// Waits for the answer to an attempt. If the call may move to another member, the attempt fails after half of the
+    /// remaining time, provided that the retry budget allows another attempt. On a slow cluster the budget is used up,
+    /// so this attempt gets all of the time.
     async fn wait_or_move<T>(&self, answer: impl Future<Output = Result<T>>) -> Result<T> {
         if !self.may_move() {
             return answer.await;
@@ -655,7 +670,7 @@ impl<'a> Attempts<'a> {
             let time_left = self.deadline.saturating_duration_since(Instant::now());
             sleep((time_left / 2).max(ATTEMPT_MIN)).await;
 
-            // While no member is connected, nothing is slow, and there is none to move to.
+            // While no member is connected, no server is slow, and there is no other member to move to.
             let is_connected = self.connection.inner.transport.ready().now_or_never().is_some();
             let time_left = self.deadline.saturating_duration_since(Instant::now());
             let draw = self.connection.budget().draw_out_of_turn();
@@ -681,7 +696,8 @@ impl<'a> Attempts<'a> {
                 self.connection.invalidate(token);
                 return Ok(());
             }
-            // Members receive simple tokens through the log, some later than others. The call was not executed.
+            // Members receive simple tokens through the log, so a lagging member may reject a fresh token. The call was
+            // not executed: pause and send it again.
             let may_pass =
                 error.is(EtcdError::InvalidAuthToken) || (error.is(EtcdError::AuthOldRevision) && token.text.is_none());
             if self.token_pauses < TOKEN_PAUSES_MAX && may_pass {
@@ -693,24 +709,30 @@ impl<'a> Attempts<'a> {
                 }
             }
         }
+
         let endpoints = self.connection.inner.transport.endpoint_count().max(1);
         let allowed = match self.method.repeat {
             Repeat::Always => error.is_transient(),
             Repeat::WhenNotExecuted => error.is_safe_to_retry(),
         };
-        // A learner always refuses such a call; only another member can help.
+        // A learner always refuses the calls that it does not support, so a retry can succeed only at another member.
         let can_succeed =
             !error.is(EtcdError::NotSupportedForLearner) || (endpoints > 1 && self.connection.endpoint.is_none());
-        // Other members are tried before a pause: clientv3 waits after every quorum of attempts.
+
+        // Try other members before pausing: like clientv3, pause only after as many attempts as make a quorum.
         self.attempts += 1;
         let quorum = endpoints / 2 + 1;
         let pause = if self.attempts.is_multiple_of(quorum) { self.backoff.pause() } else { Duration::ZERO };
+
         if token.is_none() || !allowed || !can_succeed || Instant::now() + pause >= self.deadline {
             let error = if self.maybe_applied { error.with_sent(Sent::Maybe) } else { error };
-            // Adding a user without a name fails with the same text.
+            // UserAdd with an empty name also fails with "user name is empty", where the hint about a missing login
+            // would mislead.
             return Err(if self.method.path == method::USER_ADD.path { error } else { self.connection.explain(error) });
         }
-        // An attempt that `wait_or_move` has ended is paid for already.
+
+        // A retry after overload is charged to the budget, except after a timeout: `wait_or_move` has drawn for that
+        // retry already.
         if error.is_overload() && error.code() != Code::DeadlineExceeded {
             self.connection.budget().charge();
         }
@@ -744,8 +766,8 @@ impl Stream {
         Poll::Ready(answer.map(Some).map_err(|error| Error::protocol(error.to_string())))
     }
 
-    /// After an error that concerns only one answer: the first bytes of that answer. The stream continues with the
-    /// next.
+    /// After an error that concerns only one answer (too large, or undecodable), returns the first bytes of that
+    /// answer, and lets the stream continue with the next answer. None after any other error.
     pub(crate) fn skip_unreadable(&mut self) -> Option<bytes::Bytes> {
         self.undecodable.take().or_else(|| self.receive.skip_oversized())
     }

@@ -27,14 +27,14 @@ use crate::connection::Connection;
 use crate::error::Result;
 use crate::method;
 
-/// The diagnostics of a cluster. The member that is asked also asks the others.
+/// The diagnostics API of a cluster. The member that gets a request also asks the other members.
 #[derive(Clone, Debug)]
 pub struct Diagnostics {
     connection: Connection,
 }
 
 impl Diagnostics {
-    /// Uses a connection, which may be shared with other modules.
+    /// Creates the diagnostics API on a connection, which may be shared with other modules.
     #[must_use]
     pub fn new(connection: &Connection) -> Self {
         Self { connection: connection.clone() }
@@ -71,7 +71,7 @@ impl Diagnostics {
         self.connection.call(method::DIAGNOSE, &DiagnoseRequest::default()).await
     }
 
-    /// What the member that answers knows by itself.
+    /// The report of the member that answers: what it knows without asking other members.
     ///
     /// # Errors
     /// The errors common to all calls.
@@ -80,8 +80,9 @@ impl Diagnostics {
         self.connection.call(method::REPORT, &ReportRequest {}).await
     }
 
-    /// Like [`Self::diagnose`], and also who reaches and follows whom, and what was checked. A member that reaches no
-    /// majority cannot know what the others do, and says so: ask another one with [`Self::at`].
+    /// Like [`Self::diagnose`], but also returns which members reach each other, which leader each follows, and what
+    /// was checked. A member that reaches no majority cannot know what the other members do, and says so; ask another
+    /// member with [`Self::at`].
     ///
     /// # Errors
     /// The errors common to all calls.

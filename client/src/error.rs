@@ -23,7 +23,8 @@ pub use kvorum_api::{Code, EtcdError};
 /// The result type of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// How the text of [`ErrorKind::HistoryChanged`] begins. Kvorum's gRPC proxy passes it on when it cancels a watch.
+/// How the text of [`ErrorKind::HistoryChanged`] begins. Kvorum's gRPC proxy passes this text on when it cancels a
+/// watch, so that its clients recognise the error.
 const HISTORY_CHANGED: &str = "the cluster has another history, as after a restore from a snapshot";
 
 /// Why a call failed.
@@ -116,12 +117,13 @@ pub struct Failure {
     pub endpoint: Option<Arc<str>>,
 }
 
-/// For the proxy, which passes the cluster's status on: clients match on its text.
+/// Converts an error for the gRPC proxy, which passes the cluster's status on unchanged, because clients match on its
+/// text.
 #[doc(hidden)]
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        // A load balancer may cancel a call that was executed. clientv3 would repeat it, since its own context is
-        // alive.
+        // A load balancer may cancel a call that was executed. Report that as a timeout: clientv3 would repeat a
+        // cancelled call, since its own context is still alive.
         if error.code() == Code::Canceled && error.maybe_applied() {
             return EtcdError::TimeoutDueToConnectionLost.into();
         }

@@ -9,7 +9,7 @@ use crate::method;
 use crate::transport::{ReceiveHalf, SendHalf};
 
 impl Connection {
-    /// Sends an encoded request and returns the encoded answer. `path` is that of a unary method, such as
+    /// Sends an encoded request and returns the encoded answer. `path` names a unary method, such as
     /// `/etcdserverpb.KV/Range`.
     ///
     /// # Errors
@@ -19,8 +19,8 @@ impl Connection {
         self.exchange(method::of_path(path), message, deadline_after(self.timeout())).await
     }
 
-    /// Opens a stream for encoded messages, once. Waits for a connection within the timeout; the stream itself has no
-    /// time limit.
+    /// Opens a stream for encoded messages, without retrying or reopening it. Waits for a connection within the
+    /// timeout; the stream itself has no time limit.
     ///
     /// # Errors
     /// The errors common to all calls.

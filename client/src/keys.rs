@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-/// "To the last key" as an end, and the smallest key as a beginning.
+/// A single zero byte. As a range's end it means "to the last key"; as a range's start it is the smallest key.
 const ZERO: Bytes = Bytes::from_static(&[0]);
 
 /// The end of the range of all keys that begin with `prefix`: the prefix up to its last byte that is not 0xff, with

@@ -1,5 +1,6 @@
-//! Keys and values: get, put, delete, transactions (compare-and-swap), compaction. Requests are builders: `.await`
-//! sends one that was created by a client; one created by `new` becomes part of a transaction.
+//! Keys and values: get, put, delete, transactions (compare-and-swap), compaction. Requests are builders. A request
+//! that was created by a client is sent with `.await`; a request that was created by `new` becomes part of a
+//! transaction.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -59,12 +60,12 @@ pub use write::{Compact, Delete, Put};
 pub struct Kv {
     pub(crate) connection: Connection,
     namespace: Option<Bytes>,
-    /// The newest revision of any answer, if reads are ordered.
+    /// The highest revision of any answer so far. None unless reads are [ordered](Self::ordered).
     newest_revision: Option<Arc<AtomicI64>>,
 }
 
 impl Kv {
-    /// Uses a connection, which may be shared with other modules.
+    /// Creates the key-value API on a connection, which may be shared with other modules.
     #[must_use]
     pub fn new(connection: &Connection) -> Self {
         Self { connection: connection.clone(), namespace: None, newest_revision: None }

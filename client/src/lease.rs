@@ -14,23 +14,23 @@
 //! # Ok(()) }
 //! ```
 //!
-//! All keep-alives of a [`Lease`] share one gRPC stream, which is reopened after a failure. A renewal without an
-//! answer for a tenth of the TTL, or at least half a second, is also sent to another member. A keep-alive ends once,
-//! with a [`LeaseEnd`] that gives the reason.
+//! All keep-alives of a [`Lease`] share one gRPC stream, which is reopened after a failure. If a renewal has no answer
+//! for a tenth of the TTL, but at least half a second, it is also sent to another member. A keep-alive ends once, with
+//! a [`LeaseEnd`] that gives the reason.
 //!
 //! # Another history
 //!
 //! A restore from a snapshot brings back leases with keys that were deleted since, such as those of released locks. So
 //! a [`LeaseGuard`] or session ends with [`LeaseEnd::HistoryChanged`], and lets its lease expire, if
 //!
-//! - the cluster's id has changed, or the name of its history, if the keep-alive stream has one,
+//! - the cluster's id has changed, or the name of its history, if the keep-alive stream reports a name,
 //! - the cluster's revision is lower than at an earlier renewal, and the user may read the key `\0`,
-//! - one of the last 128 keys that the session's locks and elections have released is back, or the creation of their
-//!   youngest key is neither in the history nor compacted, or one of their watches [notices the
-//!   restore](crate::watcher#another-history).
+//! - one of the last 128 keys that the session's locks and elections have released exists again,
+//! - the creation of the newest key of those locks and elections is neither in the history nor compacted, or
+//! - a watch of those locks and elections [notices the restore](crate::watcher#another-history).
 //!
-//! A session makes a few reads for this whenever its renewals move to another stream. To be sure with etcd, restore
-//! with a new `--initial-cluster-token`, which changes the id.
+//! A session makes a few reads for these checks whenever its renewals move to another stream. To be sure that a restore
+//! of etcd is noticed, restore with a new `--initial-cluster-token`, which changes the cluster's id.
 
 mod guard;
 mod life;
@@ -66,8 +66,8 @@ pub(crate) use life::Life;
 pub(crate) use own_keys::OwnKeys;
 use task::{Answers, Command, Renewal, Task};
 
-/// How many answers may wait for the reader of a [`KeepAlive`]. Beyond it the oldest are dropped (clientv3 drops the
-/// newest).
+/// How many answers may wait for the reader of a [`KeepAlive`]. Beyond this limit the oldest answers are dropped
+/// (clientv3 drops the newest).
 pub const BUFFERED_ANSWERS_MAX: usize = 16;
 
 /// The lease API of a cluster.
@@ -85,8 +85,8 @@ struct Handle {
 }
 
 impl Lease {
-    /// Uses a connection, which may be shared, and its own gRPC stream for keep-alives, which is opened when first
-    /// needed.
+    /// Creates the lease API on a connection, which may be shared. The API has its own gRPC stream for keep-alives,
+    /// which is opened when first needed.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -112,8 +112,8 @@ impl Lease {
         Hold::new(self, ttl_seconds)
     }
 
-    /// Keeps a lease that exists alive until the guard is dropped. Fails with [`EtcdError::LeaseNotFound`] if it has
-    /// ended.
+    /// Keeps an existing lease alive until the guard is dropped. Fails with [`EtcdError::LeaseNotFound`] if the lease
+    /// has expired or was revoked.
     pub fn hold_existing(&self, id: impl Into<LeaseId>) -> Hold {
         Hold::existing(self, id.into())
     }
@@ -162,13 +162,13 @@ impl Lease {
         }
     }
 
-    /// Keeps a lease alive until the returned value is dropped. Several of them may keep the same lease alive.
+    /// Keeps a lease alive until the returned value is dropped. Several [`KeepAlive`]s may exist for the same lease.
     pub fn keep_alive(&self, id: impl Into<LeaseId>) -> KeepAlive {
         // The remaining time of the lease is unknown: the first answer must come within the timeout of a call.
         self.keep_alive_from(id.into(), deadline_after(self.connection.timeout()))
     }
 
-    /// The first answer must arrive by `until`.
+    /// Starts a keep-alive that ends with [`LeaseEnd::Expired`] unless its first answer arrives by `until`.
     fn keep_alive_from(&self, id: LeaseId, until: Instant) -> KeepAlive {
         let buffer = Buffer::new();
         let number = task::next_number();
@@ -240,8 +240,8 @@ impl IntoFuture for TimeToLive {
     }
 }
 
-/// Keeps a lease alive until this is dropped; the lease then expires after its remaining time. Also the [`Stream`] of
-/// the server's answers, which ends after one [`LeaseEnd`] and need not be read.
+/// Keeps a lease alive until this value is dropped; the lease then expires after its remaining time. The value is also
+/// a [`Stream`] of the server's answers, which ends after one [`LeaseEnd`] and need not be read.
 #[must_use = "a lease is kept alive only as long as this lives"]
 pub struct KeepAlive {
     id: LeaseId,
@@ -253,7 +253,7 @@ pub struct KeepAlive {
 debug_fields!(KeepAlive: id);
 
 impl KeepAlive {
-    /// The lease.
+    /// The id of the lease.
     #[must_use]
     pub fn id(&self) -> LeaseId {
         self.id
@@ -296,7 +296,8 @@ pub enum LeaseEnd {
     /// The lease cannot be kept alive, because of this error.
     #[error("the lease cannot be kept alive: {0}")]
     Failed(#[source] Error),
-    /// The key of a lock or leadership was deleted, although its lease may still exist. Only their guards report this.
+    /// The key of a lock or leadership was deleted, although its lease may still exist. Only the guards of locks and
+    /// leaderships report this.
     #[error("the key of the lock or leadership was deleted")]
     KeyDeleted,
     /// The cluster has [another history](self#another-history). Only guards and sessions report this.

@@ -20,8 +20,8 @@
 //! }
 //! ```
 //!
-//! They are [`Cluster`] for members, [`Kv`] for keys, [`Lease`], [`Watcher`], [`Auth`] for users and roles, and
-//! [`Maintenance`].
+//! The six modules are [`Cluster`] for members, [`Kv`] for keys, [`Lease`], [`Watcher`], [`Auth`] for users and roles,
+//! and [`Maintenance`].
 //!
 //! Put and get:
 //!
@@ -50,9 +50,9 @@
 //! # Ok(()) }
 //! ```
 //!
-//! A request is a builder until it is awaited. [`concurrent`] has `spawn` and `join_all` for requests. For those of
-//! other crates, `into_future` makes it a future that borrows nothing; before edition 2024, import
-//! [`std::future::IntoFuture`]:
+//! A request is a builder until it is awaited. [`concurrent`] has `spawn` and `join_all` for requests. To use the
+//! functions of other crates, call `into_future`, which turns a request into a future that borrows nothing; before
+//! edition 2024, import [`std::future::IntoFuture`]:
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -100,7 +100,7 @@
 //!   [`Connection`]. An [`Error`] says whether the request may have been executed.
 //! - **Failover.** If one member hangs or dies while a majority is healthy, sessions of 5 s or more keep their locks,
 //!   and watches [resume](watcher). This needs several endpoints, and elections within 2 s, as with etcd's default
-//!   timeouts. A leader of etcd that hung for longer than a TTL may revoke such leases when it continues.
+//!   timeouts. A leader of etcd that hung for longer than a lease's TTL may still revoke the lease when it continues.
 //! - **Memory.** Buffers stay bounded even if a consumer is slow or a server is silent; the limits are named constants.
 //! - **Secrets** are never logged and never part of an error or of `Debug`, nor is a password in an endpoint's URL.
 //!
@@ -117,14 +117,14 @@
 //! There is no `unsafe` code.
 //!
 //! Every call has a `tracing` span `call` at level debug, with its gRPC path. Spans never contain keys, values,
-//! passwords or tokens. With the crate `tracing-opentelemetry`, it becomes a client span named for the method.
+//! passwords or tokens. With the crate `tracing-opentelemetry`, the span becomes a client span named for the method.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 #![deny(missing_docs, missing_debug_implementations)]
 
-// The simulation of overload is also compiled outside of this crate, so it calls it by its name.
+// The overload simulation is also compiled outside of this crate, so it refers to this crate as `kvorum_client`.
 #[cfg(test)]
 extern crate self as kvorum_client;
 

@@ -1,9 +1,9 @@
 //! The authentication token that all calls and streams of a client share. It is requested when first needed, and again
 //! after the server has rejected it or [has been found to hang on it](token_check).
 //!
-//! A login costs the server a password hash, which is slow on purpose, even if the client gives up on it. So a late
-//! answer alone never starts a login, and a login runs in a task of its own, which no caller's timeout or cancellation
-//! ends.
+//! A login costs the server a password hash, which is slow on purpose, even if the client gives up on the login. So a
+//! late answer alone never starts a login, and a login runs in a task of its own, which no caller's timeout or
+//! cancellation ends.
 //!
 //! Passwords and tokens are never logged and never part of an error.
 
@@ -32,9 +32,9 @@ use waiters::{Waiter, Waiters};
 #[derive(Clone, Default)]
 pub struct Token {
     pub text: Option<Arc<str>>,
-    /// Counts the logins.
+    /// How many logins had succeeded when this token was issued. It tells tokens apart.
     generation: u64,
-    /// Counts the changes of the user.
+    /// How often `set_user` had switched to another user when this token was issued.
     user_generation: u64,
 }
 
@@ -52,8 +52,8 @@ struct State {
     former_password: FormerPassword,
     token: Token,
     is_valid: bool,
-    /// Callers that are bound to an endpoint log in there, so that others do not wait for that endpoint. The first
-    /// token serves all.
+    /// The logins in progress. Callers that are bound to an endpoint have their own login there, so that other callers
+    /// do not wait for that endpoint. The first token that any login gets serves all callers.
     running: BTreeMap<FixedEndpoint, RunningLogin>,
     token_check: Option<Task>,
     /// When a member last showed that it accepts the token.
@@ -88,6 +88,7 @@ impl Login {
             accepted_at: None,
             abandoned_wait: Duration::ZERO,
         };
+
         state.is_valid = !state.can_refresh();
         if let Credentials::Token(token) = &config.credentials {
             state.token.text = Some(token.as_str().into());
@@ -100,7 +101,7 @@ impl Login {
         matches!(self.state.lock().credentials, Credentials::None)
     }
 
-    /// Whether a stale token can be replaced.
+    /// Whether the client can get a new token, because it has a password or a token source.
     pub fn can_refresh(&self) -> bool {
         self.state.lock().can_refresh()
     }
@@ -117,13 +118,14 @@ impl Login {
             Credentials::Password { user: current, password } if *current == user => Some(password.clone()),
             _ => None,
         };
+
         if former_password.is_none() {
             state.is_valid = false;
             state.token.user_generation += 1;
         }
         state.former_password = Arc::new(Mutex::new(former_password.filter(|former| *former != password)));
         state.credentials = Credentials::Password { user, password };
-        // The callers that wait for these start a login with the new credentials.
+        // Cancel the running logins. Their waiting callers then start a login with the new credentials.
         state.running.clear();
     }
 
@@ -148,8 +150,8 @@ impl Login {
         self.state.lock().invalidate(token);
     }
 
-    /// Waits for a valid token, and starts a login on `runtime` unless one is running. Failed attempts that are
-    /// repeated are stored in `last_failure`, for a caller whose time runs out.
+    /// Waits for a valid token, and starts a login on `runtime` unless one is running. While the login is retried,
+    /// `last_failure` holds its latest error, so that a caller whose time runs out can report the cause.
     pub async fn wait_for_token(
         &self,
         endpoint: &FixedEndpoint,
@@ -166,7 +168,8 @@ impl Login {
             };
             waiter.wait(last_failure).await?;
 
-            // A login that has succeeded or was cancelled is off the list. Otherwise its task has died.
+            // A login that has succeeded or was cancelled is removed from `running`. If it is still there, its task has
+            // died.
             let mut state = self.state.lock();
             if state.running.get(endpoint).is_some_and(|login| Arc::ptr_eq(&login.waiters, &waiter.waiters)) {
                 state.running.remove(endpoint);
@@ -175,20 +178,22 @@ impl Login {
         }
     }
 
-    /// Tells the running logins that a lease is at risk while it waits for them.
+    /// Tells the running logins that a lease may expire while it waits for a token, so that they may use the retry
+    /// budget's reserve for leases.
     pub fn hurry(&self) {
         self.state.lock().running.values().for_each(|login| login.waiters.hurried.notify_waiters());
     }
 
-    /// Times a request with `token` until the result is dropped. None if the token could not be replaced anyway.
+    /// Starts timing the wait for the answer to a request with `token`, until the result is dropped. None if the client
+    /// cannot get a new token, so that a check of the token would be useless.
     pub fn begin_wait<'a>(&'a self, token: &'a Token) -> Option<AnswerWait<'a>> {
         let state = self.state.lock();
         let earlier_wait = state.abandoned_wait;
         state.can_refresh().then(|| AnswerWait { login: self, token, began: Instant::now(), earlier_wait, end: None })
     }
 
-    /// Finds out in the background whether the cluster hangs on `token`, with which a request has waited for `waited`.
-    /// If so, the token becomes stale.
+    /// Finds out in the background whether the cluster lets requests with `token` hang, and marks the token as stale if
+    /// it does. `waited` is how long a request with the token has been unanswered.
     pub fn check_token(&self, token: &Token, waited: Duration, runtime: &Handle) {
         let mut state = self.state.lock();
         let is_running = state.token_check.as_ref().is_some_and(|check| !check.0.is_finished());
@@ -226,11 +231,13 @@ impl Login {
             endpoint: endpoint.clone(),
             waiters: Arc::clone(&waiters),
         };
+
         let shared = Arc::clone(&self.state);
         let user_generation = state.token.user_generation;
         let task = runtime.spawn(async move {
             let text = attempts.until_success().await;
-            // Aborting does not stop a task that is just running on another thread.
+            // `set_user` may have changed the user meanwhile: its abort does not stop a task that is running on another
+            // thread.
             let mut state = shared.lock();
             if state.token.user_generation == user_generation {
                 state.replace_token(text);
@@ -278,19 +285,20 @@ impl State {
     }
 }
 
-/// The wait for one answer. Waits that are abandoned add up, since callers may end each before it is overdue.
+/// Times the wait for one answer. Waits that callers abandon are added up, so that the token is also checked if every
+/// caller gives up before its request is overdue.
 pub struct AnswerWait<'a> {
     login: &'a Login,
     token: &'a Token,
     began: Instant,
     /// The sum of the abandoned waits before this one.
     pub earlier_wait: Duration,
-    /// None if the wait is abandoned.
+    /// How the wait has ended. None while it lasts; if it is still None on drop, the caller has abandoned the wait.
     pub end: Option<WaitEnd>,
 }
 
 impl AnswerWait<'_> {
-    /// Starts the sum of abandoned waits anew, since the token is being checked.
+    /// Marks the wait as overdue, and resets the sum of abandoned waits, since the token is being checked.
     pub fn set_overdue(&mut self) {
         self.login.state.lock().abandoned_wait = Duration::ZERO;
         self.end = Some(WaitEnd::Overdue);
@@ -302,7 +310,7 @@ impl AnswerWait<'_> {
 pub enum WaitEnd {
     /// The answer shows that the member has verified the token.
     TokenAccepted,
-    /// Any other answer or failure.
+    /// The request got a failure, or an answer that does not show whether the member has verified the token.
     Answered,
     /// The request became overdue, and was not answered after that.
     Overdue,

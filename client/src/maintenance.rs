@@ -57,7 +57,7 @@ pub struct Maintenance {
 }
 
 impl Maintenance {
-    /// Uses a connection, which may be shared with other modules.
+    /// Creates the maintenance API on a connection, which may be shared with other modules.
     #[must_use]
     pub fn new(connection: &Connection) -> Self {
         Self { connection: connection.clone() }
@@ -102,6 +102,7 @@ impl Maintenance {
         if alarm != AlarmMember::default() {
             return self.send_alarm(method::ALARM_SET, AlarmAction::Deactivate, alarm).await;
         }
+
         // All requests together must finish within the timeout of one call.
         let deadline = deadline_after(self.connection.timeout());
         let mut raised = self.alarms().await?;
@@ -162,6 +163,7 @@ impl Maintenance {
         if self.connection.has_fixed_endpoint() {
             return self.connection.call(method::MOVE_LEADER, &request).await;
         }
+
         let deadline = deadline_after(self.connection.timeout());
         let mut backoff = self.connection.backoff();
         loop {
@@ -171,7 +173,8 @@ impl Maintenance {
                 Ok(leader) => connection.with_endpoint(&leader).call(method::MOVE_LEADER, &request).await,
                 Err(error) => Err(error),
             };
-            // An election may be under way, or have ended since the leader was found.
+
+            // An election may be under way, or may have chosen another leader since the search.
             let is_temporary = |error: &Error| error.is(EtcdError::NotLeader) || error.is_transient();
             let pause = backoff.pause();
             if !outcome.as_ref().is_err_and(is_temporary) || Instant::now() + pause >= deadline {
@@ -185,7 +188,8 @@ impl Maintenance {
     async fn leader_endpoint(&self) -> Result<String> {
         let request = MemberListRequest { linearizable: false };
         let list: MemberListResponse = self.connection.call(method::MEMBER_LIST.without_leader(), &request).await?;
-        // A URL that a member advertises, such as one with `localhost`, may lead to another cluster from here.
+        // Remember the cluster's id: a URL that a member advertises, such as one with `localhost`, may lead to another
+        // cluster from this machine.
         let cluster_id = list.header.as_ref().map(|header| header.cluster_id);
         let mut endpoints = self.connection.endpoints();
         for url in list.members.into_iter().flat_map(|member| member.client_urls) {
@@ -193,6 +197,7 @@ impl Maintenance {
                 endpoints.push(url);
             }
         }
+
         let timeout = self.connection.timeout().min(LEADER_SEARCH_TIMEOUT);
         let connection = self.connection.with_timeout(timeout);
         let ask = async |endpoint: &String| -> Result<(String, StatusResponse)> {
@@ -200,6 +205,7 @@ impl Maintenance {
             Ok((endpoint.clone(), status))
         };
         let mut answers: FuturesUnordered<_> = endpoints.iter().map(ask).collect();
+
         let mut leader = 0;
         while let Some(answer) = answers.next().await {
             let Ok((endpoint, status)) = answer else { continue };
@@ -211,6 +217,7 @@ impl Maintenance {
             }
             leader = status.leader.max(leader);
         }
+
         Err(match leader {
             0 => Failure::new(Code::Unavailable, EtcdError::NoLeader.text(), Sent::Never).into(),
             _ => {
@@ -253,7 +260,7 @@ impl Maintenance {
 
     /// Downloads a snapshot of a member's database, as the bytes of a file for `etcdutl snapshot restore`.
     /// [`Self::save_snapshot`] writes that file. The timeout applies to each piece; a member with many gigabytes needs
-    /// a long one for the first ([`crate::Client::with_timeout`]).
+    /// a long timeout for the first piece ([`crate::Client::with_timeout`]).
     ///
     /// # Errors
     /// The errors common to all calls.
@@ -276,13 +283,13 @@ impl Maintenance {
 #[must_use = "a snapshot is downloaded only by reading it to the end"]
 pub struct Snapshot {
     connection: Connection,
-    /// The lock is never taken; it makes this type `Sync`.
+    /// The gRPC stream. The mutex is never locked; it only makes this type `Sync`.
     stream: Mutex<Stream>,
     first: Option<SnapshotResponse>,
     version: String,
     remaining_bytes: Option<u64>,
     checksum: Checksum,
-    /// Runs while a piece is awaited.
+    /// The timeout for the next piece. None while no piece is awaited.
     timer: Option<Pin<Box<Sleep>>>,
     is_done: bool,
 }
@@ -342,7 +349,7 @@ impl Snapshot {
     }
 }
 
-/// The pieces of [`Snapshot::next`]. It ends after an error.
+/// Yields the same pieces as [`Snapshot::next`]. The stream ends after an error.
 impl futures_core::Stream for Snapshot {
     type Item = Result<Bytes>;
 
@@ -356,7 +363,7 @@ impl futures_core::Stream for Snapshot {
     }
 }
 
-/// Compares the last 32 bytes with the SHA-256 hash of all bytes before them.
+/// Verifies a snapshot while it is downloaded: its last 32 bytes must be the SHA-256 hash of all bytes before them.
 #[derive(Default)]
 struct Checksum {
     hasher: Sha256,

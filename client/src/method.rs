@@ -3,9 +3,9 @@
 /// When a failed call is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repeat {
-    /// After any transient failure: executing it twice does no harm.
+    /// The call is retried after any transient failure, because executing it twice does no harm.
     Always,
-    /// Only if it was certainly not executed.
+    /// The call is retried only if it was certainly not executed.
     WhenNotExecuted,
 }
 
@@ -41,7 +41,7 @@ impl Method {
     }
 
     /// Whether a successful answer proves that the member has verified the token. For some other methods, such as
-    /// `Status`, older versions of etcd ignore it.
+    /// `Status`, older versions of etcd ignore the token.
     pub fn verifies_token(self) -> bool {
         [RANGE, PUT, DELETE_RANGE, TXN].iter().any(|method| method.path == self.path)
     }
@@ -110,7 +110,7 @@ pub const ROLE_DELETE: Method = write("/etcdserverpb.Auth/RoleDelete");
 pub const ROLE_GRANT_PERMISSION: Method = write("/etcdserverpb.Auth/RoleGrantPermission");
 pub const ROLE_REVOKE_PERMISSION: Method = write("/etcdserverpb.Auth/RoleRevokePermission");
 
-/// Every method once, by which [`of_path`] finds them.
+/// The methods that [`of_path`] knows, each path once.
 const ALL: &[Method] = &[
     RANGE,
     RANGE_STREAM,
@@ -161,12 +161,12 @@ const ALL: &[Method] = &[
     ROLE_REVOKE_PERMISSION,
 ];
 
-/// The method with this path, for a proxy. One that is not in the list, such as those of locks and elections, counts as
+/// The method with this path, for a proxy. An unknown path, such as those of the lock and election services, counts as
 /// a write.
 pub fn of_path(path: &'static str) -> Method {
     let method = ALL.iter().copied().find(|method| method.path == path).unwrap_or(write(path));
-    // Only the caller may repeat these. It would take the refusal of a second attempt, such as "lease already exists",
-    // as proof that nothing was executed.
+    // Only the proxy's client may repeat these calls. If the proxy repeated one, its client would mistake the refusal
+    // of the second attempt, such as "lease already exists", for proof that nothing was executed.
     let changes_state = [LEASE_GRANT.path, LEASE_REVOKE.path, ALARM_SET.path, MOVE_LEADER.path].contains(&path);
     if changes_state { method.repeated(Repeat::WhenNotExecuted) } else { method }
 }

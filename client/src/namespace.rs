@@ -22,7 +22,8 @@ const TO_LAST: &[u8] = &[0];
 
 /// Adds `prefix` to a key or a range. An end of "to the last key" becomes the end of the prefix.
 pub fn enter(prefix: &[u8], key: &mut Bytes, end: &mut Bytes) {
-    // The smallest key is written as one zero byte; below a prefix it is the prefix itself.
+    // A range from the smallest key starts with one zero byte. Inside a namespace, that range starts at the prefix
+    // itself.
     let is_first = *key == TO_LAST && !end.is_empty();
     *key = [prefix, if is_first { &[] } else { key.as_ref() }].concat().into();
     if *end == TO_LAST {

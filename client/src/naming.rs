@@ -48,9 +48,9 @@ pub use registration::{Registration, register};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Endpoint {
-    /// Where its clients connect to. Go's gRPC expects `host:port`.
+    /// The address that the service's clients connect to. Go's gRPC expects `host:port`.
     pub address: String,
-    /// What else its clients need to know, such as a zone or a weight; null for nothing.
+    /// Further information for the service's clients, such as a zone or a weight; null if there is none.
     pub metadata: Value,
 }
 
@@ -67,11 +67,12 @@ impl Endpoint {
     }
 
     fn encode(&self) -> String {
-        // Written out, because Go's order of the fields is not the alphabetical one.
+        // Formatted by hand to keep Go's order of the fields, which is not alphabetical.
         format!(r#"{{"Op":0,"Addr":{},"Metadata":{}}}"#, Value::from(self.address.as_str()), self.metadata)
     }
 
-    /// None for a foreign value. Like Go, ignores `Op` and the case of names.
+    /// Decodes a key's value; None unless it is a JSON object with an address. Like Go, ignores `Op` and the case of
+    /// field names.
     fn decode(value: &[u8]) -> Option<Self> {
         let mut endpoint = Self::new("");
         for (name, field) in serde_json::from_slice::<BTreeMap<String, Value>>(value).ok()? {

@@ -22,10 +22,10 @@ use crate::transport::{CallHead, Transport};
 /// abandoned login too, so giving up early and asking again would only lengthen its queue.
 pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The timeout of a probe that is not repeated while it waits.
+/// The timeout of a health check or of a probe without a token, when the caller needs no faster answer.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The transport, and the settings that these requests follow.
+/// Sends the requests that the client makes by itself (logins and probes), directly over the transport.
 pub struct OwnRequests {
     pub transport: Arc<dyn Transport>,
     pub budget: Arc<Budget>,
@@ -70,11 +70,11 @@ impl OwnRequests {
         is_answer(&self.send(head, Bytes::new(), limit).await)
     }
 
-    /// Waits until a member answers a health check. If an earlier request is still unanswered then, it does not merely
-    /// wait in a queue, and sending it again may help.
+    /// Waits until a member answers a health check. If an earlier request is still unanswered at that point, it is not
+    /// merely waiting in a queue, and sending it again may help.
     ///
-    /// A further check follows at each `interval`, since the first may go to a member that hangs. Each draws on the
-    /// budget, and there are never more unanswered checks than members.
+    /// A further check follows at each `interval`, since the first check may go to a member that hangs. Each check
+    /// draws on the retry budget, and there are never more unanswered checks than members.
     pub async fn wait_until_responsive(&self, endpoint: Option<Arc<str>>, interval: Duration, priority: Priority) {
         let members = if endpoint.is_some() { 1 } else { self.transport.endpoint_count().max(1) };
         let mut checks = FuturesUnordered::new();
@@ -98,8 +98,8 @@ impl OwnRequests {
         }
     }
 
-    /// Sends a transaction without operations. A member verifies its token and answers it without the leader, whatever
-    /// the user's permissions.
+    /// Sends a transaction without operations, as a probe. A member verifies the request's token, and answers without
+    /// the leader, whatever the user's permissions.
     pub async fn empty_transaction(&self, token: Option<Arc<str>>, limit: Duration) -> Result<Bytes> {
         let head = CallHead { token, ..self.head(method::TXN.without_leader(), limit) };
         self.send(head, Bytes::new(), limit).await
@@ -116,7 +116,8 @@ impl OwnRequests {
         }
     }
 
-    /// A user's transport may ignore the deadline in the head.
+    /// Sends one request, and enforces `limit` here too, because a custom transport may ignore the deadline in the
+    /// head.
     async fn send(&self, head: CallHead, message: Bytes, limit: Duration) -> Result<Bytes> {
         match timeout(limit, self.transport.unary(head, message)).await {
             Ok(outcome) => outcome.map_err(Error::from),
@@ -125,7 +126,8 @@ impl OwnRequests {
     }
 }
 
-/// Whether a member has handled a request. A refusal such as "user name is empty" counts.
+/// Whether this outcome shows that a member has handled the request. A refusal such as "user name is empty" counts as
+/// an answer; a transient failure does not.
 pub fn is_answer(outcome: &Result<Bytes>) -> bool {
     !outcome.as_ref().is_err_and(Error::is_transient)
 }

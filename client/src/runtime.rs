@@ -32,8 +32,8 @@ pub fn ended() -> Error {
     Error::configuration(ENDED)
 }
 
-/// Sleeps in real time on any executor, whichever runtime is blocked. The first call starts one thread for the process.
-/// If the system refuses that, this never completes.
+/// Sleeps in real time, on any executor, even if the client's runtime is blocked. The first call starts one timer
+/// thread for the process. If the system refuses to start that thread, the future never completes.
 pub async fn sleep_independently(duration: Duration) {
     static TIMERS: LazyLock<Option<Handle>> =
         LazyLock::new(|| start_timers().inspect_err(|error| tracing::warn!(%error, "{NO_TIMERS}")).ok());
@@ -49,7 +49,7 @@ pub async fn sleep_independently(duration: Duration) {
 
 fn start_timers() -> std::io::Result<Handle> {
     let (started, handle) = std::sync::mpsc::channel();
-    // Built on its thread, since a runtime must not be dropped within another.
+    // The runtime is built on the new thread, because tokio forbids dropping a runtime inside another runtime.
     std::thread::Builder::new().name("kvorum-timers".to_owned()).spawn(move || {
         let runtime = Builder::new_current_thread().enable_time().build()?;
         drop(started.send(runtime.handle().clone()));

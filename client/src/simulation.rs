@@ -1,6 +1,6 @@
-//! The client's tasks against a scripted cluster, with paused time. A seed decides the faults, the delays, and the
-//! order of answers wherever etcd's source leaves it open. `KVORUM_CLIENT_SEEDS=FIRST..END` runs other seeds than the
-//! usual.
+//! Tests the client's tasks against a scripted cluster, with paused time. A seed decides the faults, the delays, and
+//! the order of answers wherever etcd's source leaves it open. `KVORUM_CLIENT_SEEDS=FIRST..END` selects other seeds
+//! than the usual ones.
 //!
 //! The script is the [`crate::Transport`], so HTTP/2 and the pool are not part of these tests.
 

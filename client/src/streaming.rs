@@ -1,11 +1,15 @@
-//! A background task that owns the gRPC streams of many users (all watches of a watcher, all keep-alives of leases): it
-//! opens a stream when needed, reopens it after a failure, and handles the users' commands at any time. The [`Owner`]
-//! decides which messages are sent. The task must never wait for a user.
+//! A background task that drives the gRPC streams shared by many *users*: all watches of a watcher, or all keep-alives
+//! of a lease API. The task opens a stream when needed, reopens it after a failure, and handles the users' commands at
+//! any time. An implementation of [`Owner`] decides which messages are sent. The task must never wait for a user.
 //!
-//! A stream whose answers are overdue, or whose token is stale, is *replaced*: a new one gets the open requests, and
-//! the old one is still read while it is of use. So a member that is only slow, or a token that expires, costs nothing.
-//! Replacing an overdue stream draws on the client's [budget](crate::budget), so an overloaded cluster gets few of
-//! them.
+//! Example: the task sends a lease's renewal on stream 1 to member A, and no answer comes. A may hang, or it may only
+//! be slow, and the client cannot tell which. Closing stream 1 would discard an answer that may be about to arrive;
+//! waiting could lose the lease. So the task *replaces* the stream: it opens stream 2, preferably to member B, sends
+//! the renewal there too, and keeps reading stream 1. The first answer on either stream renews the lease. Stream 2 is
+//! then the *current* stream, which gets all new requests, and stream 1 is closed once it is not needed.
+//!
+//! A stream whose token is stale is replaced in the same way, so its watches continue. Replacing an overdue stream
+//! draws on the client's [retry budget](crate::budget), so an overloaded cluster gets few replacement streams.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -26,13 +30,15 @@ use crate::method::Method;
 use crate::runtime;
 use crate::transport::BoxFuture;
 
-/// How many replaced streams a task keeps for each [`Need`]. Older ones are closed, or drained if they have users.
+/// How many replaced streams a task keeps open for pending answers, and how many for their users (see [`Need`]). Beyond
+/// this limit, the oldest streams are closed, or drained if they serve users.
 pub const REPLACED_STREAMS_MAX: usize = 64;
 
 /// How long all calls prefer other members after a stream was closed because its member applies nothing.
 const STALLED_MEMBER_AVOIDED: Duration = Duration::from_secs(30);
 
-/// The protocol spoken on the streams. No method may block.
+/// The protocol spoken on the streams of one task, either Watch or LeaseKeepAlive, with the state of its users (the
+/// watches or keep-alives). The task calls these methods, and none of them may block.
 pub trait Owner {
     /// Commands from users to the task.
     type Command;
@@ -41,39 +47,43 @@ pub trait Owner {
 
     const METHOD: Method;
 
-    /// What is at stake while a stream or its login is overdue.
+    /// The priority with which a replacement stream, or a login that a stream waits for, draws on the retry budget.
     const PRIORITY: Priority = Priority::Normal;
 
-    /// Whether no stream is needed now.
+    /// Whether there are no users, so that the task may close all streams.
     fn is_idle(&self) -> bool;
 
-    /// Whether there is work for a new stream.
+    /// Whether the task should open a stream if it has no current one.
     fn wants_stream(&self) -> bool {
         !self.is_idle()
     }
 
-    /// How long the newest stream may be silent; None while no answer is awaited.
+    /// How long the current stream may be silent before it counts as overdue. None while no answer is awaited.
     fn overdue_after(&self) -> Option<Duration>;
 
-    /// What a replaced stream is still needed for.
+    /// What this stream is still needed for after a newer stream has replaced it.
     fn need(&self, stream: StreamId) -> Need;
 
-    /// Asks to move each user of a replaced stream to a newer one, as soon as that costs it nothing.
+    /// Starts moving the users of a replaced stream to a newer stream, each as soon as it can move without loss. Called
+    /// when too many replaced streams are open.
     fn drain(&mut self, _stream: StreamId) {}
 
-    /// Called if a stream must get no new users, because it has the token of a former user.
+    /// Stops putting new users on a stream. Called when the stream has the token of an account that `set_user` has
+    /// replaced.
     fn retire(&mut self, _stream: StreamId) {}
 
     /// Handles a user's command.
     fn handle_command(&mut self, command: Self::Command);
 
-    /// Called when a new stream is open. It must get all requests that still lack an answer.
+    /// Called when a new stream is open. The implementation must queue all unanswered requests on the new stream.
     fn on_open(&mut self, stream: StreamId);
 
-    /// Called after [`Self::on_open`] if the stream's endpoint is known, and the client may use others.
+    /// Called after [`Self::on_open`] with the stream's endpoint, unless the transport does not report it or the
+    /// connection is bound to a single endpoint.
     fn on_endpoint(&mut self, _stream: StreamId, _endpoint: Arc<str>) {}
 
-    /// Whether a stream must be closed, and its member avoided, because that member applies nothing.
+    /// Whether the stream's member has stopped applying entries. The task then closes the stream and avoids that
+    /// member.
     fn is_stalled(&self, _stream: StreamId) -> bool {
         false
     }
@@ -84,14 +94,16 @@ pub trait Owner {
     /// Whether a request is waiting to be sent.
     fn has_request(&self, stream: StreamId) -> bool;
 
-    /// The next request. Called only when it can be sent.
+    /// Takes the next request for this stream. Called only when the stream is ready to send.
     fn next_request(&mut self, stream: StreamId) -> Option<Self::Request>;
 
-    /// Handles an answer. If the error is a stale token, the stream is replaced; after any other it is closed.
+    /// Handles an answer. If this returns an error for a stale token, the task replaces the stream; after any other
+    /// error, the task closes the stream.
     fn handle_answer(&mut self, answer: Self::Answer, origin: Origin, connection: &Connection) -> Result<(), Error>;
 
-    /// Called before a stream is closed that the server has ended with "permission denied". Returns true if the owner
-    /// fails only the user who has caused that, now or after a further stream. Otherwise all waiting users fail.
+    /// Called when the server has ended a stream with "permission denied", before the task closes it. Returns true if
+    /// the implementation fails only the user whose request was refused, at once or after finding that user on the next
+    /// stream. On false, all users that wait for a stream fail.
     fn isolate_refusal(&mut self, _stream: StreamId, _error: &Error) -> bool {
         false
     }
@@ -101,7 +113,7 @@ pub trait Owner {
         false
     }
 
-    /// Fails the users that need a new stream, since none can be opened.
+    /// Fails the users that wait for a new stream. Called after an error that reopening the stream cannot cure.
     fn fail_waiting(&mut self, error: &Error) {
         self.fail_all(error);
     }
@@ -126,22 +138,23 @@ pub struct StreamId(u64);
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Origin {
     pub stream: StreamId,
-    /// That of the stream, if its member names it.
+    /// The name of the cluster's history from the stream's response headers. None if the member sends no name, as etcd
+    /// does.
     pub history: Option<HistoryName>,
 }
 
-/// What is lost if a stream is closed.
+/// What a replaced stream is still needed for, which is what closing it would lose.
 pub enum Need {
     Nothing,
-    /// Answers that a newer stream was asked for too.
+    /// The stream may still deliver answers to requests that are also sent on a newer stream.
     Answers,
-    /// Users that it serves.
+    /// The stream still serves users, such as the watches that were created on it.
     Users,
 }
 
 type Commands<O> = mpsc::UnboundedReceiver<<O as Owner>::Command>;
 
-/// Starts the task, which runs until the last user is dropped.
+/// Spawns the task that drives the streams. The task runs until the last sender of `commands` is dropped.
 pub fn start<O>(connection: Connection, owner: O, commands: Commands<O>)
 where
     O: Owner<Command: Send, Request: Send, Answer: Send> + Send + 'static,
@@ -171,26 +184,32 @@ struct Task<O: Owner> {
     connection: Connection,
     owner: O,
     commands: Commands<O>,
-    /// The oldest first.
+    /// All open streams, oldest first.
     streams: Vec<OpenStream>,
-    /// The stream that is not replaced.
+    /// The stream that gets new requests, which is the last of `streams`. None after it was closed or replaced, until
+    /// the next stream is open.
     current: Option<StreamId>,
     last_id: StreamId,
     opening: Option<BoxFuture<'static, Result<(Stream, Token), Error>>>,
     /// Completes when the current stream, which is overdue, should be replaced.
     replacement: Option<BoxFuture<'static, ()>>,
-    /// How many streams have become overdue since one last answered in time.
+    /// How many streams have become overdue since the last timely answer.
     overdue_streams: usize,
-    /// Before the next stream is opened.
+    /// How long to wait before opening the next stream.
     pause: Duration,
-    /// Whether the last stream has failed from overload, so that the next one draws on the budget.
+    /// Whether the last stream failed because the server is overloaded. Opening the next stream then draws on the retry
+    /// budget.
     is_server_overloaded: bool,
     backoff: Backoff,
-    /// Since when the owner waits for the current stream, or for its opening, without any answer.
+    /// When the wait for the next answer on the current stream began, or the wait for a stream to open. None while no
+    /// answer is awaited.
     silent_since: Option<Instant>,
-    /// How long users that gave up have waited since the last answer. It counts against the current stream.
+    /// The total length of the waits since the last answer that ended because their users gave up. It is deducted from
+    /// the time that the current stream may be silent, so that users with short timeouts also get a hanging stream
+    /// replaced.
     earlier_silence: Duration,
-    /// Which stream is read first, so that a busy one does not starve the others.
+    /// The index of the stream that was polled last. Polling continues after it, so that a busy stream does not starve
+    /// the others.
     turn: usize,
 }
 
@@ -205,9 +224,9 @@ struct OpenStream {
 enum Event<O: Owner> {
     Command(Option<O::Command>),
     Opened(Result<(Stream, Token), Error>),
-    /// From the stream with this index.
+    /// An answer, an error or the end (`Ok(None)`) of the stream with this index in `streams`.
     Answer(usize, Result<Option<O::Answer>, Error>),
-    /// The current stream may be replaced.
+    /// The current stream is overdue, and the retry budget allows replacing it.
     Replace,
     Time,
 }
@@ -218,12 +237,14 @@ impl<O: Owner> Task<O> {
             self.close_unneeded();
             self.handle_silence();
             self.open_if_needed();
+
             let wake_at = self.owner.next_timer().into_iter().chain(self.overdue_at()).min();
             let mut timer = pin!(wake_at.map(sleep_until));
             match std::future::poll_fn(|context| self.poll_event(timer.as_mut(), context)).await {
                 Event::Command(None) => return,
                 Event::Command(Some(command)) => self.handle_command(command),
-                // The user has changed while the stream was being opened. The next turn opens another.
+                // `set_user` changed the account while the stream was being opened. Drop the stream; the next iteration
+                // opens a stream with the new token.
                 Event::Opened(Ok((_, token))) if self.connection.login().is_of_former_user(&token) => {}
                 Event::Opened(Ok((stream, token))) => self.add(stream, token),
                 Event::Opened(Err(error)) => self.retry_or_fail(&error),
@@ -231,17 +252,19 @@ impl<O: Owner> Task<O> {
                 Event::Replace => self.replace_current(),
                 Event::Time => {}
             }
+
             self.owner.handle_timers();
         }
     }
 
-    /// An answer alone does not shorten the pauses: a refusal may follow it on every new stream.
     fn handle_command(&mut self, command: O::Command) {
+        // The backoff is reset only once the current stream owes no answer. A single answer is not enough, because
+        // every new stream may deliver one answer and then be refused.
         if self.current.is_some() && self.owner.overdue_after().is_none() {
             self.backoff.reset();
         }
 
-        // A new watch must not get the permissions of a former user.
+        // After `set_user`, a new watch must not get the permissions of the previous account.
         let current = self.current.and(self.streams.last());
         if let Some(open) = current.filter(|open| self.connection.login().is_of_former_user(&open.token)) {
             self.owner.retire(open.origin.stream);
@@ -259,6 +282,7 @@ impl<O: Owner> Task<O> {
                 self.close(0);
             }
         }
+
         let mut with_answers = 0;
         let mut with_users = 0;
         for index in (0..self.streams.len()).rev() {
@@ -307,6 +331,7 @@ impl<O: Owner> Task<O> {
         let endpoint = stream.receive.endpoint().filter(|_| !self.connection.has_fixed_endpoint());
         self.last_id.0 += 1;
         let origin = Origin { stream: self.last_id, history: None };
+
         self.streams.push(OpenStream { origin, stream, token, opened_at: Instant::now(), was_answered: false });
         self.current = Some(self.last_id);
         self.silent_since = None;
@@ -321,7 +346,9 @@ impl<O: Owner> Task<O> {
         self.silent_since?.checked_add(self.owner.overdue_after()?.saturating_sub(used))
     }
 
-    /// The member may hang, or wait for a leader that does. After a restore, etcd waits for the token instead.
+    /// Starts replacing the current stream once it has been silent for too long, and has its token checked. The member
+    /// may hang, or wait for a leader that hangs. After a restore, etcd may instead let requests with an old token wait
+    /// forever.
     fn handle_silence(&mut self) {
         let Some(overdue_after) = self.owner.overdue_after() else {
             self.replacement = None;
@@ -343,10 +370,13 @@ impl<O: Owner> Task<O> {
             }
             return;
         };
+
         if !self.connection.login().is_in_use(&open.token) {
-            // The stream may hang on its old token. That happens only once for each login, so it needs no budget.
+            // The stream may hang because of its outdated token. This case occurs only once for each login, so the
+            // replacement does not draw on the retry budget.
             return self.replace_current();
         }
+
         self.connection.check_token(&open.token);
         if self.replacement.is_none() {
             open.stream.receive.avoid_member();
@@ -387,13 +417,15 @@ impl<O: Owner> Task<O> {
             }
             self.earlier_silence = Duration::ZERO;
         }
+
         let ended = || Error::new(ErrorKind::Unavailable, Code::Unavailable, "the server ended the stream");
         let answer = answer.and_then(|answer| answer.ok_or_else(ended));
         let Err(error) = answer.and_then(|answer| self.owner.handle_answer(answer, open.origin, &self.connection))
         else {
             return;
         };
-        // The token belongs to the stream, so a new login needs a new stream.
+
+        // A stream keeps the token that it was opened with, so a stale token requires a new stream.
         let is_stale = self.connection.login_may_help(&error);
         if is_stale {
             self.connection.invalidate(&open.token);
@@ -403,6 +435,7 @@ impl<O: Owner> Task<O> {
         if is_current {
             self.backoff.reset_if_lasted(open.opened_at.elapsed());
         }
+
         let is_isolated =
             error.is(EtcdError::PermissionDenied) && self.owner.isolate_refusal(open.origin.stream, &error);
         if !(is_stale && is_open) {
@@ -429,26 +462,31 @@ impl<O: Owner> Task<O> {
     fn poll_event(&mut self, timer: Pin<&mut Option<Sleep>>, context: &mut Context<'_>) -> Poll<Event<O>> {
         for (index, open) in self.streams.iter_mut().enumerate() {
             if let Err(error) = send_requests(&mut self.owner, open, context) {
-                // What the server sent before it ended the stream says more, for example that the token is invalid.
+                // Prefer what the server sent before it ended the stream: that explains more than the send error, for
+                // example that the token is invalid.
                 let Poll::Ready(answer) = open.stream.poll_receive(context) else {
                     return Poll::Ready(Event::Answer(index, Err(error)));
                 };
                 return Poll::Ready(Event::Answer(index, answer));
             }
         }
+
         if let Poll::Ready(command) = self.commands.poll_recv(context) {
             return Poll::Ready(Event::Command(command));
         }
+
         if let Some(Poll::Ready(opened)) = self.opening.as_mut().map(|opening| opening.as_mut().poll(context)) {
             self.opening = None;
             return Poll::Ready(Event::Opened(opened));
         }
+
         for _ in 0..self.streams.len() {
             self.turn = (self.turn + 1) % self.streams.len();
             if let Poll::Ready(answer) = self.streams[self.turn].stream.poll_receive(context) {
                 return Poll::Ready(Event::Answer(self.turn, answer));
             }
         }
+
         if self.replacement.take_if(|allowed| allowed.as_mut().poll(context).is_ready()).is_some() {
             return Poll::Ready(Event::Replace);
         }
@@ -476,7 +514,7 @@ fn send_requests<O: Owner>(owner: &mut O, open: &mut OpenStream, context: &mut C
     Ok(())
 }
 
-/// Whether a retry cannot help.
+/// Whether reopening the stream cannot cure this error.
 fn is_final(connection: &Connection, error: &Error) -> bool {
     let may_pass = error.is_transient()
         || connection.login_may_help(error)

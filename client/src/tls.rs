@@ -83,8 +83,8 @@ impl Tls {
         Self::default()
     }
 
-    /// Trusts these certificate authorities (PEM) instead of the system's. A server's own certificate may be among
-    /// them.
+    /// Trusts these certificate authorities (PEM) instead of the system's. The list may also contain a server's own
+    /// certificate.
     #[must_use]
     pub fn ca_pem(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.authorities = Some(Source::Memory(pem.into()));
@@ -131,9 +131,9 @@ impl Tls {
     /// Uses this cryptography provider, such as `rustls::crypto::ring::default_provider()`, instead of AWS-LC. With the
     /// feature `tls-no-provider` in place of `tls`, AWS-LC is not built, and the default is the process's provider.
     ///
-    /// rustls then verifies certificates, and refuses some that etcd accepts: those of version 1, those of authorities
-    /// as a server's own, and with `ring` those on the curve P-521, which `--auto-tls` makes.
-    /// [`Self::insecure_skip_verify`] is an error.
+    /// With a provider, rustls verifies certificates, and refuses some that etcd accepts: certificates of version 1, an
+    /// authority's certificate that a server uses as its own, and, with `ring`, certificates on the curve P-521, which
+    /// `--auto-tls` makes. Combining a provider with [`Self::insecure_skip_verify`] is an error.
     #[must_use]
     pub fn provider(mut self, provider: impl Into<Arc<CryptoProvider>>) -> Self {
         self.provider = Some(provider.into());
@@ -148,8 +148,8 @@ impl Tls {
         self
     }
 
-    /// The rustls configuration for these options, without ALPN, for other requests to the same servers, such as their
-    /// metrics page. Files are read now; the caller has to apply [`Self::server_name`].
+    /// The rustls configuration for these options, without ALPN, for other requests to the same servers, such as for
+    /// their metrics page. This call reads the files; the caller has to apply [`Self::server_name`].
     ///
     /// # Errors
     /// Fails if a file cannot be read, or if a certificate and its key do not match.
@@ -185,6 +185,7 @@ impl Tls {
         if self.provider.is_none() {
             return self.aws_lc_config();
         }
+
         let Some(provider) = self.provider.as_ref().or(CryptoProvider::get_default()) else {
             let remedy = "pass one to `Tls::provider`, or enable the feature `tls` of kvorum-client";
             return Err(tls_error("no cryptography provider", &remedy));
@@ -192,6 +193,7 @@ impl Tls {
         if self.insecure_skip_verify {
             return Err(tls_error("`insecure_skip_verify` needs the default provider", &"use `Tls::rustls` instead"));
         }
+
         let authorities = self.authorities.as_ref().map(|source| source.read("the CA")).transpose()?;
         let identity = match &self.identity {
             Some((certificate, key)) => {
@@ -229,10 +231,12 @@ where
         Some(name) => name.clone(),
         None => ServerName::try_from(host.to_owned()).map_err(io::Error::other)?,
     };
+
     let mut connector = match &tls.files {
         Some(files) => files.connector().map_err(|error| io::Error::other(error.to_string()))?,
         None => tls.connector.clone(),
     };
+
     if is_for_diagnosis {
         let mut config = ClientConfig::clone(connector.config());
         config.alpn_protocols.push(kvorum_net::diagnosis_mark::PROTOCOL.to_vec());
@@ -241,7 +245,8 @@ where
     connector.connect(name, stream).await.map_err(explain)
 }
 
-/// Says what to change if rustls's text does not. Includes Go's error text, which people search for.
+/// Adds advice to a TLS error whose text from rustls does not say what to change. The advice includes Go's error text,
+/// which people search for.
 pub fn explain(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>()) {
         #[cfg(feature = "tls")]
@@ -274,7 +279,8 @@ fn explain_alert(alert: AlertDescription) -> &'static str {
         AlertDescription::UnsupportedCertificate => {
             "the client certificate is not for clients; have it issued with clientAuth in its extendedKeyUsage"
         }
-        // Older versions of Go send the first for a missing certificate, and with TLS 1.2 the second.
+        // For a missing client certificate, older versions of Go send `BadCertificate`, or `HandshakeFailure` with TLS
+        // 1.2.
         AlertDescription::BadCertificate | AlertDescription::HandshakeFailure => {
             "the server may need another client certificate (--cert, --key); its log says why, as \"rejected \
              connection\""

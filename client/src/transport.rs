@@ -94,8 +94,8 @@ pub struct CallHead {
     pub deadline: Option<Instant>,
     /// Sends the call to this endpoint and no other.
     pub endpoint: Option<Arc<str>>,
-    /// Whether the call may fail early if its member is silent, to be retried on another one: executing it twice does
-    /// no harm.
+    /// Whether the call may fail early if its member is silent, to be retried on another member. This is set only for
+    /// calls that can safely be executed twice.
     pub may_move: bool,
 }
 
@@ -109,7 +109,7 @@ pub trait Transport: Send + Sync + 'static {
     /// Opens a streaming call. Completes once the call is sent, before any answer.
     fn stream(&self, head: CallHead) -> BoxFuture<'static, Result<(Box<dyn SendHalf>, Box<dyn ReceiveHalf>), Failure>>;
 
-    /// Completes once a call can be sent, or with the reason why none ever can.
+    /// Completes once a call can be sent, or fails with the reason why no call can ever be sent.
     fn ready(&self) -> BoxFuture<'static, Result<(), Failure>>;
 
     /// Why no endpoint is connected, for error messages; empty if unknown.
@@ -150,19 +150,20 @@ pub trait ReceiveHalf: Send {
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Failure>>;
 
     /// Called after [`Self::poll_receive`] has failed. If a message was too large, returns its first 64 bytes, and the
-    /// stream continues with the next message. Without it, such a message ends all watches of the stream.
+    /// stream continues with the next message. If a transport does not implement this method, an oversized message ends
+    /// all watches of the stream.
     fn skip_oversized(&mut self) -> Option<Bytes> {
         None
     }
 
-    /// The response's header `kvorum-history`, once a message has arrived. Without it, watches
-    /// [notice fewer restores](crate::watcher#another-history).
+    /// The response's header `kvorum-history`, once a message has arrived. If a transport does not implement this
+    /// method, watches [notice fewer restores](crate::watcher#another-history).
     fn history(&self) -> Option<&str> {
         None
     }
 
-    /// Called when the stream has failed or its answers are overdue: the next stream should go to another member.
-    /// Without it, a lease with a short TTL may be lost to a member that hangs.
+    /// Called when the stream has failed or its answers are overdue: the next stream should go to another member. If a
+    /// transport does not implement this method, a lease with a short TTL may be lost to a member that hangs.
     fn avoid_member(&self) {}
 
     /// Called when the stream's member applies nothing: all calls should prefer other members for this long.
@@ -170,8 +171,8 @@ pub trait ReceiveHalf: Send {
         self.avoid_member();
     }
 
-    /// The stream's endpoint, as in [`Transport::endpoints`] but without a password. Without it, watches do not leave
-    /// [a member that applies nothing](crate::watcher#a-member-that-applies-nothing).
+    /// The stream's endpoint, as in [`Transport::endpoints`] but without a password. If a transport does not implement
+    /// this method, watches do not leave [a member that applies nothing](crate::watcher#a-member-that-applies-nothing).
     fn endpoint(&self) -> Option<Arc<str>> {
         None
     }

@@ -1,5 +1,6 @@
 //! The members at which a client has watches, and when each was last seen to apply entries. All watchers of a
-//! connection share this list, so that one task probes for all of them (`watcher/probes.rs`). It sends nothing itself.
+//! connection share this list, so that one task probes for all of them (`watcher/probes.rs`). This module sends no
+//! requests.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -19,7 +20,7 @@ pub const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The share by which the interval varies in both directions, so that clients do not probe in step.
 const JITTER: f64 = 0.1;
 
-/// The list, by the names of the members' endpoints.
+/// The members that serve watches, by the names of their endpoints.
 #[derive(Default)]
 pub struct WatchedMembers(Mutex<BTreeMap<Arc<str>, Member>>);
 
@@ -31,21 +32,23 @@ struct Member {
     streams: Vec<Weak<OnStall>>,
 }
 
-/// Tells the task of a stream that its member has stalled, and gives it the header with the member's last known
-/// revision.
+/// A callback that tells the task of a watch stream that the stream's member has stalled. Its argument is the header
+/// with the member's last known revision.
 pub type OnStall = dyn Fn(ResponseHeader) + Send + Sync;
 
 /// What a probe needs to know about a member.
 pub struct Target {
     pub endpoint: Arc<str>,
-    /// 0 behind etcd's gRPC proxy, which does not name it.
+    /// The id of the member's cluster; 0 behind etcd's gRPC proxy, which does not report it.
     pub cluster_id: u64,
-    /// A key that is watched there. The user may have no permission for any other.
+    /// The key that the probe reads. It is watched at this member, because the user may have no permission for other
+    /// keys.
     pub key: Bytes,
     pub probe_at: Instant,
 }
 
-/// The list and the task that probes its members. The task ends when the last stream has dropped this.
+/// The list of watched members, and the task that probes them. The watch streams share the monitor, and the task ends
+/// when the last stream drops it.
 pub struct Monitor {
     pub members: Arc<WatchedMembers>,
     pub task: AbortHandle,
@@ -98,7 +101,8 @@ impl WatchedMembers {
         }
     }
 
-    /// Removes a member and tells its streams, unless it has sent a new revision since its probe became due.
+    /// Removes a stalled member from the list and notifies its streams. Returns false and does nothing if the member
+    /// has left the list, or has sent a new revision since its probe became due.
     pub fn report_stall(&self, target: &Target) -> bool {
         let mut members = self.0.lock();
         if members.get(&target.endpoint).is_none_or(|member| member.probe_at != target.probe_at) {

@@ -14,45 +14,49 @@
 //! ```
 //!
 //! All watches of a [`Watcher`] share one gRPC stream. A slow consumer neither delays the others nor uses unlimited
-//! memory: beyond [`BUFFERED_EVENTS_MAX`] events its watch is cancelled on the server. The events that are already on
-//! their way are kept, up to 8 MiB, and the watch resumes after them once the consumer has caught up. If the history
+//! memory: beyond [`BUFFERED_EVENTS_MAX`] events its watch is cancelled on the server. The events that are already in
+//! flight are kept, up to 8 MiB, and the watch resumes after them once the consumer has caught up. If the next revision
 //! was compacted meanwhile, the watch ends with [`WatchError::Compacted`].
 //!
 //! A refused permission, or an answer that is invalid or larger than [`crate::Config::max_receive_bytes`], ends only
 //! the watch that it concerns.
 //!
-//! New watches use a new stream if the old one has a stale token, or confirms no watch for a second. The others stay
-//! where they are. A watch without events resumes from the member's last progress notification (every 10 minutes by
-//! default), so only a compaction of later revisions ends it when its member fails.
+//! New watches use a new stream if the old stream has a stale token, or confirms no watch for a second. Existing
+//! watches stay on the old stream. When a member fails, a watch without events resumes from that member's last progress
+//! notification (sent every 10 minutes by default), so only a compaction of later revisions ends the watch.
 //!
 //! Dropping a [`Watch`] cancels it and nothing else.
 //!
 //! # A member that applies nothing
 //!
-//! A member whose disk hangs still answers pings, but sends no events. Its watches move to another endpoint within
-//! 15 s. To notice such a member, a client with several endpoints reads one watched key there whenever the member has
-//! sent no new revision for 5 s. The watches stay unless another member answers that read while theirs does not.
+//! A member whose disk hangs still answers pings, but sends no events. Its watches move to another endpoint within 15
+//! s. To notice a stalled member, a client with several endpoints reads one watched key from a member whenever that
+//! member has sent no new revision for 5 s. The watches move only if their member does not answer that read and another
+//! member does.
 //!
-//! They resume from the last revision that the stalled member has applied. If the cluster has compacted later
-//! revisions, they end with [`WatchError::Compacted`].
+//! Moved watches resume from the last revision that the stalled member has applied. If the cluster has compacted later
+//! revisions, the watches end with [`WatchError::Compacted`].
 //!
 //! # Another history
 //!
 //! A cluster that is restored from a snapshot uses revisions a second time, so a watch that simply resumed would miss
-//! events. It ends with [`WatchError::HistoryChanged`] instead, if
+//! events. The watch ends with [`WatchError::HistoryChanged`] instead, if
 //!
 //! - the cluster's id has changed, or the name that Kvorum gives each restore and forced new cluster,
 //! - the cluster's revision is lower than one that the watch has seen, or
 //! - the watch's last event is not in the cluster's history.
 //!
-//! For the last two, a resumed watch makes up to two linearizable reads of one key, and holds its answers back until
-//! they have succeeded or failed. A member that only lags is therefore never reported: the watch waits for it.
+//! To check the revision and the last event, a resumed watch makes up to two linearizable reads of one key, and holds
+//! its responses back until the reads have succeeded or failed. A member that only lags is therefore never mistaken for
+//! a restored cluster: the watch waits for that member.
 //!
 //! A restore is **not noticed** if the cluster keeps its id and name, as when a snapshot is restored a second time, and
-//! has passed the old revision when the watch resumes, unless the last event gives it away. It does not if there was
-//! none, or if it is in the snapshot, or compacted, or if the watch leaves out puts or deletions.
-//! Behind etcd's gRPC proxy a watch is not resumed, so it notices only the id, with the next event. A restore with
-//! `--bump-revision` and `--mark-compacted` ends every watch.
+//! has passed the old revision when the watch resumes, unless the watch's last event is missing from the new history.
+//! That check finds nothing if the watch had no event, if the event is in the snapshot or compacted, or if the watch
+//! leaves out puts or deletions.
+//!
+//! Behind etcd's gRPC proxy a watch is not resumed, so it notices only a changed cluster id, with the next event. A
+//! restore with `--bump-revision` and `--mark-compacted` ends every watch.
 
 mod channel;
 mod entry;
@@ -93,12 +97,12 @@ type Item = Result<WatchResponse, WatchError>;
 /// still accepted.
 pub const BUFFERED_EVENTS_MAX: usize = 1_024;
 
-/// How many bytes of keys and values may wait for one consumer, with the same effect.
+/// How many bytes of keys and values may wait for one consumer before its watch is paused.
 pub const BUFFERED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// How many bytes of answers a paused watch still accepts, because the server has sent them before it learned of the
-/// pause. This is more than fits into a stream's flow-control window and a Kvorum member's queue. The answer that
-/// exceeds the limit is still accepted. Later ones are dropped and requested again.
+/// How many bytes of answers a paused watch still accepts, because the server sent them before it learned of the pause.
+/// This is more than fits into a stream's flow-control window and a Kvorum member's queue. The answer that exceeds the
+/// limit is still accepted; later answers are dropped, and their events are requested again.
 pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The watch API of a cluster. All its watches share one gRPC stream.
@@ -117,7 +121,8 @@ struct Handle {
 }
 
 impl Watcher {
-    /// Uses a connection, which may be shared, and its own gRPC stream, which the first watch opens.
+    /// Creates a watcher on a connection, which may be shared. The watcher has its own gRPC stream, which its first
+    /// watch opens.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -158,10 +163,12 @@ impl Watcher {
     }
 
     /// Requests a progress notification: once all watches of the stream have caught up, each of them gets a
-    /// [`WatchResponse`] without events. Needs etcd 3.4. Before 3.4.31 and 3.5.13, that may overtake events, which are
-    /// still delivered, except a deletion whose revision is then compacted while the connection is lost.
+    /// [`WatchResponse`] without events. Needs etcd 3.4.
+    ///
+    /// With etcd before 3.4.31 and 3.5.13, the notification may overtake events. Those events are still delivered,
+    /// except for a deletion whose revision is then compacted while the connection is lost.
     pub fn request_progress(&self) {
-        // The task lives as long as this sender.
+        // Sending needs no check: the task runs for as long as this sender exists.
         drop(self.commands.commands.send(Command::Progress));
     }
 }
@@ -208,7 +215,8 @@ impl WatchRequest {
         self
     }
 
-    /// Ends the watch with [`WatchError::Failed`] when its stream breaks, for a consumer that must know about that.
+    /// Ends the watch with [`WatchError::Failed`] when its stream breaks, instead of resuming it. This is for a
+    /// consumer that must know about every interruption.
     pub fn without_resuming(mut self) -> Self {
         self.resumes = false;
         self
@@ -226,7 +234,7 @@ impl IntoFuture for WatchRequest {
             if let Some(prefix) = &watcher.namespace {
                 namespace::enter(prefix, &mut request.key, &mut request.range_end);
             }
-            // The server would end the whole stream.
+            // Refuse an oversized request here, because the server would end the stream of all watches.
             watcher.connection.check_size(request.encoded_len()).map_err(WatchError::Failed)?;
 
             let buffer = Buffer::new();
@@ -240,6 +248,7 @@ impl IntoFuture for WatchRequest {
                 namespace: watcher.namespace,
                 created: ResponseHeader::default(),
             };
+
             let commands = &watch.handle.commands;
             let sent = commands.send(Command::Create { number, request, resumes, buffer, created });
             sent.map_err(|_| WatchError::Failed(runtime::ended()))?;
@@ -288,7 +297,7 @@ impl Stream for Watch {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let Some(taken) = ready!(self.buffer.poll_take(context)) else { return Poll::Ready(None) };
         if taken.item.is_err() {
-            // After a failed check of the history, the server still has the watch.
+            // If a history check ended the watch, the server still has it, so cancel it there.
             drop(self.handle.commands.send(Command::Cancel(self.number)));
         } else if taken.was_parked {
             drop(self.handle.commands.send(Command::Resume(self.number)));

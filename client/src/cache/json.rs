@@ -1,4 +1,5 @@
-//! Typed values. They are decoded when they are read, so one that is undecodable concerns only its reader.
+//! Decodes values from JSON. A value is decoded when it is read, so an undecodable value fails only its reader, not the
+//! cache.
 
 use std::fmt;
 

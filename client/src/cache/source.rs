@@ -12,11 +12,12 @@ use crate::keys::prefix_end;
 use crate::response::{Header, KeyValue, ResponseHeader};
 use crate::watcher::{Watch, Watcher};
 
-/// How many keys, or bytes of values, one read of a comparison covers: etcd loads them all.
+/// How many keys, and how many bytes of values, one read of a comparison covers at most. etcd loads all of them,
+/// although it sends few.
 const COMPARED_KEYS_MAX: i64 = 10_000;
 const COMPARED_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// A prefix in a cluster.
+/// The prefix that a cache copies, with the client that reads it and the cache's memory limit.
 #[derive(Clone)]
 pub struct Source {
     pub client: Client,
@@ -25,14 +26,14 @@ pub struct Source {
 }
 
 impl Source {
-    /// The cluster and its revision, from a linearizable read.
+    /// The header of a linearizable read, with the cluster's id and current revision.
     pub async fn header(&self) -> Result<ResponseHeader> {
         Ok(self.client.get(self.first_key()).count_only().await?.header())
     }
 
-    /// Watches from a revision that the cache already has: after a compaction at the first revision of a watch, older
-    /// versions of etcd leave out its deletions. The stream is not shared, because they also let the answer to
-    /// anybody's progress request overtake events.
+    /// Watches the prefix from a revision that the cache already has, and not from the next: older etcd omits the
+    /// deletions of a watch's first revision if that revision is compacted. The watch gets its own stream, because
+    /// older etcd also lets the answer to any progress request on a stream overtake events.
     pub async fn watch(&self, revision: i64) -> Result<(Watcher, Watch)> {
         let watcher = self.client.watcher().with_own_stream();
         let watch = watcher.watch(&self.prefix).prefix().from_revision(revision).without_resuming().await?;
@@ -60,7 +61,8 @@ impl Source {
         Err(error.with_hint("raise `memory_bytes_max`, or cache fewer keys"))
     }
 
-    /// Whether the cluster has exactly the keys of the view at its revision, also if it has another history.
+    /// Whether the cluster has exactly the view's keys and values at the view's revision. All values are compared, so
+    /// the result is also right if the cluster has another history.
     pub async fn equals(&self, view: &View) -> Result<bool> {
         let mut chunks = self.client.get(&self.prefix).prefix().at_revision(view.revision).stream();
         let mut keys = view.iter();
@@ -72,8 +74,9 @@ impl Source {
         Ok(keys.next().is_none())
     }
 
-    /// Whether the keys of the view are unchanged at a later revision of its history. Each part of the range must have
-    /// as many keys as in the view, and the same newest ones, so the server reads all keys but sends few.
+    /// Whether the view's keys are unchanged at a later revision of the same history. The range is compared in parts.
+    /// Each part must have the same number of keys and the same newest keys as in the view, so the server reads all
+    /// keys but sends few.
     pub async fn matches(&self, view: &View, revision: i64) -> Result<bool> {
         let mut keys = view.iter().peekable();
         let mut first = self.first_key();
@@ -93,6 +96,7 @@ impl Source {
                     newest.push(kv);
                 }
             }
+
             let next = keys.peek().map(|kv| kv.key.clone());
             let read = self.client.get(first).to(next.clone().unwrap_or_else(|| prefix_end(&self.prefix)));
             let limit = i64::try_from(newest.len() + 1).unwrap_or(i64::MAX);

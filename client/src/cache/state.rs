@@ -1,4 +1,5 @@
-//! What the task of a cache shares with its readers, and what subscribers get from it. The task never waits for them.
+//! The state that the task of a cache shares with its readers, and the updates that subscribers get. The task never
+//! waits for readers or subscribers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::response::{Event, EventExt, KeyValue};
 /// size.
 pub const BACKLOG_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// What a subscriber learns.
+/// An update for a subscriber of a cache.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Update {
@@ -24,7 +25,7 @@ pub enum Update {
     Reset {
         /// The keys. Later updates begin after its revision.
         view: View,
-        /// Why there are no single changes.
+        /// Why the subscriber gets all keys instead of single changes.
         reason: ResetReason,
     },
     /// The next events in order. All events of one revision are in the same update.
@@ -36,7 +37,8 @@ pub enum Update {
     },
 }
 
-/// Why a subscriber gets [`Update::Reset`]. If there are several reasons, it learns the one that is listed last.
+/// Why a subscriber gets [`Update::Reset`]. If several reasons apply, the subscriber gets the last of them in this
+/// list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ResetReason {
@@ -50,6 +52,7 @@ pub enum ResetReason {
     Subscribed,
 }
 
+/// What the task of a cache shares with the cache's readers.
 pub struct CacheChannel {
     pub state: watch::Sender<CacheState>,
     /// How often a consistent view was requested.
@@ -62,30 +65,34 @@ pub struct CacheState {
     pub view: Result<View>,
     /// The view has all writes that were acknowledged before this time.
     pub confirmed_at: Instant,
-    /// The same holds for the time of this many of [`CacheChannel::requests`].
+    /// The view has all writes that were acknowledged before the request with this number was counted in
+    /// [`CacheChannel::requests`].
     pub confirmed_requests: u64,
     /// The latest failure since `confirmed_at`.
     pub error: Option<Error>,
     pub backlog: Backlog,
 }
 
-/// The latest updates, numbered in order. A reload takes a number too.
+/// The latest updates, kept for subscribers that have not read them, and numbered in order. A reload of all keys takes
+/// a number too.
 #[derive(Default)]
 pub struct Backlog {
     updates: VecDeque<Arc<[Event]>>,
     bytes: usize,
     next_number: u64,
-    /// The numbers after the last reload for each reason.
+    /// The first update number after the last reload that a compaction caused. A subscriber before it gets a reset.
     compacted_until: u64,
+    /// The first update number after the last reload that a changed history caused.
     history_changed_until: u64,
-    /// Every [`Cursor`] has a clone.
+    /// Counts the subscribers, since every [`Cursor`] holds a clone. Without subscribers, no updates are kept.
     cursors: Arc<()>,
 }
 
 /// The position of a subscriber.
 pub struct Cursor {
     next_number: u64,
-    /// The revision of its last reset. A view can be ahead of events that cancel each other out.
+    /// The revision of the view that the subscriber got with its last reset. Events up to this revision are skipped: a
+    /// comparison can move a view past events that cancel each other out, before these events arrive.
     reset_revision: i64,
     _counted: Arc<()>,
 }
@@ -145,7 +152,7 @@ impl Backlog {
     }
 }
 
-/// The same event with buffers of its own: its slices would keep the whole answer in memory.
+/// Copies an event's key and value into buffers of their own. As slices, they would keep the whole answer in memory.
 fn detached(event: Event) -> Event {
     let copy = |kv: KeyValue| KeyValue {
         key: Bytes::copy_from_slice(&kv.key),

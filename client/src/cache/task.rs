@@ -1,6 +1,6 @@
-//! The background task of a cache. It follows one watch at a time, confirms that the keys are current, and after any
-//! interruption compares them with the cluster or loads them again. It must never publish keys with a revision at which
-//! the cluster had others.
+//! The background task of a cache. It follows one watch at a time, and confirms that the keys are current. After any
+//! interruption, it compares the keys with the cluster's or loads them again. It must never publish keys with a
+//! revision at which the cluster had different keys.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -21,21 +21,22 @@ use crate::runtime;
 use crate::watcher::versions::orders_progress;
 use crate::watcher::{Watch, Watcher, history};
 
-/// How long a watch may stay at one revision while the cluster is ahead. Then it is replaced.
+/// How long a watch may stay at one revision while the cluster is ahead, before the watch is replaced.
 const STALL_MAX: Duration = Duration::from_secs(10);
 
-/// Pauses between progress requests, since a member ignores one while the watch catches up. The first is also how long
-/// events may take before a comparison starts.
+/// The shortest and longest pause between progress requests, which are repeated because a member ignores them while the
+/// watch catches up. The shortest pause is also how long the task waits for events before it starts a comparison.
 const PROGRESS_PAUSE_MIN: Duration = Duration::from_millis(10);
 const PROGRESS_PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// How many progress requests a stream gets before its first answer. etcd's gRPC proxy logs an error for each.
+/// How many progress requests are sent on a stream that has never answered one. etcd's gRPC proxy answers none, and
+/// logs an error for each.
 const UNANSWERED_REQUESTS_MAX: u64 = 100;
 
-/// After a comparison, the next periodic check waits at least this many times as long as it took.
+/// After a comparison, the next periodic check waits at least this many times as long as the comparison took.
 const COMPARISON_PAUSE_FACTOR: u32 = 20;
 
-/// How often the first load starts over because its revision was compacted.
+/// How often the first load is attempted if its revision is compacted during the load.
 const FIRST_LOADS_MAX: usize = 5;
 
 pub struct Task {
@@ -48,7 +49,7 @@ pub struct Task {
     watched_revision: AtomicI64,
 }
 
-/// A watch, and the stream that it has to itself.
+/// The cache's watch, and the watcher whose gRPC stream serves only that watch.
 type Stream = (Watcher, Watch);
 
 /// What is known about progress requests on one stream.
@@ -85,6 +86,7 @@ impl Task {
                 loaded => break loaded?,
             }
         };
+
         let state = CacheState {
             view: Ok(view),
             confirmed_at,
@@ -110,6 +112,7 @@ impl Task {
                 Ok(stream) => self.follow(stream).await,
                 Err(error) => Err(error),
             };
+
             if is_final(&error) {
                 return self.end(error);
             }
@@ -118,6 +121,7 @@ impl Task {
             } else if error.is(EtcdError::Compacted) {
                 reload.get_or_insert(ResetReason::Compacted);
             }
+
             if self.shared.state.borrow().confirmed_at >= began {
                 backoff.reset();
             }
@@ -140,7 +144,8 @@ impl Task {
         Ok(stream)
     }
 
-    /// Continues with a new watch. The comparison finds a restored cluster that has passed the cache's revision.
+    /// Continues with a new watch after an interruption. All keys are compared with the cluster's, to notice a restored
+    /// cluster that has already passed the cache's revision.
     async fn resume(&self) -> Result<Stream> {
         let stream = self.source.watch(self.watched_revision.load(Ordering::Relaxed)).await?;
         self.current_revision().await?;
@@ -154,11 +159,13 @@ impl Task {
     async fn follow(&self, (watcher, mut watch): Stream) -> Result<Infallible> {
         let progress = Progress::default();
         let member_id = watch.created().member_id;
+
         let learn_version = async {
             let is_ordered = orders_progress(self.source.client.connection(), member_id).await;
             progress.is_ordered.store(is_ordered, Ordering::Relaxed);
             pending().await
         };
+
         let apply_all = async {
             loop {
                 let response = watch.next().await.ok_or_else(runtime::ended)??;
@@ -169,10 +176,12 @@ impl Task {
                     self.watched_revision.fetch_max(response.header.revision, Ordering::Relaxed);
                     self.advance(View { revision: response.header.revision, ..self.view()? });
                 }
-                // Answers may be waiting, and subscribers on this thread need their turn.
+                // Yield, because many answers may be ready at once, and subscribers on this thread must get to read in
+                // between.
                 tokio::task::yield_now().await;
             }
         };
+
         tokio::select! {
             biased;
             ended = apply_all => ended,
@@ -185,19 +194,22 @@ impl Task {
         let watched = self.watched_revision.load(Ordering::Relaxed);
         events.retain(|event| event.revision() > watched);
         let Some(revision) = events.last().map(EventExt::revision) else { return Ok(()) };
+
         let mut view = self.view()?;
         let tree = Arc::make_mut(&mut view.tree);
         for event in events.iter().filter(|event| event.revision() > view.revision) {
             tree.set(event.key(), event.kv.as_ref().filter(|_| !event.is_delete()));
         }
         self.source.check_size(tree.size())?;
+
         view.revision = view.revision.max(revision);
         self.watched_revision.store(revision, Ordering::Relaxed);
         self.publish(view, |backlog| backlog.push(events));
         Ok(())
     }
 
-    /// Brings the view to the cluster's revision: at once, on request, and periodically.
+    /// Confirms that the view has reached the cluster's revision: at the start, whenever a reader requests it, and
+    /// periodically.
     async fn keep_confirming(&self, watcher: &Watcher, progress: &Progress) -> Result<Infallible> {
         let mut backoff = self.source.client.connection().backoff();
         loop {
@@ -206,7 +218,7 @@ impl Task {
             let comparison_time = match self.confirm(watcher, progress).await {
                 Ok(Some(comparison_time)) => comparison_time,
                 Ok(None) => return Err(Error::deadline("the watch does not catch up with the cluster", Sent::Never)),
-                // The watch may still work.
+                // Only the confirmation has failed; keep the watch, which may still work.
                 Err(error) if error.is_transient() || error.is(EtcdError::Compacted) => {
                     self.report(error);
                     sleep(backoff.pause()).await;
@@ -214,6 +226,7 @@ impl Task {
                 }
                 Err(error) => return Err(error),
             };
+
             backoff.reset();
             self.shared.state.send_modify(|state| {
                 state.confirmed_at = began;
@@ -225,13 +238,14 @@ impl Task {
         }
     }
 
-    /// Waits until the view has the cluster's current revision. Returns the time of the comparison that showed it, or
-    /// zero; None if the watch stalls before.
+    /// Waits until the view has the cluster's current revision. Returns how long the comparison took that confirmed
+    /// this, or zero if the watch confirmed it. None if the watch stalls first.
     async fn confirm(&self, watcher: &Watcher, progress: &Progress) -> Result<Option<Duration>> {
         let revision = self.current_revision().await?;
         let mut states = self.shared.state.subscribe();
         let mut changes = self.shared.state.subscribe();
         let reached = states.wait_for(|state| state.view.as_ref().is_ok_and(|view| view.revision >= revision));
+
         let compare_or_stall = async {
             loop {
                 sleep(PROGRESS_PAUSE_MIN).await;
@@ -247,6 +261,7 @@ impl Task {
                 }
             }
         };
+
         tokio::select! {
             biased;
             _ = reached => Ok(Some(Duration::ZERO)),
@@ -255,7 +270,7 @@ impl Task {
         }
     }
 
-    /// The cluster's revision. Fails if the view cannot be from its history.
+    /// The cluster's current revision. Fails if the cluster has another id than the view's, or a lower revision.
     async fn current_revision(&self) -> Result<i64> {
         let seen = self.seen()?;
         let current = self.source.header().await?;
@@ -271,7 +286,8 @@ impl Task {
         self.shared.state.borrow().view.clone()
     }
 
-    /// Publishes a view that has no new events, unless a later one is published.
+    /// Publishes a view that has a higher revision but no new events, unless the published view has reached that
+    /// revision already.
     fn advance(&self, view: View) {
         if self.view().is_ok_and(|published| published.revision < view.revision) {
             self.publish(view, |_| {});
@@ -279,7 +295,7 @@ impl Task {
     }
 
     fn publish(&self, view: View, record: impl FnOnce(&mut Backlog)) {
-        // The old keys are freed after readers can continue.
+        // Swap the views, so that the old keys are freed only after the lock is released and readers can continue.
         let mut view = Ok(view);
         self.shared.state.send_modify(|state| {
             std::mem::swap(&mut state.view, &mut view);
@@ -304,13 +320,14 @@ impl Task {
 }
 
 impl Drop for Task {
-    /// Readers must not get old keys forever after the runtime has ended.
+    /// Ends the cache when the task is dropped with its runtime. Otherwise readers would get outdated keys forever.
     fn drop(&mut self) {
         self.end(runtime::ended());
     }
 }
 
-/// Reads the current keys. The watch comes first, so that a restore during the read breaks it.
+/// Reads the current keys, and starts their watch. The watch is created before the keys are read, so that a restore
+/// during the read breaks the watch and is noticed.
 async fn load(source: &Source) -> Result<(ResponseHeader, Stream, View)> {
     let header = source.header().await?;
     let stream = source.watch(header.revision).await?;

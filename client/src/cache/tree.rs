@@ -61,6 +61,7 @@ impl Tree {
                 }
             }
         }
+
         let later = std::iter::from_fn(move || {
             loop {
                 match pending.last_mut()?.next() {
@@ -106,7 +107,7 @@ impl Builder {
     }
 }
 
-/// No node is empty. Small ones are not merged: [`Size`] counts what they cost.
+/// A node of the tree, which is never empty. Small nodes are not merged; [`Size`] counts their overhead.
 #[derive(Clone)]
 enum Node {
     Leaf(Leaf),
@@ -114,7 +115,7 @@ enum Node {
 }
 
 impl Node {
-    /// Returns the nodes that replace this one, if it was split or became empty.
+    /// Sets or removes a key below this node. Returns the nodes that replace this node if it was split or became empty.
     fn set(&mut self, key: &[u8], record: Option<&[u8]>, size: &mut Size) -> Option<Vec<Node>> {
         let mut nodes = match self {
             Node::Leaf(leaf) => {
@@ -150,7 +151,7 @@ impl Node {
 
 #[derive(Clone)]
 struct Branch {
-    /// For each child but the first, a key that separates it from the one before.
+    /// For each child but the first, a key that separates that child from the previous child.
     separators: Strings,
     children: Vec<Node>,
 }
@@ -164,7 +165,7 @@ impl Branch {
 /// A key and its record.
 type Entry<'a> = (&'a [u8], &'a [u8]);
 
-/// All keys, then all records, so that a search touches little memory.
+/// A leaf in one buffer: first all keys, then all records, so that a search touches little memory.
 #[derive(Clone)]
 struct Leaf(Strings);
 
@@ -196,7 +197,7 @@ impl Leaf {
     }
 }
 
-/// Everything but the key: four varints, then the value.
+/// Encodes a *record*, which is a key-value pair without its key: four varints, then the value.
 fn record(kv: &KeyValue) -> Vec<u8> {
     let mut record = Vec::with_capacity(kv.value.len() + 16);
     for number in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {
@@ -206,7 +207,7 @@ fn record(kv: &KeyValue) -> Vec<u8> {
     record
 }
 
-/// Packs entries into leaves, and adds those to `size`.
+/// Packs entries into leaves, and adds the size of these leaves to `size`.
 fn leaves(entries: &[Entry<'_>], size: &mut Size) -> Vec<Node> {
     let bytes: usize = entries.iter().map(|(key, record)| key.len() + record.len() + 2 * OFFSET_BYTES).sum();
     if entries.len() > 1 && bytes > LEAF_BYTES_MAX {
@@ -246,7 +247,8 @@ fn root_of(mut nodes: Vec<Node>) -> Option<Node> {
 
 const OFFSET_BYTES: usize = size_of::<u32>();
 
-/// Byte strings in one buffer, after the offsets at which each begins and the last one ends.
+/// A list of byte strings in one buffer. The buffer begins with the offset of each string, and the end offset of the
+/// last string.
 #[derive(Clone)]
 struct Strings(Bytes);
 

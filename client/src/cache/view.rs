@@ -12,8 +12,8 @@ use crate::response::KeyValue;
 
 /// All keys of a cache as of one revision. It never changes, is cheap to clone, and does not delay the cache.
 ///
-/// A view that is kept also keeps the old versions of keys in memory. A [`KeyValue`] from it shares a buffer with its
-/// neighbours, of 4 KiB at most unless it is larger itself.
+/// Keeping a view also keeps the old versions of its keys in memory. A [`KeyValue`] from a view shares a buffer with
+/// its neighbours. That buffer has at most 4 KiB, unless the pair itself is larger.
 #[derive(Clone)]
 pub struct View {
     pub(super) prefix: Bytes,
@@ -47,7 +47,7 @@ impl View {
         self.tree.iter_from(&[])
     }
 
-    /// Those of the keys that lie in a range, such as `"app/a".."app/c"`, in ascending order.
+    /// The keys that lie in a range, such as `"app/a".."app/c"`, in ascending order.
     pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> impl Iterator<Item = KeyValue> {
         let first = match range.start_bound() {
             Bound::Included(key) => key.as_ref().to_vec(),
@@ -61,7 +61,7 @@ impl View {
         })
     }
 
-    /// Those of the keys that begin with `prefix`, in ascending order.
+    /// The keys that begin with `prefix`, in ascending order.
     pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> impl Iterator<Item = KeyValue> {
         self.tree.iter_from(prefix.as_ref()).take_while(move |kv| kv.key.starts_with(prefix.as_ref()))
     }

@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 
 const PREFIX: &str = "ETCDCTL_";
 
-/// As in Go's gRPC: the shortest time between pings, and the timeout that zero stands for.
+/// The shortest time between pings, and the ping timeout that a value of zero stands for. Both are as in Go's gRPC.
 const GRPC_KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 const GRPC_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -29,8 +29,9 @@ impl Config {
     /// | `MAX_REQUEST_BYTES`, `MAX_RECV_BYTES` | [`Config::max_send_bytes`], [`Config::max_receive_bytes`]; 0 for the default |
     ///
     /// # Errors
-    /// An invalid value, which etcdctl would not report; a user without a password, for which it would prompt;
-    /// `ETCDCTL_DISCOVERY_SRV`, which is not supported; TLS without the feature `tls`, or with unusable files.
+    /// Fails for an invalid value (which etcdctl would not report), for a user without a password (for which etcdctl
+    /// would prompt), for `ETCDCTL_DISCOVERY_SRV`, which is not supported, and for TLS without the feature `tls` or
+    /// with unusable files.
     pub fn from_env() -> Result<Self> {
         Ok(Self::from_variables(std::env::vars_os())?.proxy_from_environment(true))
     }
@@ -53,28 +54,33 @@ impl Config {
         if variables.raw("DISCOVERY_SRV").is_some() {
             return Err(invalid("DISCOVERY_SRV", "is not supported: list the members in ETCDCTL_ENDPOINTS instead"));
         }
+
         let mut config = Self::new(variables.text("ENDPOINTS")?.unwrap_or("127.0.0.1:2379"));
         if config.endpoints.is_empty() {
             return Err(invalid("ENDPOINTS", "must name at least one endpoint"));
         }
+
         if let Some(timeout) = variables.duration("DIAL_TIMEOUT")? {
             config = config.dial_timeout(timeout);
         }
         if let Some(timeout) = variables.duration("COMMAND_TIMEOUT")? {
             config = config.request_timeout(timeout);
         }
+
         if let Some(time) = variables.duration("KEEPALIVE_TIME")? {
             config.keepalive_time = if time.is_zero() { time } else { time.max(GRPC_KEEPALIVE_TIME_MIN) };
         }
         if let Some(timeout) = variables.duration("KEEPALIVE_TIMEOUT")? {
             config.keepalive_timeout = if timeout.is_zero() { GRPC_KEEPALIVE_TIMEOUT } else { timeout };
         }
+
         if let Some(bytes @ 1..) = variables.bytes("MAX_REQUEST_BYTES")? {
             config = config.max_send_bytes(bytes);
         }
         if let Some(bytes @ 1..) = variables.bytes("MAX_RECV_BYTES")? {
             config = config.max_receive_bytes(bytes);
         }
+
         with_tls(with_credentials(config, &variables)?, &variables)
     }
 }
@@ -85,7 +91,7 @@ fn with_credentials(config: Config, variables: &Variables) -> Result<Config> {
     }
     let Some(user) = variables.text("USER")? else { return Ok(config) };
     match variables.text("PASSWORD")?.map(|password| (user, password)).or_else(|| user.split_once(':')) {
-        // clientv3 logs in only with both.
+        // Like clientv3, log in only if both the name and the password are non-empty.
         Some(("", _) | (_, "")) => Ok(config),
         Some((name, password)) => Ok(config.user(name, password)),
         None => Err(invalid("USER", "has no password: write name:password, or set ETCDCTL_PASSWORD")),
@@ -99,6 +105,7 @@ fn with_tls(config: Config, variables: &Variables) -> Result<Config> {
         (None, Some(_)) => return Err(invalid("KEY", "needs ETCDCTL_CERT")),
         (certificate, key) => certificate.zip(key),
     };
+
     let skips_verification = variables.switch("INSECURE_SKIP_TLS_VERIFY")? == Some(true);
     let is_required = variables.switch("INSECURE_TRANSPORT")? == Some(false);
     let mut schemes = config.endpoints.iter().filter_map(|endpoint| Some(endpoint.split_once(':')?.0));
@@ -106,6 +113,7 @@ fn with_tls(config: Config, variables: &Variables) -> Result<Config> {
     if !(authorities.is_some() || identity.is_some() || skips_verification || is_required || has_secure_endpoint) {
         return Ok(config);
     }
+
     #[cfg(feature = "tls-no-provider")]
     {
         let mut tls = crate::tls::Tls::new();
@@ -147,7 +155,7 @@ impl Variables {
     }
 
     fn bytes(&self, name: &str) -> Result<Option<usize>> {
-        // To Go, a leading zero means another base.
+        // Refuse a leading zero, because Go would read such a number in another base.
         let parse = |text: &str| text.parse().ok().filter(|bytes: &usize| bytes.to_string() == text);
         self.parsed(name, "a decimal number of bytes", parse)
     }
@@ -161,8 +169,8 @@ impl Variables {
     }
 }
 
-/// Go's form of a duration that is not negative. `kvorum-base` has this too, but would add its dependencies to every
-/// program.
+/// Parses a non-negative duration in Go's syntax. `kvorum-base` has such a parser too, but would add its dependencies
+/// to every program that uses the client.
 fn parse_duration(text: &str) -> Option<Duration> {
     let is_digit = |character: char| character.is_ascii_digit() || character == '.';
     let mut rest = text.strip_prefix('+').unwrap_or(text);

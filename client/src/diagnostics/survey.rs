@@ -1,5 +1,5 @@
-//! Collects reports at several endpoints, and lets one member diagnose the cluster from all of them. A member that is
-//! cut off from the others cannot collect them itself.
+//! Collects the members' reports at several endpoints, and lets one member diagnose the cluster from all reports. The
+//! client collects them because a member that is cut off from the other members cannot.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -13,26 +13,27 @@ use super::Diagnostics;
 use crate::error::{Error, ErrorKind, Result};
 use crate::method;
 
-/// How long further endpoints are waited for once one has answered.
+/// How long the other endpoints are still waited for after the first endpoint has answered.
 const STRAGGLERS_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The reports so far, one for each member, with the way to the member.
+/// The reports collected so far, one for each member, each with the API that reaches that member.
 #[derive(Debug, Default)]
 pub struct Survey(Vec<(MemberReport, Diagnostics)>);
 
 /// An endpoint without a report.
 #[derive(Debug)]
 pub struct Unanswered {
-    /// As it was given.
+    /// The endpoint as the caller gave it.
     pub endpoint: String,
-    /// The way to it.
+    /// The API that reaches this endpoint.
     pub diagnostics: Diagnostics,
-    /// `None` if it took much longer than another one.
+    /// Why the endpoint gave no report. `None` if it was given up because it took much longer than another endpoint.
     pub error: Option<Error>,
 }
 
 impl Survey {
-    /// Asks all endpoints at once. Returns those that gave no report, in the given order.
+    /// Asks all endpoints for their reports at the same time. Returns the endpoints that gave no report, in the given
+    /// order.
     pub async fn ask(&mut self, endpoints: Vec<(String, Diagnostics)>) -> Vec<Unanswered> {
         let mut answers: Vec<Option<Result<ReportResponse>>> = endpoints.iter().map(|_| None).collect();
         let mut asked = FuturesUnordered::new();
@@ -40,6 +41,7 @@ impl Survey {
             let connection = diagnostics.connection.clone();
             asked.push(async move { (index, connection.call(method::REPORT, &ReportRequest {}).await) });
         }
+
         let mut deadline = (!self.0.is_empty()).then(|| Instant::now() + STRAGGLERS_TIME_MAX);
         while let Some((index, answer)) = match deadline {
             Some(deadline) => timeout_at(deadline, asked.next()).await.ok().flatten(),
@@ -50,6 +52,7 @@ impl Survey {
             }
             answers[index] = Some(answer);
         }
+
         let mut unanswered = Vec::new();
         for ((endpoint, diagnostics), answer) in endpoints.into_iter().zip(answers) {
             match answer {
@@ -68,14 +71,15 @@ impl Survey {
         }
     }
 
-    /// Each names the endpoint that gave it.
+    /// The collected reports. Each report names the endpoint that gave it.
     #[must_use]
     pub fn reports(&self) -> Vec<MemberReport> {
         self.0.iter().map(|(report, _)| report.clone()).collect()
     }
 
-    /// The member that is connected to the most others; of several, the leader. Of several clusters it is in the one
-    /// with the most reports. The order of the endpoints does not matter.
+    /// The member that should diagnose the cluster: the member that is connected to the most other members, and among
+    /// equals the leader. If the reports come from several clusters, it is chosen from the cluster with the most
+    /// reports. The order of the endpoints does not matter.
     #[must_use]
     pub fn examiner(&self) -> Option<&Diagnostics> {
         let rank = |report: &MemberReport| {
@@ -89,7 +93,8 @@ impl Survey {
         self.0.iter().max_by_key(|(report, _)| rank(report)).map(|(_, diagnostics)| diagnostics)
     }
 
-    /// Adds the reports to the request, and sends it to the [`Self::examiner`]; `None` without one.
+    /// Adds the collected reports to the request, and sends it to the [`Self::examiner`]. `None` if there are no
+    /// reports.
     pub async fn examine(&self, mut request: ExamineRequest) -> Option<Result<ExamineResponse>> {
         let is_new = |report: &MemberReport| request.reports.iter().all(|known| identity(known) != identity(report));
         let added: Vec<MemberReport> = self.reports().into_iter().filter(is_new).collect();

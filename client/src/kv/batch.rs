@@ -15,8 +15,9 @@ pub const BATCH_OPERATIONS_MAX: usize = 128;
 
 /// Bytes of operations in one transaction of a batch; a larger operation is sent alone.
 ///
-/// Servers read 512 KiB more than their `--max-request-bytes`, and refuse such requests with etcd's own error. Beyond
-/// that, gRPC's error is the same as for an answer that is too large, and leaves open whether anything was executed.
+/// Servers read requests up to 512 KiB above their `--max-request-bytes`, and refuse those with etcd's own error, so
+/// that a batch can retry with smaller parts. A still larger request gets gRPC's error, which is the same as for an
+/// answer that is too large, and leaves open whether anything was executed.
 pub const BATCH_BYTES_MAX: usize = 500 * 1024;
 
 impl Kv {
@@ -59,6 +60,7 @@ impl Kv {
                 }
                 Err(error) => error,
             };
+
             let can_split = count > 1 && !error.maybe_applied();
             match error.kind() {
                 ErrorKind::Etcd(EtcdError::TooManyOps) if can_split => operations_max = count / 2,
@@ -87,9 +89,10 @@ impl Kv {
                     deletes_range |= !delete.request.range_end.is_empty();
                     !keys.insert(&delete.request.key)
                 }
-                // Nested, a transaction would be allowed fewer operations than it is alone.
+                // A transaction is sent alone: nested in another, it would be allowed fewer operations.
                 Op::Txn(_) => return (index.max(1), bytes),
             };
+
             let mut request = RequestOp::from(operation.clone());
             self.enter_operation(&mut request);
             let with_this = bytes + request.encoded_len();

@@ -105,7 +105,7 @@ impl<B> Get<B> {
 
     /// Sorts in ascending order. Without sorting, keys are already in ascending order.
     pub fn ascending_by(mut self, by: SortBy) -> Self {
-        // As in clientv3: the store returns this order without sorting.
+        // As in clientv3, request no sorting for ascending keys, since the store returns them in that order anyway.
         let order = if by == SortBy::Key { SortOrder::None } else { SortOrder::Ascend };
         self.request.sort_order = order.into();
         self.request.sort_target = by.target().into();

@@ -1,4 +1,4 @@
-//! Ordered reads: an answer that is older than an earlier one never reaches the caller.
+//! Ordered reads: an answer with a lower revision than an earlier answer never reaches the caller.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,10 +14,10 @@ use crate::error::{Code, Error, ErrorKind, EtcdError, Result, Sent};
 use crate::method::{self, Method, Repeat};
 
 impl Kv {
-    /// The same API, whose reads never go back in time (Go's `ordering`): each is at least as new as every answer that
-    /// it or its clones received before, also for writes. This matters for [`super::Get::serializable`], since members
-    /// may lag. A stale answer is dropped and other members are asked; if they lag too, the read is sent as a
-    /// linearizable one, which needs a leader.
+    /// The same API, but its reads never go back in time (Go's `ordering`): each read is at least as new as every
+    /// answer that this value or its clones received before, including answers to writes. This matters for
+    /// [`super::Get::serializable`], since members may lag. A stale answer is dropped and other members are asked; if
+    /// they lag too, the read is sent as a linearizable read, which needs a leader.
     ///
     /// If the cluster itself is at an older revision, as after a restore, reads fail with [`Code::FailedPrecondition`]
     /// until it has caught up. Call this function again to start from its current revision.
@@ -41,7 +41,7 @@ impl Kv {
         }
     }
 
-    /// Sends a read; if reads are ordered, until its answer is new enough.
+    /// Sends a read. If reads are ordered, repeats it until its answer is at least as new as all earlier answers.
     pub(super) async fn send_read<R: Read>(&self, request: &R) -> Result<R::Answer> {
         match &self.newest_revision {
             None => self.connection.call(request.method(), request).await,
@@ -71,11 +71,13 @@ impl Kv {
                 Err(error) if error.is(EtcdError::FutureRev) && request.is_serializable() => {}
                 Err(error) => return Err(error),
             }
-            // Calls go to the endpoints in turn.
+
+            // Calls go to the endpoints in turn, so as many attempts as endpoints ask each member once.
             attempts += 1;
             if attempts < self.connection.endpoints().len() {
                 continue;
             }
+
             request.make_linearizable();
             // A transaction that only compares has no linearizable form, and waits for a member to catch up.
             if request.is_serializable() {

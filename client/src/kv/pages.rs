@@ -76,7 +76,8 @@ debug_fields!(Chunks);
 
 impl Chunks {
     pub(super) fn new(kv: Kv, request: RangeRequest) -> Self {
-        // Only the last chunk has a revision, which is too late to drop stale ones.
+        // Ordered reads use pages: with `RangeStream`, only the last chunk has a revision, which is too late to drop a
+        // stale answer.
         if kv.newest_revision.is_some() {
             return Self(SyncStream::new(pages(kv, request, FALLBACK_PAGE_KEYS)));
         }
@@ -163,16 +164,19 @@ async fn next_page(state: Option<PageState>) -> Option<(Result<GetResponse>, Opt
     if state.keys_per_page > 0 {
         state.request.limit = state.keys_left.map_or(state.keys_per_page, |left| left.min(state.keys_per_page));
     }
+
     let page = match state.kv.send_entered_get(&state.request).await {
         Ok(page) => page,
         Err(error) => return Some((Err(error), None)),
     };
+
     if state.request.revision == 0 {
         state.request.revision = page.revision();
     }
     if let Some(left) = &mut state.keys_left {
         *left -= i64::try_from(page.kvs.len()).unwrap_or(i64::MAX);
     }
+
     let is_last = !page.more || state.keys_per_page == 0 || state.keys_left.is_some_and(|left| left <= 0);
     let next = match page.kvs.last() {
         Some(last) if !is_last => {

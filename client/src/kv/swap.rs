@@ -1,5 +1,5 @@
-//! Conditional writes of one key: create if absent, compare-and-swap, update. None of them is sent again once it may
-//! have been executed.
+//! Conditional writes of one key: create if absent, compare-and-swap, update. None of these writes is sent again once
+//! it may have been executed.
 
 use std::future::IntoFuture;
 
@@ -61,17 +61,19 @@ impl Kv {
         mut change: impl FnMut(Option<&KeyValue>) -> Option<V>,
     ) -> Result<SwapResponse> {
         let key = key.into_bytes();
-        // No attempt starts after this. Each has the whole timeout, since one that is cut short is left in doubt.
+        // No attempt starts after this deadline. Each attempt gets the whole timeout, because an attempt that is cut
+        // short would leave its outcome unknown.
         let deadline = deadline_after(self.connection.timeout());
         let mut read = self.get(&key).await.map_err(|error| error.with_sent(Sent::Never))?;
         let mut seen = SwapResponse { header: read.header(), succeeded: false, current: read.kvs.pop() };
+
         loop {
             let Some(value) = change(seen.current.as_ref()).map(V::into_bytes) else { return Ok(seen) };
             let (revision, put) = match &seen.current {
                 Some(current) => (current.mod_revision, Put::new(&key, value).keep_lease()),
                 None => (0, Put::new(&key, value)),
             };
-            // No pause follows a conflict: its answer has the current value, which a pause would make stale.
+            // Retry a conflict without a pause: the answer has the current value, which a pause would make stale.
             seen = Swap { kv: self.clone(), condition: Compare::mod_revision(&key).equals(revision), put }.await?;
             if seen.succeeded {
                 return Ok(seen);
@@ -88,8 +90,8 @@ impl Kv {
 
 /// A conditional write, created by [`Kv::create`] or [`Kv::compare_and_swap`]. `.await` sends it.
 ///
-/// If the answer is lost, it fails with [`Error::maybe_applied`]. Sending it again would not tell the outcome: the
-/// condition fails after its own write just as after that of another client.
+/// If the answer is lost, the write fails with [`Error::maybe_applied`]. Sending it again would not reveal the outcome:
+/// the condition fails after its own first attempt just as after a write of another client.
 #[derive(Clone, Debug)]
 #[must_use = "a write does nothing until it is awaited"]
 pub struct Swap {

@@ -294,11 +294,13 @@ impl IntoFuture for Txn<Kv> {
             let Some(request_op::Request::RequestTxn(request)) = operation.request else {
                 return Err(Error::configuration("the request is no transaction"));
             };
+
             let mut response: pb::TxnResponse = if request.success.iter().chain(&request.failure).all(is_read) {
                 kv.send_read(&request).await?
             } else {
                 kv.connection.call(method::TXN, &request).await?
             };
+
             kv.observe(response.header);
             response.responses.iter_mut().for_each(|response| kv.leave_operation(response));
             TxnResponse::from_message(response)

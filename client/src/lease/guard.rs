@@ -18,7 +18,7 @@ use crate::transport::BoxFuture;
 #[must_use = "a lease is not granted until it is awaited"]
 pub struct Hold {
     grant: Grant,
-    /// The lease with the grant's id exists, so the grant is not sent.
+    /// Whether the lease with the grant's id exists already, so that no grant request is sent.
     exists: bool,
     revoke_on_drop: bool,
 }
@@ -57,15 +57,18 @@ impl IntoFuture for Hold {
             let mut id = LeaseId(self.grant.request.id);
             let mut ttl = Duration::ZERO;
             let mut header = None;
-            // The server's time may begin as soon as the request is sent.
+            // Count the TTL from the request, since the server's countdown may begin as soon as the request is sent.
             let mut sent = Instant::now();
+
             if !self.exists {
                 let granted = self.grant.await?;
                 id = LeaseId(granted.id);
                 ttl = seconds(granted.ttl);
                 header = granted.header;
             }
-            // After a slow grant, as with an existing lease, too little of the time is certain.
+
+            // Renew first if too little of the TTL is certain to remain: after a slow grant, and always for an existing
+            // lease.
             if sent.elapsed() >= ttl / 3 {
                 sent = Instant::now();
                 let renewed = lease.keep_alive_once(id).await?;
@@ -84,7 +87,7 @@ pub struct LeaseGuard {
     id: LeaseId,
     life: Life,
     keys: OwnKeys,
-    /// Ends the keep-alive when dropped.
+    /// The task that tracks the renewals. Dropping it ends the keep-alive.
     follower: JoinSet<()>,
     revoke_on_drop: bool,
 }
@@ -110,21 +113,22 @@ impl LeaseGuard {
         &self.keys
     }
 
-    /// The lease.
+    /// The id of the lease.
     #[must_use]
     pub fn id(&self) -> LeaseId {
         self.id
     }
 
-    /// Waits until the lease is lost, and returns the reason. Any number of tasks may wait, also after the loss. It
-    /// completes in time on any executor, also while the client's runtime is blocked: one thread of the process times
-    /// it.
+    /// Waits until the lease is lost, and returns the reason. Any number of tasks may wait, also after the loss. The
+    /// future completes in time on any executor, even while the client's runtime is blocked, because a separate thread
+    /// runs its timer.
     pub async fn lost(&self) -> LeaseEnd {
         self.life.ended_on_any_runtime().await
     }
 
-    /// Whether the lease is lost. True as soon as it may have expired, also if the runtime was blocked; it then stays
-    /// true. Time in which the whole machine was suspended may not count: then the next renewal tells.
+    /// Whether the lease is lost. True as soon as the lease may have expired, also if the runtime was blocked; the
+    /// result then stays true. The clock may not count time in which the whole machine was suspended; the next renewal
+    /// then reveals the loss.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.life.has_ended()

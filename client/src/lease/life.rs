@@ -1,4 +1,4 @@
-//! Whether a held lease can still be relied on. Once it counts as lost, it must never count as alive again.
+//! Tracks whether a held lease can still be relied on. Once a lease counts as lost, it must never count as alive again.
 
 use std::time::Duration;
 
@@ -17,16 +17,17 @@ use crate::runtime;
 use crate::streaming::StreamId;
 use crate::watcher::history::{continues, same_cluster};
 
-/// Pause between the reads that check the history, while the cluster answers none of them.
+/// The pause before a read that looks for a restore is repeated after a transient failure.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
-/// Shared by a guard, the task that follows its renewals, and the recipes, which may learn of an end first.
+/// Whether a held lease is still alive, and if not, why. The lease's guard shares this with the task that tracks its
+/// renewals, and with the recipes, which may learn of the loss first.
 #[derive(Clone, Debug)]
 pub struct Life(watch::Sender<LifeState>);
 
 #[derive(Debug)]
 struct LifeState {
-    /// The server keeps the lease at least until then.
+    /// The server keeps the lease at least until this time.
     until: Instant,
     end: Option<LeaseEnd>,
 }
@@ -42,12 +43,14 @@ impl Life {
         Self(watch::Sender::new(LifeState { until, end: None }))
     }
 
-    /// Reads the clock, since the tasks may not have run.
+    /// Whether the lease is lost. This compares with the clock, because the background tasks may not have run since the
+    /// lease expired.
     pub fn has_ended(&self) -> bool {
         self.0.borrow().end().is_some()
     }
 
-    /// As [`Self::ended`], and in time also if the runtime of the [`Follower`] is blocked.
+    /// Waits until the lease is lost, like [`Self::ended`], but completes in time even if the runtime of the
+    /// [`Follower`] is blocked.
     pub async fn ended_on_any_runtime(&self) -> LeaseEnd {
         loop {
             let remaining = self.0.borrow().until.saturating_duration_since(Instant::now());
@@ -69,12 +72,13 @@ impl Life {
         }
     }
 
-    /// Stops the renewals. The first reason stays.
+    /// Marks the lease as lost, which stops its renewals. If the lease is lost already, the first reason stays.
     pub fn end(&self, reason: LeaseEnd) {
         self.0.send_modify(|state| state.end = state.end().or(Some(reason)));
     }
 
-    /// Ends it if this error of a call or watch proves that the lease is gone, or belongs to another history.
+    /// Marks the lease as lost if this error of a call or watch proves that the lease is gone, or that the cluster has
+    /// another history.
     pub fn end_if_proven_by(&self, error: &Error) {
         match error.kind() {
             ErrorKind::Etcd(EtcdError::LeaseNotFound) => self.end(LeaseEnd::NotFound),
@@ -93,13 +97,14 @@ impl Life {
     }
 }
 
-/// Follows the renewals of a lease until its life ends.
+/// The task that extends a lease's [`Life`] with each confirmed renewal, and ends it when the lease expires or the
+/// cluster turns out to be restored.
 pub struct Follower {
     life: Life,
     keep_alive: KeepAlive,
     lease: Lease,
     keys: OwnKeys,
-    /// The lease's cluster, and the highest revision that a member has reported.
+    /// A header with the id of the lease's cluster, and with the highest revision that any member has reported.
     seen: ResponseHeader,
     name: Option<HistoryName>,
     stream: Option<StreamId>,
@@ -129,7 +134,8 @@ impl Follower {
         }
     }
 
-    /// Returns what to check if the renewal comes from a new stream.
+    /// Records a confirmed renewal. Returns a check for a restore if the renewal came on a different stream than the
+    /// previous one, and fails if the cluster's id or history name has changed.
     fn record(&mut self, renewal: &Renewal) -> Result<Option<Check>, LeaseEnd> {
         let header = renewal.response.header.unwrap_or_default();
         self.name = self.name.or(renewal.origin.history);
@@ -146,7 +152,7 @@ impl Follower {
     }
 }
 
-/// Nothing renews the lease after the runtime is dropped.
+/// Marks the lease as lost when the task is dropped, as with its runtime, since nothing renews the lease after that.
 impl Drop for Follower {
     fn drop(&mut self) {
         self.life.end(LeaseEnd::Failed(runtime::ended()));
@@ -158,7 +164,8 @@ struct Check {
     lease: Lease,
     id: LeaseId,
     keys: OwnKeys,
-    /// An earlier header that is ahead of the new member: that lags, or the cluster was restored.
+    /// An earlier header with a higher revision than the new stream's member reported. Either that member lags, or the
+    /// cluster was restored.
     ahead: Option<ResponseHeader>,
 }
 
@@ -176,7 +183,8 @@ impl Check {
     }
 }
 
-/// A read proves nothing if the user may not make it, or its revision is compacted.
+/// Returns the result of a read that looks for a restore, and repeats the read after transient failures. Any other
+/// failure, such as a missing permission or a compacted revision, proves nothing and gives false.
 async fn is_proven<F: Future<Output = Result<bool, Error>>>(read: impl Fn() -> F) -> bool {
     loop {
         match read().await {

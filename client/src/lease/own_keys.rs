@@ -1,5 +1,5 @@
-//! What a session's own keys prove about the cluster's history. After a restore of etcd that keeps the cluster's id and
-//! has passed the old revision, they are the only evidence.
+//! Notices a restore by the keys that a session has created and released. These keys are the only evidence if a
+//! restored etcd keeps the cluster's id and has already passed the old revision.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,10 +12,11 @@ use crate::error::{EtcdError, Result};
 use crate::kv::Kv;
 use crate::response::LeaseId;
 
-/// How many released keys a session remembers, to notice that one has returned.
+/// How many released keys a session remembers, to notice that a restore has brought one of them back.
 const RELEASED_KEYS_MAX: usize = 128;
 
-/// The keys of a lease's locks and elections. They have the prefix of their namespace.
+/// The keys that the locks and elections of one lease have created and released. The keys include the prefix of their
+/// namespace.
 #[derive(Clone, Default)]
 pub struct OwnKeys(Arc<Mutex<Records>>);
 
@@ -23,7 +24,7 @@ pub struct OwnKeys(Arc<Mutex<Records>>);
 #[derive(Default)]
 struct Records {
     youngest: Option<(Bytes, i64)>,
-    /// The latest first.
+    /// The released keys, most recently released first.
     released: VecDeque<(Bytes, i64)>,
 }
 
@@ -35,7 +36,7 @@ impl OwnKeys {
         }
     }
 
-    /// `revision` is that of the key's creation.
+    /// Records that the session has released `key`, which was created at `revision`.
     pub fn record_release(&self, key: &Bytes, revision: i64) {
         let keys = &mut self.0.lock().released;
         let earlier = keys.iter().position(|(known, _)| known == key).and_then(|place| keys.remove(place));
@@ -43,12 +44,13 @@ impl OwnKeys {
         keys.push_front((key.clone(), earlier.map_or(revision, |(_, earlier)| earlier.max(revision))));
     }
 
-    /// When the last released key of this name was created. Only a restore explains a key that is no younger.
+    /// The create revision that `key` had when the session last released it. If the key exists with this create
+    /// revision or an older one, the cluster was restored.
     pub fn released(&self, key: &Bytes) -> Option<i64> {
         self.0.lock().released.iter().find(|(known, _)| known == key).map(|(_, revision)| *revision)
     }
 
-    /// Whether the history lacks the creation of the youngest key.
+    /// Whether the cluster's history lacks the creation of the session's newest key, which proves a restore.
     pub async fn is_one_undone(&self, kv: &Kv) -> Result<bool> {
         let Some((key, revision)) = self.0.lock().youngest.clone() else { return Ok(false) };
         match kv.get(key).keys_only().at_revision(revision).await {
@@ -58,13 +60,14 @@ impl OwnKeys {
         }
     }
 
-    /// Whether a released key exists again.
+    /// Whether a key that the session has released exists again on the lease, which proves a restore.
     pub async fn has_one_returned(&self, kv: &Kv, lease: &Lease, id: LeaseId) -> Result<bool> {
         if self.0.lock().released.is_empty() {
             return Ok(false);
         }
         for key in lease.time_to_live(id).with_keys().await?.keys {
-            // Before the read, which may find a key that is released meanwhile.
+            // Look this up before the read. Otherwise a key that is released just after the read would seem to have
+            // come back.
             let Some(released) = self.released(&key) else { continue };
             if kv.get(key).keys_only().await?.kvs.first().is_some_and(|kv| kv.create_revision <= released) {
                 return Ok(true);

@@ -1,6 +1,7 @@
-//! The keep-alive protocol in the background task of a [`super::Lease`]. A lease is renewed when a third of its time
-//! has passed, and considered lost if no answer arrives within all of it (clientv3's `lease.go`). The time counts from
-//! the request, so that it never ends later than the server's. The task must never wait for a reader.
+//! The keep-alive protocol in the background task of a [`super::Lease`]. A lease is renewed when a third of its TTL has
+//! passed, and counts as lost if no answer arrives within the whole TTL (as in clientv3's `lease.go`). The TTL counts
+//! from when the renewal was requested, so it never ends later here than on the server. The task must never wait for a
+//! reader.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, HashSet, VecDeque};
@@ -19,8 +20,8 @@ use crate::method::{self, Method};
 use crate::response::LeaseKeepAliveResponse;
 use crate::streaming::{Need, Origin, Owner, StreamId};
 
-/// An unanswered renewal is also sent to another member after this share of the TTL, and again after each further one.
-/// With a TTL of 5 s, that leaves two attempts after an election of 2 s.
+/// An unanswered renewal is also sent to another member after the TTL divided by this number, and again at the same
+/// interval. With a TTL of 5 s, that leaves two attempts after an election of 2 s.
 const OVERDUE_DIVISOR: u32 = 10;
 const OVERDUE_MIN: Duration = Duration::from_millis(500);
 
@@ -30,7 +31,7 @@ pub type Answers = Buffer<Result<Renewal, LeaseEnd>>;
 #[derive(Clone, Copy)]
 pub struct Renewal {
     pub response: LeaseKeepAliveResponse,
-    /// The server keeps the lease at least until then.
+    /// The server keeps the lease at least until this time.
     pub until: Instant,
     pub origin: Origin,
 }
@@ -59,36 +60,37 @@ struct Entry {
     overdue_after: Duration,
 }
 
-/// The renewals on one stream.
+/// The renewal requests of one gRPC keep-alive stream.
 #[derive(Default)]
 struct Channel {
-    /// When each unanswered request was queued. A lease has at most one, so an answer is never taken for a later one's.
+    /// When each unanswered request was queued, by lease id. A lease has at most one unanswered request on a stream, so
+    /// an answer is never mistaken for the answer to a later request.
     sent: HashMap<i64, Instant>,
     outgoing: VecDeque<i64>,
 }
 
 impl Channel {
-    /// How many renewals the server has received and not answered.
+    /// How many renewals were sent on the stream and are not answered yet.
     fn in_flight(&self) -> usize {
         self.sent.len().saturating_sub(self.outgoing.len())
     }
 }
 
-/// The owner of the streams of all keep-alives.
+/// The keep-alive protocol, with the state of all leases that are kept alive and of their streams.
 #[derive(Default)]
 pub struct Task {
     entries: BTreeMap<i64, Entry>,
     /// The lease that each keep-alive belongs to, by its number.
     numbers: HashMap<u64, i64>,
-    /// When to check a lease again; outdated entries are skipped.
+    /// When to look at each lease again, to renew it or to end it. Outdated entries stay in the heap, and are skipped.
     times: BinaryHeap<Reverse<(Instant, i64)>>,
-    /// The leases that wait for an answer, by the time after which it is overdue.
+    /// The leases that wait for an answer, ordered by how long each may wait before the answer is overdue.
     awaited: BTreeSet<(Duration, i64)>,
     channels: BTreeMap<StreamId, Channel>,
     /// The stream that was opened last; it may be closed.
     newest: StreamId,
-    /// A server that refuses a renewal ends the stream without naming the lease. To find it, renewals are then sent one
-    /// at a time, until all leases have been renewed.
+    /// Whether renewals are sent one at a time, to find a lease whose renewal the server refuses. A server ends the
+    /// stream on such a renewal without naming the lease. The search lasts until all leases have been renewed.
     seeks_refused_lease: bool,
 }
 
@@ -118,6 +120,7 @@ impl Owner for Task {
                 if self.entries.is_empty() {
                     self.times.clear();
                 }
+
                 let now = Instant::now();
                 self.numbers.insert(number, id);
                 let entry = self.entries.entry(id).or_insert_with(|| Entry {
@@ -140,7 +143,8 @@ impl Owner for Task {
         }
     }
 
-    /// Renews all leases, since the answers show whether the cluster was restored meanwhile.
+    /// Renews all leases on the new stream, also those that are not due, because the answers show whether the cluster
+    /// was restored meanwhile.
     fn on_open(&mut self, stream: StreamId) {
         self.channels.insert(stream, Channel::default());
         self.newest = stream;
@@ -168,18 +172,22 @@ impl Owner for Task {
         if self.channels.get(&self.newest).is_some_and(|channel| channel.sent.is_empty()) {
             self.seeks_refused_lease = false;
         }
+
         let Some((sent, entry)) = sent.zip(self.entries.get_mut(&id)) else { return Ok(()) };
         let Some(ttl) = u64::try_from(message.ttl).ok().filter(|&seconds| seconds > 0) else {
             self.finish(id, &LeaseEnd::NotFound);
             return Ok(());
         };
+
         let ttl = Duration::from_secs(ttl);
         self.awaited.remove(&(entry.overdue_after, id));
         entry.overdue_after = overdue_after(ttl);
         entry.due = sent + ttl / 3;
-        // A slow answer does not shorten the wait for the next one, whose request is due at once.
+        // If the answer was so slow that the next renewal is due already, do not move the lease's end closer: the next
+        // answer needs that time.
         let until = sent + ttl;
         entry.end = if entry.due <= Instant::now() { entry.end.max(until) } else { until };
+
         for buffer in entry.readers.values() {
             buffer.push_newest(Ok(Renewal { response: message, until, origin }), BUFFERED_ANSWERS_MAX, |_| false);
         }

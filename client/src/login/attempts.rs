@@ -1,8 +1,8 @@
 //! The attempts of one login, until the first succeeds. No attempt is started while nobody waits for the token.
 //!
-//! An attempt that has failed is repeated after a growing pause. One that is merely late is never cancelled. It may be
-//! *hedged*, since its member may hang: a further attempt then runs beside it. That needs the client's
-//! [budget](crate::budget), and a prompt answer to a health check, which an overloaded cluster does not give.
+//! A failed attempt is repeated after a growing pause. An attempt that is merely late is never cancelled. It may be
+//! *hedged*, since its member may hang: a further attempt then runs beside it. A hedge needs the client's [retry
+//! budget](crate::budget), and a prompt answer to a health check, which an overloaded cluster does not give.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +22,15 @@ use crate::own_requests::{LOGIN_TIMEOUT, OwnRequests};
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(500);
 const HEDGE_DELAY_MAX: Duration = Duration::from_millis(2500);
 
-/// The same delay with a single endpoint. A hedge helps there only if a proxy has lost the request.
+/// The delay before the first hedge if the login can go to only one endpoint. A hedge helps there only if a proxy has
+/// lost the request.
 const SINGLE_ENDPOINT_HEDGE_DELAY: Duration = Duration::from_secs(15);
 
-/// The user's password before `set_user`, until the cluster has accepted the new one. It may not have been changed
-/// there yet.
+/// The user's password from before `set_user`, kept until the cluster has accepted the new password. A login falls back
+/// on it, because the password may not have been changed on the cluster yet.
 pub type FormerPassword = Arc<parking_lot::Mutex<Option<String>>>;
 
-/// The work of a login's task.
+/// What the task of one login needs to make its attempts.
 pub struct Attempts {
     pub requests: Arc<OwnRequests>,
     pub credentials: Credentials,
@@ -87,7 +88,7 @@ impl Attempts {
         let began = Instant::now();
         self.request_token().await.map_err(|error| {
             self.report(&error);
-            // A wrong password is hashed too.
+            // A late refusal also shows a slow server, because the server hashes a wrong password too.
             let was_refused_late = !error.is_transient() && began.elapsed() > self.requests.budget.prompt_answer_time();
             if error.is_overload() || was_refused_late { RetryCause::SlowServer } else { RetryCause::Other }
         })
@@ -120,7 +121,7 @@ impl Attempts {
 
     fn report(&self, error: &Error) {
         if self.has_password() {
-            // The calls that need the login were not sent.
+            // For the waiting calls, the error means that they were never sent.
             self.waiters.report_failure(error.clone().prefixed("login").with_sent(Sent::Never), !error.is_transient());
         } else {
             self.waiters.report_failure(error.clone(), true);
@@ -156,7 +157,8 @@ impl Attempts {
                 () = self.draw_for_lease(), if may_hurry => {}
             }
 
-            // On a busy processor, all requests slow down together. The check must be much faster than the login.
+            // On a busy server, all requests slow down together. So hedge only if the health check is much faster than
+            // the login has been.
             let prompt = self.requests.budget.prompt_answer_time();
             let limit = (began.elapsed() / 4).clamp(prompt / 2, prompt);
             let health_check = self.requests.is_responsive(method::HEALTH_CHECK, self.endpoint.clone(), limit);
@@ -172,15 +174,15 @@ impl Attempts {
         self.requests.budget.draw(Priority::Lease).await;
     }
 
-    /// While no member is connected, nothing is slow, and the budget is kept for the time after.
+    /// Waits until a member is connected. Until then no server is slow, so drawing on the retry budget would waste it.
     async fn wait_for_connection(&self) {
         if self.endpoint.is_none() {
             drop(self.requests.transport.ready().await);
         }
     }
 
-    /// The second hedge follows after half of the first delay, so that a call can outlast an election and a member that
-    /// hangs. From then on, the delay doubles.
+    /// The delay before the next hedge. The second hedge follows after half of the first delay, so that one call can
+    /// outlast both an election and a member that hangs. From then on, the delay doubles.
     fn hedge_delay(&self, earlier_hedges: u32) -> Duration {
         let first = if self.has_password() && !self.has_other_members() {
             SINGLE_ENDPOINT_HEDGE_DELAY

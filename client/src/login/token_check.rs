@@ -4,8 +4,9 @@
 //! that index (`auth/simple_token.go`). After a restore from a snapshot, the log begins anew, so the wait may never
 //! end.
 //!
-//! The check sends the same cheap request with the token and, later, without it. A member that is slow or paused
-//! answers the two in order, or at nearly the same time. One that hangs on the token answers only the second.
+//! The check sends the same cheap request twice: first with the token, and later without it. A member that is slow or
+//! paused answers the two requests in order, or at nearly the same time. A member that hangs on the token answers only
+//! the request without the token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,24 +21,27 @@ use crate::error::Result;
 use crate::method;
 use crate::own_requests::{OwnRequests, PROBE_TIMEOUT, is_answer};
 
-/// How long an earlier request is still awaited after a later one was answered, at least.
+/// The minimum time that the check still waits for an earlier request after a later request was answered.
 const GRACE_MIN: Duration = Duration::from_millis(100);
 
 /// How many probes carry the token, at most. They go to the members in turn, so that one slow member proves nothing.
 const TOKEN_PROBES_MAX: usize = 3;
 
-/// The timeout of a probe with the token, which outlasts the check.
+/// The timeout of a probe that carries the token. It is longer than the whole check, so that a hanging probe is still
+/// pending at the end.
 const TOKEN_PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Whether only a new token can help. `was_accepted` tells whether a call has meanwhile shown that the token works.
+/// Whether the cluster rejects `token` or lets requests with it hang, so that only a new token can help. `was_accepted`
+/// tells whether a call has meanwhile shown that the token works.
 pub async fn cluster_hangs_on(token: Arc<str>, requests: &OwnRequests, was_accepted: impl Fn() -> bool) -> bool {
-    // While no member is connected, nothing is slow, and the budget is kept for the time after.
+    // Wait for a connection first. Until then no server is slow, so drawing on the retry budget would waste it.
     if requests.transport.ready().await.is_err() {
         return false;
     }
     requests.budget.draw(Priority::Normal).await;
 
-    // A slow cluster usually gets only this probe: it answers the overdue call at about the same time.
+    // A cluster that is merely slow usually gets only this health check: it answers the overdue call at about the same
+    // time, which ends the check.
     let health_check = method::HEALTH_CHECK.without_leader();
     if was_accepted() || !requests.is_responsive(health_check, None, PROBE_TIMEOUT).await {
         return false;

@@ -1,7 +1,7 @@
 //! The signals between a running login and the callers that wait for it.
 //!
-//! Callers wake in the order of their arrival. tokio's `watch` channel would shuffle them, and with them the
-//! simulation.
+//! Callers wake in the order of their arrival. tokio's `watch` channel would wake them in random order, and a seeded
+//! simulation would not be repeatable.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ pub struct Waiters {
     status: Mutex<Status>,
     changed: Notify,
     joined: Notify,
-    /// A lease is at risk. This is repeated for as long as it is.
+    /// Notified when a lease may expire while it waits for this login, and again at intervals for as long as that
+    /// lasts.
     pub hurried: Notify,
 }
 
@@ -24,14 +25,15 @@ pub struct Waiters {
 struct Status {
     waiters: usize,
     last_failure: Option<Error>,
-    /// The last error that was final for the callers of its time, and how many there were.
+    /// The last error that failed the callers who were waiting at that time. `refusals` counts these errors, so that a
+    /// caller ignores those from before it joined.
     last_refusal: Option<Error>,
     refusals: u64,
     has_ended: bool,
 }
 
 impl Waiters {
-    /// Counts a caller until the result is dropped.
+    /// Registers a caller as waiting, until the result is dropped.
     pub fn join(self: &Arc<Self>) -> Waiter {
         let mut status = self.status.lock();
         status.waiters += 1;
@@ -47,14 +49,15 @@ impl Waiters {
                 if status.waiters > 0 {
                     return;
                 }
-                // The failure may be long ago when the next caller comes.
+                // Forget the last failure: it may be outdated when the next caller comes.
                 status.last_failure = None;
             }
             self.joined.notified().await;
         }
     }
 
-    /// Reports a failed attempt. If it is final, the callers that wait fail with it; later ones get another attempt.
+    /// Reports a failed attempt. If the error is final, the callers that are waiting fail with it; callers that join
+    /// later get another attempt.
     pub fn report_failure(&self, error: Error, is_final: bool) {
         let mut status = self.status.lock();
         if is_final {

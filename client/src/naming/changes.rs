@@ -19,14 +19,14 @@ use crate::recipes::listing::{Update, Updates, list_then_watch};
 use crate::response::EventExt;
 use crate::runtime;
 
-/// How often all endpoints are read again. A watch can miss a change: after a restore, and on etcd 3.4 a deletion whose
-/// revision is the compacted one.
+/// How often all endpoints are read again. This is needed because a watch can miss a change: after a restore, and on
+/// etcd 3.4 a deletion at exactly the compacted revision.
 const READ_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Follows the endpoints of a service. The first item inserts all that exist, and is empty if there are none.
+/// Follows the endpoints of a service. The first item inserts all existing endpoints, and is empty if there are none.
 ///
-/// The stream outlasts lost connections and leaders. After a compaction, and once a minute, it reads the endpoints
-/// again and reports the differences, for which it keeps a copy of them.
+/// The stream outlasts lost connections and leaders. It keeps a copy of the endpoints. After a compaction, and once a
+/// minute, it reads the endpoints again and reports the differences from that copy.
 ///
 /// # Errors
 /// Fails if `service` is empty or the first read fails. Later, only an error that is not transient is reported, such
@@ -52,7 +52,7 @@ pub enum Change {
         /// The new endpoint.
         endpoint: Endpoint,
     },
-    /// A key that had an endpoint was deleted, or overwritten with a foreign value.
+    /// A key that had an endpoint was deleted, or overwritten with a value that is not an endpoint.
     Remove {
         /// The whole key, with the name of the service.
         key: Bytes,
@@ -86,7 +86,7 @@ struct Follower {
     client: Client,
     prefix: String,
     updates: Updates,
-    /// None while the endpoints are being read.
+    /// When all endpoints are read again. None while they are being read.
     next_read: Option<Instant>,
     known: BTreeMap<Bytes, Endpoint>,
 }
@@ -121,16 +121,18 @@ impl Follower {
                 Err(_) => self.read_again(),
             }
         };
+
         let states: Vec<(Bytes, Option<Endpoint>)> = match update.ok_or_else(runtime::ended)?? {
             Update::Listed { kvs, .. } => {
                 self.next_read = Some(Instant::now() + READ_INTERVAL);
                 let listed = decode_all(kvs);
                 let gone = self.known.keys().filter(|key| !listed.contains_key(*key));
                 let gone: Vec<_> = gone.map(|key| (key.clone(), None)).collect();
-                // New endpoints come first, so that a consumer is not left without any in between.
+                // Report new endpoints before removed ones, so that a consumer is not left without any endpoint in
+                // between.
                 listed.into_iter().map(|(key, endpoint)| (key, Some(endpoint))).chain(gone).collect()
             }
-            // The value of a deletion is empty, and so no endpoint.
+            // A deletion has an empty value, which decodes to no endpoint.
             Update::Changed { events, .. } => events
                 .iter()
                 .map(|event| (Bytes::copy_from_slice(event.key()), Endpoint::decode(event.value())))
@@ -139,7 +141,7 @@ impl Follower {
         Ok(states.into_iter().filter_map(|(key, endpoint)| self.set(key, endpoint)).collect())
     }
 
-    /// Records the state of a key, and returns the change if it is one.
+    /// Records a key's endpoint, or that the key has none. Returns the change, or None if nothing has changed.
     fn set(&mut self, key: Bytes, endpoint: Option<Endpoint>) -> Option<Change> {
         let Some(endpoint) = endpoint else {
             return self.known.remove(&key).map(|endpoint| Change::Remove { key, endpoint });

@@ -1,4 +1,5 @@
-//! Keeps one endpoint registered. It removes its key only by revoking its own leases, so never that of a successor.
+//! Keeps one endpoint of a service registered. A registration removes its key only by revoking its own leases, so it
+//! never deletes the key of a later registration of the same address.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use crate::runtime;
 /// program dies or is cut off, the key is deleted after `ttl_seconds`.
 ///
 /// The key is written again after its lease is lost, and after it is deleted or overwritten without a lease. A later
-/// registration of the same address replaces this one until it ends: use that to change the metadata without a gap.
+/// registration of the same address takes over the key for as long as that registration lasts: use that to change the
+/// metadata without a gap.
 ///
 /// # Errors
 /// Fails if `service` or the address is empty, and if the first registration fails; the user must be allowed to read
@@ -27,10 +29,12 @@ pub async fn register(client: &Client, service: &str, endpoint: Endpoint, ttl_se
         return Err(Error::configuration("the address of the endpoint is empty"));
     }
     let key = prefix(service)? + &endpoint.address;
+
     let mut keeper =
         Keeper { client: client.clone(), key: key.clone(), value: endpoint.encode(), ttl_seconds, leases: Vec::new() };
     keeper.register().await?;
     let (stop, stopped) = oneshot::channel();
+
     let task = client.connection().spawn(async move {
         tokio::select! {
             () = keeper.stay_registered() => {}
@@ -42,7 +46,7 @@ pub async fn register(client: &Client, service: &str, endpoint: Endpoint, ttl_se
 }
 
 /// A registered endpoint. Dropping it deletes the key in the background. If the runtime ends first, as at the end of
-/// `main`, the key stays until its lease expires: call [`Self::deregister`] there.
+/// `main`, the key stays until its lease expires; to avoid that, call [`Self::deregister`].
 #[derive(Debug)]
 #[must_use = "an endpoint is registered only until this is dropped"]
 pub struct Registration {
@@ -74,7 +78,7 @@ struct Keeper {
     key: String,
     value: String,
     ttl_seconds: i64,
-    /// The lease of the key; while the key moves to a new lease, also that one.
+    /// The lease of the key. While the key moves to a new lease, the new lease follows as a second element.
     leases: Vec<LeaseGuard>,
 }
 
@@ -85,7 +89,8 @@ impl Keeper {
         let put = self.client.put(&self.key, &self.value).with_lease(lease.id()).at_least_once();
         self.leases.push(lease);
         let written = put.await;
-        // A lease that counts as lost may still exist. Revoking it before the put would delete the key for a moment.
+        // Drop the old lease only after the put has succeeded. A lease that counts as lost may still exist, and
+        // revoking it earlier would delete the key for a moment.
         let newest = self.leases.pop();
         if written.is_ok() {
             self.leases = Vec::from_iter(newest);
@@ -99,7 +104,7 @@ impl Keeper {
                 end = lease.lost() => end,
                 () = self.keep_key(lease) => LeaseEnd::NotFound,
             };
-            // Starts with the words of etcd's gRPC proxy, which operators search for.
+            // The message starts with the words that etcd's gRPC proxy logs, because operators search for them.
             tracing::warn!(%end, "session expired; possible network partition or server restart; registering again");
             let mut backoff = self.client.connection().backoff();
             loop {
@@ -143,7 +148,8 @@ impl Keeper {
 
     async fn revoke(self) -> Result<()> {
         for lease in self.leases {
-            // Also the answer to a retry, if the answer to the first attempt was lost.
+            // "Lease not found" counts as success: a retry gets that answer if the first attempt has revoked the lease,
+            // but its answer was lost.
             lease
                 .revoke()
                 .await

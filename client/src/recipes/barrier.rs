@@ -92,8 +92,8 @@ impl<'a> DoubleBarrier<'a> {
         Self::of(SessionRef::Borrowed(session), name, count)
     }
 
-    /// The same for a shared session. Its participants borrow nothing, so they can move into a task, and keep the
-    /// session alive.
+    /// Like [`Self::new`], for a session in an `Arc`. The participants borrow nothing, so they can move into a task,
+    /// and they keep the session alive.
     #[must_use]
     pub fn new_owned(session: Arc<Session>, name: &str, count: usize) -> Self {
         Self::of(SessionRef::Owned(session), name, count)
@@ -113,24 +113,28 @@ impl<'a> DoubleBarrier<'a> {
         if self.count == 0 {
             return Err(Error::configuration("a double barrier needs a count of at least 1"));
         }
+
         let client = self.session.client();
         let waiters = &self.waiters;
         let request =
             Request { prefix: waiters.clone(), is_shared: false, value: Bytes::new(), rivals: waiters.clone() };
         let entry = Entry::join(self.session.clone(), client, request).await?;
         let own = entry.created.revision;
-        // A repeated request finds its own key, and also counts those that came after it.
+        // The count is exact only if this request created the key. A repeated request finds the key, and also counts
+        // the participants that came after it.
         let is_count_exact = entry.created.existing.is_none();
         let was_full =
             is_count_exact && usize::try_from(entry.created.rivals).is_ok_and(|entered| entered > self.count);
+
         loop {
             let until_own = Get::new(waiters).prefix().keys_only().max_create_revision(own);
             let read = entry.read(vec![until_own, Get::new(&self.ready)]).await?;
             let mut keys = read.responses.into_iter().filter_map(OpResponse::into_get).map(|found| found.kvs);
             let until_own = keys.next().unwrap_or_default();
-            // An earlier round may have left this key behind, so only its revision counts.
+            // An earlier round may have left the `ready` key behind, so only its revision matters, not its existence.
             let opened = keys.next().and_then(|ready| Some(ready.first()?.mod_revision)).unwrap_or(0);
             let is_late = opened < own && until_own.iter().any(|waiter| waiter.create_revision < opened);
+
             if was_full || is_late || until_own.len() > self.count {
                 entry.leave().await?;
                 let text = format!(
@@ -139,6 +143,7 @@ impl<'a> DoubleBarrier<'a> {
                 );
                 return Err(Error::new(ErrorKind::BarrierFull, Code::ResourceExhausted, text));
             }
+
             if opened > own {
                 return Ok(Participant { entry, waiters: waiters.clone(), ready: self.ready.clone(), opened });
             }
@@ -151,15 +156,15 @@ impl<'a> DoubleBarrier<'a> {
     }
 }
 
-/// A participant that has entered a [`DoubleBarrier`]. If this is dropped or its session ends, it leaves without
-/// waiting. If all do so, `NAME/ready` stays, which affects no later round.
+/// A participant that has entered a [`DoubleBarrier`]. If this value is dropped or its session ends, the participant
+/// leaves without waiting. If all participants leave that way, `NAME/ready` stays, which affects no later round.
 #[derive(Debug)]
 #[must_use = "a participant leaves when this is dropped"]
 pub struct Participant<'a> {
     entry: Entry<'a>,
     waiters: String,
     ready: String,
-    /// The revision at which all had entered.
+    /// The revision at which all participants had entered.
     opened: i64,
 }
 
@@ -172,7 +177,7 @@ impl Participant<'_> {
         let Entry { client, claim, .. } = self.entry;
         claim.end().await?;
         loop {
-            // Younger keys belong to the next round.
+            // Keys that were created after the barrier opened belong to the next round.
             let inside =
                 client.get(&self.waiters).last_by(SortBy::CreateRevision).max_create_revision(self.opened).await?;
             let Some(last) = inside.kvs.first() else { break };

@@ -1,5 +1,5 @@
-//! Leader election: one of the candidates leads until it resigns or its session is lost (Go's `concurrency.Election`,
-//! whose candidates can take part).
+//! Leader election: one of the candidates leads until it resigns or its session is lost. Candidates that use Go's
+//! `concurrency.Election` can take part in the same election.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -49,8 +49,8 @@ impl Election {
         Self { is_shared: false, ..Self::new(client, name) }
     }
 
-    /// The same election, but as in Go, a session is one candidate: if it leads, a second campaign with it succeeds at
-    /// once, and either [`Leadership`] resigns. New code should use [`Self::exclusive`].
+    /// Like [`Self::exclusive`], but as in Go, a session is one candidate: if the session leads, a second campaign with
+    /// it succeeds at once, and resigning either [`Leadership`] ends both. New code should use [`Self::exclusive`].
     #[must_use]
     pub fn new(client: &Client, name: &str) -> Self {
         Self { client: client.clone(), prefix: format!("{name}/"), is_shared: true }
@@ -65,8 +65,8 @@ impl Election {
         self.run(SessionRef::Borrowed(session), value.into_bytes()).await
     }
 
-    /// The same for a shared session. The leadership borrows nothing, so it can move into a task, and keeps the session
-    /// alive.
+    /// Like [`Self::campaign`], for a session in an `Arc`. The leadership borrows nothing, so it can move into a task,
+    /// and it keeps the session alive.
     ///
     /// # Errors
     /// As [`Self::campaign`].
@@ -95,8 +95,8 @@ impl Election {
         Ok(first.kvs.into_iter().next())
     }
 
-    /// Reports the current leader, each later one, and each value that a leader proclaims. Values that were replaced
-    /// quickly may be skipped, the latest never is.
+    /// Reports the current leader, each later leader, and each value that a leader proclaims. Values that were replaced
+    /// quickly may be skipped, but the latest value is always reported.
     pub fn observe(&self) -> Observation {
         Observation::new(&self.client, &self.prefix)
     }

@@ -1,5 +1,5 @@
-//! A place in the queue behind locks and elections: keys with a common prefix, ordered by the revision of their
-//! creation. It is an entry's turn once all older rivals are deleted.
+//! An entry in the queue that locks and elections are built on: keys with a common prefix, ordered by their create
+//! revision. An entry has its turn once all older competing keys are deleted.
 
 use std::fmt;
 use std::sync::OnceLock;
@@ -16,9 +16,11 @@ use crate::kv::{Compare, Get, OpResponse, SortBy, TxnResponse};
 use crate::lease::{LeaseEnd, Life};
 use crate::response::LeaseId;
 
-/// A session's key. Dropping this deletes it in the background.
+/// One call's place in the queue of a lock, election or double barrier: a key with the session's lease. Dropping the
+/// entry deletes the key in the background.
 pub struct Entry<'a> {
-    /// Started by the first call of [`Self::lost`], for all of them.
+    /// The task that watches for the key's deletion, and its result. The first call of [`Self::lost`] starts the task,
+    /// and all calls share it.
     lookout: OnceLock<(JoinSet<()>, watch::Receiver<Option<LeaseEnd>>)>,
     pub client: Client,
     pub claim: Claim,
@@ -60,18 +62,19 @@ impl<'a> Entry<'a> {
         Ok(())
     }
 
-    /// From here on, the end of this entry deletes the key even if other calls share it.
+    /// Marks the entry as the holder. From then on, ending the entry deletes the key even if other calls share it.
     pub fn take_turn(&mut self) {
         self.claim.ending = Ending::Release(self.created.revision);
     }
 
-    /// Reads at one revision, and fails if the entry's key is gone.
+    /// Makes the reads in one transaction, and fails if the entry's key is gone.
     pub async fn read(&self, gets: Vec<Get>) -> Result<TxnResponse> {
         let read = while_alive(&self.session, self.client.txn().when(self.exists()).then(gets).into_future()).await?;
         if read.succeeded { Ok(read) } else { Err(self.key().why_deleted().await.into()) }
     }
 
-    /// Waits for a change after [`Self::read`] at `revision`, or for the deletion of the entry's key.
+    /// Waits until `change` completes, or the entry's key is deleted. `revision` is the revision of the preceding
+    /// [`Self::read`], at which the key still existed.
     pub async fn wait(&self, change: impl Future<Output = Result<()>>, revision: i64) -> Result<()> {
         let either = async {
             tokio::select! {
@@ -131,7 +134,7 @@ impl fmt::Debug for Entry<'_> {
     }
 }
 
-/// What a task needs to know of an entry to notice its deletion.
+/// The parts of an [`Entry`] that a background task needs to notice the deletion of its key.
 struct HeldKey {
     client: Client,
     name: String,
@@ -148,7 +151,8 @@ impl HeldKey {
         let mut backoff = self.client.connection().backoff();
         let mut waited = next_deletion(&self.client, name, self.seen_revision).await;
         loop {
-            // An error says nothing about the key. If the cluster stays out of reach, the session is lost.
+            // A failed watch or read says nothing about the key, so try again. If the cluster stays unreachable, the
+            // session is lost, which ends this wait.
             if let Err(error) = &waited {
                 self.life.end_if_proven_by(error);
                 tokio::time::sleep(backoff.pause()).await;
@@ -169,7 +173,8 @@ impl HeldKey {
     }
 }
 
-/// Fails as soon as the session is lost, even if the server still has its lease: nothing renews it.
+/// Runs `work`, but fails as soon as the session is lost. That holds even if the server still has the lease, since
+/// nothing renews it.
 async fn while_alive<T>(session: &Session, work: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::select! {
         biased;

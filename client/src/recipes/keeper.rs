@@ -1,6 +1,14 @@
-//! Creates and deletes a session's keys in locks, elections and double barriers. Each key in use has a task, its
-//! keeper, which sends these requests one at a time. So a cancelled caller leaves no key behind, and the deletion after
-//! one call never removes the key of the next.
+//! Creates and deletes a session's keys in locks, elections and double barriers. Each key in use has a background task,
+//! its *keeper*, which sends the requests for that key one at a time.
+//!
+//! Example: a caller cancels `lock()` while the transaction that creates its key is in flight, and calls `lock()`
+//! again. If the key were left behind, it would block every later caller for as long as the session lives. If the
+//! cancelled call deleted the key by itself, that deletion could arrive late and remove the key of the second call. The
+//! keeper outlives both calls: it finishes the creation, deletes the key, and only then creates the key for the second
+//! call.
+//!
+//! A creation that gets no answer is *in doubt*: it may still be executed much later. The key that it then creates is a
+//! *stray*, which the keeper watches for and deletes.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,21 +32,23 @@ use crate::response::{Header as _, KeyValue, LeaseId, ResponseHeader};
 use crate::runtime;
 use crate::transport::Sent;
 
-/// How long a keeper watches for a key whose creation got no answer: the request may still be on its way. Linux
-/// retransmits for about this long.
+/// How long a keeper watches for a key whose creation got no answer, since the request may still be on its way. Linux
+/// retransmits TCP data for about this long.
 const LATE_REQUEST_WAIT: Duration = Duration::from_secs(15 * 60);
 
-/// A request in doubt is repeated for the time of this many calls. A leader that hangs can use up two: one that
-/// a follower passes on to it, and one that is sent to it.
+/// A request without an answer is repeated for this many times the timeout of a call. A hanging leader can use up two
+/// calls: one that a follower forwards to it, and one that is sent to it directly.
 const CALLS_PER_REQUEST: u32 = 3;
 
-/// The keepers of one session.
+/// The tasks that create and delete the keys of one session's locks, elections and double barriers: one task for each
+/// key.
 pub struct Keepers {
     lease: LeaseId,
     lease_owner: LeaseOwner,
-    /// The last part of a key that all calls of the session share.
+    /// The suffix of a key that all calls of the session share, as in a `Mutex`.
     shared_name: String,
-    /// Begins the last part of a key that belongs to one call. No other session has it, even with the same lease.
+    /// The number that begins the suffix of a key that belongs to a single call. It starts at a random value, so that
+    /// sessions on the same lease use different keys.
     number: AtomicU64,
     senders: Arc<Senders>,
     life: Life,
@@ -48,48 +58,52 @@ pub struct Keepers {
 /// Who revokes a session's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseOwner {
-    /// The end of the session deletes whatever keys are left.
+    /// The session revokes the lease when it ends, which deletes all remaining keys.
     Session,
-    /// The lease outlives the session, so the keepers must finish their deletions after it.
+    /// The caller owns the lease, which outlives the session. The keepers must therefore finish their deletions even
+    /// after the session has ended.
     Caller,
 }
 
-/// The queues of the keepers, by key including its namespace. Each claim sends two commands, which bounds a queue.
+/// The command queues of the running keepers, by key including its namespace. Each claim sends two commands, so the
+/// number of claims bounds a queue.
 type Senders = Mutex<HashMap<Bytes, mpsc::UnboundedSender<Command>>>;
 
-/// What a call wants to create.
+/// The key that a call of a lock, election or double barrier wants to create.
 pub struct Request {
-    /// The beginning of the key.
+    /// The prefix of the key. [`Keepers`] appends the suffix.
     pub prefix: String,
     /// Whether all calls of the session use one key. Otherwise each call has its own.
     pub is_shared: bool,
     pub value: Bytes,
-    /// The prefix of the keys that go first if they are older.
+    /// The prefix of the competing keys. A competing key that is older has its turn first.
     pub rivals: String,
 }
 
-/// A key that was created or found.
+/// The outcome of a [`Request`]: a key that was created, or that the session already had.
 pub struct Created {
     pub revision: i64,
     pub header: ResponseHeader,
-    /// Whether no rival is older.
+    /// Whether no competing key is older than this key.
     pub is_first: bool,
-    /// How many rivals there are, older or not.
+    /// How many keys have the prefix of the competing keys, older or not. The count includes this key if it has that
+    /// prefix.
     pub rivals: i64,
     /// The key's content, if it already existed.
     pub existing: Option<KeyValue>,
 }
 
-/// One call's use of a key. Dropping it ends the use in the background.
+/// One call's use of a key. Dropping the claim ends that use in the background, as `ending` says.
 pub struct Claim {
     pub key: String,
-    /// What happens to the key at the end.
+    /// What happens to the key when the claim ends.
     pub ending: Ending,
-    /// None after the end.
+    /// The queue of the key's keeper. None after the claim has ended.
     commands: Option<mpsc::UnboundedSender<Command>>,
     timeout: Duration,
 }
 
+/// What happens to a key when a claim on it ends.
 #[derive(Clone, Copy)]
 pub enum Ending {
     /// Deletes the key, unless another call uses it or it is detached.
@@ -110,24 +124,25 @@ impl Keepers {
     pub fn new(lease: LeaseId, lease_owner: LeaseOwner, life: Life, keys: OwnKeys) -> Self {
         let number = backoff::random();
         let shared_name = match lease_owner {
-            // As in Go, so that a program that restarts with this lease finds its key.
+            // The lease id, as in Go, so that a program that restarts with this lease finds its key.
             LeaseOwner::Session => lease.to_string(),
-            // An earlier session on this lease may still be deleting its key, which must not be this session's.
+            // A random name: an earlier session on this lease may still be deleting its key, so this session must use a
+            // different key.
             LeaseOwner::Caller => format!("{number:020}"),
         };
         Self { lease, lease_owner, shared_name, number: number.into(), senders: Arc::default(), life, keys }
     }
 
-    /// Ends a claim, and leaves its key in the store. `revision` is that of the key's creation.
+    /// Ends a claim, and leaves its key in the store. `revision` is the key's create revision.
     pub fn detach(&self, mut claim: Claim, revision: i64) {
-        // A later call that got the same name would take the detached key for its own. Calls choose names under this
-        // lock.
+        // Change the names of later keys, or a later call would mistake the detached key for its own. Calls choose
+        // their names under this lock.
         let _senders = self.senders.lock();
         self.number.fetch_add(1, Ordering::Relaxed);
         claim.ending = Ending::Detach(revision);
     }
 
-    /// Waits until the keys of all ended claims are deleted. `timeout` is that of a call.
+    /// Waits until the keys of all ended claims are deleted. `timeout` is the timeout of a single call.
     pub async fn flush(&self, timeout: Duration) -> Result<()> {
         let send_flush = |sender: &mpsc::UnboundedSender<Command>| {
             let (reply, answer) = oneshot::channel();
@@ -150,7 +165,9 @@ impl Keepers {
     fn send_create(&self, client: &Client, request: Request, reply: oneshot::Sender<Result<Created>>) -> Claim {
         let Request { prefix, is_shared, value, rivals } = request;
         let mut senders = self.senders.lock();
-        // Taking the first key without a claim lets a repeated call wait for the deletion of its predecessor's key.
+
+        // Use the first key that no claim holds. A repeated call thus reuses its predecessor's key, and waits for that
+        // key's deletion.
         let mut slot = 0;
         let (key, full_key) = loop {
             let key = if is_shared {
@@ -164,6 +181,7 @@ impl Keepers {
             }
             slot += 1;
         };
+
         let running = senders.get(&full_key).filter(|sender| !sender.is_closed()).cloned();
         let sender = running.unwrap_or_else(|| {
             let (sender, commands) = mpsc::unbounded_channel();
@@ -186,13 +204,14 @@ impl Keepers {
             client.connection().spawn(keeper.run(Arc::downgrade(&self.senders)));
             sender
         });
+
         drop(sender.send(Command::Create { client: client.clone(), value, rivals, reply }));
         Claim { key, ending: Ending::Withdraw, commands: Some(sender), timeout: client.connection().timeout() }
     }
 }
 
 impl Claim {
-    /// Ends the use and waits for the first attempt to delete the key.
+    /// Ends the claim. If that deletes the key, waits for the first attempt of the deletion.
     pub async fn end(mut self) -> Result<()> {
         wait_for_keeper(self.send_end(), self.timeout).await
     }
@@ -212,7 +231,8 @@ impl Drop for Claim {
     }
 }
 
-/// Allows the time of two requests: the caller's own, and an earlier one for the same key.
+/// Waits for a keeper's reply, for as long as two requests may take: the caller's own, and an earlier request for the
+/// same key. `timeout` is the timeout of a single call.
 async fn wait_for_keeper<T>(answer: oneshot::Receiver<Result<T>>, timeout: Duration) -> Result<T> {
     runtime::check()?;
     match timeout_at(deadline_after(timeout.saturating_mul(2 * CALLS_PER_REQUEST)), answer).await {
@@ -221,10 +241,11 @@ async fn wait_for_keeper<T>(answer: oneshot::Receiver<Result<T>>, timeout: Durat
     }
 }
 
+/// The task that creates and deletes one key, one request at a time.
 struct Keeper {
     client: Client,
     key: String,
-    /// With its namespace.
+    /// The key with the prefix of its namespace.
     full_key: Bytes,
     is_shared: bool,
     lease: LeaseId,
@@ -233,9 +254,9 @@ struct Keeper {
     keys: OwnKeys,
     commands: mpsc::UnboundedReceiver<Command>,
     claims: usize,
-    /// The revision of the key's creation, if it is known to exist.
+    /// The key's create revision, if the key is known to exist.
     revision: Option<i64>,
-    /// The same for a key that stays without a claim.
+    /// The key's create revision when it was last detached. A key with this revision stays, although no claim holds it.
     detached: Option<i64>,
     /// Until when a request without an answer may still create the key.
     in_doubt_until: Option<Instant>,
@@ -249,13 +270,14 @@ impl Keeper {
                 && self.in_doubt_until.is_none()
                 && let Some(senders) = senders.upgrade()
             {
-                // Under the lock, no command can arrive.
+                // Commands are sent to an unclaimed key only under this lock, so none is lost if the keeper ends here.
                 let mut senders = senders.lock();
                 if self.commands.is_empty() {
                     senders.remove(&self.full_key);
                     return;
                 }
             }
+
             let stray = async {
                 match self.in_doubt_until {
                     Some(deadline) if is_unused => find_stray(&self.client, &self.key, deadline).await,
@@ -276,7 +298,8 @@ impl Keeper {
         }
     }
 
-    /// A creation that got no answer may still succeed after the session, if the lease lives on.
+    /// Keeps deleting stray keys after the session has ended. If the lease lives on, a creation that got no answer may
+    /// still succeed.
     async fn delete_strays_after_session(&mut self) {
         while self.lease_owner == LeaseOwner::Caller
             && self.revision.is_none()
@@ -306,13 +329,16 @@ impl Keeper {
                 self.claims -= 1;
                 if let Ending::Detach(revision) = ending {
                     self.detached = self.detached.max(Some(revision));
-                    // No later call uses this name, so the keeper may end, unless it would take the key for a stray.
+                    // No later call uses the name of a detached key, so the keeper may forget the key and end. While a
+                    // creation is in doubt it must remember the key, or it would delete the key as a stray.
                     if !self.is_shared && self.in_doubt_until.is_none() {
                         self.revision = None;
                     }
                 }
+
                 let abandoned = self.revision.filter(|_| self.claims == 0 && self.revision != self.detached);
-                // An abandoned key is never older than a released one, which is gone if they differ.
+                // If both an unclaimed and a released key are known and their revisions differ, the released key is the
+                // older one and is gone already. So the unclaimed key takes precedence.
                 match (abandoned, ending) {
                     (Some(revision), _) | (None, Ending::Release(revision)) => self.delete(revision, Some(reply)).await,
                     _ => drop(reply.send(Ok(()))),
@@ -329,21 +355,25 @@ impl Keeper {
             .otherwise((Get::new(&self.key), oldest));
         let on_doubt = || self.in_doubt_until = Some(deadline_after(LATE_REQUEST_WAIT));
         let outcome = send_repeatable(&self.client, &txn, on_doubt).await?;
+
         let mut reads = outcome.responses.into_iter().map(|response| response.into_get().unwrap_or_default());
         let existing = reads.next().and_then(|mut own| own.kvs.pop());
         let oldest = reads.next().unwrap_or_default();
         let revision = existing.as_ref().map_or(outcome.header.revision, |existing| existing.create_revision);
+
         if self.keys.released(&self.full_key).is_some_and(|released| revision <= released) {
             self.life.end(LeaseEnd::HistoryChanged);
             return Err(LeaseEnd::HistoryChanged.into());
         }
+
         self.keys.record_creation(&self.full_key, revision);
         let is_first = oldest.kvs.first().is_none_or(|oldest| oldest.create_revision >= revision);
         Ok(Created { revision, header: outcome.header, is_first, rivals: oldest.count, existing })
     }
 
-    /// Deletes the key if it was created at `revision`, so that a late request does no harm. Reports the first attempt,
-    /// and retries until the end of the session would delete the key anyway.
+    /// Deletes the key only if it was created at `revision`, so that a delayed request cannot delete a later key. Sends
+    /// the outcome of the first attempt to `reply`. Retries until the error is permanent, or the session has ended and
+    /// its lease's end deletes the key anyway.
     async fn delete(&mut self, revision: i64, mut reply: Option<oneshot::Sender<Result<()>>>) {
         let mut backoff = self.client.connection().backoff();
         let txn = Txn::new().when(Compare::create_revision(&self.key).equals(revision)).then(Delete::new(&self.key));
@@ -352,6 +382,7 @@ impl Keeper {
             if let Some(reply) = reply.take() {
                 drop(reply.send(outcome.clone()));
             }
+
             let is_revoked = self.lease_owner == LeaseOwner::Session && self.commands.is_closed();
             match outcome {
                 Ok(()) => break self.keys.record_release(&self.full_key, revision),
@@ -370,7 +401,8 @@ impl Keeper {
     }
 }
 
-/// Sends a transaction that may be executed twice, and again after each attempt whose answer was lost.
+/// Sends a transaction that can safely be executed twice, and repeats it after each attempt whose answer was lost.
+/// `on_doubt` is called for each of those attempts.
 async fn send_repeatable(client: &Client, txn: &Txn, mut on_doubt: impl FnMut()) -> Result<TxnResponse> {
     let connection = client.connection();
     let deadline = deadline_after(connection.timeout().saturating_mul(CALLS_PER_REQUEST));
@@ -391,8 +423,8 @@ async fn send_repeatable(client: &Client, txn: &Txn, mut on_doubt: impl FnMut())
     }
 }
 
-/// Waits for a key that no call wants, and returns the revision of its creation; None if it is missing after the
-/// deadline.
+/// Waits for a stray key, which a delayed request creates when no call wants it, and returns its create revision. None
+/// if the key is still missing after the deadline, or after a permanent error.
 async fn find_stray(client: &Client, key: &str, deadline: Instant) -> Option<i64> {
     let mut backoff = client.connection().backoff();
     loop {

@@ -143,7 +143,7 @@ impl ListingState {
         let mut revision = 0;
         while let Some(page) = pages.next().await {
             let page = page?;
-            // All pages have the revision of the first.
+            // All pages are read at the revision of the first page.
             if revision == 0 {
                 revision = page.revision();
             }

@@ -1,6 +1,6 @@
-//! A distributed lock with one holder at a time, whether the others are programs, or tasks that share its session.
-//! Waiting calls get the lock in order of arrival. It also excludes a [`super::mutex::Mutex`] of the same name, Go's
-//! `concurrency.Mutex`, and `etcdctl lock`.
+//! A distributed lock with one holder at a time, whether the competitors are other programs, or tasks that share the
+//! holder's session. Waiting calls get the lock in order of arrival. The lock also excludes a [`super::mutex::Mutex`]
+//! of the same name, Go's `concurrency.Mutex`, and `etcdctl lock`.
 //!
 //! The lock is advisory: a holder that was paused for longer than its session lasts may believe that it still holds the
 //! lock. If only the holder may write something, write it in a transaction with the condition [`MutexGuard::is_owner`].
@@ -48,8 +48,8 @@ impl<'a> Lock<'a> {
         Self { session: SessionRef::Borrowed(session), prefix: format!("{name}/") }
     }
 
-    /// The same for a shared session. Its guards borrow nothing, so they can move into a task, and keep the session
-    /// alive.
+    /// Like [`Self::new`], for a session in an `Arc`. The guards borrow nothing, so they can move into a task, and they
+    /// keep the session alive.
     #[must_use]
     pub fn new_owned(session: Arc<Session>, name: &str) -> Self {
         Self { session: SessionRef::Owned(session), prefix: format!("{name}/") }

@@ -28,7 +28,7 @@ use crate::kv::Pages;
 use crate::response::Header;
 use crate::watcher::{Watch, WatchError};
 
-/// Keys per page of the base, as in Go's `mirror`.
+/// Keys per page of [`Mirror::base`], as in Go's `mirror`.
 const PAGE_KEYS: i64 = 1_000;
 
 /// All keys that begin with a prefix, as of a revision, and their later changes.
@@ -56,18 +56,18 @@ impl Mirror {
         Self { client: client.clone(), prefix: prefix.into_bytes(), revision }
     }
 
-    /// The revision of the base.
+    /// The revision at which [`Self::base`] reads the keys.
     #[must_use]
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// All keys as of this revision.
+    /// All keys as of [`Self::revision`].
     pub fn base(&self) -> Pages {
         self.client.get(&self.prefix).prefix().at_revision(self.revision).pages(PAGE_KEYS)
     }
 
-    /// Watches all changes after this revision.
+    /// Watches all changes after [`Self::revision`].
     ///
     /// # Errors
     /// The errors of a watch.

@@ -1,6 +1,6 @@
 //! A distributed lock that a session holds as a whole (Go's `concurrency.Mutex`, with the same keys). It does not
 //! exclude tasks that share the session, so new code should use [`super::lock`], which also explains how to use a lock
-//! safely. The guard of all locks is here.
+//! safely. This module also has [`MutexGuard`], the guard of all kinds of lock.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -44,8 +44,8 @@ impl<'a> Mutex<'a> {
         Self { session: SessionRef::Borrowed(session), prefix: format!("{name}/") }
     }
 
-    /// The same for a shared session. Its guards borrow nothing, so they can move into a task, and keep the session
-    /// alive.
+    /// Like [`Self::new`], for a session in an `Arc`. The guards borrow nothing, so they can move into a task, and they
+    /// keep the session alive.
     ///
     /// ```no_run
     /// # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -63,8 +63,8 @@ impl<'a> Mutex<'a> {
     }
 
     /// Waits for the lock without a time limit. An error or dropping the future leaves the queue: a background task
-    /// deletes the key, also if its creation got no answer, and retries as long as that can help. If a member
-    /// fails, the request is repeated at another, for up to three times the timeout of a call.
+    /// deletes the key, also if its creation got no answer, and retries as long as that can help. If a member fails,
+    /// the request is repeated at another member, for up to three times the timeout of a call.
     ///
     /// # Errors
     /// [`crate::ErrorKind::LeaseLost`] if the session is lost or its key is deleted meanwhile, and the errors of
@@ -116,8 +116,8 @@ impl<'a> MutexGuard<'a> {
         &self.entry.claim.key
     }
 
-    /// The fencing token: the revision at which the holder joined the queue. It is greater than that of every earlier
-    /// holder that excludes this one, so a resource can refuse a token below the greatest that a writer has shown it.
+    /// The fencing token: the revision at which the holder joined the queue. It is greater than the token of every
+    /// earlier holder that excludes this holder, so a resource can refuse a token below the greatest that it has seen.
     /// After a restore from a snapshot, that holds only with `--bump-revision`.
     #[must_use]
     #[doc(alias = "fencing_token")]

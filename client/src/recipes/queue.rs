@@ -105,7 +105,7 @@ impl PriorityQueue {
     }
 }
 
-/// Why a `pop` failed. `?` converts it to an [`Error`], and discards the value in doubt.
+/// Why a `pop` failed. `?` converts it to an [`Error`], which discards [`Self::in_doubt`].
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 #[error("{error}{}", if .in_doubt.is_some() { "; an entry may have been removed from the queue" } else { "" })]
@@ -129,19 +129,19 @@ impl From<PopError> for Error {
     }
 }
 
-/// Values stay out of logs.
+/// Omits `in_doubt`, so that values stay out of logs.
 impl fmt::Debug for PopError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("PopError").field("error", &self.error).finish_non_exhaustive()
     }
 }
 
-/// The keys of either kind of queue.
+/// The keys of a [`Queue`] or [`PriorityQueue`], and the operations that both share.
 #[derive(Clone, Debug)]
 struct Entries {
     client: Client,
     prefix: String,
-    /// By key for a priority queue.
+    /// The order in which entries are taken: by key in a priority queue, and otherwise by modification revision.
     order: SortBy,
 }
 
@@ -157,8 +157,8 @@ impl Entries {
         }
     }
 
-    /// Adds the key after the last one of a priority. Every producer writes the priority's marker, so an unchanged
-    /// marker proves that the last key is still the last.
+    /// Adds a value with the next sequence number of a priority. Every producer also writes the marker key
+    /// `__NAME/PRIORITY`, so an unchanged marker proves that no other producer has taken that number.
     async fn push_numbered(&self, priority: &str, value: &Bytes) -> Result<()> {
         let prefix = format!("{priority}/");
         let marker = format!("__{priority}");
@@ -180,7 +180,8 @@ impl Entries {
                 next_put(self.client.watch(&self.prefix).prefix(), first.revision()).await?;
                 continue;
             };
-            // The task outlasts a cancelled caller, and its result is dropped then.
+            // Delete the entry in a task that outlives a cancelled caller. Its unreceived result then pushes the value
+            // again (see `Taken`).
             let taken = self.client.connection().spawn(self.clone().take(entry)).await.map_err(|_| runtime::ended())?;
             if let Some(outcome) = taken.and_then(|mut taken| taken.outcome.take()) {
                 return outcome;
@@ -220,7 +221,8 @@ impl Entries {
     }
 }
 
-/// The outcome of a deletion. If no caller receives it, the value returns to the queue.
+/// The outcome of deleting a queue's entry. If this is dropped before a caller has taken the outcome, the value is
+/// pushed again.
 struct Taken {
     entries: Entries,
     key: Bytes,
@@ -252,7 +254,7 @@ fn next_number(key: &[u8], prefix: &str) -> Result<u64> {
     next.ok_or_else(|| Error::configuration(format!("the key {key:?} is no entry of a priority queue; delete it")))
 }
 
-/// Marks the failure of a read, so that the caller does not take it for a write in doubt.
+/// Marks an error as "not executed", so that the caller does not mistake a failed read for a write in doubt.
 fn without_effect(error: Error) -> Error {
     if error.maybe_applied() { error.with_sent(Sent::Refused) } else { error }
 }

@@ -1,5 +1,5 @@
 //! A session that replaces itself after each loss. Only the lease is replaced: locks, leaderships and keys are lost
-//! with the old one, and the program must acquire them again, since another client may have had them meanwhile.
+//! with the old lease, and the program must acquire them again, since another client may have had them meanwhile.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -28,14 +28,14 @@ use crate::lease::LeaseEnd;
 use crate::response::LeaseId;
 use crate::runtime;
 
-/// How many losses may wait for [`RecoveringSession::next_loss`]. Beyond it the oldest are dropped.
+/// How many losses may wait for [`RecoveringSession::next_loss`]. Beyond this limit the oldest are dropped.
 pub const BUFFERED_LOSSES_MAX: usize = 64;
 
-/// A sequence of sessions: a background task starts the next when one is lost. Dropping this ends the task, and the
-/// current session once no caller has it.
+/// A sequence of sessions: a background task starts the next session when one is lost. Dropping this value ends the
+/// task, and ends the current session as soon as no caller holds it.
 #[must_use = "a session ends when it is dropped"]
 pub struct RecoveringSession {
-    /// The latest session, or why the next cannot be started.
+    /// The latest session, or why the next session cannot be started.
     latest: watch::Receiver<Result<Arc<Session>>>,
     losses: Mutex<Losses>,
     /// Aborts the task when dropped.
@@ -75,7 +75,8 @@ impl RecoveringSession {
         Ok(Self { latest, losses: Mutex::new(Losses { from_task, reported: None }), task })
     }
 
-    /// The session that is not known to be lost. Waits without a time limit while the cluster is out of reach.
+    /// Returns the current session. If that is lost, waits for the next session, without a time limit while the cluster
+    /// is unreachable.
     ///
     /// # Errors
     /// If the cluster refuses to grant a lease, for example without space or permission. The task keeps trying.
@@ -95,13 +96,16 @@ impl RecoveringSession {
         let number = losses.reported.as_ref().map_or(1, |last| last.number + 1);
         let reported_lease = losses.reported.as_ref().map(|last| last.lease);
         let mut latest = self.latest.clone();
-        // The task's runtime may be blocked. The task reports a loss before it publishes the next session.
+
+        // The task's runtime may be blocked, so also watch the session here. This misses no loss, because the task
+        // reports a loss before it publishes the next session.
         let mut noticed = std::pin::pin!(async {
             let is_next =
                 |latest: &Result<Arc<Session>>| latest.as_ref().is_ok_and(|it| Some(it.lease()) != reported_lease);
             let session = latest.wait_for(is_next).await.ok()?.clone().ok()?;
             Some(Loss { number, lease: session.lease(), end: session.lost().await })
         });
+
         let loss = loop {
             tokio::select! {
                 biased;
@@ -141,11 +145,12 @@ async fn replace_lost(
     for number in 1.. {
         let end = session.lost().await;
         let lease = session.lease();
-        // A refused renewal would be refused again at once.
+        // After a refused renewal, keep growing the pauses: the next session's renewal would probably be refused too.
         if !matches!(end, LeaseEnd::Failed(_)) {
             backoff.reset();
         }
         drop(losses.send(Loss { number, lease, end }));
+
         session = loop {
             tokio::time::sleep(backoff.pause()).await;
             match Session::new(&client, ttl_seconds).await {
@@ -157,7 +162,9 @@ async fn replace_lost(
                 Err(error) => drop(sessions.send_replace(Err(error))),
             }
         };
-        // A new leader extends all leases, so the old one may still block its locks. If this fails, it expires.
+
+        // Revoke the old lease: a new leader extends all leases, so it may still exist and block its locks. If the
+        // revocation fails, the lease expires.
         drop(client.lease().revoke(lease).await);
         drop(sessions.send_replace(Ok(Arc::clone(&session))));
     }

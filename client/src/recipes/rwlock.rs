@@ -42,8 +42,8 @@ impl<'a> RwLock<'a> {
         Self { session: SessionRef::Borrowed(session), prefix: format!("{name}/") }
     }
 
-    /// The same for a shared session. Its guards borrow nothing, so they can move into a task, and keep the session
-    /// alive.
+    /// Like [`Self::new`], for a session in an `Arc`. The guards borrow nothing, so they can move into a task, and they
+    /// keep the session alive.
     #[must_use]
     pub fn new_owned(session: Arc<Session>, name: &str) -> Self {
         Self { session: SessionRef::Owned(session), prefix: format!("{name}/") }

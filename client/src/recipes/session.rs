@@ -1,7 +1,7 @@
 //! A session: a lease that is kept alive, for locks, elections and service registration (Go's `concurrency.Session`).
 //! When the lease is lost, its locks, leaderships and keys are lost with it; [`Session::lost`] reports that. A session
 //! also ends when the cluster is [restored from a snapshot](crate::lease#another-history).
-//! [`super::recovery`] has a session that replaces itself then.
+//! [`super::recovery`] has a session that replaces itself after each loss.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -24,7 +24,7 @@ use crate::error::Result;
 use crate::lease::{Hold, LeaseEnd, LeaseGuard};
 use crate::response::LeaseId;
 
-/// The default time of a session's lease in Go's `concurrency`, in seconds.
+/// The default TTL of a session's lease in Go's `concurrency`, in seconds.
 pub const DEFAULT_TTL_SECONDS: i64 = 60;
 
 /// A lease that is kept alive, and revoked when the session is closed or dropped, unless it is [the
@@ -67,9 +67,11 @@ impl Session {
     }
 
     /// Takes over an existing lease, for example from [`Self::orphan`] before a restart (Go's `WithLease`). Like any
-    /// session, it revokes the lease when closed or dropped. Locking or campaigning finds the place that the lease has
-    /// in a [`Mutex`](super::mutex::Mutex) or [`Election::new`](super::election::Election::new). Its keys in other
-    /// recipes stay until the lease ends, and this session waits for them too.
+    /// session, this session revokes the lease when closed or dropped.
+    ///
+    /// If the lease already has a key in a [`Mutex`](super::mutex::Mutex) or an
+    /// [`Election::new`](super::election::Election::new), locking or campaigning continues with that key. The lease's
+    /// keys in other recipes stay until the lease ends, and this session waits for them like any competitor.
     ///
     /// # Errors
     /// [`crate::EtcdError::LeaseNotFound`] if the lease has ended, and the errors common to all calls.
@@ -127,7 +129,7 @@ impl Session {
         &self.client
     }
 
-    /// The lease. Keys attached to it are deleted when it ends.
+    /// The session's lease. Keys attached to the lease are deleted when it ends.
     #[must_use]
     pub fn lease(&self) -> LeaseId {
         self.guard.id()

@@ -97,7 +97,7 @@ struct AttemptState {
     written: BTreeMap<Bytes, Written>,
     /// Answers that came with a failed commit, to save reading the keys again.
     prefetched: BTreeMap<Bytes, GetResponse>,
-    /// The revision of the first read, which serializable transactions use for all others.
+    /// The revision of the first read. A serializable transaction makes all its other reads at this revision.
     first_revision: Option<i64>,
 }
 
@@ -109,7 +109,7 @@ struct Written {
 }
 
 impl AttemptState {
-    /// The answer for a key that needs no request. The key counts as read.
+    /// Returns the earlier or prefetched answer for a key, if there is one, and records the key as read.
     fn cached(&mut self, key: &Bytes) -> Option<GetResponse> {
         let prefetched = self.prefetched.remove(key).map(|response| self.record_read(key.clone(), response));
         prefetched.or_else(|| self.read.get(key).cloned())
@@ -212,10 +212,12 @@ impl Stm {
                 Compare::mod_revision(key).equals(revision)
             }));
         }
+
         if self.isolation == Isolation::SerializableSnapshot {
             let next_revision = first_revision.map_or(i64::MAX, |revision| revision + 1);
             compares.extend(written.keys().map(|key| Compare::mod_revision(key).less_than(next_revision)));
         }
+
         let writes: Vec<Op> = written
             .into_iter()
             .map(|(key, written)| match written.value {
@@ -225,6 +227,7 @@ impl Stm {
             .collect();
         let reads: Vec<Get> = read.keys().map(Get::new).collect();
         let outcome = self.client.txn().when(compares).then(writes).otherwise(reads).await?;
+
         if outcome.succeeded {
             return Ok(Some(outcome));
         }

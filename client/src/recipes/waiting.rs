@@ -1,5 +1,5 @@
-//! Waiting for a change after a read. A wait also ends when the history that it needs is compacted, so the caller must
-//! read again.
+//! Waits for a change after a read. A wait also ends without a change if the revisions that it needs are compacted, so
+//! the caller must always read again.
 
 use crate::client::Client;
 use crate::error::Result;
@@ -8,7 +8,8 @@ use crate::watcher::{WatchError, WatchRequest};
 
 /// Waits for the deletion of a key that existed at `revision`.
 pub async fn next_deletion(client: &Client, key: &[u8], revision: i64) -> Result<()> {
-    // Not from the next revision: etcd 3.4 silently omits a deletion at exactly the compacted revision.
+    // Watch from `revision` itself and not from the next revision, because etcd 3.4 silently omits a deletion at
+    // exactly the compacted revision.
     next_event(client.watch(key).from_revision(revision).without_puts()).await
 }
 

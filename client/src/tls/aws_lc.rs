@@ -1,4 +1,4 @@
-//! The default TLS: AWS-LC, and Go's verdicts on certificates.
+//! The default TLS: AWS-LC for cryptography, and the same rules as Go for which certificates are accepted.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use super::{Tls, tls_error};
 use crate::error::Error;
 
 impl Tls {
-    /// For kvorumctl: like [`Self::provider`], but AWS-LC still checks certificates, and signs with the keys that the
-    /// provider does not take.
+    /// For kvorumctl: uses this provider for the handshake. Unlike with [`Self::provider`], AWS-LC still checks
+    /// certificates, and signs with those client keys that the provider does not support.
     #[doc(hidden)]
     #[must_use]
     pub fn handshake_provider(mut self, provider: CryptoProvider) -> Self {
@@ -34,6 +34,7 @@ impl Tls {
             Arc::new(ServerVerifier(self.trusted()?))
         };
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
+
         let Some((certificate, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
         let certificate_pem = certificate.read("the client certificate")?;
         let key_pem = key.read("the client key")?;
@@ -63,7 +64,7 @@ impl Tls {
     }
 }
 
-/// Why a certificate was refused, with Go's text; None if rustls's says enough.
+/// Why a server's certificate was refused, including Go's error text. None if the text of rustls says enough.
 pub fn explain(refusal: &CertificateError) -> Option<String> {
     let text = trust::explain(refusal, Purpose::Server, "--certs-dir, --cacert or `Tls::ca_file`")?;
     let summary = match refusal {

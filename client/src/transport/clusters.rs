@@ -15,7 +15,7 @@ pub enum Membership {
     /// The first attempt to connect has not ended yet.
     #[default]
     Connecting,
-    /// The endpoint does not answer, or only after a login.
+    /// The endpoint's cluster is unknown, because the endpoint does not answer, or answers only after a login.
     Unknown,
     /// A member of the cluster with this id.
     Cluster(u64),
@@ -24,13 +24,14 @@ pub enum Membership {
 /// Which endpoints may be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Choice {
-    /// None yet: other endpoints may still answer.
+    /// No endpoint may be used yet, because endpoints that are still connecting may change the choice.
     Undecided,
-    /// All: no cluster is known.
+    /// All endpoints may be used, because no endpoint's cluster is known.
     Any,
-    /// Those of this cluster, and those whose cluster is unknown.
+    /// The endpoints of the cluster with this id may be used, and the endpoints whose cluster is unknown.
     One(u64),
-    /// None: they belong to different clusters, and none has a majority.
+    /// No endpoint may be used: the endpoints belong to different clusters, and no cluster has more of them than every
+    /// other.
     Tied,
 }
 
@@ -41,9 +42,9 @@ impl Choice {
     }
 }
 
-/// Chooses the cluster of most endpoints. The one in use is replaced only by one that more than half of all endpoints
-/// belong to, as after a restore from a snapshot. If none is in use, the choice waits for endpoints that are still
-/// connecting, until `waited` is true.
+/// Chooses the cluster that most endpoints belong to. While some endpoint belongs to the cluster in use, that cluster
+/// is replaced only by a cluster with more than half of all endpoints, as after a restore from a snapshot. Otherwise
+/// the choice waits for endpoints that are still connecting, until `waited` is true.
 pub fn choose(in_use: Option<u64>, endpoints: &[Membership], waited: bool) -> Choice {
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
     for membership in endpoints {
@@ -51,6 +52,7 @@ pub fn choose(in_use: Option<u64>, endpoints: &[Membership], waited: bool) -> Ch
             *counts.entry(*id).or_default() += 1;
         }
     }
+
     let Some((&first, &most)) = counts.iter().max_by_key(|(_, count)| **count) else { return Choice::Any };
     if most > endpoints.len() / 2 {
         return Choice::One(first);
@@ -58,6 +60,7 @@ pub fn choose(in_use: Option<u64>, endpoints: &[Membership], waited: bool) -> Ch
     if let Some(in_use) = in_use.filter(|id| counts.contains_key(id)) {
         return Choice::One(in_use);
     }
+
     if endpoints.contains(&Membership::Connecting) && !waited {
         return Choice::Undecided;
     }
@@ -65,8 +68,8 @@ pub fn choose(in_use: Option<u64>, endpoints: &[Membership], waited: bool) -> Ch
     if is_tied { Choice::Tied } else { Choice::One(first) }
 }
 
-/// The id of the cluster that an answer comes from. Every answer of etcd's API begins with its header; None for
-/// anything else.
+/// The id of the cluster that an encoded answer comes from. Every answer of etcd's API begins with a `ResponseHeader`;
+/// None if these bytes do not, or if the id is 0.
 pub fn cluster_of(answer: &Bytes) -> Option<u64> {
     let (1, Content::Bytes(header)) = take_field(&mut answer.as_ref())? else { return None };
     let header = ResponseHeader::decode(header).ok()?;

@@ -41,7 +41,7 @@ pub async fn open_socket(endpoint: &str, is_secure: bool) -> io::Result<Socket> 
     })
 }
 
-/// Connects. The error names what failed, not the endpoint.
+/// Connects to an endpoint, with TLS if it requires that. The error says what failed, but does not name the endpoint.
 pub async fn dial(endpoint: &Endpoint, config: &Config) -> io::Result<Box<dyn Duplex>> {
     let stream = open(endpoint, config.proxy_from_environment).await?;
     match endpoint.address() {
@@ -51,8 +51,9 @@ pub async fn dial(endpoint: &Endpoint, config: &Config) -> io::Result<Box<dyn Du
     }
 }
 
-/// As in clientv3, TLS settings apply to `unix:` too, and a certificate may name the socket's file. Beyond that, it may
-/// name `localhost`, and `unix:` also reaches a socket without TLS.
+/// Begins TLS on a Unix socket. As in clientv3, TLS settings apply to `unix:` too, and the server's certificate may
+/// name the socket's file. Unlike in clientv3, the certificate may also name `localhost`, and `unix:` falls back to
+/// plain text if the server speaks no TLS.
 async fn secure_socket(
     stream: Box<dyn Duplex>,
     endpoint: &Endpoint,
@@ -112,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    /// As in Go, such a name is no file.
+    /// As in Go, a socket name that begins with `@` is in Linux's abstract namespace, and is not a file.
     #[tokio::test]
     async fn a_name_that_begins_with_an_at_sign_is_abstract() {
         let name = format!("kvorum-client-{}", std::process::id());

@@ -33,8 +33,8 @@ pub enum Address {
 
 const NO_TLS: &str = "requires TLS: enable the feature `tls` of kvorum-client, and pass `Tls::new()` to `Config::tls`";
 
-/// Refuses a list that seems to be split at a password's comma, since messages about its endpoints would show the
-/// pieces.
+/// Refuses a list of endpoints that seems to have been split at a comma inside a password, since error messages about
+/// the single endpoints would show the pieces of the password.
 ///
 /// # Errors
 /// If one of the possible pieces is no valid endpoint.
@@ -57,6 +57,7 @@ impl Endpoint {
     pub fn parse(text: &str, has_tls: bool) -> Result<Self, Error> {
         let name: Arc<str> = without_password(text).into();
         let invalid = |why: &str| Error::configuration(format!("endpoint {name:?}: {why}"));
+
         for (scheme, secure) in [("unix", false), ("unixs", true)] {
             if let Some(path) = text.strip_prefix(scheme).and_then(|rest| rest.strip_prefix(':')) {
                 let path = path.strip_prefix("//").unwrap_or(path).to_owned();
@@ -67,6 +68,7 @@ impl Endpoint {
                 return Ok(Self { text: text.to_owned(), name, address: Address::Unix(path), authority, secure });
             }
         }
+
         let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
         let secure = match &*scheme.to_ascii_lowercase() {
             "" => has_tls,
@@ -75,7 +77,8 @@ impl Endpoint {
             "https" => return Err(invalid(NO_TLS)),
             _ => return Err(invalid("the scheme must be http, https, unix or unixs")),
         };
-        // Of a URL only host and port count, as in clientv3.
+
+        // As in clientv3, only the host and port of a URL are used.
         let host_port = if scheme.is_empty() {
             rest.trim_end_matches('/').to_owned()
         } else {
@@ -85,6 +88,7 @@ impl Endpoint {
         let malformed = || invalid("not a valid host and port");
         let (host, port) = split_host_port(&host_port).filter(|_| !host_port.is_empty()).ok_or_else(malformed)?;
         let port = port.map_or(Some(DEFAULT_PORT), lookup::port).ok_or_else(|| invalid("the port is invalid"))?;
+
         let authority = match server_name(host) {
             name if name.contains(':') => format!("[{name}]:{port}"),
             name => format!("{name}:{port}"),
@@ -133,7 +137,7 @@ impl Endpoint {
     }
 }
 
-/// What a server calls itself that is reached at this host.
+/// The server name for TLS and `:authority`: the host without its IPv6 zone, or `localhost` if the host is empty.
 fn server_name(host: &str) -> &str {
     if host.is_empty() { "localhost" } else { lookup::without_zone(host) }
 }

@@ -73,8 +73,8 @@ tokio::task_local! {
     static ADMISSION: Box<dyn Fn(usize) -> bool + Send + Sync>;
 }
 
-/// Runs calls whose answers are received only if `admit` accepts their size. It is asked when an answer begins to
-/// arrive, and again with each piece. A call whose answer is refused fails, although it was executed.
+/// Runs `calls` so that an answer is received only if `admit` accepts its size. `admit` is called when an answer begins
+/// to arrive, and again with each further piece. A call whose answer is refused fails, although it was executed.
 pub fn admit_answers<F: Future>(
     admit: impl Fn(usize) -> bool + Send + Sync + 'static,
     calls: F,
@@ -87,8 +87,8 @@ pub fn admit_answers<F: Future>(
 pub struct Messages {
     unframer: Unframer,
     message_bytes_max: usize,
-    /// Kept only if messages may be skipped, since the start of a message that is too large is at the end of this
-    /// piece.
+    /// The piece of data that arrived last; None unless skipping is allowed. When a message turns out to be too large,
+    /// its first bytes are taken from the end of this piece.
     last_piece: Option<Bytes>,
     oversized: Option<Oversized>,
 }
@@ -99,7 +99,7 @@ struct Oversized {
     length: usize,
     missing_bytes: usize,
     start: Vec<u8>,
-    /// What has arrived after the message.
+    /// The bytes that have arrived after the end of the oversized message.
     rest: Bytes,
     is_skipped: bool,
 }
@@ -177,6 +177,7 @@ impl Messages {
             self.oversized = Some(oversized);
             return self.push(arrived);
         }
+
         if ADMISSION.try_with(|admit| admit(length)) == Ok(false) {
             let text = format!("no room for an answer of {length} bytes");
             return Err(Failure::new(Code::ResourceExhausted, text, Sent::Maybe));
@@ -203,6 +204,7 @@ pub fn request(head: &CallHead, endpoint: &Endpoint) -> Result<Request<()>, Fail
     *request.method_mut() = http::Method::POST;
     *request.version_mut() = http::Version::HTTP_2;
     *request.uri_mut() = uri;
+
     let mut headers = template(head.require_leader, head.deadline.is_some());
     if let (Some(deadline), Some(timeout)) = (head.deadline, headers.get_mut(&TIMEOUT)) {
         let left = deadline.saturating_duration_since(Instant::now());
@@ -214,6 +216,7 @@ pub fn request(head: &CallHead, endpoint: &Endpoint) -> Result<Request<()>, Fail
         value.set_sensitive(true);
         headers.insert(&TOKEN, value);
     }
+
     #[cfg(feature = "opentelemetry")]
     crate::trace_context::add_to(&mut headers);
     *request.headers_mut() = headers;
@@ -225,8 +228,8 @@ static TOKEN: HeaderName = HeaderName::from_static("token");
 static STATUS: HeaderName = HeaderName::from_static("grpc-status");
 static MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
-/// The headers that are the same in every call, with a placeholder for the timeout if there is one. Copying them takes
-/// a third of the time of building them.
+/// The headers that are the same in every call, with a placeholder for the timeout if `has_timeout` is set. Copying the
+/// headers takes a third of the time of building them.
 fn template(require_leader: bool, has_timeout: bool) -> HeaderMap {
     static TEMPLATES: LazyLock<[HeaderMap; 4]> = LazyLock::new(|| {
         [(false, false), (false, true), (true, false), (true, true)].map(|(require_leader, has_timeout)| {
@@ -261,7 +264,7 @@ fn timeout_text(left: Duration) -> String {
     }
 }
 
-/// The status in trailers, or in headers that end the stream; None when there is none.
+/// The gRPC status in trailers, or in headers that end the stream. None if there is no `grpc-status` header.
 pub fn status(headers: &HeaderMap) -> Option<Result<(), Failure>> {
     let number = headers.get(&STATUS)?;
     let code = number.to_str().ok().and_then(|text| text.parse::<i32>().ok());

@@ -29,11 +29,11 @@ use crate::error::Code;
 /// Flow-control window of a stream: how much of a large answer may wait for a slow reader.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 
-/// Flow-control window of a connection. The windows of its streams bound the memory. This one is so large that hundreds
-/// of streams that nobody reads do not block the others.
+/// Flow-control window of a connection. The windows of the streams already bound the memory, so this window can be
+/// large enough that hundreds of unread streams do not block the other streams.
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024 * 1024;
 
-/// The timeout of a ping if the configuration turns keepalive off with a timeout of zero.
+/// The timeout of a ping if the configuration turns keepalive off and also sets its timeout to zero.
 const FALLBACK_PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A stream accepts a message once it may send this many bytes; the rest of a longer message waits inside h2.
@@ -45,7 +45,7 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long a member that has failed a call, for example without a leader, is used only as a last resort.
 const AVOID_DURATION: Duration = Duration::from_secs(1);
 
-/// A connection, open or closed.
+/// One HTTP/2 connection to an endpoint. The value may outlive the socket; see [`Self::is_usable`].
 pub struct HttpConnection {
     endpoint: Arc<Endpoint>,
     sender: SendRequest<Frame>,
@@ -61,7 +61,7 @@ struct ConnectionState {
     /// No new call may start: the connection is closed or about to close.
     retired: AtomicBool,
     retirement: Notify,
-    /// Requests to the task: [`ABANDON`], and each [`Probe`].
+    /// Requests to the connection's task, as bits: [`ABANDON`], and each [`Probe`].
     signals: AtomicU8,
     task: AtomicWaker,
     /// When the ping in flight was sent.
@@ -72,14 +72,15 @@ struct ConnectionState {
     reason: OnceLock<ConnectionFailure>,
 }
 
-/// Drop the connection.
+/// The signal that makes the connection's task close the connection.
 const ABANDON: u8 = 1;
 
-/// The reason for a ping. Each is also a signal to the connection's task.
+/// The reason for a ping. Each variant is also the bit with which the connection's task is asked for that ping.
 #[derive(Clone, Copy)]
 #[repr(u8)]
 pub enum Probe {
-    /// A call still waits, although its member has answered a ping since it began. This ping is never sent early.
+    /// A call still waits, although its member has answered a ping since the call began. This ping is sent only once
+    /// the server's minimum interval between pings has passed.
     Repeated = 2,
     /// A call or stream has become overdue.
     Overdue = 4,
@@ -124,14 +125,16 @@ impl HttpConnection {
             .enable_push(false)
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            // Flow control bounds what waits here. h2's own limit closes the connection when a slow reader has many
-            // small answers, and never refunds those for dropped calls.
+            // Flow control already bounds the data that waits in h2. h2's own limit would close the connection when a
+            // slow reader has many small answers, and it never refunds the answers of dropped calls.
             .data_frame_budget(usize::MAX)
-            // h2 counts each late answer to a dropped call as an error, for as long as the connection lives.
+            // h2 counts each late answer to a dropped call as an error, and never resets that count, so any limit would
+            // be reached eventually.
             .max_local_error_reset_streams(None)
             .handshake::<_, Frame>(socket)
             .await
             .map_err(|error| connection_failure(&error))?;
+
         let shared = Arc::new(ConnectionState {
             activity,
             calls: AtomicUsize::new(0),
@@ -151,6 +154,7 @@ impl HttpConnection {
             shared: Arc::clone(&shared),
             message_bytes_max: config.max_receive_bytes,
         };
+
         // If the caller is cancelled before the server answers, the connection's task ends, too.
         let mut unanswered = AbandonOnDrop(Some(Arc::clone(&shared)));
         #[expect(clippy::disallowed_methods, reason = "only tasks on the client's runtime open connections")]
@@ -193,7 +197,7 @@ impl HttpConnection {
         self.shared.activity.last_received()
     }
 
-    /// Pings the server, unless a ping is in flight or the server would take another one for abuse. The connection is
+    /// Pings the server, unless a ping is in flight or the server would treat another ping as abuse. The connection is
     /// closed if nothing arrives within the keepalive timeout.
     pub fn probe(&self, probe: Probe) {
         self.shared.signal(probe as u8);
@@ -209,13 +213,14 @@ impl HttpConnection {
         self.pinged().is_some_and(|pinged| pinged.max(self.last_received()) + PROBE_TIMEOUT <= now)
     }
 
-    /// Lets calls prefer other members for a while.
+    /// Makes calls prefer other members for [`AVOID_DURATION`].
     pub fn avoid(&self) {
         self.shared.avoid();
     }
 
-    /// Counts a read or a login as overdue, until the result is dropped. Its next attempt should go to another member.
-    /// For a login, that attempt runs beside this one, so the member is avoided now; for a read, when this one ends.
+    /// Counts a read or a login as overdue, until the result is dropped. The call's next attempt should go to another
+    /// member. A login's next attempt runs beside the overdue attempt, so the member is avoided at once; for a read,
+    /// the member is avoided when the overdue attempt ends.
     pub fn begin_overdue_call(&self, is_login: bool) -> OverdueCall {
         self.shared.overdue_calls.fetch_add(1, Ordering::Relaxed);
         if is_login {
@@ -224,12 +229,12 @@ impl HttpConnection {
         OverdueCall { shared: Arc::clone(&self.shared), avoids_at_end: !is_login }
     }
 
-    /// How many calls are counted by [`Self::begin_overdue_call`].
+    /// How many calls on this connection are overdue ([`Self::begin_overdue_call`]).
     pub fn overdue_calls(&self) -> usize {
         self.shared.overdue_calls.load(Ordering::Relaxed)
     }
 
-    /// None if the member is not avoided.
+    /// Until when calls should prefer other members. None if this member is not avoided.
     pub fn avoided_until(&self, now: Instant) -> Option<Instant> {
         self.shared.avoided_until.lock().filter(|until| *until > now)
     }
@@ -264,6 +269,7 @@ impl HttpConnection {
         };
         poll_fn(|context| sender.poll_ready(context)).await.map_err(closing)?;
         let (response, stream) = sender.send_request(request, false).map_err(closing)?;
+
         let call = Arc::new(CallCount::new(&self.shared));
         let mut send = Sender { stream, closed: false, endpoint: Arc::clone(self.endpoint.name()) };
         if let Some(message) = only {
@@ -297,7 +303,7 @@ impl Drop for AbandonOnDrop {
     }
 }
 
-/// See [`HttpConnection::begin_overdue_call`].
+/// Counts a call as overdue until this value is dropped; see [`HttpConnection::begin_overdue_call`].
 pub struct OverdueCall {
     shared: Arc<ConnectionState>,
     avoids_at_end: bool,
@@ -312,7 +318,7 @@ impl Drop for OverdueCall {
     }
 }
 
-/// Counts an open call while it lives.
+/// Counts a call as open until this value is dropped.
 struct CallCount(Arc<ConnectionState>);
 
 impl CallCount {
@@ -335,8 +341,9 @@ struct Sender {
 }
 
 impl Sender {
-    /// Another thread may already have received the end of the call. The frame is dropped then, so that the caller
-    /// reads the server's status, or the reason for the reset, from the other half.
+    /// Sends a frame. If the call has already ended (another thread may have received its end), the frame is dropped
+    /// without an error, so that the caller reads the server's status, or the reason for the reset, from the receiving
+    /// half.
     fn send_frame(&mut self, frame: Frame, is_last: bool) -> Result<(), Failure> {
         let Err(error) = self.stream.send_data(frame, is_last) else { return Ok(()) };
         let has_ended = self.stream.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready();
@@ -394,6 +401,7 @@ impl Receiver {
         if let Some(message) = self.messages.next()? {
             return Poll::Ready(Ok(Some(message)));
         }
+
         if let Some(response) = &mut self.response {
             let response = ready!(Pin::new(response).poll(context));
             self.response = None;
@@ -408,11 +416,12 @@ impl Receiver {
             self.history = head.headers.get(kvorum_api::HistoryName::HEADER).cloned();
             self.body = Some(body);
         }
+
         let Some(body) = &mut self.body else { return Poll::Ready(Ok(None)) };
         loop {
             match ready!(body.poll_data(context)) {
                 Some(Ok(piece)) => {
-                    // A stream that was reset meanwhile has no window to give back.
+                    // This fails only for a stream that was reset meanwhile, which has no window to give back.
                     drop(body.flow_control().release_capacity(piece.len()));
                     if let Some(message) = self.messages.push(piece)? {
                         return Poll::Ready(Ok(Some(message)));
@@ -422,10 +431,12 @@ impl Receiver {
                 None => break,
             }
         }
+
         let trailers = ready!(body.poll_trailers(context)).map_err(|error| stream_failure(&error, &self.endpoint))?;
         let ended = trailers.as_ref().and_then(status).unwrap_or_else(|| {
             Err(Failure::new(Code::Unavailable, "the server ended the stream without a status", Sent::Maybe))
         });
+
         if ended.is_ok() && !self.messages.is_empty() {
             let text = "the server ended the stream within a message";
             return Poll::Ready(Err(Failure::new(Code::Internal, text, Sent::Maybe)));
@@ -453,7 +464,7 @@ impl ReceiveHalf for Receiver {
 
     fn avoid_member(&self) {
         self.call.0.avoid();
-        // If the member hangs, the ping keeps calls away from it, and soon moves its other streams.
+        // Ping the member. If it hangs, the unanswered ping keeps calls away from it, and soon moves its other streams.
         self.call.0.signal(Probe::Overdue as u8);
     }
 
@@ -482,8 +493,9 @@ fn stream_failure(error: &h2::Error, endpoint: &Arc<str>) -> Failure {
     use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     let reason = error.reason();
     let (code, sent) = match reason {
-        // RFC 9113, 8.7: a refused stream, and one above the last of a GOAWAY, were not processed. h2 gives a GOAWAY
-        // without an error only to the latter; the others continue, or end with an error of the socket.
+        // By RFC 9113, 8.7, the server has not processed a refused stream, nor a stream above the last id of a GOAWAY.
+        // h2 reports a GOAWAY without an error only to the streams above that id; the other streams continue, or end
+        // with an error of the socket.
         Some(Reason::REFUSED_STREAM) if error.is_reset() => (Code::Unavailable, Sent::Never),
         Some(Reason::NO_ERROR) if error.is_go_away() && error.is_remote() => (Code::Unavailable, Sent::Never),
         Some(Reason::CANCEL) if error.is_reset() => (Code::Canceled, Sent::Maybe),
@@ -491,8 +503,9 @@ fn stream_failure(error: &h2::Error, endpoint: &Arc<str>) -> Failure {
         _ if error.is_reset() && error.is_remote() => (Code::Internal, Sent::Maybe),
         _ => (Code::Unavailable, Sent::Maybe),
     };
+
     let text = match error.get_io().map(std::io::Error::kind) {
-        // The system's words for these, such as "broken pipe", add nothing.
+        // Omit the operating system's text for these errors, such as "broken pipe", which adds nothing.
         Some(BrokenPipe | ConnectionReset | UnexpectedEof) => {
             format!("the connection to {endpoint} was lost during the call")
         }
@@ -520,7 +533,8 @@ fn lost_before_answer(endpoint: &Endpoint, reason: Option<&ConnectionFailure>) -
     let detail = reason.map_or(String::new(), |reason| format!(" ({reason})"));
     let text = format!("the connection was lost before the server answered{detail}");
     match reason.map_or(FailureKind::Broken, |reason| reason.kind) {
-        // An alert, which is explained. A Unix socket can have TLS without saying so.
+        // The reason is a TLS alert, whose text already explains it. Check this first, because a Unix socket can use
+        // TLS although its endpoint is not marked as secure.
         FailureKind::Tls => ConnectionFailure::new(FailureKind::Tls, text),
         kind if endpoint.is_secure() => {
             ConnectionFailure::new(kind, format!("{text}; if it refuses the client certificate, its log says why"))
@@ -551,6 +565,7 @@ async fn drive(
         timeout: if has_no_timeout { FALLBACK_PING_TIMEOUT } else { config.keepalive_timeout },
         when_idle: config.keepalive_when_idle,
     };
+
     poll_fn(|context| {
         shared.task.register(context.waker());
         let signals = shared.signals.swap(0, Ordering::AcqRel);
@@ -597,7 +612,7 @@ struct Keepalive {
     timer: Pin<Box<tokio::time::Sleep>>,
     /// When the ping in flight was sent.
     pinged: Option<Instant>,
-    /// Zero if keepalive is off.
+    /// How long the server may be silent before it is pinged. Zero if keepalive is off.
     time: Duration,
     timeout: Duration,
     /// Also ping while no call is in flight.
@@ -605,7 +620,7 @@ struct Keepalive {
 }
 
 impl Keepalive {
-    /// Pings now if one of the [`Probe`]s in `signals` allows it.
+    /// Sends a ping if none is in flight, and one of the [`Probe`]s in `signals` allows it.
     fn probe(&mut self, signals: u8, shared: &ConnectionState) {
         let now = Instant::now();
         let has = |probe: Probe| signals & probe as u8 != 0;
@@ -622,7 +637,7 @@ impl Keepalive {
         }
     }
 
-    /// Sends a ping. False if the connection is closed.
+    /// Sends a ping. Returns false if the connection is closed.
     fn ping(&mut self, shared: &ConnectionState, now: Instant) -> bool {
         let is_sent = self.ping_pong.as_mut().is_some_and(|ping_pong| ping_pong.send_ping(Ping::opaque()).is_ok());
         if is_sent {
@@ -634,13 +649,14 @@ impl Keepalive {
     }
 
     fn poll_dead(&mut self, shared: &ConnectionState, context: &mut Context<'_>) -> Poll<()> {
-        // A pong counts like any other received byte.
+        // After a pong, as after any other received data, the next ping is due one keepalive interval later.
         if self.pinged.is_some() && self.poll_pong(shared, context) {
             self.timer.as_mut().reset(Instant::now() + self.time);
         }
         if self.time.is_zero() && self.pinged.is_none() {
             return Poll::Pending;
         }
+
         loop {
             ready!(self.timer.as_mut().poll(context));
             let last_received = shared.activity.last_received();

@@ -22,7 +22,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 #[derive(Debug)]
 pub struct Activity {
     began: Instant,
-    /// Milliseconds after `began`, plus one; 0 before anything was received.
+    /// When data was last received, in milliseconds after `began`, plus one. 0 means that nothing was received yet.
     last_milliseconds: AtomicU64,
     first: Notify,
 }
@@ -71,7 +71,7 @@ pub struct GatheringSocket {
     activity: Arc<Activity>,
 }
 
-/// The half that the connection's task owns, to send the batched writes.
+/// The half of the socket that the connection's task owns, to send the batched writes.
 pub struct Flusher(Arc<Mutex<SocketState>>);
 
 struct SocketState {
@@ -105,7 +105,8 @@ impl AsyncRead for GatheringSocket {
         if let received @ [_, ..] = &buffer.filled()[filled..] {
             self.activity.record(received);
         }
-        // With TLS 1.3, a server refuses our certificate after the handshake. h2 keeps only the text of an error.
+        // With TLS 1.3, a server refuses the client's certificate only after the handshake, so the refusal arrives in a
+        // read. Explain it here, because h2 keeps only the text of an error.
         #[cfg(feature = "tls-no-provider")]
         let polled = polled.map_err(crate::tls::explain);
         polled

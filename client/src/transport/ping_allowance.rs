@@ -1,31 +1,34 @@
 //! Decides whether a connection may send a ping, without being closed for "too_many_pings".
 //!
-//! etcd and Kvorum follow grpc-go. A ping within [`KEEPALIVE_TIME_MIN`] of the previous one is a *strike*, and the
-//! third strike closes the connection. A response between two pings makes the second one free, and clears all strikes.
+//! etcd and Kvorum follow grpc-go. A ping within [`KEEPALIVE_TIME_MIN`] of the previous ping is a *strike*, and the
+//! third strike closes the connection. If the server has sent a response between two pings, the second ping is no
+//! strike, and all earlier strikes are cleared.
 
 use tokio::time::Instant;
 
 use crate::config::KEEPALIVE_TIME_MIN;
 
-/// One fewer than servers tolerate, since a response and a ping may cross on the wire.
+/// How many strikes the client allows itself: one fewer than servers tolerate, since a response and a ping may cross on
+/// the wire.
 const STRIKES_MAX: u32 = 1;
 
 /// The client's count of its strikes on one connection.
 #[derive(Default)]
 pub struct PingAllowance {
-    /// The server has handled the last ping by then. A server that was paused does that long after it was sent.
+    /// When the last pong arrived. The interval to the next ping counts from here and not from the sending, because a
+    /// paused server handles a ping long after it was sent.
     last_pong: Option<Instant>,
     has_response: bool,
     strikes: u32,
 }
 
 impl PingAllowance {
-    /// Whether the last ping was long enough ago.
+    /// Whether enough time has passed since the last ping that another ping is no strike.
     pub fn allows_regular_ping(&self, now: Instant) -> bool {
         self.last_pong.is_none_or(|last| last + KEEPALIVE_TIME_MIN <= now)
     }
 
-    /// Whether the server tolerates a ping, however recent the last one is.
+    /// Whether the server tolerates a ping at this moment, even if the last ping was too recent.
     pub fn allows_early_ping(&self, now: Instant) -> bool {
         self.allows_regular_ping(now) || self.has_response || self.strikes < STRIKES_MAX
     }

@@ -26,8 +26,8 @@ use crate::debug::debug_fields;
 use crate::error::{Code, Error, EtcdError};
 use crate::{method, runtime};
 
-/// Timeout of one connection attempt if the dial timeout is longer: an address that swallows packets is tried again.
-/// gRPC's default (`minConnectTimeout`).
+/// Upper bound for the timeout of one connection attempt, so that an address that swallows packets is tried again even
+/// with a long dial timeout. The value is gRPC's default (`minConnectTimeout`).
 const CONNECT_ATTEMPT_MAX: Duration = Duration::from_secs(20);
 
 /// A waiting call pings its member after this time without a received byte.
@@ -39,7 +39,8 @@ const CLUSTER_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the first calls wait for more endpoints to report their cluster id, until there is a majority.
 const CLUSTER_CHOICE_WAIT: Duration = Duration::from_millis(500);
 
-/// How long an endpoint still counts for its cluster after its connection was lost: longer than a restart takes.
+/// How long a disconnected endpoint still counts for its cluster when the pool chooses a cluster. This is longer than a
+/// member's restart takes.
 const CLUSTER_MEMORY: Duration = Duration::from_secs(30);
 
 /// The reason given for an endpoint that neither refuses a connection nor answers.
@@ -71,7 +72,7 @@ struct Chosen {
     choice: Choice,
     /// The cluster that was last chosen.
     in_use: Option<u64>,
-    /// How long to wait for endpoints whose cluster is unknown.
+    /// Until when the choice waits for endpoints that have not reported their cluster yet.
     wait_until: Instant,
 }
 
@@ -79,9 +80,9 @@ struct Chosen {
 struct Slot {
     endpoint: Arc<Endpoint>,
     state: Mutex<SlotState>,
-    /// The task that keeps it connected.
+    /// The task that keeps the endpoint connected.
     keeper: Mutex<Option<AbortHandle>>,
-    /// Whether the call that began last is still open, or was dropped.
+    /// Whether the latest call on this endpoint is still open, or was dropped by its caller before it ended.
     is_awaited: AtomicBool,
 }
 
@@ -89,7 +90,7 @@ struct Slot {
 struct SlotState {
     /// The open connection, whatever cluster it leads to.
     connection: Option<Arc<HttpConnection>>,
-    /// The same connection, if calls may use it.
+    /// A clone of `connection` if calls may use it; None while the choice of the cluster forbids that.
     usable: Option<Arc<HttpConnection>>,
     membership: Membership,
     is_excluded: bool,
@@ -112,12 +113,13 @@ impl Slot {
                  of endpoints, or start that member with its own data"
             );
         }
+
         state.is_excluded = excluded;
         let is_open = !excluded && !matches!(choice, Choice::Undecided | Choice::Tied);
         let before = state.usable.take();
         state.usable = state.connection.clone().filter(|_| is_open);
         if excluded && let Some(connection) = before {
-            // Open streams would continue with answers of the other cluster.
+            // Close the connection, or its open streams would keep delivering answers of the other cluster.
             connection.abandon();
         }
     }
@@ -131,8 +133,8 @@ impl Slot {
         state.lost_at = None;
     }
 
-    /// Records why there is no connection. Returns true if the endpoint no longer counts for a cluster, so that the
-    /// choice must be reviewed.
+    /// Records why there is no connection. Returns true if the endpoint's cluster has thereby become unknown, so that
+    /// the pool must choose its cluster again.
     fn set_disconnected(&self, trouble: ConnectionFailure) -> bool {
         let mut state = self.state.lock();
         state.connection = None;
@@ -192,15 +194,16 @@ impl Http2 {
         Ok(transport)
     }
 
-    /// The budget on which new connections draw after a timeout.
+    /// The retry budget, on which the pool draws when it reconnects after a timeout.
     pub(crate) fn budget(&self) -> Arc<Budget> {
         Arc::clone(&self.0.budget)
     }
 }
 
 impl Pool {
-    /// The next healthy endpoint; otherwise the one with the fewest overdue calls, then the one that was avoided first,
-    /// and a silent one last. None if nothing is connected.
+    /// Picks the next healthy endpoint, round-robin. If none is healthy, prefers endpoints that are not silent, among
+    /// these the ones that are not avoided or whose avoidance ends first, and then the fewest overdue calls. None if no
+    /// endpoint is usable.
     fn pick(&self) -> Option<(Arc<Slot>, Arc<HttpConnection>)> {
         let slots = self.slots.read();
         let first = self.next.fetch_add(1, Ordering::Relaxed);
@@ -241,7 +244,8 @@ impl Pool {
         }
     }
 
-    /// Gives new endpoints a moment to report their cluster id, before a minority decides.
+    /// Gives new endpoints [`CLUSTER_CHOICE_WAIT`] to report their cluster id, so that the first endpoints to answer do
+    /// not choose the cluster alone.
     fn wait_for_clusters(self: &Arc<Self>) {
         self.chosen.lock().wait_until = Instant::now() + CLUSTER_CHOICE_WAIT;
         let pool = Arc::downgrade(self);
@@ -272,7 +276,8 @@ impl Pool {
         self.arrivals.send_modify(|count| *count += 1);
     }
 
-    /// Reads the cluster from an answer if it is not known yet, and rejects answers of another cluster.
+    /// If an endpoint's cluster is not known yet, learns it from this answer, and rejects the answer if it comes from
+    /// another cluster than the chosen one.
     fn check(&self, slot: &Slot, answer: &Bytes) -> Result<(), Failure> {
         if slot.knows_cluster() {
             return Ok(());
@@ -302,6 +307,7 @@ impl Pool {
         {
             return Ok((known.clone(), connection));
         }
+
         let failed =
             |code: Code, text: String| Failure { code, text, sent: Sent::Never, endpoint: Some(Arc::from(&*name)) };
         let endpoint = Endpoint::parse(text, self.config.has_tls())
@@ -330,15 +336,18 @@ impl Pool {
                 return Err(Failure::new(Code::DeadlineExceeded, text, Sent::Never));
             }
         };
+
         let began = Instant::now();
         let may_move = head.may_move;
         let is_chosen = head.endpoint.is_none();
         let is_login = head.path == method::AUTHENTICATE.path;
-        // Callers may drop each call before it would ping, so the next one does that at once.
+        // Callers with short timeouts may drop every call before it pings a silent member. So if the previous call has
+        // not ended, this call pings at once.
         let was_awaited = slot.as_ref().is_some_and(|slot| slot.is_awaited.swap(true, Ordering::Relaxed));
         if was_awaited && connection.last_received() + PROBE_AFTER <= began {
             connection.probe(Probe::Overdue);
         }
+
         let mut call = std::pin::pin!(call(Arc::clone(&connection), head));
         let ended = tokio::select! {
             biased;
@@ -348,11 +357,13 @@ impl Pool {
         if let Some(slot) = &slot {
             slot.is_awaited.store(false, Ordering::Relaxed);
         }
+
         let outcome = ended.unwrap_or_else(|end| {
             let endpoint = slot.as_ref().map(|slot| Arc::clone(slot.endpoint.name()));
             let (code, text) = match end {
                 AbandonReason::DeadlineExceeded => {
-                    // The timeout may have been short, so only an unanswered ping closes the connection of other calls.
+                    // The call's timeout may have been short, so do not close the connection, which other calls share.
+                    // Send a ping, which closes the connection if it is not answered.
                     let last_received = connection.last_received();
                     if last_received < began && last_received.elapsed() >= PROBE_AFTER {
                         connection.probe(Probe::TimedOut);
@@ -370,8 +381,8 @@ impl Pool {
     }
 
     /// Waits until a call should be abandoned: at its deadline, or, if it may move to another member, when its own
-    /// member does not answer a ping. A member that is merely slow does answer pings, but other calls prefer
-    /// another member while this one is overdue.
+    /// member does not answer a ping. A member that is merely slow answers pings and keeps the call, but other calls
+    /// prefer another member while this call is overdue.
     async fn wait_to_abandon(
         &self,
         connection: &HttpConnection,
@@ -433,7 +444,7 @@ impl Pool {
 enum AbandonReason {
     /// The call's deadline has passed.
     DeadlineExceeded,
-    /// The call's member does not answer pings, and another one may.
+    /// The call's member does not answer pings, and another member is not known to be silent.
     PeerSilent,
 }
 
@@ -452,22 +463,23 @@ fn may_another_member_help(failure: &Failure) -> bool {
         || failure.code == Code::DeadlineExceeded
 }
 
-/// The references held by the task that keeps an endpoint connected: weak ones, so that dropping the pool ends the
-/// task.
+/// The references that the task that keeps an endpoint connected holds. They are weak, so that dropping the pool ends
+/// the task.
 struct Keeper {
     pool: Weak<Pool>,
     slot: Weak<Slot>,
 }
 
 impl Keeper {
-    /// None once the endpoint is no longer in use.
+    /// Returns the pool and the endpoint's slot; None if the endpoint was removed or the pool was dropped.
     fn upgrade(&self) -> Option<(Arc<Pool>, Arc<Slot>)> {
         self.pool.upgrade().zip(self.slot.upgrade())
     }
 }
 
 impl Drop for Keeper {
-    /// While the endpoint is in use, the task ends only if its runtime is dropped, or by a panic.
+    /// If the endpoint is still in use, its task was dropped with the runtime or has panicked. Tell the calls that wait
+    /// for a connection, or they would wait in vain.
     fn drop(&mut self) {
         if let Some((pool, _slot)) = self.upgrade() {
             let reason = if std::thread::panicking() { runtime::PANICKED } else { runtime::ENDED };
@@ -493,7 +505,7 @@ async fn keep_connected(keeper: Keeper, endpoint: Arc<Endpoint>, config: Config)
             Ok(connection) => {
                 let connection = Arc::new(connection);
                 let began = Instant::now();
-                // A single endpoint cannot disagree with others.
+                // Ask for the cluster id only if there are other endpoints to compare it with.
                 let is_alone = keeper.pool.upgrade().is_none_or(|pool| pool.slots.read().len() < 2);
                 let membership = if is_alone { Membership::Unknown } else { query_cluster(&connection, &config).await };
                 {
@@ -520,12 +532,14 @@ async fn keep_connected(keeper: Keeper, endpoint: Arc<Endpoint>, config: Config)
             if slot.set_disconnected(trouble) {
                 pool.choose_cluster();
             }
-            // One member that stays unreachable must not use up the budget for the others.
+            // Draw on the retry budget only if no endpoint is connected. Otherwise a single unreachable member would
+            // use up the budget that requests to the other members need.
             let has_connection = pool.slots.read().iter().any(|slot| slot.state.lock().usable.is_some());
             (has_timed_out && !has_connection).then(|| Arc::clone(&pool.budget))
         };
 
-        // A machine that restarts looks slow too, so the budget delays an attempt by at most the longest backoff.
+        // Connecting to a restarting machine times out too, so the budget may delay the next attempt only by the
+        // longest backoff.
         let next_attempt = Instant::now() + backoff.pause();
         if let Some(budget) = budget {
             drop(timeout(jittered_by(config.backoff_max, 0.1), budget.draw(Priority::Normal)).await);
@@ -534,8 +548,8 @@ async fn keep_connected(keeper: Keeper, endpoint: Arc<Endpoint>, config: Config)
     }
 }
 
-/// Asks a member which cluster it belongs to. With authentication enabled, listing members requires a login, but the
-/// status of authentication does not. A client with credentials asks for that first, so that members count no refused
+/// Asks a member which cluster it belongs to, without logging in. With authentication enabled, MemberList requires a
+/// login, but AuthStatus does not. A client with credentials tries AuthStatus first, so that members count no refused
 /// call.
 async fn query_cluster(connection: &HttpConnection, config: &Config) -> Membership {
     let deadline = Instant::now() + CLUSTER_QUERY_TIMEOUT;
@@ -543,6 +557,7 @@ async fn query_cluster(connection: &HttpConnection, config: &Config) -> Membersh
     if !matches!(config.credentials, Credentials::None) {
         methods.reverse();
     }
+
     for method in methods {
         let path = method.path;
         let call_deadline = Some(deadline);
@@ -556,7 +571,7 @@ async fn query_cluster(connection: &HttpConnection, config: &Config) -> Membersh
         };
         match tokio::time::timeout_at(deadline, connection.unary(&head, Bytes::new())).await {
             Ok(Ok(answer)) => return cluster_of(&answer).map_or(Membership::Unknown, Membership::Cluster),
-            // etcd 3.4 has no status of authentication.
+            // Try the other method. etcd 3.4 does not implement AuthStatus.
             Ok(Err(failure)) if failure.text == EtcdError::UserEmpty.text() || failure.code == Code::Unimplemented => {}
             _ => break,
         }
@@ -609,18 +624,21 @@ impl Transport for Http2 {
         if endpoints.is_empty() {
             return Err(Error::configuration("there is no endpoint"));
         }
+
         let mut parsed: Vec<Endpoint> = Vec::new();
         for endpoint in Endpoint::parse_all(endpoints, pool.config.has_tls())? {
             if !parsed.iter().any(|other| other.name() == endpoint.name()) {
                 parsed.push(endpoint);
             }
         }
+
         let mut slots = pool.slots.write();
         let old = std::mem::take(&mut *slots);
         let is_kept = |endpoint: &Endpoint| old.iter().any(|slot| slot.endpoint.name() == endpoint.name());
         if parsed.len() > 1 && !parsed.iter().all(is_kept) {
             pool.wait_for_clusters();
         }
+
         for endpoint in parsed {
             if let Some(kept) = old.iter().find(|slot| slot.endpoint.name() == endpoint.name()) {
                 slots.push(Arc::clone(kept));
@@ -639,6 +657,7 @@ impl Transport for Http2 {
             *slot.keeper.lock() = Some(pool.runtime.spawn(work).abort_handle());
             slots.push(slot);
         }
+
         drop((slots, old));
         pool.choose_cluster();
         Ok(())

@@ -1,4 +1,5 @@
-//! One gRPC stream in the task of a [`super::Watcher`]: the requests that wait to be sent or answered, and its watches.
+//! The state of one gRPC watch stream in the task of a [`super::Watcher`]: the requests that wait to be sent or
+//! answered, and the watches that the stream serves.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -13,58 +14,70 @@ use super::entry::Entry;
 use super::probes::Probing;
 use super::progress::{Beginning, Progress};
 
-/// What was requested on one stream.
+/// The requests and watches of one gRPC watch stream.
 #[derive(Default)]
 pub struct Channel {
-    /// The live watches, by their id.
+    /// The watches that the server has confirmed on this stream, by watch id.
     pub served: BTreeMap<i64, Served>,
-    /// In the order of the requests.
+    /// The create requests that the server has not answered yet, oldest first. Some may still be in `outgoing`.
     pub creating: VecDeque<Creation>,
+    /// The watch id of the last create request that was queued.
     pub last_id: i64,
-    /// That of the last creation that was sent.
+    /// The watch id of the last create request that was sent.
     pub sent_id: i64,
     /// Whether the server has confirmed a watch with the id that the client chose.
     pub keeps_ids: bool,
+    /// The requests that wait to be sent.
     pub outgoing: VecDeque<RequestUnion>,
     pub progress: Progress,
+    /// Whether too many streams are open, so that each watch moves to the newest stream after its next event or
+    /// progress notification.
     pub is_draining: bool,
-    /// The stream's endpoint, until the first confirmed watch starts the probing of its member.
+    /// The stream's endpoint. The first confirmed watch takes it, to start probing the member there.
     pub endpoint: Option<Arc<str>>,
     pub probing: Option<Probing>,
     pub health: Health,
-    /// A revision that the member had applied seconds before it counted as stalled; 0 if unknown. It stands in for the
-    /// answer to the last progress request, which etcd omits while any watch of the stream is not synced.
+    /// A revision that the stream's member had applied seconds before it counted as stalled; 0 if unknown. This
+    /// revision substitutes for the answer to the last progress request, which etcd omits while any watch of the stream
+    /// is unsynced.
     pub member_revision: i64,
 }
 
-/// What is known about the member of a stream.
+/// Whether the member of a watch stream still applies entries.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum Health {
     #[default]
     Serving,
-    /// The member applies nothing. The stream is still read, for the answer to a last progress request.
+    /// The member has stalled. The stream is read until this time, to get the answer to a last progress request.
     Leaving { until: Instant },
-    /// The stream is to be closed.
+    /// The member has stalled, and the wait for its last answers is over: the stream must be closed.
     Stalled,
 }
 
+/// A create request that the server has not answered yet.
 pub struct Creation {
     pub id: i64,
+    /// The watch's number within this process, which stays the same on every stream.
     pub number: u64,
+    /// The watch's `next_revision` when the request was queued.
     pub next_revision: i64,
+    /// How many progress requests were queued on the stream before this create request.
     pub earlier_progress_requests: u64,
 }
 
+/// A watch that the server has confirmed on one stream.
 pub struct Served {
     pub number: u64,
     pub beginning: Beginning,
     /// The revision of the last answer to a progress request that covered the watch.
     pub reported_revision: i64,
-    /// The same for the last progress request at a stalled member, whose answer the consumer does not get.
+    /// The revision with which a stalled member answered the last progress request for this watch; 0 if there was no
+    /// such answer. The consumer does not get that answer.
     pub final_revision: i64,
     /// Whether the member was last seen to send the watch's events as they happen, rather than from its history.
     pub is_synced: bool,
-    /// How many of the stream's progress requests it is not owed an answer for.
+    /// How many of the stream's progress requests are settled for this watch, because they were answered or preceded
+    /// the watch. While the stream has made more requests, a progress notification for the watch counts as an answer.
     pub answered_requests: u64,
     /// Set once the watch is cancelled because its buffer is full: the bytes of answers that have arrived since.
     pub in_flight_bytes: Option<usize>,
@@ -99,22 +112,27 @@ impl Channel {
         }
     }
 
-    /// Lets a watch that leaves this stream resume as late as the answers to progress requests allow.
+    /// Sets the revision from which a watch resumes after this stream was closed, as late as the stream's answers to
+    /// progress requests allow.
     pub fn pass_on_progress(&self, served: &Served, entry: &mut Entry) {
         if self.progress.is_ordered() {
             entry.next_revision = entry.next_revision.max(served.reported_revision.max(served.final_revision) + 1);
         } else if served.reported_revision >= entry.next_revision {
-            // The consumer knows of progress through this revision, so it may have compacted there.
+            // The consumer was told of progress through this revision, and may have compacted there. So resume at
+            // exactly `next_revision`, not one revision earlier.
             entry.request.start_revision = entry.next_revision;
         }
 
-        // A watch that reads history needs the member's disk, so it may lack events however long the stream was silent.
+        // Silence proves that there were no events only for a synced watch. An unsynced watch reads old events from the
+        // member's disk, which may be what hangs.
         if served.is_synced && !served.is_pausing() && self.health == Health::Stalled {
             entry.idle_through_revision = served.final_revision.max(self.member_revision);
         }
     }
 
-    /// Since etcd 3.4 the client may choose the id. Ours begin at 1, so those of etcd's gRPC proxy are always lower.
+    /// Queues a create request for a watch. The client chooses the watch id, which etcd allows since 3.4. These ids
+    /// begin at 1; etcd's gRPC proxy ignores them and counts from 0, so its id for a watch is always lower than the
+    /// client's.
     pub fn create(&mut self, number: u64, entry: &Entry) {
         self.last_id += 1;
         let id = self.last_id;
@@ -122,13 +140,15 @@ impl Channel {
         let earlier_progress_requests = self.progress.requests();
         self.creating.push_back(Creation { id, number, next_revision, earlier_progress_requests });
         let start_revision = entry.start_revision();
-        // Without notifications, an idle watch would resume from a revision that is long compacted.
+        // Always request progress notifications. Otherwise an idle watch would resume from a revision that was
+        // compacted long ago.
         let request =
             WatchCreateRequest { watch_id: id, start_revision, progress_notify: true, ..entry.request.clone() };
         self.outgoing.push_back(RequestUnion::CreateRequest(request));
     }
 
-    /// etcd's gRPC proxy chooses the ids itself and confirms in any order, so it may have only one creation to answer.
+    /// Whether a request may be sent. Until the server has shown that it keeps the client's watch ids, only one create
+    /// request may be unanswered: etcd's gRPC proxy chooses the ids itself and confirms in any order.
     pub fn has_request(&self) -> bool {
         let is_unanswered = self.creating.front().is_some_and(|creation| creation.id <= self.sent_id);
         let must_wait = |request: &_| matches!(request, RequestUnion::CreateRequest(_)) && is_unanswered;
@@ -143,7 +163,8 @@ impl Channel {
         Some(request)
     }
 
-    /// The creation that an answer with this id is about. A refusal has no id, and comes in the order of the requests.
+    /// Removes the create request that an answer with this watch id belongs to. An answer with an unknown id belongs to
+    /// the oldest request: a refusal has no id, and refusals come in the order of the requests.
     pub fn take_creation(&mut self, watch_id: i64) -> Option<Creation> {
         let place = self.creating.iter().position(|creation| creation.id == watch_id);
         self.keeps_ids |= place.is_some();
@@ -157,8 +178,8 @@ impl Channel {
         }
     }
 
-    /// Cancels a watch on the server, but keeps it until the server confirms that. If its answers in flight were
-    /// dropped, the server would have to send them again.
+    /// Cancels a watch on the server because its buffer is full, but keeps accepting its answers until the server
+    /// confirms the cancellation. If the answers in flight were dropped, the server would have to send them again.
     pub fn pause(&mut self, watch_id: i64) {
         if let Some(served) = self.served.get_mut(&watch_id).filter(|served| !served.is_pausing()) {
             served.in_flight_bytes = Some(0);
@@ -166,7 +187,8 @@ impl Channel {
         }
     }
 
-    /// Counts an answer for a watch that is pausing. Returns false once the watch must accept no further one.
+    /// Adds an answer to the bytes that a pausing watch has received. Returns false once the watch has reached
+    /// [`IN_FLIGHT_BYTES_MAX`] and must accept no further answer.
     pub fn count_in_flight(&mut self, watch_id: i64, answer: &WatchResponse) -> bool {
         let Some(bytes) = self.served.get_mut(&watch_id).and_then(|served| served.in_flight_bytes.as_mut()) else {
             return true;
@@ -176,7 +198,7 @@ impl Channel {
     }
 
     pub fn request_progress(&mut self) {
-        // One answer serves all pending requests.
+        // If the last queued request is a progress request, its answer serves this caller too.
         if !matches!(self.outgoing.back(), Some(RequestUnion::ProgressRequest(_))) {
             self.progress.record_request();
             self.outgoing.push_back(RequestUnion::ProgressRequest(WatchProgressRequest {}));

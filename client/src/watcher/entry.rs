@@ -11,7 +11,7 @@ use crate::connection::Connection;
 use crate::response::{Event, ResponseHeader};
 use crate::streaming::StreamId;
 
-/// One watch.
+/// The state of one watch that is kept when the watch moves to another stream.
 pub struct Entry {
     pub request: WatchCreateRequest,
     pub buffer: Buffer<Item>,
@@ -19,13 +19,13 @@ pub struct Entry {
     pub created: Option<oneshot::Sender<Result<ResponseHeader, WatchError>>>,
     /// The first revision not yet delivered to the consumer; 0 until the server has reported its current revision.
     pub next_revision: i64,
-    /// A stalled member had no events for the watch up to this revision. Only the silence of its stream shows that, so
-    /// the watch skips these revisions only if they are compacted.
+    /// A stalled member had no events for the watch up to this revision; 0 if unknown. The only evidence is the silence
+    /// of that member's stream, so the watch skips these revisions only if they are compacted.
     pub idle_through_revision: i64,
     /// The events of an answer that has not arrived completely.
     pub fragments: Vec<Event>,
     pub state: WatchState,
-    /// The stream that confirmed it last.
+    /// The stream on which the server last confirmed the watch.
     pub stream: Option<StreamId>,
     pub history: History,
     /// Whether the watch continues after its stream was closed.
@@ -34,23 +34,26 @@ pub struct Entry {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum WatchState {
-    /// Requested on every new stream, until one of them confirms it.
+    /// The watch is requested on every new stream, until one of the streams confirms it.
     Waiting,
+    /// The server has confirmed the watch with this watch id.
     Live(i64),
-    /// Cancelled on the server until the consumer has read its buffer.
+    /// The watch is cancelled on the server, and is created again once the consumer has emptied its buffer.
     Parked,
 }
 
 impl Entry {
-    /// etcd before 3.5.16 may silently omit a deletion at exactly the compacted revision. From one revision earlier, it
-    /// reports the compaction; repeated events are dropped.
+    /// The start revision for the next create request. On etcd, a resumed watch starts one revision early, and the
+    /// repeated events are dropped. The reason: etcd before 3.5.16 may silently omit a deletion at exactly the
+    /// compacted revision, but reports the compaction to a watch that starts before it.
     pub fn start_revision(&self) -> i64 {
         let has_advanced = self.next_revision > self.request.start_revision.max(1);
         self.next_revision - i64::from(has_advanced && !self.history.is_named())
     }
 
-    /// Gives up the earlier revision, which is compacted. The watch ends with `error` if the member may omit a
-    /// deletion.
+    /// Lets the watch start at exactly `next_revision`, because the revision before it is compacted. Delivery waits for
+    /// a lookup of the member's version: the watch ends with `error` if that version may omit a deletion at the
+    /// compacted revision.
     pub fn start_exactly(&mut self, error: WatchError, member_id: u64, connection: &Connection) {
         self.request.start_revision = self.next_revision;
         let hold = self.buffer.hold();

@@ -1,5 +1,6 @@
-//! Notices that a watch has reached another history than the one it followed, as after a restore from a snapshot. A
-//! member that lags must never be mistaken for that, so a lower revision counts only in a linearizable read.
+//! Notices that a watch has reached a different history from the one it followed, as after a restore from a snapshot. A
+//! lagging member must never be mistaken for a restored cluster, so a lower revision is evidence only if a linearizable
+//! read returns it.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
@@ -15,18 +16,19 @@ use crate::error::{Error, EtcdError, Result};
 use crate::kv::Kv;
 use crate::response::{Event, EventExt, Header, KeyValue, ResponseHeader};
 
-/// Pause between the reads for a watch whose member is behind, while the cluster answers none of them.
+/// The pause before a failed history check is repeated, for a watch whose member is behind the revision that the watch
+/// has seen.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// What a watch knows about the history that it follows.
 #[derive(Default)]
 pub struct History {
-    /// The cluster, and the highest revision that a member has reported.
+    /// A header with the cluster's id, and with the highest revision that any member has reported to the watch.
     seen: ResponseHeader,
-    /// The first name that a member has given it.
+    /// The first history name that a member has reported to the watch.
     name: Option<HistoryName>,
     last_event: Option<Witness>,
-    /// The latest check, and the event that it looks for.
+    /// The task of the latest history check, and the event that this check looks for.
     check: Option<(AbortHandle, Option<Witness>)>,
 }
 
@@ -41,7 +43,8 @@ impl History {
         Ok(())
     }
 
-    /// Fails if the history has had another name. The same name proves nothing: one snapshot may be restored twice.
+    /// Records the history name of a stream, and fails if the watch has seen a different name. An equal name proves
+    /// nothing, because one snapshot may be restored twice.
     pub fn record_name(&mut self, name: Option<HistoryName>) -> Result<()> {
         self.name = self.name.or(name);
         match self.name.zip(name) {
@@ -52,13 +55,14 @@ impl History {
         }
     }
 
-    /// Whether a member has named it, which etcd does not.
+    /// Whether a member has reported a history name. Kvorum does, and etcd does not.
     pub fn is_named(&self) -> bool {
         self.name.is_some()
     }
 
-    /// Ends a watch of `key` that has reached another history. If its next revision is compacted there, as after a
-    /// restore with `--mark-compacted`, the member ends it with that error, on which programs read all keys again.
+    /// Ends a watch of `key` that has reached another history, with `HistoryChanged`. The exception: if `next_revision`
+    /// is compacted in the new history, as after a restore with `--mark-compacted`, the member's compaction error ends
+    /// the watch, because programs react to that error by reading all keys again.
     pub fn end(
         &mut self,
         error: Error,
@@ -88,12 +92,14 @@ impl History {
         self.last_event = Some(Witness { key, revision: event.revision(), digest });
     }
 
-    /// Checks in the background that the history continues where a watch of `key` was resumed with this header. The
-    /// consumer gets nothing until the cluster has answered or a read has failed.
+    /// Checks in the background that the cluster still has the history that a watch of `key` has seen. `header`
+    /// confirmed the watch on its new stream. The consumer gets nothing until the cluster has answered or a read has
+    /// failed.
     pub fn check(&mut self, header: ResponseHeader, key: &Bytes, connection: &Connection, buffer: &Buffer<Item>) {
         let is_behind = header.cluster_id == 0 || header.revision < self.seen.revision;
         let unfinished = self.check.take().filter(|(task, _)| !task.is_finished());
-        // Events that arrived during an unfinished check prove nothing.
+        // Events that arrived during an unfinished check may already belong to the new history, so keep looking for the
+        // event of that check.
         let witness = unfinished.as_ref().map_or(&self.last_event, |(_, witness)| witness).clone();
         if is_behind || witness.is_some() {
             let key = readable(key);
@@ -114,7 +120,7 @@ impl Drop for History {
     }
 }
 
-/// The first key of a watch, as a read accepts it.
+/// The start key of a watch in a form that a Range request accepts: an empty key becomes `\0`.
 pub fn readable(key: &Bytes) -> Bytes {
     if key.is_empty() { Bytes::from_static(&[0]) } else { key.clone() }
 }
@@ -145,7 +151,7 @@ pub fn same_cluster(seen: ResponseHeader, current: ResponseHeader) -> Result<()>
 struct Witness {
     key: Bytes,
     revision: i64,
-    /// None for a deletion.
+    /// A hash of the key's value, version and revisions. None for a deletion.
     digest: Option<u64>,
 }
 
@@ -155,13 +161,15 @@ fn digest(kv: &KeyValue) -> u64 {
     hasher.finish()
 }
 
-/// The reads for one resumed watch. Its keys have the prefix of their namespace.
+/// The linearizable reads that check the history for one resumed watch. The keys here include the prefix of their
+/// namespace.
 struct Check {
     kv: Kv,
     /// A key that the watch's user may read.
     key: Bytes,
     seen: ResponseHeader,
     witness: Option<Witness>,
+    /// Whether the watch's new member reported a lower revision than `seen`, or sent a header without a cluster id.
     is_behind: bool,
 }
 
@@ -175,7 +183,8 @@ impl Check {
             if !(self.is_behind && error.is_transient()) {
                 return;
             }
-            // A member without a quorum may still have events to deliver.
+            // Let events through while the check is retried: a member without a quorum answers no read, but may still
+            // have events to deliver.
             drop(hold.take());
             tokio::time::sleep(CHECK_PAUSE).await;
         }

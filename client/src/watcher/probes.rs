@@ -6,8 +6,8 @@
 //! one watched key, which returns no value.
 //!
 //! A late answer alone proves nothing, because the whole cluster may be slow. A member counts as stalled if it misses
-//! one probe, another member then answers one, and the first member misses one more. A client has one probe in flight
-//! at most, and none if it knows no other endpoint.
+//! one probe, another member then answers a probe, and the first member misses a second probe. A client has at most one
+//! probe in flight, and sends none if it knows no other endpoint.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,18 +28,19 @@ use crate::watched_members::{Monitor, OnStall, PROBE_INTERVAL, Target, WatchedMe
 /// A member misses a probe if it does not answer within this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The last probe also waits this many times as long as the other member took, so that watches move only to a member
-/// that is clearly faster.
+/// The second probe of a suspected member waits at least this many times as long as the other member took to answer, so
+/// that watches move only to a member that is clearly faster.
 const SPEEDUP_MIN: u32 = 4;
 
-/// The pause after a probe that was refused for good, for example because the password has changed.
+/// The pause after a probe failed with a permanent error, for example because the password has changed.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(60);
 
-/// Has the member of one stream probed, for as long as this lives.
+/// Keeps the member of one watch stream on the list of probed members, until this value is dropped.
 pub struct Probing {
     monitor: Arc<Monitor>,
     endpoint: Arc<str>,
-    /// The highest revision on this stream. Answers without a higher one take no lock.
+    /// The highest revision seen on this stream. It is kept here so that an answer without a higher revision need not
+    /// lock the shared list.
     revision: i64,
     /// The header that confirmed the stream's first watch.
     first_header: ResponseHeader,
@@ -47,7 +48,8 @@ pub struct Probing {
 }
 
 impl Probing {
-    /// `key` is watched on the stream, and `header` is that of its confirmation.
+    /// Starts probing the member at `endpoint`. `key` is the key of a watch on the stream, and `header` comes from that
+    /// watch's confirmation.
     pub fn start(
         connection: &Connection,
         endpoint: Arc<str>,
@@ -73,7 +75,7 @@ impl Probing {
     }
 }
 
-/// The monitor of the connection. The first stream starts it.
+/// Returns the monitor that all watch streams of the connection share, and starts it if none is running.
 fn shared_monitor(connection: &Connection) -> Arc<Monitor> {
     let mut shared = connection.watch_monitor().lock();
     shared.upgrade().unwrap_or_else(|| {
@@ -91,7 +93,7 @@ async fn keep_probing(connection: Connection, members: Arc<WatchedMembers>) {
             sleep(PROBE_INTERVAL).await;
             continue;
         };
-        // A member that is added meanwhile is due one interval later, so no sleep may be longer.
+        // A member that is added during the sleep is due one interval later, so never sleep longer than an interval.
         if target.probe_at > Instant::now() {
             sleep_until(target.probe_at.min(Instant::now() + PROBE_INTERVAL)).await;
             continue;
@@ -109,7 +111,8 @@ async fn keep_probing(connection: Connection, members: Arc<WatchedMembers>) {
                     );
                 }
             }
-            // Each probe counts for one interval, so a slow cluster gets no more of them than a healthy one.
+            // Wait one interval for each probe that was sent, so that a slow cluster gets no more probes than a healthy
+            // cluster.
             Verdict::Stay => {
                 let pause = (PROBE_INTERVAL * check.probes).saturating_sub(began.elapsed());
                 members.postpone(&target.endpoint, pause.max(PROBE_INTERVAL));
@@ -126,9 +129,11 @@ async fn keep_probing(connection: Connection, members: Arc<WatchedMembers>) {
 enum Verdict {
     /// The member has answered the first probe, with this header.
     Applies(ResponseHeader),
-    /// No other member is known to do better.
+    /// The watches stay, because no other member is known to do better.
     Stay,
+    /// The member missed two probes, and another member answered in between.
     Stalled,
+    /// The first probe failed with a permanent error.
     Refused,
 }
 
@@ -139,16 +144,17 @@ enum Outcome {
         took: Duration,
     },
     Missed,
-    /// For a reason that may pass, or at an endpoint that cannot take the watches.
+    /// The probe failed for a reason that may pass, or the endpoint cannot take the watches (it belongs to another
+    /// cluster, or its answer is invalid).
     Failed,
     Refused,
 }
 
-/// The probes that lead to one verdict.
+/// The series of probes that decides whether one member has stalled.
 struct Check<'a> {
     connection: &'a Connection,
     target: &'a Target,
-    /// How many were answered or missed.
+    /// How many probes of this series were answered or missed.
     probes: u32,
 }
 
@@ -167,9 +173,10 @@ impl Check<'_> {
             Outcome::Failed => return Verdict::Stay,
             Outcome::Refused => return Verdict::Refused,
         }
+
         let Some(other_took) = self.first_answer(&others).await else { return Verdict::Stay };
 
-        // The whole cluster may have paused during the first probe, as in an election.
+        // Probe the member again: the whole cluster may have paused during the first probe, as in an election.
         self.connection.budget().draw(Priority::Normal).await;
         match self.probe(own, PROBE_TIMEOUT.max(other_took * SPEEDUP_MIN)).await {
             Outcome::Missed => Verdict::Stalled,
@@ -177,7 +184,7 @@ impl Check<'_> {
         }
     }
 
-    /// Probes the endpoints in turn until one answers, and returns how long that one took.
+    /// Probes the endpoints in turn until one answers, and returns how long that answer took.
     async fn first_answer(&mut self, endpoints: &[String]) -> Option<Duration> {
         let mut was_missed = true;
         for endpoint in endpoints {
@@ -211,6 +218,7 @@ impl Check<'_> {
             Err(error) if error.is_transient() || self.connection.login_may_help(&error) => Outcome::Failed,
             Err(_) => Outcome::Refused,
         };
+
         self.probes += u32::from(matches!(outcome, Outcome::Answered { .. } | Outcome::Missed));
         outcome
     }

@@ -1,5 +1,12 @@
-//! What the answer to a progress request proves. It names no watch and no request, and members ignore some requests.
-//! etcd may send it after it has confirmed a younger watch, and older versions before the events that it covers.
+//! Works out which watches the answer to a progress request covers. The answer names neither a watch nor a request, and
+//! members ignore some requests.
+//!
+//! Example: the client sends a progress request, and then creates watch B from revision 5. etcd confirms B, and only
+//! then sends its answer, "progress 100". That answer was computed before B existed, and B's events from 5 to 100 are
+//! still to come. Passed on to B's consumer, it would claim that these events were delivered. So each watch records how
+//! many progress requests preceded it, and an answer covers the watch only if it certainly belongs to a later request.
+//!
+//! Older etcd versions may also send the answer before the events that it covers; see [`Progress::is_ordered`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,17 +20,18 @@ use crate::connection::Connection;
 #[derive(Default)]
 pub struct Progress {
     requests: u64,
-    /// At least this many of the first requests were answered or ignored.
+    /// A lower bound for how many requests, counted from the first, the member has answered or ignored.
     settled: u64,
     is_ordered: Arc<AtomicBool>,
     version_lookup: JoinSet<()>,
 }
 
-/// Where a watch began among the requests of its stream.
+/// When a watch began, relative to the progress requests of its stream and to the store's revision.
 #[derive(Clone, Copy)]
 pub struct Beginning {
+    /// How many progress requests the stream had made before the watch's create request.
     pub earlier_requests: u64,
-    /// That of the store, when the watch was confirmed.
+    /// The store's revision when the server confirmed the watch.
     pub revision: i64,
 }
 
@@ -36,17 +44,18 @@ impl Progress {
         self.requests += 1;
     }
 
-    /// Returns how many requests are known to precede the one that was answered. The answer covers the watches with no
-    /// more `earlier_requests` than that.
+    /// Records the answer to a progress request, and returns how many requests are known to precede the answered
+    /// request. The answer covers the watches whose `earlier_requests` is at most that number.
     pub fn record_answer(&mut self, revision: i64, watches: impl Iterator<Item = Beginning>) -> u64 {
-        // A member that was at a lower revision when it created a watch has read the request after that.
+        // If a watch was confirmed at a lower revision than the answer's, the member read the answered request after it
+        // created that watch. So all requests before that watch precede the answered request.
         let older = watches.filter(|watch| watch.revision < revision);
         let preceding = older.map(|watch| watch.earlier_requests).fold(self.settled, u64::max);
         self.settled = self.requests.min(preceding + 1);
         preceding
     }
 
-    /// Finds out in the background, once, what [`Self::is_ordered`] returns.
+    /// Looks up the member's version in the background, once for each stream. The result sets [`Self::is_ordered`].
     pub fn look_up_version(&mut self, connection: &Connection, member_id: u64) {
         if self.version_lookup.is_empty() {
             let asked = connection.clone();
@@ -56,7 +65,7 @@ impl Progress {
         }
     }
 
-    /// Whether the stream's member is known to answer only after all earlier events.
+    /// Whether the stream's member is known to answer a progress request only after it has sent all earlier events.
     pub fn is_ordered(&self) -> bool {
         self.is_ordered.load(Ordering::Relaxed)
     }

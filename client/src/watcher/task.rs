@@ -24,11 +24,11 @@ use crate::method::{self, Method};
 use crate::response::ResponseHeader;
 use crate::streaming::{Need, Origin, Owner, StreamId};
 
-/// The watch id in answers about all watches, or about a refused one.
+/// The watch id in an answer that concerns all watches of the stream, or that refuses a create request.
 const NO_ID: i64 = -1;
 
-/// How long the stream of a stalled member is still read after its last progress request. On older etcd, events may
-/// follow the answer.
+/// How long the stream of a stalled member is still read after its last progress request. The wait does not end with
+/// the answer, because older etcd may send events after it.
 const LEAVING_TIME: Duration = Duration::from_secs(1);
 
 /// Commands from watchers and watches to the task.
@@ -45,8 +45,8 @@ pub enum Command {
     /// The consumer of a parked watch has read everything.
     Resume(u64),
     Progress,
-    /// The member of this stream applies nothing, and another one does. The header has the member's last known
-    /// revision.
+    /// The member of this stream has stalled while another member works, so the stream's watches must move. The header
+    /// has the stalled member's last known revision.
     Leave(StreamId, ResponseHeader),
 }
 
@@ -56,7 +56,7 @@ pub fn next_number() -> u64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// The owner of the streams of all watches.
+/// The watch protocol, with the state of all watches of one watcher and of their streams.
 pub struct Task {
     entries: BTreeMap<u64, Entry>,
     /// The entries in the state [`WatchState::Waiting`].
@@ -65,7 +65,7 @@ pub struct Task {
     /// The stream that gets new watches; it may be closed.
     newest: Option<StreamId>,
     overdue_after: Duration,
-    /// The task's own queue, for the verdicts of probes.
+    /// A sender to the task's own command queue, through which the probes report a stalled member.
     commands: mpsc::WeakUnboundedSender<Command>,
 }
 
@@ -97,7 +97,8 @@ impl Owner for Task {
         }
     }
 
-    /// An idle watch may be far behind a compaction, so each moves only after its next event or notification.
+    /// Marks the stream so that each of its watches moves after its next event or progress notification. Moving at once
+    /// could end an idle watch, whose resume revision may be compacted.
     fn drain(&mut self, stream: StreamId) {
         self.channels.entry(stream).and_modify(|channel| channel.is_draining = true);
     }
@@ -136,7 +137,8 @@ impl Owner for Task {
             }
             Command::Progress => self.channels.values_mut().for_each(Channel::request_progress),
             Command::Leave(stream, header) => {
-                // The answer lets idle watches resume from the member's revision. Their own may be long compacted.
+                // The answer to this progress request lets idle watches resume from the member's revision. The revision
+                // of their last event may have been compacted long ago.
                 if let Some(channel) = self.channels.get_mut(&stream) {
                     channel.request_progress();
                     if channel.probing.as_ref().is_some_and(|probing| probing.is_from_member(header)) {
@@ -182,6 +184,7 @@ impl Owner for Task {
             let text = "the connection of the watch was interrupted";
             self.end(number, WatchError::Failed(Error::new(ErrorKind::Unavailable, Code::Unavailable, text)));
         }
+
         for served in channel.served.values() {
             let Some(entry) = self.entries.get_mut(&served.number) else { continue };
             channel.pass_on_progress(served, entry);
@@ -202,6 +205,7 @@ impl Owner for Task {
         if let Some(probing) = self.channels.get_mut(&origin.stream).and_then(|channel| channel.probing.as_mut()) {
             probing.record_header(message.header.unwrap_or_default());
         }
+
         if message.created {
             return self.handle_created(message, origin, connection);
         }
@@ -224,14 +228,15 @@ impl Owner for Task {
                 self.end(served.number, WatchError::Failed(error.clone()));
                 true
             }
-            // The answer is for a watch that has ended, unless it is an invalid confirmation that a watch waits for.
+            // No active watch has this id. Usually the watch has ended, and the stream can continue. But an invalid
+            // answer may be the confirmation that a pending create request waits for.
             None => error.kind() == ErrorKind::TooLarge || channel.creating.is_empty(),
         }
     }
 
     fn fail_waiting(&mut self, error: &Error) {
-        // A server ends the stream after a request above its size limit. It has accepted those of the confirmed
-        // watches.
+        // A server ends the stream after a request above its size limit. The culprit is the largest watch that was
+        // never confirmed, since a server has accepted the requests of the others.
         let unconfirmed = self.waiting.iter().filter(|number| self.entries[number].created.is_some());
         if error.kind() == ErrorKind::TooLarge
             && let Some(&largest) = unconfirmed.max_by_key(|number| self.entries[number].request.encoded_len())
@@ -264,7 +269,8 @@ impl Task {
         }
     }
 
-    /// Requests a watch from the server, now or on the next stream. If its buffer is full, the watch is parked instead.
+    /// Requests a watch from the server, on the newest stream or else on the next stream that opens. If the watch's
+    /// buffer is full, the watch is parked instead.
     fn create(&mut self, number: u64) {
         let Some(entry) = self.entries.get_mut(&number) else { return };
         entry.fragments.clear();
@@ -281,7 +287,8 @@ impl Task {
         }
     }
 
-    /// Cancels a watch on the server: now, or when it is confirmed.
+    /// Cancels a watch on the server. A watch whose create request is unanswered is cancelled when its confirmation
+    /// arrives.
     fn stop(&mut self, number: u64) {
         let Some(entry) = self.entries.get_mut(&number) else { return };
         if let WatchState::Live(watch_id) = entry.state

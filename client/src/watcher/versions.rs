@@ -1,4 +1,4 @@
-//! Which faults of older etcd's watches a member is known not to have.
+//! Looks up a member's version, to learn whether it is free of certain watch bugs of older etcd.
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -17,7 +17,8 @@ pub async fn keeps_compacted_deletions(connection: &Connection, member_id: u64) 
     has_version(connection, member_id, |version| numbers(version).as_slice() >= &[3, 5, 16]).await
 }
 
-/// If no endpoint is that member, as behind a proxy, those that answer stand for it.
+/// Whether `is_corrected` accepts the version of this member. If no endpoint answers as that member, as behind a proxy,
+/// at least one endpoint must answer, and all that answer must have an accepted version.
 async fn has_version(connection: &Connection, member_id: u64, is_corrected: fn(&str) -> bool) -> bool {
     let status = |endpoint: String| async move { Maintenance::new(connection).at(&endpoint).status().await };
     let mut answers: FuturesUnordered<_> = connection.endpoints().into_iter().map(status).collect();

@@ -25,7 +25,7 @@ type Reading = Option<BoxFuture<'static, Result<(Report, Watch)>>>;
 #[must_use = "a stream does nothing unless polled"]
 pub struct Leaders {
     observer: Observer,
-    /// The lock is never taken; it makes this type `Sync`.
+    /// The read that `poll_next` has in progress. The mutex is never locked; it only makes this type `Sync`.
     reading: Mutex<Reading>,
 }
 
@@ -46,7 +46,8 @@ impl Leaders {
     }
 
     async fn next_report(&mut self) -> Result<Report> {
-        // The read is cancelled with this future, or it would time out while nobody polls it.
+        // Keep the read in this future, so that both are cancelled together. A stored read would time out while nobody
+        // polls it.
         let mut reading = self.reading.get_mut().take();
         std::future::poll_fn(|context| self.observer.poll_report(&mut reading, context)).await
     }
@@ -61,7 +62,8 @@ impl Stream for Leaders {
     }
 }
 
-/// As [`Leaders`], without the vacancies. From [`super::Election::observe`].
+/// The leaders of an election and their values, like [`Leaders`], but without reports that there is no leader. From
+/// [`super::Election::observe`].
 #[derive(Debug)]
 pub struct Observation(Leaders);
 
@@ -78,7 +80,7 @@ impl Observation {
         self.next_with_header().await.map(|(_, kv)| kv)
     }
 
-    /// The same, with the header of the answer that brought it.
+    /// Like [`Self::next`], but also returns the header of the answer that reported the leader.
     ///
     /// # Errors
     /// As [`Self::next`].
@@ -106,7 +108,8 @@ impl Stream for Observation {
 struct Observer {
     client: Client,
     prefix: String,
-    /// The leader's key, or all new candidates during a vacancy. None if the leader must be read.
+    /// The watch of the leader's key, or of all new candidates while there is no leader. None if the leader must be
+    /// read first.
     watched: Option<Watch>,
     /// Whether the last report had no leader.
     is_vacant: bool,
@@ -127,6 +130,7 @@ impl Observer {
                 }
                 return Poll::Ready(Ok(report));
             };
+
             match ready!(Pin::new(watch).poll_next(context)) {
                 Some(Ok(response)) if response.is_progress() => {}
                 Some(Ok(mut response)) if !self.is_vacant && !response.events.iter().any(EventExt::is_delete) => {

@@ -43,8 +43,8 @@ impl HttpProxy {
         })
     }
 
-    /// Go ignores a value that is no URL, even with `http://` before it. That leaves those with a scheme and a wrong
-    /// host or port, with which it fails too.
+    /// Parses the value of `HTTPS_PROXY`. Like Go, ignores a value that is not a URL, even with `http://` before it. A
+    /// value that has a scheme but an invalid host or port is an error, since Go fails with it too.
     fn parse(url: &str) -> Result<Option<Self>, &'static str> {
         let is_escape = |rest: &str| rest.get(..2).is_some_and(|hex| hex.bytes().all(|byte| byte.is_ascii_hexdigit()));
         if url.is_empty() || url.contains(|c: char| c <= ' ') || !url.split('%').skip(1).all(is_escape) {
@@ -57,7 +57,7 @@ impl HttpProxy {
         }
     }
 
-    /// Go speaks plain HTTP to the proxy even if its URL says `https`.
+    /// Parses a proxy's URL after its scheme. `https` makes no difference: Go speaks plain HTTP to the proxy even then.
     fn parse_parts(scheme: &str, rest: &str) -> Result<Self, &'static str> {
         if scheme.to_ascii_lowercase().starts_with("socks") {
             return Err("names a SOCKS proxy, which is not supported");
@@ -91,7 +91,9 @@ impl HttpProxy {
         }
         request.push_str("\r\n");
         socket.write_all(request.as_bytes()).await?;
-        // Byte by byte, because the first bytes of the member may follow at once.
+
+        // Read the proxy's answer byte by byte, because the member's first bytes may follow it at once, and must stay
+        // in the socket.
         let mut answer = Vec::new();
         while !answer.ends_with(b"\n\r\n") && !answer.ends_with(b"\n\n") {
             if answer.len() == ANSWER_BYTES_MAX {
@@ -102,6 +104,7 @@ impl HttpProxy {
                 _ => error,
             })?);
         }
+
         let answer = String::from_utf8_lossy(&answer);
         let status: String = answer.lines().next().unwrap_or_default().chars().take(100).collect();
         if status.starts_with("HTTP/") && status.split_whitespace().nth(1) == Some("200") {
@@ -122,6 +125,7 @@ fn is_direct(host: &str, port: u16, no_proxy: &str) -> bool {
     if matches!(&*host, "" | "localhost") || address.is_some_and(|own| own.is_loopback() || own.is_unspecified()) {
         return true;
     }
+
     no_proxy.to_ascii_lowercase().split(',').map(str::trim).any(|entry| {
         if entry == "*" {
             return true;
@@ -141,7 +145,8 @@ fn is_direct(host: &str, port: u16, no_proxy: &str) -> bool {
     })
 }
 
-/// `example.org` matches itself and the names below it; `.example.org` and `*.example.org` match only those.
+/// Whether a host matches a domain in `NO_PROXY`. `example.org` matches itself and its subdomains; `.example.org` and
+/// `*.example.org` match only the subdomains.
 fn is_in_domain(host: &str, pattern: &str) -> bool {
     let (domain, matches_itself) = match pattern.strip_prefix("*.").or(pattern.strip_prefix('.')) {
         Some(domain) => (domain, false),

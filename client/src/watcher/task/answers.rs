@@ -27,6 +27,7 @@ impl Task {
             return Err(Error::protocol("the server created a watch that was not requested"));
         };
         let number = creation.number;
+
         // The watch may have been dropped, or confirmed on another stream.
         let wanted = self.entries.get_mut(&number);
         let wanted =
@@ -52,9 +53,11 @@ impl Task {
             };
             channel.probing = Some(Probing::start(connection, endpoint, &entry.request.key, header, Arc::new(leave)));
         }
+
         self.waiting.remove(&number);
         entry.state = WatchState::Live(message.watch_id);
         let has_moved = entry.stream.replace(origin.stream).is_some_and(|last| last != origin.stream);
+
         if let Err(error) = entry.history.record_header(header) {
             self.end(number, WatchError::HistoryChanged(error));
             return Ok(());
@@ -67,7 +70,7 @@ impl Task {
         }
 
         if entry.next_revision == 0 {
-            // Fixes the revision that the watch starts from, in case the stream fails before the first event.
+            // Record the revision that the watch starts from, in case the stream fails before the first event.
             entry.next_revision = header.revision + 1;
         }
         if let Some(created) = entry.created.take() {
@@ -77,7 +80,8 @@ impl Task {
         Ok(())
     }
 
-    /// The server has cancelled a confirmed watch, or confirms its pause.
+    /// Handles an answer with `canceled` set for a confirmed watch: either the server has ended the watch, or it
+    /// confirms the cancellation with which the client paused it.
     pub(super) fn handle_end(
         &mut self,
         message: &Message,
@@ -92,17 +96,19 @@ impl Task {
         }
 
         if message.compact_revision > 0 && !served.is_pausing() {
-            // Until the client cancels such a watch, etcd waits for it to catch up before answering a progress request.
+            // Cancel a compacted watch explicitly. Otherwise etcd would wait for it to catch up before answering a
+            // progress request.
             channel.cancel(message.watch_id);
         }
         self.handle_cancelled(served.number, message, connection).inspect_err(|_| {
-            // Its stream would refuse it again at once.
+            // The stream's token is stale, so this stream would refuse the watch again. Create the watch on the next
+            // stream.
             self.newest.take_if(|newest| *newest == stream);
             self.create(served.number);
         })
     }
 
-    /// Events for one watch, or its progress notification.
+    /// Handles an answer with events for one watch, or with that watch's progress notification.
     pub(super) fn handle_update(&mut self, message: Message, stream: StreamId) {
         let Some(channel) = self.channels.get_mut(&stream) else { return };
         let watch_id = message.watch_id;
@@ -110,6 +116,7 @@ impl Task {
         let Some(served) = channel.served.get_mut(&watch_id) else { return };
         let number = served.number;
         let entry = &self.entries[&number];
+
         let header = message.header.unwrap_or_default();
         let last_event = message.events.last();
         served.is_synced = !message.fragment && last_event.is_none_or(|last| last.revision() == header.revision);
@@ -135,12 +142,14 @@ impl Task {
         }
     }
 
-    /// Ends the watch, unless the stream's token is stale, or only a revision that it has delivered is compacted.
+    /// Handles a watch that the server has cancelled or refused. Returns an error if the stream's token is stale.
+    /// Creates the watch again if only revisions that it does not need are compacted, and ends it otherwise.
     fn handle_cancelled(&mut self, number: u64, message: &Message, connection: &Connection) -> Result<(), Error> {
         let error = Error::from_text(&message.cancel_reason);
         if connection.login_may_help(&error) {
             return Err(error);
         }
+
         let error = if message.compact_revision > 0 || error.is(EtcdError::Compacted) {
             WatchError::Compacted { revision: message.compact_revision, header: message.header.unwrap_or_default() }
         } else if error.kind() == ErrorKind::HistoryChanged {
@@ -170,19 +179,22 @@ impl Task {
         Ok(())
     }
 
-    /// The answer to a progress request. Events that it has overtaken may still arrive, so it changes no
-    /// `next_revision`.
+    /// Handles the answer to a progress request, which concerns the whole stream. The answer changes no watch's
+    /// `next_revision`, because events that it has overtaken may still arrive.
     pub(super) fn handle_progress(&mut self, header: ResponseHeader, stream: StreamId, connection: &Connection) {
         let Some(channel) = self.channels.get_mut(&stream) else { return };
         let beginnings = channel.served.values().map(|served| served.beginning);
         let preceding = channel.progress.record_answer(header.revision, beginnings);
+
         let mut covered = Vec::new();
         let mut is_owed = false;
-        // The server may have cancelled a pausing watch already, so that the answer says nothing about its events.
+        // Skip pausing watches: the server may have cancelled them already, and then the answer says nothing about
+        // their events.
         for served in channel.served.values_mut().filter(|served| !served.is_pausing()) {
             let entry = &self.entries[&served.number];
             if served.beginning.earlier_requests > preceding && entry.next_revision <= header.revision {
-                // This may have been the answer to a later request, which did cover the watch.
+                // The answer is not known to cover this watch. If a progress request followed the watch's creation,
+                // this may have been its only answer, so request progress again.
                 is_owed |= channel.progress.requests() > served.beginning.earlier_requests;
             } else if entry.fragments.is_empty() {
                 match channel.health {
@@ -193,6 +205,7 @@ impl Task {
                 covered.push(served.number);
             }
         }
+
         if is_owed {
             channel.request_progress();
         }
@@ -200,7 +213,7 @@ impl Task {
             channel.progress.look_up_version(connection, header.member_id);
         }
 
-        // No consumer has asked for the last progress of a stalled member.
+        // The last progress request to a stalled member was the task's own, so no consumer gets its answer.
         covered.retain(|_| channel.health == Health::Serving);
         for number in covered {
             if let Some(entry) = self.record_progress(number, header) {
@@ -209,7 +222,8 @@ impl Task {
         }
     }
 
-    /// The progress of one watch, which all servers send after its events.
+    /// Handles the progress notification for one watch. All servers send it after the events that it covers, so the
+    /// watch may resume after its revision.
     fn handle_notification(&mut self, number: u64, header: ResponseHeader, is_requested: bool) {
         let Some(entry) = self.record_progress(number, header) else { return };
         entry.next_revision = entry.next_revision.max(header.revision + 1);
@@ -218,7 +232,8 @@ impl Task {
         }
     }
 
-    /// None if the header has no revision, or ends the watch.
+    /// Records the header of a progress message, and returns the watch. None if the header has no revision, or if it
+    /// comes from another cluster, which ends the watch.
     fn record_progress(&mut self, number: u64, header: ResponseHeader) -> Option<&mut Entry> {
         let entry = self.entries.get_mut(&number).filter(|_| header.revision > 0)?;
         if let Err(error) = entry.history.record_header(header) {
@@ -233,17 +248,20 @@ impl Task {
         if let Err(error) = entry.history.record_header(header) {
             return self.end(number, WatchError::HistoryChanged(error));
         }
+
         entry.fragments.extend(message.events);
         if message.fragment {
             return;
         }
+
         let mut events = std::mem::take(&mut entry.fragments);
         // A server may resume too early; the consumer must not see an event twice.
         events.retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision >= entry.next_revision));
         let Some(last) = events.last() else { return };
 
         entry.next_revision = last.revision() + 1;
-        // A filter may hide a later event of the same key and revision, which is the one that a read would find.
+        // With a filter, the event is no evidence for the history: a hidden later event of the same key and revision
+        // may be what a read finds.
         if entry.request.filters.is_empty() {
             entry.history.record_event(last);
         }
@@ -252,7 +270,8 @@ impl Task {
     }
 }
 
-/// How much of [`BUFFERED_EVENTS_MAX`] an answer takes: its events, or the same share of [`BUFFERED_BYTES_MAX`].
+/// How much of [`BUFFERED_EVENTS_MAX`] an answer uses: the number of its events, or its share of [`BUFFERED_BYTES_MAX`]
+/// converted to events, whichever is larger.
 fn weight(events: &[Event]) -> usize {
     let pairs = events.iter().flat_map(|event| event.kv.iter().chain(&event.prev_kv));
     let bytes: usize = pairs.map(|kv| kv.key.len() + kv.value.len()).sum();
