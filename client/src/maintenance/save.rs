@@ -15,11 +15,11 @@ impl Maintenance {
     /// bytes. Any member may send it, also one that lags: choose one with [`Self::at`].
     ///
     /// The download goes to a new file beside `path`, which replaces `path` once it is complete, verified and synced.
-    /// It is deleted after an error and when the future is dropped. On Unix only its owner may read it, since it has
-    /// all keys and the password hashes.
+    /// The new file is deleted after an error and when the future is dropped. On Unix only its owner may read the file,
+    /// since it has all keys and the password hashes.
     ///
     /// # Errors
-    /// `path` then has its old content, or the whole new snapshot if only its folder could not be synced.
+    /// After an error, `path` has its old content, or the whole new snapshot if only its folder could not be synced.
     pub async fn save_snapshot(&self, path: impl AsRef<Path>) -> Result<u64, SaveError> {
         runtime::check()?;
         let path = path.as_ref().to_owned();
@@ -70,7 +70,8 @@ impl From<SaveError> for Error {
     }
 }
 
-/// Keeps a slow disk from delaying the runtime's other tasks, such as the renewal of leases.
+/// Runs file operations on tokio's blocking pool, so that a slow disk does not delay other tasks, such as the renewal
+/// of leases.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await?
 }
@@ -109,7 +110,7 @@ impl PartFile {
 
 impl Drop for PartFile {
     fn drop(&mut self) {
-        // After the rename, no file has this name.
+        // After a successful rename no file has this name, so the removal does nothing.
         drop(fs::remove_file(&self.path));
     }
 }

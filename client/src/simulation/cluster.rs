@@ -25,7 +25,7 @@ use crate::{Client, Code, Config, Connection, Error, ResponseHeader, Transport, 
 
 pub(super) const MEMBERS: usize = 3;
 
-/// etcd's longest, with its default election timeout.
+/// The longest time that an election takes in etcd, with its default election timeout.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
 
 /// After this time, pings have closed the connections to a frozen member.
@@ -44,7 +44,7 @@ pub(super) struct Cluster {
 pub(super) struct ClusterState {
     pub(super) store: Store,
     pub(super) id: u64,
-    /// Only Kvorum has one.
+    /// The name of the cluster's history. None simulates etcd, which has no such name.
     pub(super) history_name: Option<HistoryName>,
     /// Like etcd before 3.4.31 and 3.5.13, whose answers to progress requests overtake events, and whose watches omit a
     /// deletion at the compacted revision.
@@ -73,7 +73,7 @@ pub(super) struct ClusterState {
     log_index: u64,
     tokens: BTreeSet<String>,
     overdue_calls: [usize; MEMBERS],
-    /// Each open stream has a clone.
+    /// Counts the open streams, each of which holds a clone.
     stream_counter: Arc<()>,
     last_id: i64,
 }
@@ -83,7 +83,7 @@ struct Member {
     is_frozen: bool,
     is_unreachable: bool,
     avoided_until: Option<Instant>,
-    /// Counts the times that its connections broke.
+    /// How often the connections to this member have broken.
     breaks: u64,
 }
 
@@ -196,7 +196,8 @@ impl Cluster {
         }
     }
 
-    /// Any member that accepts connections, also a frozen one. Like the pool, it prefers those that are not avoided.
+    /// Connects to any member that accepts connections, even if it is frozen. Like the pool, prefers members that are
+    /// not avoided.
     fn connect(&self) -> Link {
         let members = self.state().members;
         let first = below(MEMBERS);
@@ -207,7 +208,7 @@ impl Cluster {
         Link { member, breaks: members[member].breaks }
     }
 
-    /// The member that a call names, or else any.
+    /// Connects to the member that a call names, or to any member if it names none.
     fn connect_for(&self, head: &CallHead) -> Link {
         let named = self.endpoints().iter().position(|endpoint| Some(&**endpoint) == head.endpoint.as_deref());
         named.map_or_else(|| self.connect(), |member| Link { member, breaks: self.state().members[member].breaks })
@@ -243,7 +244,7 @@ impl Cluster {
         self.until(|state| !state.members[link.member].is_frozen).await;
     }
 
-    /// Never returns during an election.
+    /// Returns at once if there is a leader. A request that arrives during an election waits forever.
     pub(super) async fn reach_leader(&self) {
         if self.state().election_end.is_some_and(|end| Instant::now() < end) {
             std::future::pending::<()>().await;
@@ -343,8 +344,8 @@ pub(super) fn decode<M: Message + Default>(message: Bytes) -> M {
     M::decode(message).unwrap()
 }
 
-/// As in the pool, an overdue call counts against its member. That is avoided at once for a login, and afterwards for a
-/// read.
+/// An overdue call, which counts against its member as in the pool. The member is avoided at once for a login, and
+/// after the call for a read.
 struct OverdueCall {
     cluster: Cluster,
     link: Link,

@@ -1,4 +1,4 @@
-//! Sessions and locks outlast one bad member, and end with their history or their time.
+//! Tests that sessions and locks outlast one bad member, and end when the cluster is restored or their lease expires.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -38,7 +38,8 @@ fn a_short_session_outlasts_any_one_bad_member() {
     });
 }
 
-/// The login may be that of another call, which would wait much longer than the session can.
+/// The session may have to wait for a login that another call has started, and that call can wait much longer than the
+/// session.
 #[test]
 fn a_short_session_outlasts_a_bad_member_while_it_logs_in_again() {
     for_each_seed(async || {
@@ -62,7 +63,7 @@ fn a_short_session_outlasts_a_bad_member_while_it_logs_in_again() {
     });
 }
 
-/// A further login must not replace the first, and logins must not pile up on a slow cluster.
+/// A further login must not cancel the first login, and logins must not pile up on a slow cluster.
 #[test]
 fn a_short_session_outlasts_a_slow_login() {
     for_each_seed(async || {
@@ -75,7 +76,7 @@ fn a_short_session_outlasts_a_slow_login() {
     });
 }
 
-/// A renewal that is sent again must not replace the first, whose answer is nearer.
+/// A renewal that is sent again must not cancel the first renewal, whose answer will arrive sooner.
 #[test]
 fn a_short_session_outlasts_slow_renewals() {
     for_each_seed(async || {
@@ -174,7 +175,7 @@ fn a_session_ends_with_its_history() {
     });
 }
 
-/// etcd with the same id and a higher revision: only the key gives the restore away.
+/// The restored etcd has the same id and a higher revision, so only the returned key reveals the restore.
 #[test]
 fn a_released_key_that_returns_is_not_adopted() {
     for_each_seed(async || {
@@ -188,7 +189,7 @@ fn a_released_key_that_returns_is_not_adopted() {
     });
 }
 
-/// The same, but the session does not lock again.
+/// A restore brings a released key back. The session must notice that although it does not lock again.
 #[test]
 fn a_released_key_that_returns_ends_its_session() {
     for_each_seed(async || {
@@ -201,7 +202,7 @@ fn a_released_key_that_returns_ends_its_session() {
     });
 }
 
-/// etcd with the same id, which has passed the old revision when the client is back.
+/// The restored etcd has the same id, and has passed the old revision when the client reconnects.
 #[test]
 fn a_lock_that_a_restore_has_undone_ends_its_session() {
     for_each_seed(async || {
@@ -260,7 +261,7 @@ fn waiting_for_a_loss_in_a_loop_sends_no_reads() {
         }
         assert_eq!(cluster.state().calls.get(method::RANGE.path), None);
         cluster.change(|state| state.store.revoke(session.lease().0));
-        // No single call lasts for a round trip.
+        // Each call of `lost()` is dropped before a round trip could complete.
         while lock.lost().now_or_never().is_none() {
             pause_below(10).await;
         }
@@ -307,7 +308,7 @@ fn a_session_is_lost_in_time_although_no_task_ran() {
     });
 }
 
-/// In real time. The runtime of the waiting task has not even timers.
+/// This test runs in real time. The runtime of the task that waits for the loss has no timers.
 #[test]
 fn a_loss_reaches_another_runtime_while_that_of_the_client_is_blocked() {
     let own = Builder::new_current_thread().enable_time().build().unwrap();

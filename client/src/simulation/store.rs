@@ -23,7 +23,7 @@ pub(super) struct Store {
     pub(super) compacted: i64,
     pub(super) events: Vec<Event>,
     keys: BTreeMap<Bytes, KeyValue>,
-    /// The TTL in seconds, and the last renewal.
+    /// For each lease, its TTL in seconds and the time of its last renewal.
     leases: BTreeMap<i64, (i64, Instant)>,
 }
 
@@ -113,7 +113,7 @@ impl Store {
         *ttl_seconds
     }
 
-    /// As a new leader does.
+    /// Renews all leases, as a new leader does.
     pub(super) fn renew_all(&mut self) {
         self.leases.values_mut().for_each(|(_, renewed)| *renewed = Instant::now());
     }

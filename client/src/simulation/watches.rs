@@ -278,7 +278,7 @@ fn calls_log_in_again_after_a_restore() {
     });
 }
 
-/// No single request waits long enough to be overdue.
+/// The client must notice the hanging token although no single request waits long enough to be overdue.
 #[test]
 fn requests_that_are_given_up_early_log_in_again_after_a_restore() {
     for_each_seed(async || {

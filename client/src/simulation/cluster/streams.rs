@@ -23,7 +23,7 @@ use crate::simulation::store::covers;
 use crate::transport::{CallHead, Failure, ReceiveHalf, SendHalf, Transport as _};
 use crate::{Event, EventExt, ResponseHeader, method};
 
-/// etcd's default.
+/// The interval between progress notifications: etcd's default.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// No token is valid for a watch of this key.

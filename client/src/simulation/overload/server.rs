@@ -53,12 +53,12 @@ pub struct State {
     pub logins: u64,
     /// By this factor, all work takes longer than usual.
     pub slowdown: u32,
-    /// A token is the number of its login. Those up to this one have expired.
+    /// The newest token that has expired; all older tokens have too. A token is the number of its login.
     pub last_expired_token: u64,
     last_token: u64,
     /// When each queue will be empty: two for each member, the second for its login thread.
     busy_until: Vec<[Instant; 2]>,
-    /// The TTL in seconds, and the last renewal.
+    /// For each lease, its TTL in seconds and the time of its last renewal.
     leases: BTreeMap<i64, (i64, Instant)>,
 }
 

@@ -31,7 +31,7 @@ const OBSERVATION_TIME: Duration = Duration::from_secs(5);
 pub enum Overload {
     /// All members stop for this time.
     Pause(Duration),
-    /// The first member does.
+    /// The first member stops for this time.
     PauseOfOneMember(Duration),
     /// Each client reads this many times at once.
     Burst(u64),
@@ -46,7 +46,7 @@ pub enum Overload {
 pub struct Outcome {
     pub scenario: String,
     pub requests: u64,
-    /// Beyond the first of each client.
+    /// The number of logins, without the first login of each client.
     pub logins: u64,
     pub token_expiries: u64,
     pub failed_reads: u64,
@@ -67,7 +67,7 @@ struct Observations {
 
 type Shared = Arc<Mutex<Observations>>;
 
-/// Random numbers of its own, since the client's jitter must not change the scenario.
+/// The scenario's own random numbers. They are separate from the client's, whose jitter must not change the scenario.
 struct Dice(DefaultHasher);
 
 impl Dice {

@@ -14,7 +14,7 @@ use crate::simulation::cluster::{Cluster, MEMBERS};
 use crate::simulation::{below, for_each_seed, pause_below};
 use crate::{Client, Watch, WatchError};
 
-/// The time that the manual promises.
+/// The time within which the manual promises that watches leave a stalled member.
 const DOCUMENTED_TIME: Duration = Duration::from_secs(15);
 
 /// Stalls the member of the newest watch stream, at any point between two probes.
