@@ -18,8 +18,8 @@ struct BufferState<T> {
     is_closed: bool,
     /// The producer stopped because the queue was full, and waits until it is empty.
     is_parked: bool,
-    /// How many [`Hold`]s exist. The consumer gets no item until all are dropped.
-    holds: usize,
+    /// How many [`DeliveryBlock`]s exist. The consumer gets no item until all are dropped.
+    delivery_blocks: usize,
 }
 
 impl<T> BufferState<T> {
@@ -42,7 +42,7 @@ impl<T> Buffer<T> {
             waker: None,
             is_closed: false,
             is_parked: false,
-            holds: 0,
+            delivery_blocks: 0,
         };
         Self(Arc::new(Mutex::new(state)))
     }
@@ -120,9 +120,9 @@ impl<T> Buffer<T> {
     }
 
     /// Blocks the delivery of items to the consumer until the result is dropped.
-    pub fn hold(&self) -> Hold<T> {
-        self.0.lock().holds += 1;
-        Hold(self.clone())
+    pub fn block_delivery(&self) -> DeliveryBlock<T> {
+        self.0.lock().delivery_blocks += 1;
+        DeliveryBlock(self.clone())
     }
 
     /// Closes the queue without a further item.
@@ -138,14 +138,14 @@ impl<T> Buffer<T> {
     /// Takes the oldest item.
     pub fn poll_take(&self, context: &mut Context<'_>) -> Poll<Option<Taken<T>>> {
         let mut state = self.0.lock();
-        let is_held = state.holds > 0;
-        match if is_held { None } else { state.items.pop_front() } {
+        let is_blocked = state.delivery_blocks > 0;
+        match if is_blocked { None } else { state.items.pop_front() } {
             Some((item, weight)) => {
                 state.weight -= weight;
                 let was_parked = state.items.is_empty() && std::mem::take(&mut state.is_parked);
                 Poll::Ready(Some(Taken { item, was_parked }))
             }
-            None if state.is_closed && !is_held => Poll::Ready(None),
+            None if state.is_closed && !is_blocked => Poll::Ready(None),
             None => {
                 state.waker = Some(context.waker().clone());
                 Poll::Pending
@@ -155,13 +155,13 @@ impl<T> Buffer<T> {
 }
 
 /// Blocks the delivery of a [`Buffer`]'s items to its consumer until this value is dropped.
-pub struct Hold<T>(Buffer<T>);
+pub struct DeliveryBlock<T>(Buffer<T>);
 
-impl<T> Drop for Hold<T> {
+impl<T> Drop for DeliveryBlock<T> {
     fn drop(&mut self) {
         let waker = {
             let mut state = self.0.0.lock();
-            state.holds -= 1;
+            state.delivery_blocks -= 1;
             state.waker.take()
         };
         wake(waker);

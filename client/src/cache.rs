@@ -70,8 +70,8 @@ use crate::transport::BoxFuture;
 pub use json::{DecodeError, JsonExt};
 use source::Source;
 pub use state::{BACKLOG_BYTES_MAX, ResetReason, Update};
-use state::{CacheChannel, Cursor};
-use task::Task;
+use state::{Cursor, SharedCache};
+use task::CacheTask;
 pub use view::View;
 
 /// The default of [`CacheRequest::memory_bytes_max`].
@@ -87,7 +87,7 @@ pub struct Cache(Arc<Handle>);
 debug_fields!(Cache);
 
 struct Handle {
-    shared: Arc<CacheChannel>,
+    shared: Arc<SharedCache>,
     timeout: Duration,
     task: AbortHandle,
 }
@@ -203,7 +203,7 @@ impl IntoFuture for CacheRequest {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let connection = self.source.client.connection().clone();
-            let (task, stream) = Task::start(self.source, self.check_interval).await?;
+            let (task, stream) = CacheTask::start(self.source, self.check_interval).await?;
             let shared = Arc::clone(&task.shared);
             let task = connection.spawn(task.run(stream)).abort_handle();
             Ok(Cache(Arc::new(Handle { shared, timeout: connection.timeout(), task })))

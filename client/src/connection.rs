@@ -359,7 +359,7 @@ impl Connection {
         deadline: Instant,
     ) -> Result<bytes::Bytes> {
         runtime::check()?;
-        let mut attempts = Attempts::new(self, method, deadline);
+        let mut attempts = CallAttempts::new(self, method, deadline);
         loop {
             let began = Instant::now();
             let outcome = match attempts.token().await {
@@ -443,7 +443,7 @@ impl Connection {
     ) -> Result<(Stream, Option<A>)> {
         runtime::check()?;
         let deadline = deadline_after(self.timeout);
-        let mut attempts = Attempts::new(self, method, deadline);
+        let mut attempts = CallAttempts::new(self, method, deadline);
         loop {
             let (error, token) = match self.open_stream(method, Some(deadline)).await {
                 Ok((mut stream, token)) => {
@@ -619,7 +619,7 @@ fn classify(failure: Failure) -> Error {
 }
 
 /// The attempts of one call, and what the retry rules need to know about them.
-struct Attempts<'a> {
+struct CallAttempts<'a> {
     connection: &'a Connection,
     method: Method,
     deadline: Instant,
@@ -630,7 +630,7 @@ struct Attempts<'a> {
     maybe_applied: bool,
 }
 
-impl<'a> Attempts<'a> {
+impl<'a> CallAttempts<'a> {
     fn new(connection: &'a Connection, method: Method, deadline: Instant) -> Self {
         let backoff = connection.backoff();
         Self { connection, method, deadline, backoff, attempts: 0, logins: 0, token_pauses: 0, maybe_applied: false }

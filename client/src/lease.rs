@@ -33,7 +33,7 @@
 //! of etcd is noticed, restore with a new `--initial-cluster-token`, which changes the cluster's id.
 
 mod guard;
-mod life;
+mod liveness;
 mod own_keys;
 mod task;
 
@@ -62,9 +62,9 @@ use crate::transport::{BoxFuture, Sent};
 use crate::{runtime, streaming};
 
 pub use guard::{Hold, LeaseGuard};
-pub(crate) use life::Life;
+pub(crate) use liveness::Liveness;
 pub(crate) use own_keys::OwnKeys;
-use task::{Answers, Command, Renewal, Task};
+use task::{Answers, Command, KeepAliveProtocol, Renewal};
 
 /// How many answers may wait for the reader of a [`KeepAlive`]. Beyond this limit the oldest answers are dropped
 /// (clientv3 drops the newest).
@@ -94,7 +94,7 @@ impl Lease {
     pub fn new(connection: &Connection) -> Self {
         // Each keep-alive sends two commands, so the number of keep-alives bounds this queue.
         let (commands, receiver) = mpsc::unbounded_channel();
-        streaming::start(connection.clone(), Task::default(), receiver);
+        streaming::start(connection.clone(), KeepAliveProtocol::default(), receiver);
         Self { connection: connection.clone(), handle: Arc::new(Handle { commands }) }
     }
 

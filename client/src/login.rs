@@ -25,7 +25,7 @@ use crate::error::{Error, Result};
 use crate::own_requests::OwnRequests;
 use crate::runtime;
 
-use attempts::{Attempts, FormerPassword};
+use attempts::{FormerPassword, LoginAttempts};
 use waiters::{Waiter, Waiters};
 
 /// A token, and the login that it came from.
@@ -55,7 +55,7 @@ struct State {
     /// The logins in progress. Callers that are bound to an endpoint have their own login there, so that other callers
     /// do not wait for that endpoint. The first token that any login gets serves all callers.
     running: BTreeMap<FixedEndpoint, RunningLogin>,
-    token_check: Option<Task>,
+    token_check: Option<AbortOnDrop>,
     /// When a member last showed that it accepts the token.
     accepted_at: Option<Instant>,
     /// How long the requests since the last answer have waited before their callers gave up.
@@ -64,13 +64,13 @@ struct State {
 
 struct RunningLogin {
     waiters: Arc<Waiters>,
-    _task: Task,
+    _task: AbortOnDrop,
 }
 
 /// Aborts its task when dropped.
-struct Task(AbortHandle);
+struct AbortOnDrop(AbortHandle);
 
-impl Drop for Task {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -214,7 +214,7 @@ impl Login {
                 shared.lock().invalidate(&token);
             }
         });
-        state.token_check = Some(Task(check.abort_handle()));
+        state.token_check = Some(AbortOnDrop(check.abort_handle()));
     }
 
     fn join_or_start(&self, state: &mut State, endpoint: &FixedEndpoint, runtime: &Handle) -> Waiter {
@@ -224,7 +224,7 @@ impl Login {
 
         let waiters = Arc::new(Waiters::default());
         let waiter = waiters.join();
-        let attempts = Attempts {
+        let attempts = LoginAttempts {
             requests: Arc::clone(&self.requests),
             credentials: state.credentials.clone(),
             former_password: Arc::clone(&state.former_password),
@@ -244,7 +244,7 @@ impl Login {
             }
         });
 
-        let login = RunningLogin { waiters, _task: Task(task.abort_handle()) };
+        let login = RunningLogin { waiters, _task: AbortOnDrop(task.abort_handle()) };
         state.running.insert(endpoint.clone(), login);
         waiter
     }

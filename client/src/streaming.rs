@@ -1,6 +1,7 @@
 //! A background task that drives the gRPC streams shared by many *users*: all watches of a watcher, or all keep-alives
 //! of a lease API. The task opens a stream when needed, reopens it after a failure, and handles the users' commands at
-//! any time. An implementation of [`Owner`] decides which messages are sent. The task must never wait for a user.
+//! any time. An implementation of [`StreamProtocol`] decides which messages are sent. The task must never wait for a
+//! user.
 //!
 //! Example: the task sends a lease's renewal on stream 1 to member A, and no answer comes. A may hang, or it may only
 //! be slow, and the client cannot tell which. Closing stream 1 would discard an answer that may be about to arrive;
@@ -30,8 +31,8 @@ use crate::method::Method;
 use crate::runtime;
 use crate::transport::BoxFuture;
 
-/// How many replaced streams a task keeps open for pending answers, and how many for their users (see [`Need`]). Beyond
-/// this limit, the oldest streams are closed, or drained if they serve users.
+/// How many replaced streams a task keeps open for pending answers, and how many for their users (see [`NeededFor`]).
+/// Beyond this limit, the oldest streams are closed, or drained if they serve users.
 pub const REPLACED_STREAMS_MAX: usize = 64;
 
 /// How long all calls prefer other members after a stream was closed because its member applies nothing.
@@ -39,7 +40,7 @@ const STALLED_MEMBER_AVOIDED: Duration = Duration::from_secs(30);
 
 /// The protocol spoken on the streams of one task, either Watch or LeaseKeepAlive, with the state of its users (the
 /// watches or keep-alives). The task calls these methods, and none of them may block.
-pub trait Owner {
+pub trait StreamProtocol {
     /// Commands from users to the task.
     type Command;
     type Request: Message;
@@ -62,7 +63,7 @@ pub trait Owner {
     fn overdue_after(&self) -> Option<Duration>;
 
     /// What this stream is still needed for after a newer stream has replaced it.
-    fn need(&self, stream: StreamId) -> Need;
+    fn needed_for(&self, stream: StreamId) -> NeededFor;
 
     /// Starts moving the users of a replaced stream to a newer stream, each as soon as it can move without loss. Called
     /// when too many replaced streams are open.
@@ -144,7 +145,7 @@ pub struct Origin {
 }
 
 /// What a replaced stream is still needed for, which is what closing it would lose.
-pub enum Need {
+pub enum NeededFor {
     Nothing,
     /// The stream may still deliver answers to requests that are also sent on a newer stream.
     Answers,
@@ -152,17 +153,17 @@ pub enum Need {
     Users,
 }
 
-type Commands<O> = mpsc::UnboundedReceiver<<O as Owner>::Command>;
+type Commands<P> = mpsc::UnboundedReceiver<<P as StreamProtocol>::Command>;
 
 /// Spawns the task that drives the streams. The task runs until the last sender of `commands` is dropped.
-pub fn start<O>(connection: Connection, owner: O, commands: Commands<O>)
+pub fn start<P>(connection: Connection, protocol: P, commands: Commands<P>)
 where
-    O: Owner<Command: Send, Request: Send, Answer: Send> + Send + 'static,
+    P: StreamProtocol<Command: Send, Request: Send, Answer: Send> + Send + 'static,
 {
     let backoff = connection.backoff();
-    let task = Task {
+    let task = StreamDriver {
         connection,
-        owner,
+        protocol,
         commands,
         streams: Vec::new(),
         current: None,
@@ -175,15 +176,15 @@ where
         backoff,
         silent_since: None,
         earlier_silence: Duration::ZERO,
-        turn: 0,
+        last_polled: 0,
     };
     task.connection.clone().spawn(task.run());
 }
 
-struct Task<O: Owner> {
+struct StreamDriver<P: StreamProtocol> {
     connection: Connection,
-    owner: O,
-    commands: Commands<O>,
+    protocol: P,
+    commands: Commands<P>,
     /// All open streams, oldest first.
     streams: Vec<OpenStream>,
     /// The stream that gets new requests, which is the last of `streams`. None after it was closed or replaced, until
@@ -210,7 +211,7 @@ struct Task<O: Owner> {
     earlier_silence: Duration,
     /// The index of the stream that was polled last. Polling continues after it, so that a busy stream does not starve
     /// the others.
-    turn: usize,
+    last_polled: usize,
 }
 
 struct OpenStream {
@@ -221,24 +222,24 @@ struct OpenStream {
     was_answered: bool,
 }
 
-enum Event<O: Owner> {
-    Command(Option<O::Command>),
+enum Event<P: StreamProtocol> {
+    Command(Option<P::Command>),
     Opened(Result<(Stream, Token), Error>),
     /// An answer, an error or the end (`Ok(None)`) of the stream with this index in `streams`.
-    Answer(usize, Result<Option<O::Answer>, Error>),
+    Answer(usize, Result<Option<P::Answer>, Error>),
     /// The current stream is overdue, and the retry budget allows replacing it.
     Replace,
     Time,
 }
 
-impl<O: Owner> Task<O> {
+impl<P: StreamProtocol> StreamDriver<P> {
     async fn run(mut self) {
         loop {
             self.close_unneeded();
             self.handle_silence();
             self.open_if_needed();
 
-            let wake_at = self.owner.next_timer().into_iter().chain(self.overdue_at()).min();
+            let wake_at = self.protocol.next_timer().into_iter().chain(self.overdue_at()).min();
             let mut timer = pin!(wake_at.map(sleep_until));
             match std::future::poll_fn(|context| self.poll_event(timer.as_mut(), context)).await {
                 Event::Command(None) => return,
@@ -253,29 +254,29 @@ impl<O: Owner> Task<O> {
                 Event::Time => {}
             }
 
-            self.owner.handle_timers();
+            self.protocol.handle_timers();
         }
     }
 
-    fn handle_command(&mut self, command: O::Command) {
+    fn handle_command(&mut self, command: P::Command) {
         // The backoff is reset only once the current stream owes no answer. A single answer is not enough, because
         // every new stream may deliver one answer and then be refused.
-        if self.current.is_some() && self.owner.overdue_after().is_none() {
+        if self.current.is_some() && self.protocol.overdue_after().is_none() {
             self.backoff.reset();
         }
 
         // After `set_user`, a new watch must not get the permissions of the previous account.
         let current = self.current.and(self.streams.last());
         if let Some(open) = current.filter(|open| self.connection.login().is_of_former_user(&open.token)) {
-            self.owner.retire(open.origin.stream);
+            self.protocol.retire(open.origin.stream);
             self.current = None;
             self.replacement = None;
         }
-        self.owner.handle_command(command);
+        self.protocol.handle_command(command);
     }
 
     fn close_unneeded(&mut self) {
-        if self.owner.is_idle() {
+        if self.protocol.is_idle() {
             self.opening = None;
             self.pause = Duration::ZERO;
             while !self.streams.is_empty() {
@@ -287,16 +288,16 @@ impl<O: Owner> Task<O> {
         let mut with_users = 0;
         for index in (0..self.streams.len()).rev() {
             let id = self.streams[index].origin.stream;
-            match self.owner.need(id) {
-                _ if self.owner.is_stalled(id) => {
+            match self.protocol.needed_for(id) {
+                _ if self.protocol.is_stalled(id) => {
                     self.streams[index].stream.receive.avoid_member_for(STALLED_MEMBER_AVOIDED);
                     self.close(index);
                 }
                 _ if self.current == Some(id) => {}
-                Need::Answers if with_answers < REPLACED_STREAMS_MAX => with_answers += 1,
-                Need::Users if with_users < REPLACED_STREAMS_MAX => with_users += 1,
-                Need::Users => self.owner.drain(id),
-                Need::Answers | Need::Nothing => self.close(index),
+                NeededFor::Answers if with_answers < REPLACED_STREAMS_MAX => with_answers += 1,
+                NeededFor::Users if with_users < REPLACED_STREAMS_MAX => with_users += 1,
+                NeededFor::Users => self.protocol.drain(id),
+                NeededFor::Answers | NeededFor::Nothing => self.close(index),
             }
         }
     }
@@ -306,13 +307,13 @@ impl<O: Owner> Task<O> {
         if self.current.take_if(|current| *current == id).is_some() {
             self.replacement = None;
         }
-        self.owner.on_close(id);
+        self.protocol.on_close(id);
     }
 
     fn open_if_needed(&mut self) {
-        if self.current.is_none() && self.opening.is_none() && self.owner.wants_stream() {
+        if self.current.is_none() && self.opening.is_none() && self.protocol.wants_stream() {
             let connection = self.connection.clone();
-            let method = O::METHOD;
+            let method = P::METHOD;
             let pause = std::mem::take(&mut self.pause);
             let needs_budget = std::mem::take(&mut self.is_server_overloaded);
             self.opening = Some(Box::pin(async move {
@@ -320,7 +321,7 @@ impl<O: Owner> Task<O> {
                     sleep(pause).await;
                 }
                 if needs_budget {
-                    connection.budget().draw(O::PRIORITY).await;
+                    connection.budget().draw(P::PRIORITY).await;
                 }
                 connection.open_stream(method, None).await
             }));
@@ -335,22 +336,22 @@ impl<O: Owner> Task<O> {
         self.streams.push(OpenStream { origin, stream, token, opened_at: Instant::now(), was_answered: false });
         self.current = Some(self.last_id);
         self.silent_since = None;
-        self.owner.on_open(self.last_id);
+        self.protocol.on_open(self.last_id);
         if let Some(endpoint) = endpoint {
-            self.owner.on_endpoint(self.last_id, endpoint);
+            self.protocol.on_endpoint(self.last_id, endpoint);
         }
     }
 
     fn overdue_at(&self) -> Option<Instant> {
         let used = if self.current.is_some() { self.earlier_silence } else { Duration::ZERO };
-        self.silent_since?.checked_add(self.owner.overdue_after()?.saturating_sub(used))
+        self.silent_since?.checked_add(self.protocol.overdue_after()?.saturating_sub(used))
     }
 
     /// Starts replacing the current stream once it has been silent for too long, and has its token checked. The member
     /// may hang, or wait for a leader that hangs. After a restore, etcd may instead let requests with an old token wait
     /// forever.
     fn handle_silence(&mut self) {
-        let Some(overdue_after) = self.owner.overdue_after() else {
+        let Some(overdue_after) = self.protocol.overdue_after() else {
             self.replacement = None;
             self.earlier_silence += self.silent_since.take().map_or(Duration::ZERO, |since| since.elapsed());
             return;
@@ -365,7 +366,7 @@ impl<O: Owner> Task<O> {
         self.earlier_silence = Duration::ZERO;
 
         let Some(open) = self.current.and(self.streams.last()) else {
-            if O::PRIORITY == Priority::Lease {
+            if P::PRIORITY == Priority::Lease {
                 self.connection.login().hurry();
             }
             return;
@@ -382,7 +383,7 @@ impl<O: Owner> Task<O> {
             open.stream.receive.avoid_member();
             self.overdue_streams += 1;
             let is_due =
-                self.connection.clone().wait_to_replace_stream(self.overdue_streams, overdue_after, O::PRIORITY);
+                self.connection.clone().wait_to_replace_stream(self.overdue_streams, overdue_after, P::PRIORITY);
             self.replacement = Some(Box::pin(is_due));
         }
     }
@@ -390,16 +391,16 @@ impl<O: Owner> Task<O> {
     fn replace_current(&mut self) {
         self.replacement = None;
         if let Some(open) = self.current.take().and(self.streams.last()) {
-            tracing::debug!(path = O::METHOD.path, "the stream does not answer; opening another");
+            tracing::debug!(path = P::METHOD.path, "the stream does not answer; opening another");
             open.stream.receive.avoid_member();
         }
     }
 
-    fn handle_answer(&mut self, index: usize, answer: Result<Option<O::Answer>, Error>) {
+    fn handle_answer(&mut self, index: usize, answer: Result<Option<P::Answer>, Error>) {
         let open = &mut self.streams[index];
         if let Err(error) = &answer
             && let Some(start) = open.stream.skip_unreadable()
-            && self.owner.handle_unreadable(&start, open.origin.stream, error)
+            && self.protocol.handle_unreadable(&start, open.origin.stream, error)
         {
             return;
         }
@@ -420,7 +421,7 @@ impl<O: Owner> Task<O> {
 
         let ended = || Error::new(ErrorKind::Unavailable, Code::Unavailable, "the server ended the stream");
         let answer = answer.and_then(|answer| answer.ok_or_else(ended));
-        let Err(error) = answer.and_then(|answer| self.owner.handle_answer(answer, open.origin, &self.connection))
+        let Err(error) = answer.and_then(|answer| self.protocol.handle_answer(answer, open.origin, &self.connection))
         else {
             return;
         };
@@ -437,7 +438,7 @@ impl<O: Owner> Task<O> {
         }
 
         let is_isolated =
-            error.is(EtcdError::PermissionDenied) && self.owner.isolate_refusal(open.origin.stream, &error);
+            error.is(EtcdError::PermissionDenied) && self.protocol.isolate_refusal(open.origin.stream, &error);
         if !(is_stale && is_open) {
             self.close(index);
         }
@@ -451,17 +452,17 @@ impl<O: Owner> Task<O> {
 
     fn retry_or_fail(&mut self, error: &Error) {
         if is_final(&self.connection, error) {
-            self.owner.fail_waiting(error);
+            self.protocol.fail_waiting(error);
         } else {
-            tracing::debug!(path = O::METHOD.path, %error, "the stream failed; reopening it");
+            tracing::debug!(path = P::METHOD.path, %error, "the stream failed; reopening it");
             self.pause = self.backoff.pause();
             self.is_server_overloaded = error.is_overload();
         }
     }
 
-    fn poll_event(&mut self, timer: Pin<&mut Option<Sleep>>, context: &mut Context<'_>) -> Poll<Event<O>> {
+    fn poll_event(&mut self, timer: Pin<&mut Option<Sleep>>, context: &mut Context<'_>) -> Poll<Event<P>> {
         for (index, open) in self.streams.iter_mut().enumerate() {
-            if let Err(error) = send_requests(&mut self.owner, open, context) {
+            if let Err(error) = send_requests(&mut self.protocol, open, context) {
                 // Prefer what the server sent before it ended the stream: that explains more than the send error, for
                 // example that the token is invalid.
                 let Poll::Ready(answer) = open.stream.poll_receive(context) else {
@@ -481,9 +482,9 @@ impl<O: Owner> Task<O> {
         }
 
         for _ in 0..self.streams.len() {
-            self.turn = (self.turn + 1) % self.streams.len();
-            if let Poll::Ready(answer) = self.streams[self.turn].stream.poll_receive(context) {
-                return Poll::Ready(Event::Answer(self.turn, answer));
+            self.last_polled = (self.last_polled + 1) % self.streams.len();
+            if let Poll::Ready(answer) = self.streams[self.last_polled].stream.poll_receive(context) {
+                return Poll::Ready(Event::Answer(self.last_polled, answer));
             }
         }
 
@@ -495,19 +496,23 @@ impl<O: Owner> Task<O> {
 }
 
 /// Fails all users when the runtime is dropped, since they would otherwise wait forever.
-impl<O: Owner> Drop for Task<O> {
+impl<P: StreamProtocol> Drop for StreamDriver<P> {
     fn drop(&mut self) {
         while let Ok(command) = self.commands.try_recv() {
-            self.owner.handle_command(command);
+            self.protocol.handle_command(command);
         }
-        self.owner.fail_all(&runtime::ended());
+        self.protocol.fail_all(&runtime::ended());
     }
 }
 
 /// Sends as many requests as the stream accepts.
-fn send_requests<O: Owner>(owner: &mut O, open: &mut OpenStream, context: &mut Context<'_>) -> Result<(), Error> {
-    while owner.has_request(open.origin.stream) && open.stream.send.poll_ready(context)?.is_ready() {
-        if let Some(request) = owner.next_request(open.origin.stream) {
+fn send_requests<P: StreamProtocol>(
+    protocol: &mut P,
+    open: &mut OpenStream,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    while protocol.has_request(open.origin.stream) && open.stream.send.poll_ready(context)?.is_ready() {
+        if let Some(request) = protocol.next_request(open.origin.stream) {
             open.stream.send(&request)?;
         }
     }

@@ -58,11 +58,11 @@
 //! Behind etcd's gRPC proxy a watch is not resumed, so it notices only a changed cluster id, with the next event. A
 //! restore with `--bump-revision` and `--mark-compacted` ends every watch.
 
-mod channel;
 mod entry;
 pub(crate) mod history;
 mod probes;
 mod progress;
+mod stream_state;
 mod task;
 mod unreadable;
 pub(crate) mod versions;
@@ -89,7 +89,7 @@ use crate::response::{Event, ResponseHeader};
 use crate::transport::{BoxFuture, Sent};
 use crate::{runtime, streaming};
 
-use task::{Command, Task};
+use task::{Command, WatchProtocol};
 
 type Item = Result<WatchResponse, WatchError>;
 
@@ -130,7 +130,11 @@ impl Watcher {
     pub fn new(connection: &Connection) -> Self {
         // Each watch sends only a few commands, so the number of watches bounds this queue.
         let (commands, receiver) = mpsc::unbounded_channel();
-        streaming::start(connection.clone(), Task::new(connection.overdue_after(), commands.downgrade()), receiver);
+        streaming::start(
+            connection.clone(),
+            WatchProtocol::new(connection.overdue_after(), commands.downgrade()),
+            receiver,
+        );
         Self { connection: connection.clone(), namespace: None, commands: Arc::new(Handle { commands }) }
     }
 

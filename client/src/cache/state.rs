@@ -53,7 +53,7 @@ pub enum ResetReason {
 }
 
 /// What the task of a cache shares with the cache's readers.
-pub struct CacheChannel {
+pub struct SharedCache {
     pub state: watch::Sender<CacheState>,
     /// How often a consistent view was requested.
     pub requests: AtomicU64,
@@ -66,7 +66,7 @@ pub struct CacheState {
     /// The view has all writes that were acknowledged before this time.
     pub confirmed_at: Instant,
     /// The view has all writes that were acknowledged before the request with this number was counted in
-    /// [`CacheChannel::requests`].
+    /// [`SharedCache::requests`].
     pub confirmed_requests: u64,
     /// The latest failure since `confirmed_at`.
     pub error: Option<Error>,

@@ -12,7 +12,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::source::Source;
-use super::state::{Backlog, CacheChannel, CacheState, ResetReason};
+use super::state::{Backlog, CacheState, ResetReason, SharedCache};
 use super::view::View;
 use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, EtcdError, Result, Sent};
@@ -39,10 +39,10 @@ const COMPARISON_PAUSE_FACTOR: u32 = 20;
 /// How often the first load is attempted if its revision is compacted during the load.
 const FIRST_LOADS_MAX: usize = 5;
 
-pub struct Task {
+pub struct CacheTask {
     source: Source,
     check_interval: Duration,
-    pub shared: Arc<CacheChannel>,
+    pub shared: Arc<SharedCache>,
     /// The cluster that the keys come from.
     cluster_id: u64,
     /// All events up to this revision have arrived. After a comparison, the view's revision may be higher.
@@ -54,13 +54,13 @@ type Stream = (Watcher, Watch);
 
 /// What is known about progress requests on one stream.
 #[derive(Default)]
-struct Progress {
+struct ProgressSupport {
     is_ordered: AtomicBool,
     was_answered: AtomicBool,
     requests: AtomicU64,
 }
 
-impl Progress {
+impl ProgressSupport {
     async fn keep_requesting(&self, watcher: &Watcher) -> Infallible {
         let mut backoff = Backoff::new(PROGRESS_PAUSE_MIN, PROGRESS_PAUSE_MAX);
         loop {
@@ -75,7 +75,7 @@ impl Progress {
     }
 }
 
-impl Task {
+impl CacheTask {
     /// Loads the keys for the first time.
     pub async fn start(source: Source, check_interval: Duration) -> Result<(Self, Stream)> {
         let confirmed_at = Instant::now();
@@ -95,7 +95,7 @@ impl Task {
             backlog: Backlog::default(),
         };
         let shared =
-            CacheChannel { state: watch::Sender::new(state), requests: AtomicU64::new(0), requested: Notify::new() };
+            SharedCache { state: watch::Sender::new(state), requests: AtomicU64::new(0), requested: Notify::new() };
         let shared = Arc::new(shared);
         let watched_revision = AtomicI64::new(header.revision);
         Ok((Self { source, check_interval, shared, cluster_id: header.cluster_id, watched_revision }, stream))
@@ -157,7 +157,7 @@ impl Task {
     }
 
     async fn follow(&self, (watcher, mut watch): Stream) -> Result<Infallible> {
-        let progress = Progress::default();
+        let progress = ProgressSupport::default();
         let member_id = watch.created().member_id;
 
         let learn_version = async {
@@ -210,7 +210,7 @@ impl Task {
 
     /// Confirms that the view has reached the cluster's revision: at the start, whenever a reader requests it, and
     /// periodically.
-    async fn keep_confirming(&self, watcher: &Watcher, progress: &Progress) -> Result<Infallible> {
+    async fn keep_confirming(&self, watcher: &Watcher, progress: &ProgressSupport) -> Result<Infallible> {
         let mut backoff = self.source.client.connection().backoff();
         loop {
             let began = Instant::now();
@@ -240,7 +240,7 @@ impl Task {
 
     /// Waits until the view has the cluster's current revision. Returns how long the comparison took that confirmed
     /// this, or zero if the watch confirmed it. None if the watch stalls first.
-    async fn confirm(&self, watcher: &Watcher, progress: &Progress) -> Result<Option<Duration>> {
+    async fn confirm(&self, watcher: &Watcher, progress: &ProgressSupport) -> Result<Option<Duration>> {
         let revision = self.current_revision().await?;
         let mut states = self.shared.state.subscribe();
         let mut changes = self.shared.state.subscribe();
@@ -319,7 +319,7 @@ impl Task {
     }
 }
 
-impl Drop for Task {
+impl Drop for CacheTask {
     /// Ends the cache when the task is dropped with its runtime. Otherwise readers would get outdated keys forever.
     fn drop(&mut self) {
         self.end(runtime::ended());

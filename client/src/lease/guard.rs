@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::life::{Follower, Life};
+use super::liveness::{Liveness, RenewalTracker};
 use super::{Grant, Lease, LeaseEnd, OwnKeys};
 use crate::debug::debug_fields;
 use crate::error::Result;
@@ -85,28 +85,28 @@ impl IntoFuture for Hold {
 pub struct LeaseGuard {
     lease: Lease,
     id: LeaseId,
-    life: Life,
+    liveness: Liveness,
     keys: OwnKeys,
     /// The task that tracks the renewals. Dropping it ends the keep-alive.
-    follower: JoinSet<()>,
+    tracker: JoinSet<()>,
     revoke_on_drop: bool,
 }
 
-debug_fields!(LeaseGuard: id, life);
+debug_fields!(LeaseGuard: id, liveness);
 
 impl LeaseGuard {
     fn new(lease: Lease, id: LeaseId, until: Instant, granted: ResponseHeader, revoke_on_drop: bool) -> Self {
-        let life = Life::until(until);
+        let liveness = Liveness::until(until);
         let keep_alive = lease.keep_alive_from(id, until);
         let keys = OwnKeys::default();
-        let mut follower = JoinSet::new();
-        let following = Follower::new(life.clone(), keep_alive, lease.clone(), keys.clone(), granted).run();
-        follower.spawn_on(following, lease.connection.runtime());
-        Self { lease, id, life, keys, follower, revoke_on_drop }
+        let mut tracker = JoinSet::new();
+        let tracking = RenewalTracker::new(liveness.clone(), keep_alive, lease.clone(), keys.clone(), granted).run();
+        tracker.spawn_on(tracking, lease.connection.runtime());
+        Self { lease, id, liveness, keys, tracker, revoke_on_drop }
     }
 
-    pub(crate) fn life(&self) -> &Life {
-        &self.life
+    pub(crate) fn liveness(&self) -> &Liveness {
+        &self.liveness
     }
 
     pub(crate) fn keys(&self) -> &OwnKeys {
@@ -123,7 +123,7 @@ impl LeaseGuard {
     /// future completes in time on any executor, even while the client's runtime is blocked, because a separate thread
     /// runs its timer.
     pub async fn lost(&self) -> LeaseEnd {
-        self.life.ended_on_any_runtime().await
+        self.liveness.ended_on_any_runtime().await
     }
 
     /// Whether the lease is lost. True as soon as the lease may have expired, also if the runtime was blocked; the
@@ -131,7 +131,7 @@ impl LeaseGuard {
     /// then reveals the loss.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.life.has_ended()
+        self.liveness.has_ended()
     }
 
     /// Stops keeping the lease alive without revoking it, and returns its id.
@@ -146,7 +146,7 @@ impl LeaseGuard {
     /// The errors of [`Lease::revoke`]; the lease is no longer kept alive in any case.
     pub async fn revoke(mut self) -> Result<()> {
         self.revoke_on_drop = false;
-        self.follower.abort_all();
+        self.tracker.abort_all();
         self.lease.revoke(self.id).await.map(drop)
     }
 }

@@ -23,16 +23,16 @@ pub struct OwnKeys(Arc<Mutex<Records>>);
 /// Keys with the revisions of their creation.
 #[derive(Default)]
 struct Records {
-    youngest: Option<(Bytes, i64)>,
+    newest: Option<(Bytes, i64)>,
     /// The released keys, most recently released first.
     released: VecDeque<(Bytes, i64)>,
 }
 
 impl OwnKeys {
     pub fn record_creation(&self, key: &Bytes, revision: i64) {
-        let youngest = &mut self.0.lock().youngest;
-        if youngest.as_ref().is_none_or(|(_, known)| *known < revision) {
-            *youngest = Some((key.clone(), revision));
+        let newest = &mut self.0.lock().newest;
+        if newest.as_ref().is_none_or(|(_, known)| *known < revision) {
+            *newest = Some((key.clone(), revision));
         }
     }
 
@@ -51,8 +51,8 @@ impl OwnKeys {
     }
 
     /// Whether the cluster's history lacks the creation of the session's newest key, which proves a restore.
-    pub async fn is_one_undone(&self, kv: &Kv) -> Result<bool> {
-        let Some((key, revision)) = self.0.lock().youngest.clone() else { return Ok(false) };
+    pub async fn is_newest_creation_undone(&self, kv: &Kv) -> Result<bool> {
+        let Some((key, revision)) = self.0.lock().newest.clone() else { return Ok(false) };
         match kv.get(key).keys_only().at_revision(revision).await {
             Ok(found) => Ok(found.kvs.first().is_none_or(|kv| kv.create_revision != revision)),
             Err(error) if error.is(EtcdError::FutureRev) => Ok(true),
@@ -61,7 +61,7 @@ impl OwnKeys {
     }
 
     /// Whether a key that the session has released exists again on the lease, which proves a restore.
-    pub async fn has_one_returned(&self, kv: &Kv, lease: &Lease, id: LeaseId) -> Result<bool> {
+    pub async fn has_released_key_returned(&self, kv: &Kv, lease: &Lease, id: LeaseId) -> Result<bool> {
         if self.0.lock().released.is_empty() {
             return Ok(false);
         }

@@ -18,7 +18,7 @@ use crate::connection::Connection;
 use crate::error::Error;
 use crate::method::{self, Method};
 use crate::response::LeaseKeepAliveResponse;
-use crate::streaming::{Need, Origin, Owner, StreamId};
+use crate::streaming::{NeededFor, Origin, StreamId, StreamProtocol};
 
 /// An unanswered renewal is also sent to another member after the TTL divided by this number, and again at the same
 /// interval. With a TTL of 5 s, that leaves two attempts after an election of 2 s.
@@ -51,7 +51,7 @@ pub fn next_number() -> u64 {
 }
 
 /// One lease and the readers of its keep-alives.
-struct Entry {
+struct LeaseEntry {
     readers: BTreeMap<u64, Answers>,
     /// When the next request is due.
     due: Instant,
@@ -62,14 +62,14 @@ struct Entry {
 
 /// The renewal requests of one gRPC keep-alive stream.
 #[derive(Default)]
-struct Channel {
+struct StreamState {
     /// When each unanswered request was queued, by lease id. A lease has at most one unanswered request on a stream, so
     /// an answer is never mistaken for the answer to a later request.
     sent: HashMap<i64, Instant>,
     outgoing: VecDeque<i64>,
 }
 
-impl Channel {
+impl StreamState {
     /// How many renewals were sent on the stream and are not answered yet.
     fn in_flight(&self) -> usize {
         self.sent.len().saturating_sub(self.outgoing.len())
@@ -78,15 +78,15 @@ impl Channel {
 
 /// The keep-alive protocol, with the state of all leases that are kept alive and of their streams.
 #[derive(Default)]
-pub struct Task {
-    entries: BTreeMap<i64, Entry>,
+pub struct KeepAliveProtocol {
+    entries: BTreeMap<i64, LeaseEntry>,
     /// The lease that each keep-alive belongs to, by its number.
     numbers: HashMap<u64, i64>,
     /// When to look at each lease again, to renew it or to end it. Outdated entries stay in the heap, and are skipped.
     times: BinaryHeap<Reverse<(Instant, i64)>>,
     /// The leases that wait for an answer, ordered by how long each may wait before the answer is overdue.
     awaited: BTreeSet<(Duration, i64)>,
-    channels: BTreeMap<StreamId, Channel>,
+    streams: BTreeMap<StreamId, StreamState>,
     /// The stream that was opened last; it may be closed.
     newest: StreamId,
     /// Whether renewals are sent one at a time, to find a lease whose renewal the server refuses. A server ends the
@@ -94,7 +94,7 @@ pub struct Task {
     seeks_refused_lease: bool,
 }
 
-impl Owner for Task {
+impl StreamProtocol for KeepAliveProtocol {
     type Command = Command;
     type Request = LeaseKeepAliveRequest;
     type Answer = LeaseKeepAliveResponse;
@@ -110,8 +110,12 @@ impl Owner for Task {
         self.awaited.first().map(|(overdue_after, _)| *overdue_after)
     }
 
-    fn need(&self, stream: StreamId) -> Need {
-        if self.awaited.is_empty() || self.channels[&stream].sent.is_empty() { Need::Nothing } else { Need::Answers }
+    fn needed_for(&self, stream: StreamId) -> NeededFor {
+        if self.awaited.is_empty() || self.streams[&stream].sent.is_empty() {
+            NeededFor::Nothing
+        } else {
+            NeededFor::Answers
+        }
     }
 
     fn handle_command(&mut self, command: Command) {
@@ -123,7 +127,7 @@ impl Owner for Task {
 
                 let now = Instant::now();
                 self.numbers.insert(number, id);
-                let entry = self.entries.entry(id).or_insert_with(|| Entry {
+                let entry = self.entries.entry(id).or_insert_with(|| LeaseEntry {
                     readers: BTreeMap::new(),
                     due: now,
                     end: until,
@@ -146,7 +150,7 @@ impl Owner for Task {
     /// Renews all leases on the new stream, also those that are not due, because the answers show whether the cluster
     /// was restored meanwhile.
     fn on_open(&mut self, stream: StreamId) {
-        self.channels.insert(stream, Channel::default());
+        self.streams.insert(stream, StreamState::default());
         self.newest = stream;
         let mut ids: Vec<i64> = self.entries.keys().copied().collect();
         ids.sort_by_key(|id| self.entries[id].end);
@@ -154,22 +158,22 @@ impl Owner for Task {
     }
 
     fn on_close(&mut self, stream: StreamId) {
-        self.channels.remove(&stream);
+        self.streams.remove(&stream);
     }
 
     fn has_request(&self, stream: StreamId) -> bool {
-        let channel = &self.channels[&stream];
-        !channel.outgoing.is_empty() && (!self.seeks_refused_lease || channel.in_flight() == 0)
+        let stream_state = &self.streams[&stream];
+        !stream_state.outgoing.is_empty() && (!self.seeks_refused_lease || stream_state.in_flight() == 0)
     }
 
     fn next_request(&mut self, stream: StreamId) -> Option<LeaseKeepAliveRequest> {
-        self.channels.get_mut(&stream)?.outgoing.pop_front().map(|id| LeaseKeepAliveRequest { id })
+        self.streams.get_mut(&stream)?.outgoing.pop_front().map(|id| LeaseKeepAliveRequest { id })
     }
 
     fn handle_answer(&mut self, message: LeaseKeepAliveResponse, origin: Origin, _: &Connection) -> Result<(), Error> {
         let id = message.id;
-        let sent = self.channels.get_mut(&origin.stream).and_then(|channel| channel.sent.remove(&id));
-        if self.channels.get(&self.newest).is_some_and(|channel| channel.sent.is_empty()) {
+        let sent = self.streams.get_mut(&origin.stream).and_then(|stream_state| stream_state.sent.remove(&id));
+        if self.streams.get(&self.newest).is_some_and(|stream_state| stream_state.sent.is_empty()) {
             self.seeks_refused_lease = false;
         }
 
@@ -196,11 +200,11 @@ impl Owner for Task {
     }
 
     fn isolate_refusal(&mut self, stream: StreamId, error: &Error) -> bool {
-        let channel = &self.channels[&stream];
-        let in_flight = channel.in_flight();
+        let stream_state = &self.streams[&stream];
+        let in_flight = stream_state.in_flight();
         if in_flight == 1 {
-            let unsent: HashSet<&i64> = channel.outgoing.iter().collect();
-            if let Some(&id) = channel.sent.keys().find(|id| !unsent.contains(id)) {
+            let unsent: HashSet<&i64> = stream_state.outgoing.iter().collect();
+            if let Some(&id) = stream_state.sent.keys().find(|id| !unsent.contains(id)) {
                 self.finish(id, &LeaseEnd::Failed(error.clone()));
             }
         }
@@ -236,19 +240,21 @@ impl Owner for Task {
     }
 }
 
-impl Task {
+impl KeepAliveProtocol {
     fn renew(&mut self, id: i64) {
         let Some(entry) = self.entries.get(&id) else { return };
         if self.awaited.insert((entry.overdue_after, id)) {
             self.times.push(Reverse((entry.end, id)));
         }
-        if let Some(channel) = self.channels.get_mut(&self.newest).filter(|channel| !channel.sent.contains_key(&id)) {
-            channel.sent.insert(id, Instant::now());
-            channel.outgoing.push_back(id);
+        if let Some(stream_state) =
+            self.streams.get_mut(&self.newest).filter(|stream_state| !stream_state.sent.contains_key(&id))
+        {
+            stream_state.sent.insert(id, Instant::now());
+            stream_state.outgoing.push_back(id);
         }
     }
 
-    fn remove(&mut self, id: i64) -> Option<Entry> {
+    fn remove(&mut self, id: i64) -> Option<LeaseEntry> {
         let entry = self.entries.remove(&id)?;
         self.awaited.remove(&(entry.overdue_after, id));
         Some(entry)
@@ -278,7 +284,7 @@ mod tests {
     async fn a_renewal_counts_from_its_request() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let connection = Connection::lazy(Config::new(silent.local_addr().unwrap().to_string())).unwrap();
-        let mut task = Task::default();
+        let mut task = KeepAliveProtocol::default();
         let ttl = Duration::from_secs(600);
         task.handle_command(Command::Keep { number: 0, id: 1, buffer: Buffer::new(), until: Instant::now() + ttl });
         task.on_open(StreamId::default());

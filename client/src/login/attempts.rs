@@ -31,7 +31,7 @@ const SINGLE_ENDPOINT_HEDGE_DELAY: Duration = Duration::from_secs(15);
 pub type FormerPassword = Arc<parking_lot::Mutex<Option<String>>>;
 
 /// What the task of one login needs to make its attempts.
-pub struct Attempts {
+pub struct LoginAttempts {
     pub requests: Arc<OwnRequests>,
     pub credentials: Credentials,
     pub former_password: FormerPassword,
@@ -39,7 +39,7 @@ pub struct Attempts {
     pub waiters: Arc<Waiters>,
 }
 
-impl Drop for Attempts {
+impl Drop for LoginAttempts {
     fn drop(&mut self) {
         self.waiters.report_end();
     }
@@ -52,7 +52,7 @@ enum RetryCause {
     Other,
 }
 
-impl Attempts {
+impl LoginAttempts {
     /// Returns a token, or None if authentication is disabled on the server.
     pub async fn until_success(&self) -> Option<String> {
         let mut backoff = self.requests.backoff.clone();

@@ -34,10 +34,11 @@ const READ_INTERVAL: Duration = Duration::from_secs(60);
 pub async fn watch(client: &Client, service: &str) -> Result<Changes> {
     let prefix = prefix(service)?;
     let updates = list_then_watch(client, &prefix);
-    let mut follower = Follower { client: client.clone(), prefix, updates, next_read: None, known: BTreeMap::new() };
-    let first = follower.next_update().await?;
-    let later = stream::try_unfold(follower, |mut follower| async move {
-        follower.next_changes().await.map(|changes| Some((changes, follower)))
+    let mut tracker =
+        EndpointTracker { client: client.clone(), prefix, updates, next_read: None, known: BTreeMap::new() };
+    let first = tracker.next_update().await?;
+    let later = stream::try_unfold(tracker, |mut tracker| async move {
+        tracker.next_changes().await.map(|changes| Some((changes, tracker)))
     });
     Ok(Changes(SyncStream::new(stream::iter([Ok(first)]).chain(later).fuse())))
 }
@@ -82,7 +83,7 @@ impl Stream for Changes {
     }
 }
 
-struct Follower {
+struct EndpointTracker {
     client: Client,
     prefix: String,
     updates: Updates,
@@ -91,7 +92,7 @@ struct Follower {
     known: BTreeMap<Bytes, Endpoint>,
 }
 
-impl Follower {
+impl EndpointTracker {
     /// Waits for at least one change.
     async fn next_changes(&mut self) -> Result<Vec<Change>> {
         let mut backoff = self.client.connection().backoff();

@@ -30,17 +30,22 @@ pub async fn register(client: &Client, service: &str, endpoint: Endpoint, ttl_se
     }
     let key = prefix(service)? + &endpoint.address;
 
-    let mut keeper =
-        Keeper { client: client.clone(), key: key.clone(), value: endpoint.encode(), ttl_seconds, leases: Vec::new() };
-    keeper.register().await?;
+    let mut registrar = Registrar {
+        client: client.clone(),
+        key: key.clone(),
+        value: endpoint.encode(),
+        ttl_seconds,
+        leases: Vec::new(),
+    };
+    registrar.register().await?;
     let (stop, stopped) = oneshot::channel();
 
     let task = client.connection().spawn(async move {
         tokio::select! {
-            () = keeper.stay_registered() => {}
+            () = registrar.stay_registered() => {}
             _ = stopped => {}
         }
-        keeper.revoke().await
+        registrar.revoke().await
     });
     Ok(Registration { key, stop, task })
 }
@@ -73,7 +78,7 @@ impl Registration {
     }
 }
 
-struct Keeper {
+struct Registrar {
     client: Client,
     key: String,
     value: String,
@@ -82,7 +87,7 @@ struct Keeper {
     leases: Vec<LeaseGuard>,
 }
 
-impl Keeper {
+impl Registrar {
     /// Writes the key with a new lease.
     async fn register(&mut self) -> Result<()> {
         let lease = self.client.lease().hold(self.ttl_seconds).revoke_on_drop().await?;

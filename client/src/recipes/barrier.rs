@@ -117,14 +117,14 @@ impl<'a> DoubleBarrier<'a> {
         let client = self.session.client();
         let waiters = &self.waiters;
         let request =
-            Request { prefix: waiters.clone(), is_shared: false, value: Bytes::new(), rivals: waiters.clone() };
+            Request { prefix: waiters.clone(), is_shared: false, value: Bytes::new(), competitors: waiters.clone() };
         let entry = Entry::join(self.session.clone(), client, request).await?;
         let own = entry.created.revision;
         // The count is exact only if this request created the key. A repeated request finds the key, and also counts
         // the participants that came after it.
         let is_count_exact = entry.created.existing.is_none();
         let was_full =
-            is_count_exact && usize::try_from(entry.created.rivals).is_ok_and(|entered| entered > self.count);
+            is_count_exact && usize::try_from(entry.created.competitors).is_ok_and(|entered| entered > self.count);
 
         loop {
             let until_own = Get::new(waiters).prefix().keys_only().max_create_revision(own);

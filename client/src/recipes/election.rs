@@ -76,8 +76,12 @@ impl Election {
 
     async fn run<'a>(&self, session: SessionRef<'a>, value: Bytes) -> Result<Leadership<'a>> {
         let prefix = &self.prefix;
-        let request =
-            Request { prefix: prefix.clone(), is_shared: self.is_shared, value: value.clone(), rivals: prefix.clone() };
+        let request = Request {
+            prefix: prefix.clone(),
+            is_shared: self.is_shared,
+            value: value.clone(),
+            competitors: prefix.clone(),
+        };
         let mut leadership = Leadership { entry: Entry::join(session, &self.client, request).await? };
         if leadership.entry.created.existing.as_ref().is_some_and(|existing| existing.value != value) {
             leadership.proclaim(value).await?;

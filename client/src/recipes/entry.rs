@@ -13,7 +13,7 @@ use super::waiting::{next_deletion, until_deleted};
 use crate::client::Client;
 use crate::error::Result;
 use crate::kv::{Compare, Get, OpResponse, SortBy, TxnResponse};
-use crate::lease::{LeaseEnd, Life};
+use crate::lease::{LeaseEnd, Liveness};
 use crate::response::LeaseId;
 
 /// One call's place in the queue of a lock, election or double barrier: a key with the session's lease. Dropping the
@@ -21,7 +21,7 @@ use crate::response::LeaseId;
 pub struct Entry<'a> {
     /// The task that watches for the key's deletion, and its result. The first call of [`Self::lost`] starts the task,
     /// and all calls share it.
-    lookout: OnceLock<(JoinSet<()>, watch::Receiver<Option<LeaseEnd>>)>,
+    deletion_watch: OnceLock<(JoinSet<()>, watch::Receiver<Option<LeaseEnd>>)>,
     pub client: Client,
     pub claim: Claim,
     pub created: Created,
@@ -32,12 +32,12 @@ impl<'a> Entry<'a> {
     /// Joins the queue (`concurrency/mutex.go`, `tryAcquire`).
     pub(super) async fn join(session: SessionRef<'a>, client: &Client, request: Request) -> Result<Self> {
         let (claim, created) = while_alive(&session, session.keepers().claim(client, request)).await?;
-        Ok(Self { lookout: OnceLock::new(), client: client.clone(), claim, created, session })
+        Ok(Self { deletion_watch: OnceLock::new(), client: client.clone(), claim, created, session })
     }
 
     /// Leaves the queue, and waits for the first attempt to delete the key.
     pub async fn leave(self) -> Result<()> {
-        drop(self.lookout);
+        drop(self.deletion_watch);
         self.claim.end().await
     }
 
@@ -47,8 +47,9 @@ impl<'a> Entry<'a> {
     }
 
     /// Waits until all older keys with this prefix are gone (`concurrency/key.go`), and takes the turn.
-    pub async fn wait_for_turn(&mut self, rivals: &str) -> Result<()> {
-        let older = Get::new(rivals).last_by(SortBy::CreateRevision).max_create_revision(self.created.revision - 1);
+    pub async fn wait_for_turn(&mut self, competitors: &str) -> Result<()> {
+        let older =
+            Get::new(competitors).last_by(SortBy::CreateRevision).max_create_revision(self.created.revision - 1);
         while !self.created.is_first {
             let read = self.read(vec![older.clone().keys_only()]).await?;
             self.created.header = read.header;
@@ -92,7 +93,7 @@ impl<'a> Entry<'a> {
 
     /// Waits until the key is deleted or the session is lost.
     pub async fn lost(&self) -> LeaseEnd {
-        let mut deleted = self.lookout.get_or_init(|| self.start_lookout()).1.clone();
+        let mut deleted = self.deletion_watch.get_or_init(|| self.start_deletion_watch()).1.clone();
         tokio::select! {
             biased;
             end = self.session.lost() => end,
@@ -100,18 +101,18 @@ impl<'a> Entry<'a> {
         }
     }
 
-    fn start_lookout(&self) -> (JoinSet<()>, watch::Receiver<Option<LeaseEnd>>) {
+    fn start_deletion_watch(&self) -> (JoinSet<()>, watch::Receiver<Option<LeaseEnd>>) {
         let (report, deleted) = watch::channel(None);
         let key = self.key();
-        let lookout = async move {
+        let deletion_watch = async move {
             tokio::select! {
                 biased;
-                _ = key.life.ended() => {}
+                _ = key.liveness.ended() => {}
                 end = key.deleted() => drop(report.send(Some(end))),
             }
         };
         let mut task = JoinSet::new();
-        task.spawn_on(lookout, self.client.connection().runtime());
+        task.spawn_on(deletion_watch, self.client.connection().runtime());
         (task, deleted)
     }
 
@@ -122,7 +123,7 @@ impl<'a> Entry<'a> {
             created_revision: self.created.revision,
             seen_revision: self.created.header.revision,
             lease: self.session.lease(),
-            life: self.session.guard().life().clone(),
+            liveness: self.session.guard().liveness().clone(),
         }
     }
 }
@@ -142,7 +143,7 @@ struct HeldKey {
     /// The key still existed at this revision.
     seen_revision: i64,
     lease: LeaseId,
-    life: Life,
+    liveness: Liveness,
 }
 
 impl HeldKey {
@@ -154,7 +155,7 @@ impl HeldKey {
             // A failed watch or read says nothing about the key, so try again. If the cluster stays unreachable, the
             // session is lost, which ends this wait.
             if let Err(error) = &waited {
-                self.life.end_if_proven_by(error);
+                self.liveness.end_if_proven_by(error);
                 tokio::time::sleep(backoff.pause()).await;
             }
             waited = until_deleted(&self.client, name, self.created_revision).await;
@@ -166,7 +167,7 @@ impl HeldKey {
 
     async fn why_deleted(&self) -> LeaseEnd {
         if self.client.lease().time_to_live(self.lease).await.is_ok_and(|lease| lease.ttl < 0) {
-            self.life.end(LeaseEnd::NotFound);
+            self.liveness.end(LeaseEnd::NotFound);
             return LeaseEnd::NotFound;
         }
         LeaseEnd::KeyDeleted
@@ -179,6 +180,6 @@ async fn while_alive<T>(session: &Session, work: impl Future<Output = Result<T>>
     tokio::select! {
         biased;
         end = session.lost() => Err(end.into()),
-        outcome = work => outcome.inspect_err(|error| session.guard().life().end_if_proven_by(error)),
+        outcome = work => outcome.inspect_err(|error| session.guard().liveness().end_if_proven_by(error)),
     }
 }

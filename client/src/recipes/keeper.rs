@@ -27,7 +27,7 @@ use crate::client::Client;
 use crate::connection::deadline_after;
 use crate::error::{Code, Error, Result};
 use crate::kv::{Compare, Delete, Get, Put, SortBy, Txn, TxnResponse};
-use crate::lease::{LeaseEnd, Life, OwnKeys};
+use crate::lease::{LeaseEnd, Liveness, OwnKeys};
 use crate::response::{Header as _, KeyValue, LeaseId, ResponseHeader};
 use crate::runtime;
 use crate::transport::Sent;
@@ -51,7 +51,7 @@ pub struct Keepers {
     /// sessions on the same lease use different keys.
     number: AtomicU64,
     senders: Arc<Senders>,
-    life: Life,
+    liveness: Liveness,
     keys: OwnKeys,
 }
 
@@ -77,7 +77,7 @@ pub struct Request {
     pub is_shared: bool,
     pub value: Bytes,
     /// The prefix of the competing keys. A competing key that is older has its turn first.
-    pub rivals: String,
+    pub competitors: String,
 }
 
 /// The outcome of a [`Request`]: a key that was created, or that the session already had.
@@ -88,7 +88,7 @@ pub struct Created {
     pub is_first: bool,
     /// How many keys have the prefix of the competing keys, older or not. The count includes this key if it has that
     /// prefix.
-    pub rivals: i64,
+    pub competitors: i64,
     /// The key's content, if it already existed.
     pub existing: Option<KeyValue>,
 }
@@ -115,13 +115,13 @@ pub enum Ending {
 }
 
 enum Command {
-    Create { client: Client, value: Bytes, rivals: String, reply: oneshot::Sender<Result<Created>> },
+    Create { client: Client, value: Bytes, competitors: String, reply: oneshot::Sender<Result<Created>> },
     End { ending: Ending, reply: oneshot::Sender<Result<()>> },
     Flush { reply: oneshot::Sender<Result<()>> },
 }
 
 impl Keepers {
-    pub fn new(lease: LeaseId, lease_owner: LeaseOwner, life: Life, keys: OwnKeys) -> Self {
+    pub fn new(lease: LeaseId, lease_owner: LeaseOwner, liveness: Liveness, keys: OwnKeys) -> Self {
         let number = backoff::random();
         let shared_name = match lease_owner {
             // The lease id, as in Go, so that a program that restarts with this lease finds its key.
@@ -130,7 +130,7 @@ impl Keepers {
             // different key.
             LeaseOwner::Caller => format!("{number:020}"),
         };
-        Self { lease, lease_owner, shared_name, number: number.into(), senders: Arc::default(), life, keys }
+        Self { lease, lease_owner, shared_name, number: number.into(), senders: Arc::default(), liveness, keys }
     }
 
     /// Ends a claim, and leaves its key in the store. `revision` is the key's create revision.
@@ -163,7 +163,7 @@ impl Keepers {
     }
 
     fn send_create(&self, client: &Client, request: Request, reply: oneshot::Sender<Result<Created>>) -> Claim {
-        let Request { prefix, is_shared, value, rivals } = request;
+        let Request { prefix, is_shared, value, competitors } = request;
         let mut senders = self.senders.lock();
 
         // Use the first key that no claim holds. A repeated call thus reuses its predecessor's key, and waits for that
@@ -193,7 +193,7 @@ impl Keepers {
                 is_shared,
                 lease: self.lease,
                 lease_owner: self.lease_owner,
-                life: self.life.clone(),
+                liveness: self.liveness.clone(),
                 keys: self.keys.clone(),
                 commands,
                 claims: 0,
@@ -205,7 +205,7 @@ impl Keepers {
             sender
         });
 
-        drop(sender.send(Command::Create { client: client.clone(), value, rivals, reply }));
+        drop(sender.send(Command::Create { client: client.clone(), value, competitors, reply }));
         Claim { key, ending: Ending::Withdraw, commands: Some(sender), timeout: client.connection().timeout() }
     }
 }
@@ -250,7 +250,7 @@ struct Keeper {
     is_shared: bool,
     lease: LeaseId,
     lease_owner: LeaseOwner,
-    life: Life,
+    liveness: Liveness,
     keys: OwnKeys,
     commands: mpsc::UnboundedReceiver<Command>,
     claims: usize,
@@ -312,13 +312,13 @@ impl Keeper {
 
     async fn handle(&mut self, command: Command) {
         match command {
-            Command::Create { client, value, rivals, reply } => {
+            Command::Create { client, value, competitors, reply } => {
                 self.claims += 1;
                 if reply.is_closed() {
                     return;
                 }
                 self.client = client;
-                let created = self.create(value, rivals).await;
+                let created = self.create(value, competitors).await;
                 if let Ok(created) = &created {
                     self.revision = Some(created.revision);
                 }
@@ -347,8 +347,8 @@ impl Keeper {
         }
     }
 
-    async fn create(&mut self, value: Bytes, rivals: String) -> Result<Created> {
-        let oldest = Get::new(rivals).first_by(SortBy::CreateRevision).keys_only();
+    async fn create(&mut self, value: Bytes, competitors: String) -> Result<Created> {
+        let oldest = Get::new(competitors).first_by(SortBy::CreateRevision).keys_only();
         let txn = Txn::new()
             .when(Compare::create_revision(&self.key).equals(0))
             .then((Put::new(&self.key, value).with_lease(self.lease), oldest.clone()))
@@ -362,13 +362,13 @@ impl Keeper {
         let revision = existing.as_ref().map_or(outcome.header.revision, |existing| existing.create_revision);
 
         if self.keys.released(&self.full_key).is_some_and(|released| revision <= released) {
-            self.life.end(LeaseEnd::HistoryChanged);
+            self.liveness.end(LeaseEnd::HistoryChanged);
             return Err(LeaseEnd::HistoryChanged.into());
         }
 
         self.keys.record_creation(&self.full_key, revision);
         let is_first = oldest.kvs.first().is_none_or(|oldest| oldest.create_revision >= revision);
-        Ok(Created { revision, header: outcome.header, is_first, rivals: oldest.count, existing })
+        Ok(Created { revision, header: outcome.header, is_first, competitors: oldest.count, existing })
     }
 
     /// Deletes the key only if it was created at `revision`, so that a delayed request cannot delete a later key. Sends

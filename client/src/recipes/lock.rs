@@ -72,6 +72,6 @@ impl<'a> Lock<'a> {
     }
 
     fn request(&self) -> Request {
-        Request { prefix: self.prefix.clone(), is_shared: false, value: Bytes::new(), rivals: self.prefix.clone() }
+        Request { prefix: self.prefix.clone(), is_shared: false, value: Bytes::new(), competitors: self.prefix.clone() }
     }
 }

@@ -82,7 +82,7 @@ impl<'a> Mutex<'a> {
     }
 
     fn request(&self) -> Request {
-        Request { prefix: self.prefix.clone(), is_shared: true, value: Bytes::new(), rivals: self.prefix.clone() }
+        Request { prefix: self.prefix.clone(), is_shared: true, value: Bytes::new(), competitors: self.prefix.clone() }
     }
 }
 
@@ -95,9 +95,9 @@ pub struct MutexGuard<'a> {
 
 impl<'a> MutexGuard<'a> {
     pub(super) async fn acquire(session: SessionRef<'a>, request: Request) -> Result<Self> {
-        let rivals = request.rivals.clone();
+        let competitors = request.competitors.clone();
         let mut entry = Entry::join(session.clone(), session.client(), request).await?;
-        entry.wait_for_turn(&rivals).await?;
+        entry.wait_for_turn(&competitors).await?;
         Ok(Self { entry })
     }
 

@@ -66,9 +66,9 @@ impl<'a> RwLock<'a> {
         self.lock("write", self.prefix.clone()).await
     }
 
-    async fn lock(&self, kind: &str, rivals: String) -> Result<MutexGuard<'a>> {
+    async fn lock(&self, kind: &str, competitors: String) -> Result<MutexGuard<'a>> {
         let prefix = format!("{}{kind}/", self.prefix);
-        let request = Request { prefix, is_shared: false, value: Bytes::new(), rivals };
+        let request = Request { prefix, is_shared: false, value: Bytes::new(), competitors };
         MutexGuard::acquire(self.session.clone(), request).await
     }
 }

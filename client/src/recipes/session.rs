@@ -111,7 +111,7 @@ impl Session {
             LeaseOwner::Session => hold.revoke_on_drop().await?,
             LeaseOwner::Caller => hold.await?,
         };
-        let keepers = Keepers::new(guard.id(), lease_owner, guard.life().clone(), guard.keys().clone());
+        let keepers = Keepers::new(guard.id(), lease_owner, guard.liveness().clone(), guard.keys().clone());
         Ok(Self { client: client.clone(), guard, keepers, lease_owner })
     }
 

@@ -40,7 +40,7 @@ const FALLBACK_PING_TIMEOUT: Duration = Duration::from_secs(5);
 const SEND_CAPACITY_BYTES: usize = 1024;
 
 /// A member counts as silent if nothing is received for this time while a ping is in flight.
-pub const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
+pub const SILENCE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// How long a member that has failed a call, for example without a leader, is used only as a last resort.
 const AVOID_DURATION: Duration = Duration::from_secs(1);
@@ -61,7 +61,7 @@ struct ConnectionState {
     /// No new call may start: the connection is closed or about to close.
     retired: AtomicBool,
     retirement: Notify,
-    /// Requests to the connection's task, as bits: [`ABANDON`], and each [`Probe`].
+    /// Requests to the connection's task, as bits: [`ABANDON`], and each [`PingReason`].
     signals: AtomicU8,
     task: AtomicWaker,
     /// When the ping in flight was sent.
@@ -78,7 +78,7 @@ const ABANDON: u8 = 1;
 /// The reason for a ping. Each variant is also the bit with which the connection's task is asked for that ping.
 #[derive(Clone, Copy)]
 #[repr(u8)]
-pub enum Probe {
+pub enum PingReason {
     /// A call still waits, although its member has answered a ping since the call began. This ping is sent only once
     /// the server's minimum interval between pings has passed.
     Repeated = 2,
@@ -199,8 +199,8 @@ impl HttpConnection {
 
     /// Pings the server, unless a ping is in flight or the server would treat another ping as abuse. The connection is
     /// closed if nothing arrives within the keepalive timeout.
-    pub fn probe(&self, probe: Probe) {
-        self.shared.signal(probe as u8);
+    pub fn request_ping(&self, reason: PingReason) {
+        self.shared.signal(reason as u8);
     }
 
     /// When the ping in flight was sent, if there is one.
@@ -208,9 +208,9 @@ impl HttpConnection {
         *self.shared.pinged.lock()
     }
 
-    /// Whether a ping is in flight, and nothing was received for [`PROBE_TIMEOUT`] since it was sent.
+    /// Whether a ping is in flight, and nothing was received for [`SILENCE_TIMEOUT`] since it was sent.
     pub fn is_silent(&self, now: Instant) -> bool {
-        self.pinged().is_some_and(|pinged| pinged.max(self.last_received()) + PROBE_TIMEOUT <= now)
+        self.pinged().is_some_and(|pinged| pinged.max(self.last_received()) + SILENCE_TIMEOUT <= now)
     }
 
     /// Makes calls prefer other members for [`AVOID_DURATION`].
@@ -465,7 +465,7 @@ impl ReceiveHalf for Receiver {
     fn avoid_member(&self) {
         self.call.0.avoid();
         // Ping the member. If it hangs, the unanswered ping keeps calls away from it, and soon moves its other streams.
-        self.call.0.signal(Probe::Overdue as u8);
+        self.call.0.signal(PingReason::Overdue as u8);
     }
 
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Failure>> {
@@ -573,7 +573,7 @@ async fn drive(
             return Poll::Ready(());
         }
         if signals != 0 {
-            keepalive.probe(signals, &shared);
+            keepalive.request_ping(signals, &shared);
         }
         if keepalive.poll_dead(&shared, context).is_ready() {
             let _ = shared.reason.set(ConnectionFailure::new(FailureKind::TimedOut, "a ping was not answered"));
@@ -620,12 +620,12 @@ struct Keepalive {
 }
 
 impl Keepalive {
-    /// Sends a ping if none is in flight, and one of the [`Probe`]s in `signals` allows it.
-    fn probe(&mut self, signals: u8, shared: &ConnectionState) {
+    /// Sends a ping if none is in flight, and one of the [`PingReason`]s in `signals` allows it.
+    fn request_ping(&mut self, signals: u8, shared: &ConnectionState) {
         let now = Instant::now();
-        let has = |probe: Probe| signals & probe as u8 != 0;
-        let is_wanted = has(Probe::TimedOut) || !self.time.is_zero();
-        let is_allowed = if has(Probe::Overdue) || has(Probe::TimedOut) {
+        let has = |reason: PingReason| signals & reason as u8 != 0;
+        let is_wanted = has(PingReason::TimedOut) || !self.time.is_zero();
+        let is_allowed = if has(PingReason::Overdue) || has(PingReason::TimedOut) {
             shared.ping_allowance.lock().allows_early_ping(now)
         } else {
             shared.ping_allowance.lock().allows_regular_ping(now)

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::clusters::{Choice, Membership, choose, cluster_of};
 use super::endpoint::Endpoint;
-use super::http2::{HttpConnection, PROBE_TIMEOUT, Probe};
+use super::http2::{HttpConnection, PingReason, SILENCE_TIMEOUT};
 use super::{BoxFuture, CallHead, Failure, ReceiveHalf, SendHalf, Sent, Transport};
 use crate::addresses::without_password;
 use crate::backoff::{Backoff, jittered_by, random};
@@ -31,7 +31,7 @@ use crate::{method, runtime};
 const CONNECT_ATTEMPT_MAX: Duration = Duration::from_secs(20);
 
 /// A waiting call pings its member after this time without a received byte.
-const PROBE_AFTER: Duration = Duration::from_millis(400);
+const PING_AFTER: Duration = Duration::from_millis(400);
 
 /// Timeout for asking a member for its cluster id. A member that does not answer is used anyway.
 const CLUSTER_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -81,7 +81,7 @@ struct Slot {
     endpoint: Arc<Endpoint>,
     state: Mutex<SlotState>,
     /// The task that keeps the endpoint connected.
-    keeper: Mutex<Option<AbortHandle>>,
+    connector: Mutex<Option<AbortHandle>>,
     /// Whether the latest call on this endpoint is still open, or was dropped by its caller before it ended.
     is_awaited: AtomicBool,
 }
@@ -159,8 +159,8 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        if let Some(keeper) = self.keeper.get_mut() {
-            keeper.abort();
+        if let Some(connector) = self.connector.get_mut() {
+            connector.abort();
         }
     }
 }
@@ -344,8 +344,8 @@ impl Pool {
         // Callers with short timeouts may drop every call before it pings a silent member. So if the previous call has
         // not ended, this call pings at once.
         let was_awaited = slot.as_ref().is_some_and(|slot| slot.is_awaited.swap(true, Ordering::Relaxed));
-        if was_awaited && connection.last_received() + PROBE_AFTER <= began {
-            connection.probe(Probe::Overdue);
+        if was_awaited && connection.last_received() + PING_AFTER <= began {
+            connection.request_ping(PingReason::Overdue);
         }
 
         let mut call = std::pin::pin!(call(Arc::clone(&connection), head));
@@ -365,8 +365,8 @@ impl Pool {
                     // The call's timeout may have been short, so do not close the connection, which other calls share.
                     // Send a ping, which closes the connection if it is not answered.
                     let last_received = connection.last_received();
-                    if last_received < began && last_received.elapsed() >= PROBE_AFTER {
-                        connection.probe(Probe::TimedOut);
+                    if last_received < began && last_received.elapsed() >= PING_AFTER {
+                        connection.request_ping(PingReason::TimedOut);
                     }
                     (Code::DeadlineExceeded, "context deadline exceeded")
                 }
@@ -392,11 +392,11 @@ impl Pool {
         is_login: bool,
     ) -> AbandonReason {
         let by = |time: Instant| deadline.map_or(time, |deadline| deadline.min(time));
-        let mut timer = std::pin::pin!(tokio::time::sleep_until(by(began + PROBE_AFTER)));
+        let mut timer = std::pin::pin!(tokio::time::sleep_until(by(began + PING_AFTER)));
         timer.as_mut().await;
-        let _overdue = (may_move && began.elapsed() >= PROBE_AFTER).then(|| connection.begin_overdue_call(is_login));
+        let _overdue = (may_move && began.elapsed() >= PING_AFTER).then(|| connection.begin_overdue_call(is_login));
 
-        let mut probe = Probe::Overdue;
+        let mut reason = PingReason::Overdue;
         loop {
             timer.as_mut().await;
             let now = Instant::now();
@@ -405,19 +405,19 @@ impl Pool {
                 return AbandonReason::DeadlineExceeded;
             }
             let next = match connection.pinged() {
-                Some(pinged) if pinged + PROBE_TIMEOUT <= now => {
+                Some(pinged) if pinged + SILENCE_TIMEOUT <= now => {
                     let has_better = || self.pick().is_some_and(|(_, other)| !other.is_silent(now));
                     if may_move && connection.is_silent(now) && has_better() {
                         return AbandonReason::PeerSilent;
                     }
-                    now + PROBE_AFTER
+                    now + PING_AFTER
                 }
-                Some(pinged) => pinged + PROBE_TIMEOUT,
-                None if last_received + PROBE_AFTER <= now => {
-                    connection.probe(std::mem::replace(&mut probe, Probe::Repeated));
-                    now + PROBE_TIMEOUT
+                Some(pinged) => pinged + SILENCE_TIMEOUT,
+                None if last_received + PING_AFTER <= now => {
+                    connection.request_ping(std::mem::replace(&mut reason, PingReason::Repeated));
+                    now + SILENCE_TIMEOUT
                 }
-                None => last_received + PROBE_AFTER,
+                None => last_received + PING_AFTER,
             };
             timer.as_mut().reset(by(next));
         }
@@ -465,19 +465,19 @@ fn may_another_member_help(failure: &Failure) -> bool {
 
 /// The references that the task that keeps an endpoint connected holds. They are weak, so that dropping the pool ends
 /// the task.
-struct Keeper {
+struct Connector {
     pool: Weak<Pool>,
     slot: Weak<Slot>,
 }
 
-impl Keeper {
+impl Connector {
     /// Returns the pool and the endpoint's slot; None if the endpoint was removed or the pool was dropped.
     fn upgrade(&self) -> Option<(Arc<Pool>, Arc<Slot>)> {
         self.pool.upgrade().zip(self.slot.upgrade())
     }
 }
 
-impl Drop for Keeper {
+impl Drop for Connector {
     /// If the endpoint is still in use, its task was dropped with the runtime or has panicked. Tell the calls that wait
     /// for a connection, or they would wait in vain.
     fn drop(&mut self) {
@@ -497,7 +497,7 @@ async fn open(endpoint: &Arc<Endpoint>, config: &Config) -> Result<HttpConnectio
 }
 
 /// Keeps one endpoint connected for as long as it is used.
-async fn keep_connected(keeper: Keeper, endpoint: Arc<Endpoint>, config: Config) {
+async fn keep_connected(connector: Connector, endpoint: Arc<Endpoint>, config: Config) {
     let mut backoff = Backoff::new(config.backoff_base, config.backoff_max);
     loop {
         let has_timed_out;
@@ -506,10 +506,10 @@ async fn keep_connected(keeper: Keeper, endpoint: Arc<Endpoint>, config: Config)
                 let connection = Arc::new(connection);
                 let began = Instant::now();
                 // Ask for the cluster id only if there are other endpoints to compare it with.
-                let is_alone = keeper.pool.upgrade().is_none_or(|pool| pool.slots.read().len() < 2);
+                let is_alone = connector.pool.upgrade().is_none_or(|pool| pool.slots.read().len() < 2);
                 let membership = if is_alone { Membership::Unknown } else { query_cluster(&connection, &config).await };
                 {
-                    let Some((pool, slot)) = keeper.upgrade() else { return };
+                    let Some((pool, slot)) = connector.upgrade() else { return };
                     slot.set_connected(Arc::clone(&connection), membership);
                     tracing::debug!(endpoint = %endpoint.name(), "connected");
                     pool.choose_cluster();
@@ -528,7 +528,7 @@ async fn keep_connected(keeper: Keeper, endpoint: Arc<Endpoint>, config: Config)
         };
 
         let budget = {
-            let Some((pool, slot)) = keeper.upgrade() else { return };
+            let Some((pool, slot)) = connector.upgrade() else { return };
             if slot.set_disconnected(trouble) {
                 pool.choose_cluster();
             }
@@ -648,13 +648,13 @@ impl Transport for Http2 {
             let slot = Slot {
                 endpoint: Arc::clone(&endpoint),
                 state: Mutex::default(),
-                keeper: Mutex::default(),
+                connector: Mutex::default(),
                 is_awaited: AtomicBool::new(false),
             };
             let slot = Arc::new(slot);
-            let keeper = Keeper { pool: Arc::downgrade(pool), slot: Arc::downgrade(&slot) };
-            let work = keep_connected(keeper, endpoint, pool.config.clone());
-            *slot.keeper.lock() = Some(pool.runtime.spawn(work).abort_handle());
+            let connector = Connector { pool: Arc::downgrade(pool), slot: Arc::downgrade(&slot) };
+            let work = keep_connected(connector, endpoint, pool.config.clone());
+            *slot.connector.lock() = Some(pool.runtime.spawn(work).abort_handle());
             slots.push(slot);
         }
 
@@ -716,7 +716,7 @@ mod tests {
         let head =
             CallHead { path, token: None, require_leader: false, deadline: None, endpoint: None, may_move: true };
         for _ in 0..20 {
-            timeout(PROBE_AFTER / 4, transport.unary(head.clone(), Bytes::new())).await.unwrap_err();
+            timeout(PING_AFTER / 4, transport.unary(head.clone(), Bytes::new())).await.unwrap_err();
         }
         assert!(connection.is_silent(Instant::now()));
     }
@@ -757,7 +757,7 @@ mod tests {
     #[tokio::test]
     async fn a_member_that_becomes_silent_right_after_a_ping_is_pinged_again() {
         let (transport, connection, mut server) = connect_to_manual_server(Duration::from_secs(3600)).await;
-        connection.probe(Probe::Repeated);
+        connection.request_ping(PingReason::Repeated);
         while connection.pinged().is_none() {
             tokio::task::yield_now().await;
         }
@@ -766,7 +766,7 @@ mod tests {
         }
 
         tokio::time::pause();
-        timeout(PROBE_AFTER + 2 * PROBE_TIMEOUT, transport.unary(range_head(None), Bytes::new())).await.unwrap_err();
+        timeout(PING_AFTER + 2 * SILENCE_TIMEOUT, transport.unary(range_head(None), Bytes::new())).await.unwrap_err();
         assert!(connection.is_silent(Instant::now()));
     }
 

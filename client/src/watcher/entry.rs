@@ -3,7 +3,7 @@
 use kvorum_api::etcdserverpb::WatchCreateRequest;
 use tokio::sync::oneshot;
 
-use super::history::History;
+use super::history::SeenHistory;
 use super::versions::keeps_compacted_deletions;
 use super::{Item, WatchError, WatchResponse};
 use crate::buffer::Buffer;
@@ -12,7 +12,7 @@ use crate::response::{Event, ResponseHeader};
 use crate::streaming::StreamId;
 
 /// The state of one watch that is kept when the watch moves to another stream.
-pub struct Entry {
+pub struct WatchEntry {
     pub request: WatchCreateRequest,
     pub buffer: Buffer<Item>,
     /// Notified when the watch is created for the first time.
@@ -27,7 +27,7 @@ pub struct Entry {
     pub state: WatchState,
     /// The stream on which the server last confirmed the watch.
     pub stream: Option<StreamId>,
-    pub history: History,
+    pub history: SeenHistory,
     /// Whether the watch continues after its stream was closed.
     pub resumes: bool,
 }
@@ -42,7 +42,7 @@ pub enum WatchState {
     Parked,
 }
 
-impl Entry {
+impl WatchEntry {
     /// The start revision for the next create request. On etcd, a resumed watch starts one revision early, and the
     /// repeated events are dropped. The reason: etcd before 3.5.16 may silently omit a deletion at exactly the
     /// compacted revision, but reports the compaction to a watch that starts before it.
@@ -56,14 +56,14 @@ impl Entry {
     /// compacted revision.
     pub fn start_exactly(&mut self, error: WatchError, member_id: u64, connection: &Connection) {
         self.request.start_revision = self.next_revision;
-        let hold = self.buffer.hold();
+        let block = self.buffer.block_delivery();
         let buffer = self.buffer.clone();
         let asked = connection.clone();
         connection.spawn(async move {
             if !keeps_compacted_deletions(&asked, member_id).await {
                 buffer.abort(Err(error));
             }
-            drop(hold);
+            drop(block);
         });
     }
 

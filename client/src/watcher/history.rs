@@ -10,7 +10,7 @@ use kvorum_api::HistoryName;
 use tokio::task::AbortHandle;
 
 use super::{Item, WatchError};
-use crate::buffer::{Buffer, Hold};
+use crate::buffer::{Buffer, DeliveryBlock};
 use crate::connection::Connection;
 use crate::error::{Error, EtcdError, Result};
 use crate::kv::Kv;
@@ -22,17 +22,17 @@ const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// What a watch knows about the history that it follows.
 #[derive(Default)]
-pub struct History {
+pub struct SeenHistory {
     /// A header with the cluster's id, and with the highest revision that any member has reported to the watch.
     seen: ResponseHeader,
     /// The first history name that a member has reported to the watch.
     name: Option<HistoryName>,
-    last_event: Option<Witness>,
+    last_event: Option<EventFingerprint>,
     /// The task of the latest history check, and the event that this check looks for.
-    check: Option<(AbortHandle, Option<Witness>)>,
+    check: Option<(AbortHandle, Option<EventFingerprint>)>,
 }
 
-impl History {
+impl SeenHistory {
     /// Records the header of an answer. Fails if it comes from another cluster.
     pub fn record_header(&mut self, header: ResponseHeader) -> Result<()> {
         // etcd's gRPC proxy makes up headers without a cluster, and with a revision that may not exist yet.
@@ -72,13 +72,13 @@ impl History {
         buffer: &Buffer<Item>,
     ) {
         let read = Kv::new(connection).get(readable(key)).at_revision(next_revision).count_only();
-        let hold = buffer.hold();
+        let block = buffer.block_delivery();
         let buffer = buffer.clone();
         let task = connection.spawn(async move {
             if !read.await.is_err_and(|error| error.is(EtcdError::Compacted)) {
                 buffer.abort(Err(WatchError::HistoryChanged(error)));
             }
-            drop(hold);
+            drop(block);
         });
         if let Some((earlier, _)) = self.check.replace((task.abort_handle(), None)) {
             earlier.abort();
@@ -89,7 +89,7 @@ impl History {
         // A slice of the key would keep the whole answer in memory.
         let key = Bytes::copy_from_slice(event.key());
         let digest = event.kv.as_ref().filter(|_| !event.is_delete()).map(digest);
-        self.last_event = Some(Witness { key, revision: event.revision(), digest });
+        self.last_event = Some(EventFingerprint { key, revision: event.revision(), digest });
     }
 
     /// Checks in the background that the cluster still has the history that a watch of `key` has seen. `header`
@@ -100,11 +100,20 @@ impl History {
         let unfinished = self.check.take().filter(|(task, _)| !task.is_finished());
         // Events that arrived during an unfinished check may already belong to the new history, so keep looking for the
         // event of that check.
-        let witness = unfinished.as_ref().map_or(&self.last_event, |(_, witness)| witness).clone();
-        if is_behind || witness.is_some() {
+        let fingerprint = unfinished.as_ref().map_or(&self.last_event, |(_, fingerprint)| fingerprint).clone();
+        if is_behind || fingerprint.is_some() {
             let key = readable(key);
-            let check = Check { kv: Kv::new(connection), key, seen: self.seen, witness: witness.clone(), is_behind };
-            self.check = Some((connection.spawn(check.run(buffer.clone(), buffer.hold())).abort_handle(), witness));
+            let check = HistoryCheck {
+                kv: Kv::new(connection),
+                key,
+                seen: self.seen,
+                fingerprint: fingerprint.clone(),
+                is_behind,
+            };
+            self.check = Some((
+                connection.spawn(check.run(buffer.clone(), buffer.block_delivery())).abort_handle(),
+                fingerprint,
+            ));
         }
         if let Some((task, _)) = unfinished {
             task.abort();
@@ -112,7 +121,7 @@ impl History {
     }
 }
 
-impl Drop for History {
+impl Drop for SeenHistory {
     fn drop(&mut self) {
         if let Some((task, _)) = &self.check {
             task.abort();
@@ -148,7 +157,7 @@ pub fn same_cluster(seen: ResponseHeader, current: ResponseHeader) -> Result<()>
 
 /// An event, reduced to what a read at its revision must find.
 #[derive(Clone)]
-struct Witness {
+struct EventFingerprint {
     key: Bytes,
     revision: i64,
     /// A hash of the key's value, version and revisions. None for a deletion.
@@ -163,19 +172,19 @@ fn digest(kv: &KeyValue) -> u64 {
 
 /// The linearizable reads that check the history for one resumed watch. The keys here include the prefix of their
 /// namespace.
-struct Check {
+struct HistoryCheck {
     kv: Kv,
     /// A key that the watch's user may read.
     key: Bytes,
     seen: ResponseHeader,
-    witness: Option<Witness>,
+    fingerprint: Option<EventFingerprint>,
     /// Whether the watch's new member reported a lower revision than `seen`, or sent a header without a cluster id.
     is_behind: bool,
 }
 
-impl Check {
-    async fn run(self, buffer: Buffer<Item>, hold: Hold<Item>) {
-        let mut hold = Some(hold);
+impl HistoryCheck {
+    async fn run(self, buffer: Buffer<Item>, block: DeliveryBlock<Item>) {
+        let mut block = Some(block);
         while let Err(error) = self.read().await {
             if error.kind() == crate::ErrorKind::HistoryChanged {
                 return buffer.abort(Err(WatchError::HistoryChanged(error)));
@@ -185,7 +194,7 @@ impl Check {
             }
             // Let events through while the check is retried: a member without a quorum answers no read, but may still
             // have events to deliver.
-            drop(hold.take());
+            drop(block.take());
             tokio::time::sleep(CHECK_PAUSE).await;
         }
     }
@@ -194,7 +203,7 @@ impl Check {
         if self.is_behind {
             continues(self.seen, self.kv.get(&self.key).count_only().await?.header())?;
         }
-        let Some(Witness { key, revision, digest: expected }) = &self.witness else { return Ok(()) };
+        let Some(EventFingerprint { key, revision, digest: expected }) = &self.fingerprint else { return Ok(()) };
         match self.kv.get(key).at_revision(*revision).await {
             Ok(found) if found.kvs.first().map(digest) == *expected => Ok(()),
             Err(error) if !error.is(EtcdError::FutureRev) => Err(error),

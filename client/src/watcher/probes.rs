@@ -100,9 +100,9 @@ async fn keep_probing(connection: Connection, members: Arc<WatchedMembers>) {
         }
 
         let began = Instant::now();
-        let mut check = Check { connection: &connection, target: &target, probes: 0 };
+        let mut check = StallCheck { connection: &connection, target: &target, probes: 0 };
         match check.run().await {
-            Verdict::Stalled => {
+            StallVerdict::Stalled => {
                 if members.report_stall(&target) {
                     let endpoint = &*target.endpoint;
                     tracing::warn!(
@@ -113,20 +113,20 @@ async fn keep_probing(connection: Connection, members: Arc<WatchedMembers>) {
             }
             // Wait one interval for each probe that was sent, so that a slow cluster gets no more probes than a healthy
             // cluster.
-            Verdict::Stay => {
+            StallVerdict::Stay => {
                 let pause = (PROBE_INTERVAL * check.probes).saturating_sub(began.elapsed());
                 members.postpone(&target.endpoint, pause.max(PROBE_INTERVAL));
             }
-            Verdict::Applies(header) => {
+            StallVerdict::Applies(header) => {
                 members.record_header(&target.endpoint, header);
                 members.postpone(&target.endpoint, PROBE_INTERVAL);
             }
-            Verdict::Refused => members.postpone(&target.endpoint, PAUSE_AFTER_REFUSAL),
+            StallVerdict::Refused => members.postpone(&target.endpoint, PAUSE_AFTER_REFUSAL),
         }
     }
 }
 
-enum Verdict {
+enum StallVerdict {
     /// The member has answered the first probe, with this header.
     Applies(ResponseHeader),
     /// The watches stay, because no other member is known to do better.
@@ -151,36 +151,36 @@ enum Outcome {
 }
 
 /// The series of probes that decides whether one member has stalled.
-struct Check<'a> {
+struct StallCheck<'a> {
     connection: &'a Connection,
     target: &'a Target,
     /// How many probes of this series were answered or missed.
     probes: u32,
 }
 
-impl Check<'_> {
-    async fn run(&mut self) -> Verdict {
+impl StallCheck<'_> {
+    async fn run(&mut self) -> StallVerdict {
         let own = &*self.target.endpoint;
         let mut others = self.connection.endpoints();
         others.retain(|endpoint| without_password(endpoint) != own);
         if others.is_empty() {
-            return Verdict::Stay;
+            return StallVerdict::Stay;
         }
 
         match self.probe(own, PROBE_TIMEOUT).await {
             Outcome::Missed => {}
-            Outcome::Answered { header, .. } => return Verdict::Applies(header),
-            Outcome::Failed => return Verdict::Stay,
-            Outcome::Refused => return Verdict::Refused,
+            Outcome::Answered { header, .. } => return StallVerdict::Applies(header),
+            Outcome::Failed => return StallVerdict::Stay,
+            Outcome::Refused => return StallVerdict::Refused,
         }
 
-        let Some(other_took) = self.first_answer(&others).await else { return Verdict::Stay };
+        let Some(other_took) = self.first_answer(&others).await else { return StallVerdict::Stay };
 
         // Probe the member again: the whole cluster may have paused during the first probe, as in an election.
         self.connection.budget().draw(Priority::Normal).await;
         match self.probe(own, PROBE_TIMEOUT.max(other_took * SPEEDUP_MIN)).await {
-            Outcome::Missed => Verdict::Stalled,
-            _ => Verdict::Stay,
+            Outcome::Missed => StallVerdict::Stalled,
+            _ => StallVerdict::Stay,
         }
     }
 

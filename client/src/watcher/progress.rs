@@ -6,7 +6,7 @@
 //! still to come. Passed on to B's consumer, it would claim that these events were delivered. So each watch records how
 //! many progress requests preceded it, and an answer covers the watch only if it certainly belongs to a later request.
 //!
-//! Older etcd versions may also send the answer before the events that it covers; see [`Progress::is_ordered`].
+//! Older etcd versions may also send the answer before the events that it covers; see [`ProgressRequests::is_ordered`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,7 @@ use crate::connection::Connection;
 
 /// The progress requests of one stream.
 #[derive(Default)]
-pub struct Progress {
+pub struct ProgressRequests {
     requests: u64,
     /// A lower bound for how many requests, counted from the first, the member has answered or ignored.
     settled: u64,
@@ -28,14 +28,14 @@ pub struct Progress {
 
 /// When a watch began, relative to the progress requests of its stream and to the store's revision.
 #[derive(Clone, Copy)]
-pub struct Beginning {
+pub struct WatchStart {
     /// How many progress requests the stream had made before the watch's create request.
     pub earlier_requests: u64,
     /// The store's revision when the server confirmed the watch.
     pub revision: i64,
 }
 
-impl Progress {
+impl ProgressRequests {
     pub fn requests(&self) -> u64 {
         self.requests
     }
@@ -46,7 +46,7 @@ impl Progress {
 
     /// Records the answer to a progress request, and returns how many requests are known to precede the answered
     /// request. The answer covers the watches whose `earlier_requests` is at most that number.
-    pub fn record_answer(&mut self, revision: i64, watches: impl Iterator<Item = Beginning>) -> u64 {
+    pub fn record_answer(&mut self, revision: i64, watches: impl Iterator<Item = WatchStart>) -> u64 {
         // If a watch was confirmed at a lower revision than the answer's, the member read the answered request after it
         // created that watch. So all requests before that watch precede the answered request.
         let older = watches.filter(|watch| watch.revision < revision);

@@ -13,16 +13,16 @@ use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::channel::{Channel, Health};
-use super::entry::{Entry, WatchState};
-use super::history::History;
+use super::entry::{WatchEntry, WatchState};
+use super::history::SeenHistory;
+use super::stream_state::{Health, StreamState};
 use super::{BUFFERED_EVENTS_MAX, Item, WatchError, unreadable};
 use crate::buffer::Buffer;
 use crate::connection::Connection;
 use crate::error::{Code, Error, ErrorKind};
 use crate::method::{self, Method};
 use crate::response::ResponseHeader;
-use crate::streaming::{Need, Origin, Owner, StreamId};
+use crate::streaming::{NeededFor, Origin, StreamId, StreamProtocol};
 
 /// The watch id in an answer that concerns all watches of the stream, or that refuses a create request.
 const NO_ID: i64 = -1;
@@ -57,11 +57,11 @@ pub fn next_number() -> u64 {
 }
 
 /// The watch protocol, with the state of all watches of one watcher and of their streams.
-pub struct Task {
-    entries: BTreeMap<u64, Entry>,
+pub struct WatchProtocol {
+    entries: BTreeMap<u64, WatchEntry>,
     /// The entries in the state [`WatchState::Waiting`].
     waiting: BTreeSet<u64>,
-    channels: BTreeMap<StreamId, Channel>,
+    streams: BTreeMap<StreamId, StreamState>,
     /// The stream that gets new watches; it may be closed.
     newest: Option<StreamId>,
     overdue_after: Duration,
@@ -69,7 +69,7 @@ pub struct Task {
     commands: mpsc::WeakUnboundedSender<Command>,
 }
 
-impl Owner for Task {
+impl StreamProtocol for WatchProtocol {
     type Command = Command;
     type Request = WatchRequest;
     type Answer = Message;
@@ -89,18 +89,18 @@ impl Owner for Task {
         self.wants_stream().then_some(self.overdue_after)
     }
 
-    fn need(&self, stream: StreamId) -> Need {
-        match &self.channels[&stream] {
-            channel if !channel.served.is_empty() => Need::Users,
-            channel if !channel.creating.is_empty() && self.wants_stream() => Need::Answers,
-            _ => Need::Nothing,
+    fn needed_for(&self, stream: StreamId) -> NeededFor {
+        match &self.streams[&stream] {
+            stream_state if !stream_state.active_watches.is_empty() => NeededFor::Users,
+            stream_state if !stream_state.pending_creates.is_empty() && self.wants_stream() => NeededFor::Answers,
+            _ => NeededFor::Nothing,
         }
     }
 
     /// Marks the stream so that each of its watches moves after its next event or progress notification. Moving at once
     /// could end an idle watch, whose resume revision may be compacted.
     fn drain(&mut self, stream: StreamId) {
-        self.channels.entry(stream).and_modify(|channel| channel.is_draining = true);
+        self.streams.entry(stream).and_modify(|stream_state| stream_state.is_draining = true);
     }
 
     fn retire(&mut self, stream: StreamId) {
@@ -111,7 +111,7 @@ impl Owner for Task {
         match command {
             Command::Create { number, request, resumes, buffer, created } => {
                 let next_revision = request.start_revision;
-                let entry = Entry {
+                let entry = WatchEntry {
                     request,
                     buffer,
                     created: Some(created),
@@ -120,7 +120,7 @@ impl Owner for Task {
                     fragments: Vec::new(),
                     state: WatchState::Waiting,
                     stream: None,
-                    history: History::default(),
+                    history: SeenHistory::default(),
                     resumes,
                 };
                 self.entries.insert(number, entry);
@@ -135,74 +135,76 @@ impl Owner for Task {
                     self.create(number);
                 }
             }
-            Command::Progress => self.channels.values_mut().for_each(Channel::request_progress),
+            Command::Progress => self.streams.values_mut().for_each(StreamState::request_progress),
             Command::Leave(stream, header) => {
                 // The answer to this progress request lets idle watches resume from the member's revision. The revision
                 // of their last event may have been compacted long ago.
-                if let Some(channel) = self.channels.get_mut(&stream) {
-                    channel.request_progress();
-                    if channel.probing.as_ref().is_some_and(|probing| probing.is_from_member(header)) {
-                        channel.member_revision = header.revision;
+                if let Some(stream_state) = self.streams.get_mut(&stream) {
+                    stream_state.request_progress();
+                    if stream_state.probing.as_ref().is_some_and(|probing| probing.is_from_member(header)) {
+                        stream_state.member_revision = header.revision;
                     }
-                    channel.health = Health::Leaving { until: Instant::now() + LEAVING_TIME };
+                    stream_state.health = Health::Leaving { until: Instant::now() + LEAVING_TIME };
                 }
             }
         }
     }
 
     fn on_open(&mut self, stream: StreamId) {
-        let mut channel = Channel::default();
-        self.waiting.iter().for_each(|&number| channel.create(number, &self.entries[&number]));
-        self.channels.insert(stream, channel);
+        let mut stream_state = StreamState::default();
+        self.waiting.iter().for_each(|&number| stream_state.create(number, &self.entries[&number]));
+        self.streams.insert(stream, stream_state);
         self.newest = Some(stream);
     }
 
     fn on_endpoint(&mut self, stream: StreamId, endpoint: Arc<str>) {
-        self.channels.entry(stream).and_modify(|channel| channel.endpoint = Some(endpoint));
+        self.streams.entry(stream).and_modify(|stream_state| stream_state.endpoint = Some(endpoint));
     }
 
     fn is_stalled(&self, stream: StreamId) -> bool {
-        self.channels[&stream].health == Health::Stalled
+        self.streams[&stream].health == Health::Stalled
     }
 
     fn next_timer(&self) -> Option<Instant> {
-        self.channels.values().filter_map(Channel::leaves_at).min()
+        self.streams.values().filter_map(StreamState::leaves_at).min()
     }
 
     fn handle_timers(&mut self) {
-        for channel in self.channels.values_mut() {
-            if channel.leaves_at().is_some_and(|until| until <= Instant::now()) {
-                channel.health = Health::Stalled;
+        for stream_state in self.streams.values_mut() {
+            if stream_state.leaves_at().is_some_and(|until| until <= Instant::now()) {
+                stream_state.health = Health::Stalled;
             }
         }
     }
 
     fn on_close(&mut self, stream: StreamId) {
-        let Some(channel) = self.channels.remove(&stream) else { return };
+        let Some(stream_state) = self.streams.remove(&stream) else { return };
         let ending = self.entries.iter().filter(|(_, entry)| entry.stream == Some(stream) && !entry.resumes);
         for number in ending.map(|(&number, _)| number).collect::<Vec<_>>() {
             let text = "the connection of the watch was interrupted";
             self.end(number, WatchError::Failed(Error::new(ErrorKind::Unavailable, Code::Unavailable, text)));
         }
 
-        for served in channel.served.values() {
-            let Some(entry) = self.entries.get_mut(&served.number) else { continue };
-            channel.pass_on_progress(served, entry);
-            self.create(served.number);
+        for active in stream_state.active_watches.values() {
+            let Some(entry) = self.entries.get_mut(&active.number) else { continue };
+            stream_state.pass_on_progress(active, entry);
+            self.create(active.number);
         }
     }
 
     fn has_request(&self, stream: StreamId) -> bool {
-        self.channels[&stream].has_request()
+        self.streams[&stream].has_request()
     }
 
     fn next_request(&mut self, stream: StreamId) -> Option<WatchRequest> {
-        let union = self.channels.get_mut(&stream)?.next_request()?;
+        let union = self.streams.get_mut(&stream)?.next_request()?;
         Some(WatchRequest { request_union: Some(union) })
     }
 
     fn handle_answer(&mut self, message: Message, origin: Origin, connection: &Connection) -> Result<(), Error> {
-        if let Some(probing) = self.channels.get_mut(&origin.stream).and_then(|channel| channel.probing.as_mut()) {
+        if let Some(probing) =
+            self.streams.get_mut(&origin.stream).and_then(|stream_state| stream_state.probing.as_mut())
+        {
             probing.record_header(message.header.unwrap_or_default());
         }
 
@@ -222,15 +224,15 @@ impl Owner for Task {
 
     fn handle_unreadable(&mut self, start: &[u8], stream: StreamId, error: &Error) -> bool {
         let Some(watch_id) = unreadable::watch_id(start) else { return false };
-        let channel = &self.channels[&stream];
-        match channel.served.get(&watch_id) {
-            Some(served) => {
-                self.end(served.number, WatchError::Failed(error.clone()));
+        let stream_state = &self.streams[&stream];
+        match stream_state.active_watches.get(&watch_id) {
+            Some(active) => {
+                self.end(active.number, WatchError::Failed(error.clone()));
                 true
             }
             // No active watch has this id. Usually the watch has ended, and the stream can continue. But an invalid
             // answer may be the confirmation that a pending create request waits for.
-            None => error.kind() == ErrorKind::TooLarge || channel.creating.is_empty(),
+            None => error.kind() == ErrorKind::TooLarge || stream_state.pending_creates.is_empty(),
         }
     }
 
@@ -256,13 +258,13 @@ impl Owner for Task {
     }
 }
 
-impl Task {
+impl WatchProtocol {
     /// `overdue_after` is how long a stream may be silent while a watch waits for its confirmation.
     pub fn new(overdue_after: Duration, commands: mpsc::WeakUnboundedSender<Command>) -> Self {
         Self {
             entries: BTreeMap::new(),
             waiting: BTreeSet::new(),
-            channels: BTreeMap::new(),
+            streams: BTreeMap::new(),
             newest: None,
             overdue_after,
             commands,
@@ -282,8 +284,8 @@ impl Task {
 
         entry.state = WatchState::Waiting;
         self.waiting.insert(number);
-        if let Some(channel) = self.newest.and_then(|newest| self.channels.get_mut(&newest)) {
-            channel.create(number, entry);
+        if let Some(stream_state) = self.newest.and_then(|newest| self.streams.get_mut(&newest)) {
+            stream_state.create(number, entry);
         }
     }
 
@@ -292,10 +294,10 @@ impl Task {
     fn stop(&mut self, number: u64) {
         let Some(entry) = self.entries.get_mut(&number) else { return };
         if let WatchState::Live(watch_id) = entry.state
-            && let Some(channel) = entry.stream.and_then(|stream| self.channels.get_mut(&stream))
-            && channel.served.contains_key(&watch_id)
+            && let Some(stream_state) = entry.stream.and_then(|stream| self.streams.get_mut(&stream))
+            && stream_state.active_watches.contains_key(&watch_id)
         {
-            channel.cancel(watch_id);
+            stream_state.cancel(watch_id);
         }
         self.waiting.remove(&number);
         entry.state = WatchState::Parked;

@@ -346,7 +346,7 @@ const INTERNAL: [&str; 20] = [
     "budget.rs",
     "cache/source.rs",
     "cache/task.rs",
-    "lease/life.rs",
+    "lease/liveness.rs",
     "lease/own_keys.rs",
     "login.rs",
     "login/attempts.rs",

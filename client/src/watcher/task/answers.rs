@@ -5,25 +5,25 @@ use std::sync::Arc;
 
 use kvorum_api::etcdserverpb::WatchResponse as Message;
 
-use super::{Command, Task};
+use super::{Command, WatchProtocol};
 use crate::connection::Connection;
 use crate::error::{Error, ErrorKind, EtcdError};
 use crate::response::{Event, EventExt, ResponseHeader};
 use crate::streaming::{Origin, StreamId};
-use crate::watcher::channel::{Health, Served};
-use crate::watcher::entry::{Entry, WatchState};
+use crate::watcher::entry::{WatchEntry, WatchState};
 use crate::watcher::probes::Probing;
+use crate::watcher::stream_state::{ActiveWatch, Health};
 use crate::watcher::{BUFFERED_BYTES_MAX, BUFFERED_EVENTS_MAX, WatchError, WatchResponse};
 
-impl Task {
+impl WatchProtocol {
     pub(super) fn handle_created(
         &mut self,
         message: Message,
         origin: Origin,
         connection: &Connection,
     ) -> Result<(), Error> {
-        let Some(channel) = self.channels.get_mut(&origin.stream) else { return Ok(()) };
-        let Some(creation) = channel.take_creation(message.watch_id) else {
+        let Some(stream_state) = self.streams.get_mut(&origin.stream) else { return Ok(()) };
+        let Some(creation) = stream_state.take_pending_create(message.watch_id) else {
             return Err(Error::protocol("the server created a watch that was not requested"));
         };
         let number = creation.number;
@@ -34,7 +34,7 @@ impl Task {
             wanted.filter(|entry| entry.state == WatchState::Waiting && entry.next_revision == creation.next_revision);
         let Some(entry) = wanted else {
             if !message.canceled {
-                channel.cancel(message.watch_id);
+                stream_state.cancel(message.watch_id);
             }
             return Ok(());
         };
@@ -43,15 +43,16 @@ impl Task {
         }
 
         let header = message.header.unwrap_or_default();
-        channel.served.insert(message.watch_id, Served::new(&creation, header.revision));
-        if let Some(endpoint) = channel.endpoint.take() {
+        stream_state.active_watches.insert(message.watch_id, ActiveWatch::new(&creation, header.revision));
+        if let Some(endpoint) = stream_state.endpoint.take() {
             let commands = self.commands.clone();
             let leave = move |header| {
                 if let Some(commands) = commands.upgrade() {
                     drop(commands.send(Command::Leave(origin.stream, header)));
                 }
             };
-            channel.probing = Some(Probing::start(connection, endpoint, &entry.request.key, header, Arc::new(leave)));
+            stream_state.probing =
+                Some(Probing::start(connection, endpoint, &entry.request.key, header, Arc::new(leave)));
         }
 
         self.waiting.remove(&number);
@@ -88,51 +89,51 @@ impl Task {
         stream: StreamId,
         connection: &Connection,
     ) -> Result<(), Error> {
-        let Some(channel) = self.channels.get_mut(&stream) else { return Ok(()) };
-        let Some(served) = channel.served.remove(&message.watch_id) else { return Ok(()) };
-        if served.is_pausing() && message.compact_revision == 0 && message.cancel_reason.is_empty() {
-            self.create(served.number);
+        let Some(stream_state) = self.streams.get_mut(&stream) else { return Ok(()) };
+        let Some(active) = stream_state.active_watches.remove(&message.watch_id) else { return Ok(()) };
+        if active.is_pausing() && message.compact_revision == 0 && message.cancel_reason.is_empty() {
+            self.create(active.number);
             return Ok(());
         }
 
-        if message.compact_revision > 0 && !served.is_pausing() {
+        if message.compact_revision > 0 && !active.is_pausing() {
             // Cancel a compacted watch explicitly. Otherwise etcd would wait for it to catch up before answering a
             // progress request.
-            channel.cancel(message.watch_id);
+            stream_state.cancel(message.watch_id);
         }
-        self.handle_cancelled(served.number, message, connection).inspect_err(|_| {
+        self.handle_cancelled(active.number, message, connection).inspect_err(|_| {
             // The stream's token is stale, so this stream would refuse the watch again. Create the watch on the next
             // stream.
             self.newest.take_if(|newest| *newest == stream);
-            self.create(served.number);
+            self.create(active.number);
         })
     }
 
     /// Handles an answer with events for one watch, or with that watch's progress notification.
     pub(super) fn handle_update(&mut self, message: Message, stream: StreamId) {
-        let Some(channel) = self.channels.get_mut(&stream) else { return };
+        let Some(stream_state) = self.streams.get_mut(&stream) else { return };
         let watch_id = message.watch_id;
         // Answers for an unknown id belong to a watch whose cancellation is in flight.
-        let Some(served) = channel.served.get_mut(&watch_id) else { return };
-        let number = served.number;
+        let Some(active) = stream_state.active_watches.get_mut(&watch_id) else { return };
+        let number = active.number;
         let entry = &self.entries[&number];
 
         let header = message.header.unwrap_or_default();
         let last_event = message.events.last();
-        served.is_synced = !message.fragment && last_event.is_none_or(|last| last.revision() == header.revision);
-        let mut must_leave_stream = channel.is_draining && entry.resumes && !message.fragment;
+        active.is_synced = !message.fragment && last_event.is_none_or(|last| last.revision() == header.revision);
+        let mut must_leave_stream = stream_state.is_draining && entry.resumes && !message.fragment;
 
         if last_event.is_none() && !message.fragment && entry.fragments.is_empty() {
             // Kvorum's gRPC proxy may answer a progress request for each watch separately.
-            let is_answer = served.answered_requests < channel.progress.requests();
-            served.answered_requests += u64::from(is_answer);
-            let is_requested = is_answer && channel.health == Health::Serving;
+            let is_answer = active.answered_requests < stream_state.progress.requests();
+            active.answered_requests += u64::from(is_answer);
+            let is_requested = is_answer && stream_state.health == Health::Serving;
             self.handle_notification(number, header, is_requested);
         } else {
             if entry.buffer.is_full(BUFFERED_EVENTS_MAX) {
-                channel.pause(watch_id);
+                stream_state.pause(watch_id);
             }
-            must_leave_stream |= !channel.count_in_flight(watch_id, &message);
+            must_leave_stream |= !stream_state.count_in_flight(watch_id, &message);
             self.deliver_events(number, message);
         }
 
@@ -182,39 +183,39 @@ impl Task {
     /// Handles the answer to a progress request, which concerns the whole stream. The answer changes no watch's
     /// `next_revision`, because events that it has overtaken may still arrive.
     pub(super) fn handle_progress(&mut self, header: ResponseHeader, stream: StreamId, connection: &Connection) {
-        let Some(channel) = self.channels.get_mut(&stream) else { return };
-        let beginnings = channel.served.values().map(|served| served.beginning);
-        let preceding = channel.progress.record_answer(header.revision, beginnings);
+        let Some(stream_state) = self.streams.get_mut(&stream) else { return };
+        let starts = stream_state.active_watches.values().map(|active| active.start);
+        let preceding = stream_state.progress.record_answer(header.revision, starts);
 
         let mut covered = Vec::new();
         let mut is_owed = false;
         // Skip pausing watches: the server may have cancelled them already, and then the answer says nothing about
         // their events.
-        for served in channel.served.values_mut().filter(|served| !served.is_pausing()) {
-            let entry = &self.entries[&served.number];
-            if served.beginning.earlier_requests > preceding && entry.next_revision <= header.revision {
+        for active in stream_state.active_watches.values_mut().filter(|active| !active.is_pausing()) {
+            let entry = &self.entries[&active.number];
+            if active.start.earlier_requests > preceding && entry.next_revision <= header.revision {
                 // The answer is not known to cover this watch. If a progress request followed the watch's creation,
                 // this may have been its only answer, so request progress again.
-                is_owed |= channel.progress.requests() > served.beginning.earlier_requests;
+                is_owed |= stream_state.progress.requests() > active.start.earlier_requests;
             } else if entry.fragments.is_empty() {
-                match channel.health {
-                    Health::Serving => served.reported_revision = header.revision,
-                    Health::Leaving { .. } | Health::Stalled => served.final_revision = header.revision,
+                match stream_state.health {
+                    Health::Serving => active.reported_revision = header.revision,
+                    Health::Leaving { .. } | Health::Stalled => active.final_revision = header.revision,
                 }
-                served.answered_requests += 1;
-                covered.push(served.number);
+                active.answered_requests += 1;
+                covered.push(active.number);
             }
         }
 
         if is_owed {
-            channel.request_progress();
+            stream_state.request_progress();
         }
         if covered.iter().any(|number| self.entries[number].resumes) {
-            channel.progress.look_up_version(connection, header.member_id);
+            stream_state.progress.look_up_version(connection, header.member_id);
         }
 
         // The last progress request to a stalled member was the task's own, so no consumer gets its answer.
-        covered.retain(|_| channel.health == Health::Serving);
+        covered.retain(|_| stream_state.health == Health::Serving);
         for number in covered {
             if let Some(entry) = self.record_progress(number, header) {
                 entry.deliver_progress(header);
@@ -234,7 +235,7 @@ impl Task {
 
     /// Records the header of a progress message, and returns the watch. None if the header has no revision, or if it
     /// comes from another cluster, which ends the watch.
-    fn record_progress(&mut self, number: u64, header: ResponseHeader) -> Option<&mut Entry> {
+    fn record_progress(&mut self, number: u64, header: ResponseHeader) -> Option<&mut WatchEntry> {
         let entry = self.entries.get_mut(&number).filter(|_| header.revision > 0)?;
         if let Err(error) = entry.history.record_header(header) {
             self.end(number, WatchError::HistoryChanged(error));

@@ -10,26 +10,26 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::IN_FLIGHT_BYTES_MAX;
-use super::entry::Entry;
+use super::entry::WatchEntry;
 use super::probes::Probing;
-use super::progress::{Beginning, Progress};
+use super::progress::{ProgressRequests, WatchStart};
 
 /// The requests and watches of one gRPC watch stream.
 #[derive(Default)]
-pub struct Channel {
+pub struct StreamState {
     /// The watches that the server has confirmed on this stream, by watch id.
-    pub served: BTreeMap<i64, Served>,
+    pub active_watches: BTreeMap<i64, ActiveWatch>,
     /// The create requests that the server has not answered yet, oldest first. Some may still be in `outgoing`.
-    pub creating: VecDeque<Creation>,
+    pub pending_creates: VecDeque<PendingCreate>,
     /// The watch id of the last create request that was queued.
-    pub last_id: i64,
+    pub last_queued_id: i64,
     /// The watch id of the last create request that was sent.
-    pub sent_id: i64,
+    pub last_sent_id: i64,
     /// Whether the server has confirmed a watch with the id that the client chose.
     pub keeps_ids: bool,
     /// The requests that wait to be sent.
     pub outgoing: VecDeque<RequestUnion>,
-    pub progress: Progress,
+    pub progress: ProgressRequests,
     /// Whether too many streams are open, so that each watch moves to the newest stream after its next event or
     /// progress notification.
     pub is_draining: bool,
@@ -55,7 +55,7 @@ pub enum Health {
 }
 
 /// A create request that the server has not answered yet.
-pub struct Creation {
+pub struct PendingCreate {
     pub id: i64,
     /// The watch's number within this process, which stays the same on every stream.
     pub number: u64,
@@ -66,9 +66,9 @@ pub struct Creation {
 }
 
 /// A watch that the server has confirmed on one stream.
-pub struct Served {
+pub struct ActiveWatch {
     pub number: u64,
-    pub beginning: Beginning,
+    pub start: WatchStart,
     /// The revision of the last answer to a progress request that covered the watch.
     pub reported_revision: i64,
     /// The revision with which a stalled member answered the last progress request for this watch; 0 if there was no
@@ -83,12 +83,12 @@ pub struct Served {
     pub in_flight_bytes: Option<usize>,
 }
 
-impl Served {
+impl ActiveWatch {
     /// `revision` is the member's when it confirmed the watch.
-    pub fn new(creation: &Creation, revision: i64) -> Self {
+    pub fn new(creation: &PendingCreate, revision: i64) -> Self {
         Self {
             number: creation.number,
-            beginning: Beginning { earlier_requests: creation.earlier_progress_requests, revision },
+            start: WatchStart { earlier_requests: creation.earlier_progress_requests, revision },
             reported_revision: 0,
             final_revision: 0,
             is_synced: creation.next_revision == 0 || creation.next_revision > revision,
@@ -103,7 +103,7 @@ impl Served {
     }
 }
 
-impl Channel {
+impl StreamState {
     /// When the stream is to be closed, if its member has stalled.
     pub fn leaves_at(&self) -> Option<Instant> {
         match self.health {
@@ -114,10 +114,10 @@ impl Channel {
 
     /// Sets the revision from which a watch resumes after this stream was closed, as late as the stream's answers to
     /// progress requests allow.
-    pub fn pass_on_progress(&self, served: &Served, entry: &mut Entry) {
+    pub fn pass_on_progress(&self, active: &ActiveWatch, entry: &mut WatchEntry) {
         if self.progress.is_ordered() {
-            entry.next_revision = entry.next_revision.max(served.reported_revision.max(served.final_revision) + 1);
-        } else if served.reported_revision >= entry.next_revision {
+            entry.next_revision = entry.next_revision.max(active.reported_revision.max(active.final_revision) + 1);
+        } else if active.reported_revision >= entry.next_revision {
             // The consumer was told of progress through this revision, and may have compacted there. So resume at
             // exactly `next_revision`, not one revision earlier.
             entry.request.start_revision = entry.next_revision;
@@ -125,20 +125,20 @@ impl Channel {
 
         // Silence proves that there were no events only for a synced watch. An unsynced watch reads old events from the
         // member's disk, which may be what hangs.
-        if served.is_synced && !served.is_pausing() && self.health == Health::Stalled {
-            entry.idle_through_revision = served.final_revision.max(self.member_revision);
+        if active.is_synced && !active.is_pausing() && self.health == Health::Stalled {
+            entry.idle_through_revision = active.final_revision.max(self.member_revision);
         }
     }
 
     /// Queues a create request for a watch. The client chooses the watch id, which etcd allows since 3.4. These ids
     /// begin at 1; etcd's gRPC proxy ignores them and counts from 0, so its id for a watch is always lower than the
     /// client's.
-    pub fn create(&mut self, number: u64, entry: &Entry) {
-        self.last_id += 1;
-        let id = self.last_id;
+    pub fn create(&mut self, number: u64, entry: &WatchEntry) {
+        self.last_queued_id += 1;
+        let id = self.last_queued_id;
         let next_revision = entry.next_revision;
         let earlier_progress_requests = self.progress.requests();
-        self.creating.push_back(Creation { id, number, next_revision, earlier_progress_requests });
+        self.pending_creates.push_back(PendingCreate { id, number, next_revision, earlier_progress_requests });
         let start_revision = entry.start_revision();
         // Always request progress notifications. Otherwise an idle watch would resume from a revision that was
         // compacted long ago.
@@ -150,7 +150,7 @@ impl Channel {
     /// Whether a request may be sent. Until the server has shown that it keeps the client's watch ids, only one create
     /// request may be unanswered: etcd's gRPC proxy chooses the ids itself and confirms in any order.
     pub fn has_request(&self) -> bool {
-        let is_unanswered = self.creating.front().is_some_and(|creation| creation.id <= self.sent_id);
+        let is_unanswered = self.pending_creates.front().is_some_and(|creation| creation.id <= self.last_sent_id);
         let must_wait = |request: &_| matches!(request, RequestUnion::CreateRequest(_)) && is_unanswered;
         self.outgoing.front().is_some_and(|request| self.keeps_ids || !must_wait(request))
     }
@@ -158,22 +158,22 @@ impl Channel {
     pub fn next_request(&mut self) -> Option<RequestUnion> {
         let request = self.outgoing.pop_front()?;
         if let RequestUnion::CreateRequest(create) = &request {
-            self.sent_id = create.watch_id;
+            self.last_sent_id = create.watch_id;
         }
         Some(request)
     }
 
     /// Removes the create request that an answer with this watch id belongs to. An answer with an unknown id belongs to
     /// the oldest request: a refusal has no id, and refusals come in the order of the requests.
-    pub fn take_creation(&mut self, watch_id: i64) -> Option<Creation> {
-        let place = self.creating.iter().position(|creation| creation.id == watch_id);
+    pub fn take_pending_create(&mut self, watch_id: i64) -> Option<PendingCreate> {
+        let place = self.pending_creates.iter().position(|creation| creation.id == watch_id);
         self.keeps_ids |= place.is_some();
-        self.creating.remove(place.unwrap_or(0))
+        self.pending_creates.remove(place.unwrap_or(0))
     }
 
     /// Cancels a watch on the server, and ignores its further answers.
     pub fn cancel(&mut self, watch_id: i64) {
-        if !self.served.remove(&watch_id).is_some_and(|served| served.is_pausing()) {
+        if !self.active_watches.remove(&watch_id).is_some_and(|active| active.is_pausing()) {
             self.outgoing.push_back(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
         }
     }
@@ -181,8 +181,8 @@ impl Channel {
     /// Cancels a watch on the server because its buffer is full, but keeps accepting its answers until the server
     /// confirms the cancellation. If the answers in flight were dropped, the server would have to send them again.
     pub fn pause(&mut self, watch_id: i64) {
-        if let Some(served) = self.served.get_mut(&watch_id).filter(|served| !served.is_pausing()) {
-            served.in_flight_bytes = Some(0);
+        if let Some(active) = self.active_watches.get_mut(&watch_id).filter(|active| !active.is_pausing()) {
+            active.in_flight_bytes = Some(0);
             self.outgoing.push_back(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
         }
     }
@@ -190,7 +190,8 @@ impl Channel {
     /// Adds an answer to the bytes that a pausing watch has received. Returns false once the watch has reached
     /// [`IN_FLIGHT_BYTES_MAX`] and must accept no further answer.
     pub fn count_in_flight(&mut self, watch_id: i64, answer: &WatchResponse) -> bool {
-        let Some(bytes) = self.served.get_mut(&watch_id).and_then(|served| served.in_flight_bytes.as_mut()) else {
+        let Some(bytes) = self.active_watches.get_mut(&watch_id).and_then(|active| active.in_flight_bytes.as_mut())
+        else {
             return true;
         };
         *bytes += answer.encoded_len();

@@ -23,24 +23,24 @@ const CHECK_PAUSE: Duration = Duration::from_secs(1);
 /// Whether a held lease is still alive, and if not, why. The lease's guard shares this with the task that tracks its
 /// renewals, and with the recipes, which may learn of the loss first.
 #[derive(Clone, Debug)]
-pub struct Life(watch::Sender<LifeState>);
+pub struct Liveness(watch::Sender<LivenessState>);
 
 #[derive(Debug)]
-struct LifeState {
+struct LivenessState {
     /// The server keeps the lease at least until this time.
     until: Instant,
     end: Option<LeaseEnd>,
 }
 
-impl LifeState {
+impl LivenessState {
     fn end(&self) -> Option<LeaseEnd> {
         self.end.clone().or_else(|| (self.until <= Instant::now()).then_some(LeaseEnd::Expired))
     }
 }
 
-impl Life {
+impl Liveness {
     pub fn until(until: Instant) -> Self {
-        Self(watch::Sender::new(LifeState { until, end: None }))
+        Self(watch::Sender::new(LivenessState { until, end: None }))
     }
 
     /// Whether the lease is lost. This compares with the clock, because the background tasks may not have run since the
@@ -50,7 +50,7 @@ impl Life {
     }
 
     /// Waits until the lease is lost, like [`Self::ended`], but completes in time even if the runtime of the
-    /// [`Follower`] is blocked.
+    /// [`RenewalTracker`] is blocked.
     pub async fn ended_on_any_runtime(&self) -> LeaseEnd {
         loop {
             let remaining = self.0.borrow().until.saturating_duration_since(Instant::now());
@@ -97,10 +97,10 @@ impl Life {
     }
 }
 
-/// The task that extends a lease's [`Life`] with each confirmed renewal, and ends it when the lease expires or the
+/// The task that extends a lease's [`Liveness`] with each confirmed renewal, and ends it when the lease expires or the
 /// cluster turns out to be restored.
-pub struct Follower {
-    life: Life,
+pub struct RenewalTracker {
+    liveness: Liveness,
     keep_alive: KeepAlive,
     lease: Lease,
     keys: OwnKeys,
@@ -110,24 +110,30 @@ pub struct Follower {
     stream: Option<StreamId>,
 }
 
-impl Follower {
-    pub fn new(life: Life, keep_alive: KeepAlive, lease: Lease, keys: OwnKeys, granted: ResponseHeader) -> Self {
-        Self { life, keep_alive, lease, keys, seen: granted, name: None, stream: None }
+impl RenewalTracker {
+    pub fn new(
+        liveness: Liveness,
+        keep_alive: KeepAlive,
+        lease: Lease,
+        keys: OwnKeys,
+        granted: ResponseHeader,
+    ) -> Self {
+        Self { liveness, keep_alive, lease, keys, seen: granted, name: None, stream: None }
     }
 
     pub async fn run(mut self) {
         let mut check = std::pin::pin!(Fuse::terminated());
         loop {
-            let until = self.life.0.borrow().until;
+            let until = self.liveness.0.borrow().until;
             let renewal = tokio::select! {
                 biased;
-                _ = self.life.ended() => return,
+                _ = self.liveness.ended() => return,
                 () = sleep_until(until) => Err(LeaseEnd::Expired),
                 true = &mut check => Err(LeaseEnd::HistoryChanged),
                 Some(renewal) = self.keep_alive.next_renewal() => renewal,
             };
             match renewal.and_then(|renewal| self.record(&renewal)) {
-                Err(end) => return self.life.end(end),
+                Err(end) => return self.liveness.end(end),
                 Ok(Some(next)) => check.set(next.proves_restore().fuse()),
                 Ok(None) => {}
             }
@@ -136,31 +142,31 @@ impl Follower {
 
     /// Records a confirmed renewal. Returns a check for a restore if the renewal came on a different stream than the
     /// previous one, and fails if the cluster's id or history name has changed.
-    fn record(&mut self, renewal: &Renewal) -> Result<Option<Check>, LeaseEnd> {
+    fn record(&mut self, renewal: &Renewal) -> Result<Option<RestoreCheck>, LeaseEnd> {
         let header = renewal.response.header.unwrap_or_default();
         self.name = self.name.or(renewal.origin.history);
         let is_renamed = renewal.origin.history.is_some_and(|name| self.name != Some(name));
         if is_renamed || same_cluster(self.seen, header).is_err() {
             return Err(LeaseEnd::HistoryChanged);
         }
-        self.life.extend(renewal.until);
+        self.liveness.extend(renewal.until);
         let has_moved = self.stream.replace(renewal.origin.stream).is_some_and(|last| last != renewal.origin.stream);
         let ahead = Some(self.seen).filter(|seen| header.revision < seen.revision);
         self.seen = ahead.unwrap_or(header);
         let id = self.keep_alive.id();
-        Ok(has_moved.then(|| Check { lease: self.lease.clone(), id, keys: self.keys.clone(), ahead }))
+        Ok(has_moved.then(|| RestoreCheck { lease: self.lease.clone(), id, keys: self.keys.clone(), ahead }))
     }
 }
 
 /// Marks the lease as lost when the task is dropped, as with its runtime, since nothing renews the lease after that.
-impl Drop for Follower {
+impl Drop for RenewalTracker {
     fn drop(&mut self) {
-        self.life.end(LeaseEnd::Failed(runtime::ended()));
+        self.liveness.end(LeaseEnd::Failed(runtime::ended()));
     }
 }
 
 /// The linearizable reads that look for a restore.
-struct Check {
+struct RestoreCheck {
     lease: Lease,
     id: LeaseId,
     keys: OwnKeys,
@@ -169,12 +175,12 @@ struct Check {
     ahead: Option<ResponseHeader>,
 }
 
-impl Check {
+impl RestoreCheck {
     async fn proves_restore(self) -> bool {
         let kv = Kv::new(&self.lease.connection);
         is_proven(|| self.went_back(&kv)).await
-            || is_proven(|| self.keys.is_one_undone(&kv)).await
-            || is_proven(|| self.keys.has_one_returned(&kv, &self.lease, self.id)).await
+            || is_proven(|| self.keys.is_newest_creation_undone(&kv)).await
+            || is_proven(|| self.keys.has_released_key_returned(&kv, &self.lease, self.id)).await
     }
 
     async fn went_back(&self, kv: &Kv) -> Result<bool, Error> {
