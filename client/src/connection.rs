@@ -321,8 +321,22 @@ impl Connection {
         &self.inner.watch_monitor
     }
 
-    fn requires_leader(&self, method: Method) -> bool {
-        method.needs_leader && self.inner.config.require_leader
+    /// Whether a call would go on at once instead of waiting for a connection: an endpoint is connected, or the
+    /// transport has failed for good.
+    fn is_connected(&self) -> bool {
+        self.inner.transport.ready().now_or_never().is_some()
+    }
+
+    /// The metadata of a call that has no deadline, and does not move to another member.
+    fn head(&self, method: Method, token: &Token) -> CallHead {
+        CallHead {
+            path: method.path,
+            token: token.text.clone(),
+            require_leader: method.needs_leader && self.inner.config.require_leader,
+            deadline: None,
+            endpoint: self.endpoint.clone(),
+            may_move: false,
+        }
     }
 
     /// A unary call: one request, one answer. Retried until the timeout, as the method's rule allows.
@@ -392,14 +406,8 @@ impl Connection {
     ) -> Result<bytes::Bytes> {
         let token = self.token(Some(deadline_after(self.inner.config.request_timeout))).await?;
         let began = Instant::now();
-        let head = CallHead {
-            path: method.path,
-            token: token.text.clone(),
-            require_leader: self.requires_leader(method),
-            deadline: Some(began + timeout),
-            endpoint: Some(endpoint.into()),
-            may_move: false,
-        };
+        let head =
+            CallHead { deadline: Some(began + timeout), endpoint: Some(endpoint.into()), ..self.head(method, &token) };
 
         let answer = self.inner.transport.unary(head, message).await.map_err(classify);
         match &answer {
@@ -413,14 +421,7 @@ impl Connection {
     /// Opens a stream without retrying. Waits for a connection until `deadline`, or without limit.
     pub(crate) async fn open_stream(&self, method: Method, deadline: Option<Instant>) -> Result<(Stream, Token)> {
         let token = self.token(deadline).await?;
-        let head = CallHead {
-            path: method.path,
-            token: token.text.clone(),
-            require_leader: self.requires_leader(method),
-            deadline: None,
-            endpoint: self.endpoint.clone(),
-            may_move: false,
-        };
+        let head = self.head(method, &token);
 
         let opening = self.inner.transport.stream(head);
         let opened = match deadline {
@@ -450,8 +451,7 @@ impl Connection {
                     stream.send(request)?;
                     stream.send.close();
                     let first = timeout_at(deadline, self.wait_for_answer(method, &token, stream.receive()));
-                    let first =
-                        first.unwrap_or_else(|_| Err(Error::deadline("context deadline exceeded", Sent::Maybe)));
+                    let first = first.unwrap_or_else(|_| Err(Error::unanswered()));
                     // Only a keep-alive moves to another member when its answer is late. The first part of a range or
                     // snapshot may take long on any member.
                     let is_quick = method.path == method::LEASE_KEEP_ALIVE.path;
@@ -507,9 +507,7 @@ impl Connection {
     /// Finds out in the background whether the cluster hangs on the token of an overdue request. If it does, the token
     /// is marked as stale, so that the next request logs in again.
     pub(crate) fn check_token(&self, token: &Token) {
-        if self.inner.login.can_refresh() {
-            self.inner.login.check_token(token, self.overdue_after(), self.runtime());
-        }
+        self.inner.login.check_token(token, self.overdue_after(), self.runtime());
     }
 
     /// Waits until an overdue stream should be replaced, after `tried` streams have been silent for `interval` each.
@@ -564,7 +562,7 @@ impl Connection {
 
     /// The error of a call whose time has run out while it waited for a login.
     fn login_timeout(&self, last_failure: Option<Error>) -> Error {
-        if self.endpoint.is_none() && self.inner.transport.ready().now_or_never().is_none() {
+        if self.endpoint.is_none() && !self.is_connected() {
             let trouble = self.inner.transport.trouble();
             return Error::deadline(format!("login: no endpoint is connected ({trouble})"), Sent::Never);
         }
@@ -649,12 +647,9 @@ impl<'a> CallAttempts<'a> {
 
     fn head(&self, token: &Token) -> CallHead {
         CallHead {
-            path: self.method.path,
-            token: token.text.clone(),
-            require_leader: self.connection.requires_leader(self.method),
             deadline: Some(self.deadline),
-            endpoint: self.connection.endpoint.clone(),
             may_move: self.may_move(),
+            ..self.connection.head(self.method, token)
         }
     }
 
@@ -671,7 +666,7 @@ impl<'a> CallAttempts<'a> {
             sleep((time_left / 2).max(ATTEMPT_MIN)).await;
 
             // While no member is connected, no server is slow, and there is no other member to move to.
-            let is_connected = self.connection.inner.transport.ready().now_or_never().is_some();
+            let is_connected = self.connection.is_connected();
             let time_left = self.deadline.saturating_duration_since(Instant::now());
             let draw = self.connection.budget().draw_out_of_turn();
             if !is_connected || time_left < PROMPT_ANSWER_MIN / 2 || timeout(time_left / 2, draw).await.is_err() {
@@ -681,7 +676,7 @@ impl<'a> CallAttempts<'a> {
         tokio::select! {
             biased;
             outcome = answer => outcome,
-            () = move_is_due => Err(Error::deadline("context deadline exceeded", Sent::Maybe)),
+            () = move_is_due => Err(Error::unanswered()),
         }
     }
 

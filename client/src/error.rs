@@ -175,6 +175,11 @@ impl Error {
         error
     }
 
+    /// The error of a request that got no answer by its deadline, and may have been executed. The text is Go's.
+    pub(crate) fn unanswered() -> Self {
+        Self::deadline("context deadline exceeded", Sent::Maybe)
+    }
+
     /// An error from a text without a status, such as the reason for a cancelled watch. Some texts are a whole status
     /// in Go's format, "rpc error: code = PermissionDenied desc = etcdserver: permission denied" (`v3rpc/watch.go`).
     pub(crate) fn from_text(text: &str) -> Self {

@@ -58,7 +58,7 @@ use crate::response::{
     LeaseGrantResponse, LeaseId, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse,
     LeaseTimeToLiveResponse,
 };
-use crate::transport::{BoxFuture, Sent};
+use crate::transport::BoxFuture;
 use crate::{runtime, streaming};
 
 pub use guard::{Hold, LeaseGuard};
@@ -158,7 +158,7 @@ impl Lease {
             Ok(Ok(Some(_))) => Err(Error::from_text(EtcdError::LeaseNotFound.text())),
             Ok(Ok(None)) => Err(Error::protocol("the server ended the stream without an answer")),
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(Error::deadline("context deadline exceeded", Sent::Maybe)),
+            Err(_) => Err(Error::unanswered()),
         }
     }
 

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::backoff::Backoff;
 use crate::budget::{Budget, Priority};
 use crate::config::Config;
-use crate::error::{Error, EtcdError, Result, Sent};
+use crate::error::{Error, EtcdError, Result};
 use crate::method::{self, Method};
 use crate::transport::{CallHead, Transport};
 
@@ -91,7 +91,8 @@ impl OwnRequests {
                 biased;
                 Some(is_responsive) = checks.next() => if is_responsive { return },
                 () = may_send, if has_room => {
-                    checks.push(self.is_responsive(method::HEALTH_CHECK.without_leader(), endpoint.clone(), PROBE_TIMEOUT));
+                    let method = method::HEALTH_CHECK.without_leader();
+                    checks.push(self.is_responsive(method, endpoint.clone(), PROBE_TIMEOUT));
                     next_check = Instant::now() + interval;
                 }
             }
@@ -121,7 +122,7 @@ impl OwnRequests {
     async fn send(&self, head: CallHead, message: Bytes, limit: Duration) -> Result<Bytes> {
         match timeout(limit, self.transport.unary(head, message)).await {
             Ok(outcome) => outcome.map_err(Error::from),
-            Err(_) => Err(Error::deadline("context deadline exceeded", Sent::Maybe)),
+            Err(_) => Err(Error::unanswered()),
         }
     }
 }

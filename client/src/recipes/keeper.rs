@@ -133,6 +133,10 @@ impl Keepers {
         Self { lease, lease_owner, shared_name, number: number.into(), senders: Arc::default(), liveness, keys }
     }
 
+    pub fn lease_owner(&self) -> LeaseOwner {
+        self.lease_owner
+    }
+
     /// Ends a claim, and leaves its key in the store. `revision` is the key's create revision.
     pub fn detach(&self, mut claim: Claim, revision: i64) {
         // Change the names of later keys, or a later call would mistake the detached key for its own. Calls choose

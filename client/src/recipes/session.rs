@@ -34,7 +34,6 @@ pub struct Session {
     client: Client,
     guard: LeaseGuard,
     keepers: Keepers,
-    lease_owner: LeaseOwner,
 }
 
 debug_fields!(Session: guard);
@@ -112,7 +111,7 @@ impl Session {
             LeaseOwner::Caller => hold.await?,
         };
         let keepers = Keepers::new(guard.id(), lease_owner, guard.liveness().clone(), guard.keys().clone());
-        Ok(Self { client: client.clone(), guard, keepers, lease_owner })
+        Ok(Self { client: client.clone(), guard, keepers })
     }
 
     pub(super) fn keepers(&self) -> &Keepers {
@@ -152,7 +151,7 @@ impl Session {
     /// # Errors
     /// The errors of revoking a lease, or a timeout of the deletions; the session has ended in any case.
     pub async fn close(self) -> Result<()> {
-        match self.lease_owner {
+        match self.keepers.lease_owner() {
             LeaseOwner::Session => self.guard.revoke().await,
             LeaseOwner::Caller => self.keepers.flush(self.client.connection().timeout()).await,
         }
