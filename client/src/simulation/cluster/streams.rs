@@ -45,7 +45,7 @@ pub(super) fn open(cluster: &Cluster, link: Link, head: CallHead) -> (Box<dyn Se
     let (sender, requests) = unbounded_channel();
     let (answers, receiver) = unbounded_channel();
     let mut task = JoinSet::new();
-    task.spawn(Served { cluster: cluster.clone(), link, token: head.token, answers }.run(head.path, requests));
+    task.spawn(ServerStream { cluster: cluster.clone(), link, token: head.token, answers }.run(head.path, requests));
     let history = cluster.state().history_name.map(|name| name.to_string());
     let counted = Arc::clone(&cluster.state().stream_counter);
     let answers = Answers { cluster: cluster.clone(), link, receiver, history, _task: task, _counted: counted };
@@ -98,14 +98,14 @@ impl ReceiveHalf for Answers {
     }
 }
 
-struct Served {
+struct ServerStream {
     cluster: Cluster,
     link: Link,
     token: Option<Arc<str>>,
     answers: UnboundedSender<Result<Bytes, Failure>>,
 }
 
-impl Served {
+impl ServerStream {
     async fn run(self, path: &str, requests: UnboundedReceiver<Bytes>) {
         let ended = if path == method::WATCH.path {
             self.cluster.over(self.link, self.watch(requests)).await
