@@ -56,7 +56,7 @@ pub enum Priority {
 /// The retry budget, shared by all calls, streams and connections of a client.
 pub struct Budget {
     balance: Mutex<Balance>,
-    /// Held by the background task whose turn it is, so that these tasks draw in the order of their arrival.
+    /// Locked by the background task that draws next, so that waiting tasks draw in the order of their arrival.
     queue: tokio::sync::Mutex<()>,
     refilled: Notify,
 }

@@ -127,7 +127,7 @@ pub trait StreamProtocol {
         None
     }
 
-    /// Does the work that is due by now.
+    /// Does the timed work that is due, such as renewing leases. Called after every event of the task.
     fn handle_timers(&mut self) {}
 }
 
@@ -135,7 +135,7 @@ pub trait StreamProtocol {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId(u64);
 
-/// Where an answer comes from.
+/// The stream on which an answer arrived.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Origin {
     pub stream: StreamId,

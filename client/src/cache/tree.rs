@@ -162,7 +162,7 @@ impl Branch {
     }
 }
 
-/// A key and its record.
+/// A key, and its encoded revisions, version, lease and value (see [`record`]).
 type Entry<'a> = (&'a [u8], &'a [u8]);
 
 /// A leaf in one buffer: first all keys, then all records, so that a search touches little memory.

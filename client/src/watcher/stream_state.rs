@@ -84,7 +84,7 @@ pub struct ActiveWatch {
 }
 
 impl ActiveWatch {
-    /// `revision` is the member's when it confirmed the watch.
+    /// `revision` is the store's revision in the answer that confirmed the watch.
     pub fn new(creation: &PendingCreate, revision: i64) -> Self {
         Self {
             number: creation.number,
