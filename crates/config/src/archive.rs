@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::arguments::Values;
+use super::flags;
 use super::{ConfigError, Notice, error};
 use kvorum_telemetry::log::Level;
 
@@ -25,28 +26,33 @@ pub struct ArchiveConfig {
 
 /// `None` if there is no archive.
 pub(super) fn config(values: &Values) -> Result<Option<ArchiveConfig>, ConfigError> {
-    let location = values.text("archive");
+    let location = values.get(&flags::ARCHIVE);
     if location.is_empty() {
         return Ok(None);
     }
-    let retention = match u64::try_from(values.signed("archive-retention")).map(Duration::from_nanos) {
-        Ok(Duration::ZERO) => None,
-        Ok(retention) if retention >= RETENTION_MIN => Some(retention),
+    let retention = match values.get(&flags::ARCHIVE_RETENTION).non_negative() {
+        Some(Duration::ZERO) => None,
+        Some(retention) if retention >= RETENTION_MIN => Some(retention),
         _ => return error("--archive-retention must be at least 1s, such as 12h or 7d; 0 keeps everything"),
     };
-    let recipients = values.texts("archive-recipient");
+    let recipients = values.get(&flags::ARCHIVE_RECIPIENT);
     // Usually a variable that was not set. The data must not leave the machine unencrypted because of that.
-    if values.is_given("archive-recipient") && recipients.is_empty() {
+    if values.is_given(&flags::ARCHIVE_RECIPIENT) && recipients.is_empty() {
         return error("--archive-recipient is empty: give a public key, or remove the flag to archive unencrypted");
     }
-    let instance_credentials = values.bool("archive-instance-credentials");
-    let abandoned_timeline = u32::try_from(values.unsigned("abandon-timeline")).unwrap_or(u32::MAX);
+    let instance_credentials = values.get(&flags::ARCHIVE_INSTANCE_CREDENTIALS);
+    let abandoned_timeline = u32::try_from(values.get(&flags::ABANDON_TIMELINE)).unwrap_or(u32::MAX);
     Ok(Some(ArchiveConfig { location, retention, recipients, instance_credentials, abandoned_timeline }))
 }
 
 pub(super) fn notice(values: &Values) -> Option<Notice> {
-    let flags = ["archive", "archive-retention", "archive-recipient", "archive-instance-credentials"];
-    let is_meant = flags.iter().any(|name| values.is_given(name));
+    let archive_flags = [
+        flags::ARCHIVE.flag,
+        flags::ARCHIVE_RETENTION.flag,
+        flags::ARCHIVE_RECIPIENT.flag,
+        flags::ARCHIVE_INSTANCE_CREDENTIALS.flag,
+    ];
+    let is_meant = archive_flags.iter().any(|flag| values.is_given(flag));
     let message = "nothing is archived: --archive is missing or empty";
-    (is_meant && values.text("archive").is_empty()).then(|| Notice::new(Level::Warn, message, Vec::new()))
+    (is_meant && values.get(&flags::ARCHIVE).is_empty()).then(|| Notice::new(Level::Warn, message, Vec::new()))
 }

@@ -3,37 +3,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::flags::{self, FLAGS, Flag, Kind, ValueError};
-use super::gates::GateSettings;
+use super::flags::{self, FLAGS, Flag, FromValue, Kind, TypedFlag, Value};
 use super::old_names::{self, OldName};
 use super::packages::names_package;
+use super::value_error::ValueError;
 use super::variable_names::{BORROWING_FLAGS, etcd_name, is_flag_of_etcd, kvorum_name, variable_of};
 use super::{ConfigError, Failure, Mistake, Notice};
-use kvorum_base::golang::{self, NumberError, NumberErrorReason, quote};
-use kvorum_base::urls::{self, Url};
+use kvorum_base::golang::quote;
 use kvorum_telemetry::log::{Level, Value as LogValue};
 
 const CONFLICT: &str = "conflicting environment variable is shadowed by corresponding command-line flag \
                         (either unset environment variable or disable flag))";
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Value {
-    Text(String),
-    Bool(bool),
-    Unsigned(u64),
-    Signed(i64),
-    Urls(Vec<Url>),
-    Texts(Vec<String>),
-    Gates(GateSettings),
-    Nothing,
-}
-
 /// Flags whose values are not logged. Those of the archive are refused if they hold a secret, but only afterwards.
-const SECRETS: &[&str] = &["discovery-password", "archive", "archive-recipient"];
+const SECRETS: &[Flag] = &[flags::DISCOVERY_PASSWORD.flag, flags::ARCHIVE.flag, flags::ARCHIVE_RECIPIENT.flag];
 
 /// A command line for the log, without passwords.
 pub fn without_secrets(arguments: &[String]) -> Vec<String> {
-    let is_secret = |argument: &str| SECRETS.contains(&argument.trim_start_matches('-'));
+    let is_secret = |argument: &str| SECRETS.iter().any(|secret| secret.name == argument.trim_start_matches('-'));
     let mut follows_secret = false;
     let hide = |argument: &String| {
         let is_value = std::mem::replace(&mut follows_secret, argument.starts_with('-') && is_secret(argument));
@@ -66,7 +53,7 @@ pub(super) struct Values {
 impl Values {
     /// All flags at their defaults.
     pub fn defaults() -> Values {
-        let values = FLAGS.iter().map(|flag| (flag.name, default_of(flag))).collect();
+        let values = FLAGS.iter().map(|flag| (flag.name, Value::default_of(flag))).collect();
         Values {
             values,
             given: BTreeSet::new(),
@@ -144,7 +131,7 @@ impl Values {
         let mut used = BTreeSet::new();
         let mut invalid = None;
 
-        let mut in_name_order: Vec<&'static Flag> = FLAGS.iter().filter(|flag| !self.is_given(flag.name)).collect();
+        let mut in_name_order: Vec<&'static Flag> = FLAGS.iter().filter(|flag| !self.is_given(flag)).collect();
         in_name_order.sort_by_key(|flag| flag.name);
         for flag in in_name_order {
             let variable = variable_of(flag.name);
@@ -156,10 +143,10 @@ impl Values {
             used.insert(variable);
         }
 
-        for name in BORROWING_FLAGS {
-            let variable = etcd_name(name);
+        for flag in BORROWING_FLAGS {
+            let variable = etcd_name(flag.name);
             let Some(value) = value_of(&variable) else { continue };
-            self.borrowed.insert(name, value.clone());
+            self.borrowed.insert(flag.name, value.clone());
             used.insert(variable);
         }
         for old in old_names::all() {
@@ -194,110 +181,66 @@ impl Values {
     /// Where etcd treats a file differently from the same flags.
     pub fn apply_rules_of_files(&mut self) {
         // On the command line, --listen-client-urls requires this flag. In a file, the default remains valid.
-        self.keep_default("advertise-client-urls");
+        self.keep_default(&flags::ADVERTISE_CLIENT_URLS);
         // Discovery replaces the default initial cluster even if the file spells it out. A service name alone does not.
-        let finds_members = !self.text("discovery-srv").is_empty() || !self.texts("discovery-endpoints").is_empty();
-        if finds_members && self.text("initial-cluster") == super::DEFAULT_INITIAL_CLUSTER {
-            self.given.remove("initial-cluster");
+        let finds_members =
+            !self.get(&flags::DISCOVERY_SRV).is_empty() || !self.get(&flags::DISCOVERY_ENDPOINTS).is_empty();
+        if finds_members && self.get(&flags::INITIAL_CLUSTER) == super::DEFAULT_INITIAL_CLUSTER {
+            self.given.remove(flags::INITIAL_CLUSTER.name);
         } else {
-            self.keep_default("initial-cluster");
+            self.keep_default(&flags::INITIAL_CLUSTER);
         }
     }
 
-    pub fn is_given(&self, name: &str) -> bool {
-        self.given.contains(name)
+    /// The value of a flag: the one that was given, or else the default.
+    pub fn get<T: FromValue>(&self, flag: &TypedFlag<T>) -> T {
+        T::from_value(self.value(flag).clone()).expect("the type of a flag's constant follows from the flag's kind")
+    }
+
+    /// Whether the flag was given explicitly, even if with its default value.
+    pub fn is_given(&self, flag: &Flag) -> bool {
+        self.given.contains(flag.name)
     }
 
     pub fn is_default(&self, flag: &Flag) -> bool {
-        self.value(flag.name) == &default_of(flag)
+        self.value(flag) == &Value::default_of(flag)
     }
 
-    pub fn text(&self, name: &str) -> String {
-        match self.value(name) {
-            Value::Text(text) => text.clone(),
-            other => wrong_kind(name, other),
-        }
-    }
-
-    pub fn bool(&self, name: &str) -> bool {
-        match self.value(name) {
-            Value::Bool(value) => *value,
-            other => wrong_kind(name, other),
-        }
-    }
-
-    pub fn unsigned(&self, name: &str) -> u64 {
-        match self.value(name) {
-            Value::Unsigned(value) => *value,
-            other => wrong_kind(name, other),
-        }
-    }
-
-    pub fn signed(&self, name: &str) -> i64 {
-        match self.value(name) {
-            Value::Signed(value) => *value,
-            other => wrong_kind(name, other),
-        }
-    }
-
-    pub fn urls(&self, name: &str) -> Vec<Url> {
-        match self.value(name) {
-            Value::Urls(urls) => urls.clone(),
-            other => wrong_kind(name, other),
-        }
-    }
-
-    pub fn texts(&self, name: &str) -> Vec<String> {
-        match self.value(name) {
-            Value::Texts(texts) => texts.clone(),
-            other => wrong_kind(name, other),
-        }
-    }
-
-    pub fn gates(&self, name: &str) -> &GateSettings {
-        match self.value(name) {
-            Value::Gates(gates) => gates,
-            other => wrong_kind(name, other),
-        }
-    }
-
-    fn value(&self, name: &str) -> &Value {
-        self.values.get(name).expect("every flag that the program asks for is in the table")
+    fn value(&self, flag: &Flag) -> &Value {
+        self.values.get(flag.name).expect("the macro that declares a flag also adds it to the table")
     }
 
     /// Marks a flag as given explicitly, with its current value.
-    pub fn keep_default(&mut self, name: &'static str) {
-        self.given.insert(name);
+    pub fn keep_default(&mut self, flag: &Flag) {
+        self.given.insert(flag.name);
     }
 
-    /// Gives a flag a value that follows from another flag. It does not count as given by that.
-    pub fn replace_default(&mut self, name: &str, text: &str) {
-        let flag = flags::find(name).expect("every flag that the program sets is in the table");
-        let value = parse_value(flag, text, self.value(name)).expect("the program sets only valid values");
+    /// Gives a flag a value that follows from another flag, without marking the flag as given.
+    pub fn replace_default(&mut self, flag: &Flag, text: &str) {
+        let value = Value::parse(flag, text, self.value(flag)).expect("the program sets only valid values");
         self.values.insert(flag.name, value);
     }
 
-    /// Sets a flag by its name, or by its name in an older etcd. There must be such a flag.
-    pub fn set_by_name(&mut self, name: &str, text: &str) -> Result<(), ValueError> {
+    /// Sets a flag by its name, or by its name in an older etcd. The caller must have checked that the name exists.
+    fn set_by_name(&mut self, name: &str, text: &str) -> Result<(), ValueError> {
         if let Some(flag) = flags::find(name) {
             return self.set(flag, text);
         }
         let old = old_names::find(name).expect("the caller has found the flag");
         self.old_names.push(old);
-        old.translate(text)?.map_or(Ok(()), |(flag, text)| self.set(flag, &text))
+        old.translate(text)?.map_or(Ok(()), |(flag, text)| self.set(&flag, &text))
     }
 
     /// Sets a list whose items may contain commas.
-    pub fn set_texts(&mut self, flag: &'static Flag, mut texts: Vec<String>) {
+    pub fn set_texts(&mut self, flag: &Flag, mut texts: Vec<String>) {
         texts.sort();
         texts.dedup();
-        self.values.insert(flag.name, if texts.is_empty() { default_of(flag) } else { Value::Texts(texts) });
+        self.values.insert(flag.name, if texts.is_empty() { Value::default_of(flag) } else { Value::Texts(texts) });
         self.given.insert(flag.name);
     }
 
-    pub fn set(&mut self, flag: &'static Flag, text: &str) -> Result<(), ValueError> {
-        let old = self.values.get(flag.name).expect("defaults cover the table");
-        let value = parse_value(flag, text, old)?;
+    pub fn set(&mut self, flag: &Flag, text: &str) -> Result<(), ValueError> {
+        let value = Value::parse(flag, text, self.value(flag))?;
         self.values.insert(flag.name, value);
         self.given.insert(flag.name);
         Ok(())
@@ -306,7 +249,7 @@ impl Values {
 
 /// etcd's log line about a variable that has set a flag.
 pub(super) fn used_variable(variable: &str, flag: &Flag, value: &str) -> Notice {
-    let shown = if SECRETS.contains(&flag.name) { HIDDEN } else { value };
+    let shown = if SECRETS.iter().any(|secret| secret.is(flag)) { HIDDEN } else { value };
     let fields = vec![("variable-name", LogValue::text(variable)), ("variable-value", LogValue::text(shown))];
     Notice::new(Level::Info, "recognized and used environment variable", fields)
 }
@@ -322,79 +265,6 @@ fn unused_variable(variable: &str, flag: &Flag, value: &str) -> Notice {
     };
     let fields = vec![("environment-variable", LogValue::text(variable)), ("ignored-because", LogValue::Text(reason))];
     Notice::new(Level::Warn, "ignored an environment variable", fields)
-}
-
-fn wrong_kind(name: &str, value: &Value) -> ! {
-    panic!("flag {name} is read as a different type than the table declares: {value:?}")
-}
-
-fn default_of(flag: &Flag) -> Value {
-    let empty = match flag.kind {
-        Kind::Urls => Value::Urls(Vec::new()),
-        Kind::TextSet | Kind::SomeOf(_) => Value::Texts(Vec::new()),
-        Kind::Gates => Value::Gates(GateSettings::default()),
-        Kind::Ignored => Value::Nothing,
-        _ => Value::Text(String::new()),
-    };
-    if flag.default.is_empty() {
-        return empty;
-    }
-    parse_value(flag, flag.default, &empty).expect("the defaults in the table parse; a test parses them all")
-}
-
-fn parse_value(flag: &Flag, text: &str, old: &Value) -> Result<Value, ValueError> {
-    let flag_error = |error: NumberError| ValueError::Unparsable(error.reason);
-    Ok(match flag.kind {
-        Kind::Text => Value::Text(text.to_owned()),
-        Kind::Bool => Value::Bool(golang::parse_bool(text).map_err(flag_error)?),
-        Kind::Unsigned => Value::Unsigned(golang::parse_uint(text, 0).map_err(flag_error)?),
-        Kind::Signed => Value::Signed(golang::parse_int(text, 0).map_err(flag_error)?),
-        Kind::Unsigned32 => {
-            let number = golang::parse_uint(text, 0)?;
-            match u32::try_from(number) {
-                Ok(number) => Value::Unsigned(number.into()),
-                Err(_) => return Err(golang::out_of_range("ParseUint", text).into()),
-            }
-        }
-        Kind::Duration => {
-            // etcd's flags refuse what etcd refuses.
-            let parse =
-                if flag.group == flags::Group::Own { golang::parse_duration_with_days } else { golang::parse_duration };
-            Value::Signed(parse(text).map_err(|_| ValueError::Unparsable(NumberErrorReason::Syntax))?)
-        }
-        // An empty text is allowed and keeps the old value.
-        Kind::Urls if text.is_empty() => old.clone(),
-        Kind::Urls => Value::Urls(urls::parse_list(text)?),
-        Kind::TextSet => {
-            let mut texts: Vec<String> = text.split(',').map(str::to_owned).collect();
-            // Origins are URLs, which may have spaces around them.
-            if flag.name == "cors" {
-                texts = texts.iter().map(|origin| origin.trim().to_owned()).collect();
-            }
-            texts.sort();
-            texts.dedup();
-            // An empty value is the same as none, except for these flags, where etcd reports an error.
-            if texts == [""] && !matches!(flag.name, "log-outputs" | "discovery-endpoints") {
-                texts.clear();
-            }
-            Value::Texts(texts)
-        }
-        Kind::OneOf(allowed) if allowed.contains(&text) => Value::Text(text.to_owned()),
-        Kind::OneOf(_) => return Err(ValueError::NotAllowed),
-        Kind::SomeOf(allowed) => match text.split(',').find(|part| !allowed.contains(part)) {
-            Some(part) => return Err(ValueError::PartNotAllowed(part.to_owned())),
-            None => Value::Texts(text.split(',').map(str::to_owned).collect()),
-        },
-        Kind::Gates => {
-            let mut gates = match old {
-                Value::Gates(gates) => gates.clone(),
-                _ => GateSettings::default(),
-            };
-            gates.add(text)?;
-            Value::Gates(gates)
-        }
-        Kind::Ignored => Value::Nothing,
-    })
 }
 
 #[cfg(test)]

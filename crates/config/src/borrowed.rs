@@ -9,8 +9,9 @@ use kvorum_telemetry::log::{Level, Value as LogValue};
 
 use super::arguments::{Values, used_variable};
 use super::file::FileOnlySettings;
-use super::flags::{self, Flag, Kind, ValueError};
+use super::flags::{self, Flag, Kind};
 use super::packages::names_package;
+use super::value_error::ValueError;
 use super::variable_names::{BORROWING_FLAGS, etcd_name, kvorum_name};
 use super::{Config, ConfigError, Notice, certs_dir, logging};
 
@@ -18,14 +19,12 @@ use super::{Config, ConfigError, Notice, certs_dir, logging};
 /// would be refused. It must change nothing.
 pub type StartCheck = fn(&Config) -> Result<(), String>;
 
-const RETENTION: &str = "archive-retention";
-
 /// Applies the borrowed variables that `values` has collected, and returns a log line for each.
 pub(super) fn apply(values: &mut Values, start_check: StartCheck) -> Vec<Notice> {
     let mut variables = std::mem::take(&mut values.borrowed);
     let mut notices = Vec::new();
-    let has_retention = variables.contains_key(RETENTION);
-    for flag in BORROWING_FLAGS.into_iter().filter_map(flags::find) {
+    let has_retention = variables.contains_key(flags::ARCHIVE_RETENTION.name);
+    for flag in &BORROWING_FLAGS {
         let Some(text) = variables.remove(flag.name) else { continue };
         match with_variable(values, flag, &text, start_check) {
             Ok(changed) => {
@@ -37,9 +36,10 @@ pub(super) fn apply(values: &mut Values, start_check: StartCheck) -> Vec<Notice>
     }
 
     // The default could remove what the operator meant to keep for longer.
-    let is_retention_ignored = has_retention && !values.is_given(RETENTION) && !values.text("archive").is_empty();
-    if let Some(flag) = flags::find(RETENTION).filter(|_| is_retention_ignored) {
-        values.set(flag, "0").expect("0 is a duration");
+    let is_retention_ignored =
+        has_retention && !values.is_given(&flags::ARCHIVE_RETENTION) && !values.get(&flags::ARCHIVE).is_empty();
+    if is_retention_ignored {
+        values.set(&flags::ARCHIVE_RETENTION, "0").expect("0 is a duration");
         let message = "nothing is removed from the archive, because ETCD_ARCHIVE_RETENTION was ignored";
         notices.push(Notice::new(Level::Warn, message, Vec::new()));
     }
@@ -61,8 +61,8 @@ enum Ignored {
     StopsStart(ConfigError),
 }
 
-fn with_variable(values: &Values, flag: &'static Flag, text: &str, start_check: StartCheck) -> Result<Values, Ignored> {
-    if values.is_given(flag.name) {
+fn with_variable(values: &Values, flag: &Flag, text: &str, start_check: StartCheck) -> Result<Values, Ignored> {
+    if values.is_given(flag) {
         return Err(Ignored::Shadowed);
     }
     if names_package(flag, text) {
@@ -92,11 +92,10 @@ fn try_start(values: &Values, start_check: StartCheck) -> Result<(), ConfigError
 
 /// Whether the variable is certainly meant for Kvorum, and data would travel unencrypted without it.
 fn protects_data(values: &Values, flag: &Flag, text: &str) -> bool {
-    match flag.name {
-        "archive-recipient" => !values.text("archive").is_empty(),
-        "certs-dir" => !certs_dir::has_other_tls(values) && CertsDir::new(text).is_from_kvorumutl(),
-        _ => false,
+    if flag.is(&flags::ARCHIVE_RECIPIENT) {
+        return !values.get(&flags::ARCHIVE).is_empty();
     }
+    flag.is(&flags::CERTS_DIR) && !certs_dir::has_other_tls(values) && CertsDir::new(text).is_from_kvorumutl()
 }
 
 fn warning(flag: &Flag, reason: &Ignored) -> Notice {

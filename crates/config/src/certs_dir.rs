@@ -1,73 +1,73 @@
 //! `--certs-dir`: sets etcd's TLS flags for both ports from a folder of `kvorumutl certs`, and makes the default URLs
 //! https. It promises mutual TLS, so it refuses every setting that would weaken or replace that.
 
-use std::path::Path;
-
 use kvorum_base::golang::{self, quote};
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_net::certs_dir::{CertsDir, Holder, MEMBER_MARK, files_text};
 
 use super::arguments::Values;
-use super::{ConfigError, DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, error, flags};
+use super::flags::{self, Flag, TypedFlag};
+use super::tls::{CLIENT_FLAGS, PEER_FLAGS};
+use super::{ConfigError, DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, error};
 
-const URL_FLAGS: [&str; 5] = [
-    "listen-client-urls",
-    "advertise-client-urls",
-    "listen-client-http-urls",
-    "listen-peer-urls",
-    "initial-advertise-peer-urls",
+const URL_FLAGS: [TypedFlag<Vec<Url>>; 5] = [
+    flags::LISTEN_CLIENT_URLS,
+    flags::ADVERTISE_CLIENT_URLS,
+    flags::LISTEN_CLIENT_HTTP_URLS,
+    flags::LISTEN_PEER_URLS,
+    flags::INITIAL_ADVERTISE_PEER_URLS,
 ];
 
 pub(super) fn apply(values: &mut Values) -> Result<(), ConfigError> {
-    let folder = values.text("certs-dir");
+    let folder = values.get(&flags::CERTS_DIR);
     if folder.is_empty() {
         return Ok(());
     }
     secure_urls(values)?;
     let folder = CertsDir::new(folder);
-    let member = Holder::Member(values.text("name"));
-    let text = |path: &Path| path.display().to_string();
-    let files = [
-        ("cert-file", text(&folder.certificate(&member))),
-        ("key-file", text(&folder.key(&member))),
-        ("trusted-ca-file", text(&folder.authorities())),
-    ];
-    for prefix in ["", "peer-"] {
-        for (name, path) in &files {
-            let name = format!("{prefix}{name}");
-            if !values.text(&name).is_empty() {
-                return error(format!("--certs-dir replaces --{name}: remove one of them"));
+    let member = Holder::Member(values.get(&flags::NAME));
+
+    for side in [CLIENT_FLAGS, PEER_FLAGS] {
+        let files = [
+            (side.cert_file, folder.certificate(&member)),
+            (side.key_file, folder.key(&member)),
+            (side.trusted_ca_file, folder.authorities()),
+        ];
+        for (flag, path) in &files {
+            if !values.get(flag).is_empty() {
+                return error(format!("--certs-dir replaces --{}: remove one of them", flag.name));
             }
-            values.replace_default(&name, path);
+            values.replace_default(flag, &path.display().to_string());
         }
-        if values.bool(&format!("{prefix}auto-tls")) {
-            return error(format!("--certs-dir replaces --{prefix}auto-tls: remove one of them"));
+
+        if values.get(&side.auto_tls) {
+            return error(format!("--certs-dir replaces --{}: remove one of them", side.auto_tls.name));
         }
-        let name = format!("{prefix}client-cert-auth");
-        if values.is_given(&name) && !values.bool(&name) {
-            return error(format!("--certs-dir always asks for certificates: remove --{name}=false"));
+        let cert_auth = &side.client_cert_auth;
+        if values.is_given(cert_auth) && !values.get(cert_auth) {
+            return error(format!("--certs-dir always asks for certificates: remove --{}=false", cert_auth.name));
         }
-        values.replace_default(&name, "true");
+        values.replace_default(cert_auth, "true");
     }
-    if values.texts("peer-cert-allowed-cn").is_empty() && values.texts("peer-cert-allowed-hostname").is_empty() {
-        values.replace_default("peer-cert-allowed-hostname", MEMBER_MARK);
+
+    if values.get(&flags::PEER_CERT_ALLOWED_CN).is_empty() && values.get(&flags::PEER_CERT_ALLOWED_HOSTNAME).is_empty()
+    {
+        values.replace_default(&flags::PEER_CERT_ALLOWED_HOSTNAME, MEMBER_MARK);
     }
     check_certificate_exists(&folder, &member)
 }
 
 /// Whether etcd's flags give one of the ports a certificate.
 pub(super) fn has_other_tls(values: &Values) -> bool {
-    let has_tls =
-        |prefix| !values.text(&format!("{prefix}cert-file")).is_empty() || values.bool(&format!("{prefix}auto-tls"));
-    has_tls("") || has_tls("peer-")
+    [CLIENT_FLAGS, PEER_FLAGS].iter().any(|side| !values.get(&side.cert_file).is_empty() || values.get(&side.auto_tls))
 }
 
 /// Whether the files that [`apply`] has chosen can be opened.
 pub(super) fn check_files(values: &Values) -> Result<(), ConfigError> {
-    if values.text("certs-dir").is_empty() {
+    if values.get(&flags::CERTS_DIR).is_empty() {
         return Ok(());
     }
-    for path in ["cert-file", "key-file", "trusted-ca-file"].map(|name| values.text(name)) {
+    for path in [flags::CERT_FILE, flags::KEY_FILE, flags::TRUSTED_CA_FILE].map(|flag| values.get(&flag)) {
         if let Err(reason) = std::fs::File::open(&path) {
             return error(format!("open {path}: {}", golang::io_error_text(&reason)));
         }
@@ -77,33 +77,33 @@ pub(super) fn check_files(values: &Values) -> Result<(), ConfigError> {
 
 fn secure_urls(values: &mut Values) -> Result<(), ConfigError> {
     let secured = |urls: &str| urls.replace("http://", "https://");
-    for name in URL_FLAGS {
-        let flag = flags::find(name).expect("it is in the table");
+    for flag in &URL_FLAGS {
         // A configuration file always counts as giving the advertised URL.
-        if values.is_default(flag) && (!values.is_given(name) || name == "advertise-client-urls") {
-            values.replace_default(name, &secured(flag.default));
+        if values.is_default(flag) && (!values.is_given(flag) || flag.is(&flags::ADVERTISE_CLIENT_URLS)) {
+            values.replace_default(flag, &secured(flag.default));
         }
-        values.urls(name).iter().try_for_each(|url| refuse_plain(name, url))?;
+        values.get(flag).iter().try_for_each(|url| refuse_plain(flag, url))?;
     }
-    let members = values.text("initial-cluster");
+    let members = values.get(&flags::INITIAL_CLUSTER);
     if members != DEFAULT_INITIAL_CLUSTER {
         let mut urls = members.split(',').filter_map(|member| Url::parse(member.split_once('=')?.1).ok());
-        return urls.try_for_each(|url| refuse_plain("initial-cluster", &url));
+        return urls.try_for_each(|url| refuse_plain(&flags::INITIAL_CLUSTER, &url));
     }
     // With another name, the initial cluster follows the advertised URLs.
-    if values.text("name") == DEFAULT_NAME {
-        values.replace_default("initial-cluster", &secured(&members));
+    if values.get(&flags::NAME) == DEFAULT_NAME {
+        values.replace_default(&flags::INITIAL_CLUSTER, &secured(&members));
     }
     Ok(())
 }
 
-fn refuse_plain(flag: &str, url: &Url) -> Result<(), ConfigError> {
+fn refuse_plain(flag: &Flag, url: &Url) -> Result<(), ConfigError> {
     if url.scheme() != Scheme::Http {
         return Ok(());
     }
     error(format!(
-        "--{flag} has {url}, which would bypass the TLS of --certs-dir: write https://{}. For ports with and without \
+        "--{} has {url}, which would bypass the TLS of --certs-dir: write https://{}. For ports with and without \
          TLS, use --cert-file and the flags beside it instead",
+        flag.name,
         url.host_port()
     ))
 }

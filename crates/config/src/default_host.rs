@@ -79,6 +79,7 @@ fn address_of(interface: &str) -> Option<Ipv4Addr> {
 #[cfg(test)]
 mod tests {
     use super::super::arguments::Values;
+    use super::super::flags::INITIAL_CLUSTER;
     use super::*;
     use kvorum_base::urls::join;
 
@@ -87,7 +88,7 @@ mod tests {
         let mut values = Values::defaults();
         values.read_arguments(&flags.split(' ').map(str::to_owned).collect::<Vec<_>>()).expect("valid flags");
         let mut config = Config::from_values(&values, &Default::default(), Default::default()).expect("valid");
-        config.advertise_default_host(&values.text("initial-cluster"), || Some(Ipv4Addr::new(10, 0, 0, 5)));
+        config.advertise_default_host(&values.get(&INITIAL_CLUSTER), || Some(Ipv4Addr::new(10, 0, 0, 5)));
         let clients = &config.listen.advertise_client_urls;
         let peers = &config.listen.initial_advertise_peer_urls;
         format!("{} {} {}", join(clients), join(peers), config.cluster.initial_cluster).replace("http://", "")

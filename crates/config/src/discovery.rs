@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::arguments::Values;
-use super::{ConfigError, duration, error};
+use super::flags::{self, TypedFlag};
+use super::{ConfigError, error};
 
 /// How the members of a new cluster find each other, if the initial cluster is not configured. Read only at the first
 /// start.
@@ -70,30 +71,30 @@ impl std::fmt::Debug for DiscoveryService {
 
 impl DiscoveryConfig {
     pub(super) fn from_values(values: &Values, extras: FileOnlyDiscovery) -> Self {
-        let path = |name| Some(values.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from);
+        let path = |flag: &TypedFlag<String>| Some(values.get(flag)).filter(|path| !path.is_empty()).map(PathBuf::from);
         Self {
-            srv_domain: values.text("discovery-srv"),
-            srv_name: values.text("discovery-srv-name"),
+            srv_domain: values.get(&flags::DISCOVERY_SRV),
+            srv_name: values.get(&flags::DISCOVERY_SRV_NAME),
             name_servers: None,
             service: DiscoveryService {
-                endpoints: values.texts("discovery-endpoints"),
-                token: values.text("discovery-token"),
-                dial_timeout: duration(values, "discovery-dial-timeout", Duration::ZERO),
-                request_timeout: duration(values, "discovery-request-timeout", Duration::ZERO),
-                keepalive_time: duration(values, "discovery-keepalive-time", Duration::ZERO),
-                keepalive_timeout: duration(values, "discovery-keepalive-timeout", Duration::ZERO),
+                endpoints: values.get(&flags::DISCOVERY_ENDPOINTS),
+                token: values.get(&flags::DISCOVERY_TOKEN),
+                dial_timeout: values.get(&flags::DISCOVERY_DIAL_TIMEOUT).or_zero(),
+                request_timeout: values.get(&flags::DISCOVERY_REQUEST_TIMEOUT).or_zero(),
+                keepalive_time: values.get(&flags::DISCOVERY_KEEPALIVE_TIME).or_zero(),
+                keepalive_timeout: values.get(&flags::DISCOVERY_KEEPALIVE_TIMEOUT).or_zero(),
                 max_request_bytes: extras.max_request_bytes,
                 max_recv_bytes: extras.max_recv_bytes,
                 tls: DiscoveryTls {
-                    insecure_transport: values.bool("discovery-insecure-transport"),
-                    insecure_skip_verify: values.bool("discovery-insecure-skip-tls-verify"),
-                    cert: path("discovery-cert"),
-                    key: path("discovery-key"),
-                    cacert: path("discovery-cacert"),
+                    insecure_transport: values.get(&flags::DISCOVERY_INSECURE_TRANSPORT),
+                    insecure_skip_verify: values.get(&flags::DISCOVERY_INSECURE_SKIP_TLS_VERIFY),
+                    cert: path(&flags::DISCOVERY_CERT),
+                    key: path(&flags::DISCOVERY_KEY),
+                    cacert: path(&flags::DISCOVERY_CACERT),
                     server_name: Some(extras.server_name).filter(|name| !name.is_empty()),
                 },
-                user: values.text("discovery-user"),
-                password: values.text("discovery-password"),
+                user: values.get(&flags::DISCOVERY_USER),
+                password: values.get(&flags::DISCOVERY_PASSWORD),
                 auth_token: extras.auth_token,
             },
         }

@@ -9,8 +9,9 @@ use std::collections::HashMap;
 use super::Notice;
 use super::arguments::Values;
 use super::discovery::FileOnlyDiscovery;
-use super::flags::{self, Flag, Kind, ValueError};
+use super::flags::{self, Flag, Kind};
 use super::old_names::{self, OldName};
+use super::value_error::ValueError;
 use super::yaml::{self, Entries, Node, Type, Value, YamlError};
 use kvorum_base::golang::{self, quote};
 use kvorum_net::tls::TlsOptions;
@@ -35,60 +36,62 @@ impl FileOnlySettings {
 }
 
 /// Flags that etcd does not read from a file.
-const NOT_IN_FILES: &[&str] = &[
-    "discovery-token",
-    "discovery-endpoints",
-    "discovery-dial-timeout",
-    "discovery-request-timeout",
-    "discovery-keepalive-time",
-    "discovery-keepalive-timeout",
-    "discovery-insecure-transport",
-    "discovery-insecure-skip-tls-verify",
-    "discovery-cert",
-    "discovery-key",
-    "discovery-cacert",
-    "discovery-user",
-    "discovery-password",
-    "discovery-fallback",
-    "raft-read-timeout",
-    "raft-write-timeout",
-    "socket-reuse-port",
-    "socket-reuse-address",
-    "config-file",
-    "version",
+const NOT_IN_FILES: &[Flag] = &[
+    flags::DISCOVERY_TOKEN.flag,
+    flags::DISCOVERY_ENDPOINTS.flag,
+    flags::DISCOVERY_DIAL_TIMEOUT.flag,
+    flags::DISCOVERY_REQUEST_TIMEOUT.flag,
+    flags::DISCOVERY_KEEPALIVE_TIME.flag,
+    flags::DISCOVERY_KEEPALIVE_TIMEOUT.flag,
+    flags::DISCOVERY_INSECURE_TRANSPORT.flag,
+    flags::DISCOVERY_INSECURE_SKIP_TLS_VERIFY.flag,
+    flags::DISCOVERY_CERT.flag,
+    flags::DISCOVERY_KEY.flag,
+    flags::DISCOVERY_CACERT.flag,
+    flags::DISCOVERY_USER.flag,
+    flags::DISCOVERY_PASSWORD.flag,
+    flags::DISCOVERY_FALLBACK.flag,
+    flags::RAFT_READ_TIMEOUT.flag,
+    flags::RAFT_WRITE_TIMEOUT.flag,
+    flags::SOCKET_REUSE_PORT.flag,
+    flags::SOCKET_REUSE_ADDRESS.flag,
+    flags::CONFIG_FILE.flag,
+    flags::VERSION.flag,
 ];
 
-/// The settings of the TLS sections, with the names of the corresponding flags for clients and for peers.
-const SECURITY: &[(&str, &str, &str)] = &[
-    ("cert-file", "cert-file", "peer-cert-file"),
-    ("key-file", "key-file", "peer-key-file"),
-    ("client-cert-file", "client-cert-file", "peer-client-cert-file"),
-    ("client-key-file", "client-key-file", "peer-client-key-file"),
-    ("client-cert-auth", "client-cert-auth", "peer-client-cert-auth"),
-    ("trusted-ca-file", "trusted-ca-file", "peer-trusted-ca-file"),
-    ("auto-tls", "auto-tls", "peer-auto-tls"),
-    ("allowed-cn", "", "peer-cert-allowed-cn"),
-    ("allowed-hostname", "client-cert-allowed-hostname", "peer-cert-allowed-hostname"),
-    ("skip-client-san-verification", "", "peer-skip-client-san-verification"),
+/// The settings of the TLS sections, with the corresponding flags for clients and for peers. The two client settings
+/// without a flag are in [`FileOnlySettings`].
+const SECURITY: &[(&str, Option<Flag>, Flag)] = &[
+    ("cert-file", Some(flags::CERT_FILE.flag), flags::PEER_CERT_FILE.flag),
+    ("key-file", Some(flags::KEY_FILE.flag), flags::PEER_KEY_FILE.flag),
+    ("client-cert-file", Some(flags::CLIENT_CERT_FILE.flag), flags::PEER_CLIENT_CERT_FILE.flag),
+    ("client-key-file", Some(flags::CLIENT_KEY_FILE.flag), flags::PEER_CLIENT_KEY_FILE.flag),
+    ("client-cert-auth", Some(flags::CLIENT_CERT_AUTH.flag), flags::PEER_CLIENT_CERT_AUTH.flag),
+    ("trusted-ca-file", Some(flags::TRUSTED_CA_FILE.flag), flags::PEER_TRUSTED_CA_FILE.flag),
+    ("auto-tls", Some(flags::AUTO_TLS.flag), flags::PEER_AUTO_TLS.flag),
+    ("allowed-cn", None, flags::PEER_CERT_ALLOWED_CN.flag),
+    ("allowed-hostname", Some(flags::CLIENT_CERT_ALLOWED_HOSTNAME.flag), flags::PEER_CERT_ALLOWED_HOSTNAME.flag),
+    ("skip-client-san-verification", None, flags::PEER_SKIP_CLIENT_SAN_VERIFICATION.flag),
 ];
 
 /// The settings of the section `discovery-config` and the corresponding flags. Those without a flag are in
 /// [`FileOnlyDiscovery`].
-const DISCOVERY_CLIENT: &[(&str, &str)] = &[
-    ("endpoints", "discovery-endpoints"),
-    ("dial-timeout", "discovery-dial-timeout"),
-    ("request-timeout", "discovery-request-timeout"),
-    ("keepalive-time", "discovery-keepalive-time"),
-    ("keepalive-timeout", "discovery-keepalive-timeout"),
+const DISCOVERY_CLIENT: &[(&str, Flag)] = &[
+    ("endpoints", flags::DISCOVERY_ENDPOINTS.flag),
+    ("dial-timeout", flags::DISCOVERY_DIAL_TIMEOUT.flag),
+    ("request-timeout", flags::DISCOVERY_REQUEST_TIMEOUT.flag),
+    ("keepalive-time", flags::DISCOVERY_KEEPALIVE_TIME.flag),
+    ("keepalive-timeout", flags::DISCOVERY_KEEPALIVE_TIMEOUT.flag),
 ];
-const DISCOVERY_SECURE: &[(&str, &str)] = &[
-    ("cert", "discovery-cert"),
-    ("key", "discovery-key"),
-    ("cacert", "discovery-cacert"),
-    ("insecure-transport", "discovery-insecure-transport"),
-    ("insecure-skip-tls-verify", "discovery-insecure-skip-tls-verify"),
+const DISCOVERY_SECURE: &[(&str, Flag)] = &[
+    ("cert", flags::DISCOVERY_CERT.flag),
+    ("key", flags::DISCOVERY_KEY.flag),
+    ("cacert", flags::DISCOVERY_CACERT.flag),
+    ("insecure-transport", flags::DISCOVERY_INSECURE_TRANSPORT.flag),
+    ("insecure-skip-tls-verify", flags::DISCOVERY_INSECURE_SKIP_TLS_VERIFY.flag),
 ];
-const DISCOVERY_AUTH: &[(&str, &str)] = &[("username", "discovery-user"), ("password", "discovery-password")];
+const DISCOVERY_AUTH: &[(&str, Flag)] =
+    &[("username", flags::DISCOVERY_USER.flag), ("password", flags::DISCOVERY_PASSWORD.flag)];
 
 /// Fields of etcd's `TLSInfo` that a file can set, and that have no equivalent here.
 const UNSUPPORTED_TLS_FIELDS: &[&str] =
@@ -152,31 +155,39 @@ impl Reader<'_> {
             "clienttlsinfo" => self.section(name, node, |this, name, node| this.tls_info(name, node, "client")),
             "peertlsinfo" => self.section(name, node, |this, name, node| this.tls_info(name, node, "peer")),
             "socket-options" => self.section(name, node, |this, name, node| match name {
-                "reuse-port" | "reuse-address" => this.set(&format!("socket-{name}"), node),
+                "reuse-port" => this.set(&flags::SOCKET_REUSE_PORT, node),
+                "reuse-address" => this.set(&flags::SOCKET_REUSE_ADDRESS, node),
                 _ => this.ignore(name, node, "socket-options has reuse-port and reuse-address"),
             }),
             "discovery-config" => self.section(name, node, Self::discovery),
             // etcd replaces any value by its default.
-            "v2-deprecation" => {
-                self.values.keep_default("v2-deprecation");
+            _ if name == flags::V2_DEPRECATION.name => {
+                self.values.keep_default(&flags::V2_DEPRECATION);
                 Ok(())
             }
             _ if is_tls_setting(name) => {
                 self.extras.misplaced.extend(Misplaced::of(name, node, name.starts_with("peer-")));
                 self.ignore(name, node, "TLS settings belong in client-transport-security or peer-transport-security")
             }
-            _ if NOT_IN_FILES.contains(&name) => {
+            _ if NOT_IN_FILES.iter().any(|flag| flag.name == name) => {
                 self.ignore(name, node, "as in etcd, a file cannot set this flag here")
             }
-            _ if flags::find(name).is_some_and(|flag| flag.kind != Kind::Ignored) => self.set(name, node),
-            _ => match (old_names::find(name), flags::find(&name.replace('_', "-"))) {
-                (Some(old), _) => {
-                    self.values.leftovers.extend(leftover(old, node).map(|text| (old, text)));
-                    Ok(())
-                }
-                (None, Some(flag)) if flag.name != name => self.ignore(name, node, &format!("write {}", flag.name)),
-                _ => self.ignore(name, node, "correct its name, or remove it"),
+            _ => match flags::find(name).filter(|flag| flag.kind != Kind::Ignored) {
+                Some(flag) => self.set(flag, node),
+                None => self.unknown_setting(name, node),
             },
+        }
+    }
+
+    /// Handles a top-level name that sets no flag of etcd 3.7: a name of an older etcd, or a mistake.
+    fn unknown_setting(&mut self, name: &str, node: &Node) -> Result<(), FileError> {
+        match (old_names::find(name), flags::find(&name.replace('_', "-"))) {
+            (Some(old), _) => {
+                self.values.leftovers.extend(leftover(old, node).map(|text| (old, text)));
+                Ok(())
+            }
+            (None, Some(flag)) if flag.name != name => self.ignore(name, node, &format!("write {}", flag.name)),
+            _ => self.ignore(name, node, "correct its name, or remove it"),
         }
     }
 
@@ -186,11 +197,11 @@ impl Reader<'_> {
             let known: Vec<&str> = SECURITY.iter().map(|(known, _, _)| *known).collect();
             return self.ignore(name, node, &format!("a TLS section has {}", known.join(", ")));
         };
-        match name {
+        match clients {
             _ if is_for_peers => self.set(peers, node)?,
-            "allowed-cn" => self.extras.client_allowed_cns = texts(name, node)?,
-            "skip-client-san-verification" => self.extras.client_skip_san_verification = bool(name, node)?,
-            _ => self.set(clients, node)?,
+            Some(flag) => self.set(flag, node)?,
+            None if name == "allowed-cn" => self.extras.client_allowed_cns = texts(name, node)?,
+            None => self.extras.client_skip_san_verification = bool(name, node)?,
         }
         Ok(())
     }
@@ -199,7 +210,8 @@ impl Reader<'_> {
     /// list in a file.
     fn tls_info(&mut self, name: &str, node: &Node, side: &'static str) -> Result<(), FileError> {
         match name {
-            "crlfile" => self.set(&format!("{side}-crl-file"), node),
+            "crlfile" if side == "peer" => self.set(&flags::PEER_CRL_FILE, node),
+            "crlfile" => self.set(&flags::CLIENT_CRL_FILE, node),
             _ if is_off(node) => Ok(()),
             _ if UNSUPPORTED_TLS_FIELDS.contains(&name) => {
                 Err(FileError::UnsupportedField { line: node.line, name: name.to_owned(), side })
@@ -214,7 +226,7 @@ impl Reader<'_> {
             _ => integer(name, node).map(|bytes| u64::try_from(bytes).unwrap_or(0)),
         };
         match name {
-            "token" => self.set("discovery-token", node),
+            "token" => self.set(&flags::DISCOVERY_TOKEN, node),
             "client" => self.section(name, node, |this, name, node| match name {
                 "secure" => this.section(name, node, |this, name, node| match name {
                     "server-name" => text(name, node).map(|text| this.extras.discovery.server_name = text),
@@ -232,7 +244,7 @@ impl Reader<'_> {
         }
     }
 
-    fn set_listed(&mut self, table: &[(&str, &str)], name: &str, node: &Node) -> Result<(), FileError> {
+    fn set_listed(&mut self, table: &[(&str, Flag)], name: &str, node: &Node) -> Result<(), FileError> {
         match table.iter().find(|(known, _)| *known == name) {
             Some((_, flag)) => self.set(flag, node),
             None => self.ignore(name, node, "correct its name, or remove it"),
@@ -272,21 +284,24 @@ impl Reader<'_> {
     }
 
     /// Sets a flag from a node, which must have the right type, as Go's decoder requires.
-    fn set(&mut self, name: &str, node: &Node) -> Result<(), FileError> {
-        let flag: &'static Flag = flags::find(name).expect("the tables of this module name flags");
+    fn set(&mut self, flag: &Flag, node: &Node) -> Result<(), FileError> {
+        let name = flag.name;
         let text = match flag.kind {
             _ if matches!(node.value, Value::Null) => return Ok(()),
             Kind::Bool => bool(name, node)?.to_string(),
             Kind::Unsigned | Kind::Unsigned32 | Kind::Signed => integer(name, node)?.to_string(),
             Kind::Duration if flag.group == flags::Group::Own && integer(name, node).is_err() => text(name, node)?,
             Kind::Duration => format!("{}ns", nanoseconds(name, node)?),
-            Kind::TextSet if !matches!(name, "cors" | "host-whitelist") => {
+            Kind::TextSet if !flag.is(&flags::CORS) && !flag.is(&flags::HOST_WHITELIST) => {
                 return texts(name, node).map(|texts| self.values.set_texts(flag, texts));
             }
             _ => text(name, node)?,
         };
-        // These keep their defaults.
-        if matches!((name, text.as_str()), ("initial-cluster-state", "") | ("self-signed-cert-validity", "0")) {
+
+        // In a file, Go's zero value leaves these two flags at their defaults.
+        if (flag.is(&flags::INITIAL_CLUSTER_STATE) && text.is_empty())
+            || (flag.is(&flags::SELF_SIGNED_CERT_VALIDITY) && text == "0")
+        {
             return Ok(());
         }
         self.values.set(flag, &text).map_err(|error| FileError::InvalidValue {
@@ -318,7 +333,9 @@ fn line_field(name: &'static str, line: usize) -> (&'static str, LogValue) {
 
 fn is_tls_setting(name: &str) -> bool {
     ["client-crl-file", "peer-crl-file", "crl-file", "ca-file", "peer-ca-file"].contains(&name)
-        || SECURITY.iter().any(|(entry, clients, peers)| [*entry, *clients, *peers].contains(&name) && !name.is_empty())
+        || SECURITY.iter().any(|(entry, clients, peers)| {
+            *entry == name || clients.is_some_and(|flag| flag.name == name) || peers.name == name
+        })
 }
 
 /// The value of a setting of an older etcd as it would be on a command line. etcd does not look at its type.

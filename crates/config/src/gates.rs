@@ -2,7 +2,7 @@
 
 use kvorum_base::golang;
 
-use super::flags::ValueError;
+use super::value_error::ValueError;
 
 /// The feature gates of etcd 3.7. The defaults are etcd's, except that CompactHashCheck is on, because it costs almost
 /// nothing.

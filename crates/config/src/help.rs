@@ -1,6 +1,6 @@
 //! The output of `--help`, `--version` and usage errors, and the manual page, generated from the table of flags.
 
-use super::flags::{FLAGS, Flag, Group, Kind, Support};
+use super::flags::{DATA_DIR, FLAGS, Flag, Group, Kind, Support};
 use kvorum_api::ETCD_VERSION;
 use kvorum_base::KVORUM_VERSION;
 use kvorum_base::manual::Page;
@@ -82,7 +82,7 @@ fn flags_of(group: Group) -> impl Iterator<Item = &'static Flag> {
 }
 
 fn name_and_default(flag: &Flag) -> String {
-    let default = if flag.name == "data-dir" { "${name}.etcd" } else { flag.default };
+    let default = if flag.is(&DATA_DIR) { "${name}.etcd" } else { flag.default };
     let is_number = matches!(flag.kind, Kind::Unsigned | Kind::Signed | Kind::Unsigned32);
     if is_number { format!("--{} {default}", flag.name) } else { format!("--{} '{default}'", flag.name) }
 }

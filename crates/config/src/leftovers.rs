@@ -5,9 +5,10 @@ use kvorum_telemetry::log::Value;
 
 use super::arguments::Values;
 use super::file::FileOnlySettings;
-use super::flags::ValueError;
+use super::flags;
 use super::machine::Obstacle;
 use super::old_names::{Now, OldName};
+use super::value_error::ValueError;
 use super::{Config, ConfigError, Notice, logging, machine, notices};
 
 /// Applies the leftovers that `values` has collected, and returns a warning for each.
@@ -44,28 +45,31 @@ fn with_leftover(values: &Values, extras: &FileOnlySettings, old: OldName, text:
     let mut changed = values.clone();
     let Some((flag, text)) = old.translate(text)? else { return Ok(changed) };
     let is_shadowed = match old.now {
-        Now::Gate(gate) => values.gates(flag.name).is_set(gate),
-        _ => values.is_given(flag.name),
+        Now::Gate(gate) => values.get(&flags::FEATURE_GATES).is_set(gate),
+        _ => values.is_given(&flag),
     };
     if is_shadowed {
         return Err(Ignored::Shadowed(flag.name));
     }
-    changed.set(flag, &text)?;
+
+    changed.set(&flag, &text)?;
     let validate = |values: &Values| logging::config(values).and_then(|log| Config::from_values(values, extras, log));
     if let Err(error) = validate(&changed)
         && validate(values).is_ok()
     {
         return Err(error.into());
     }
-    match flag.name {
-        "max-learners" if changed.signed(flag.name) < values.signed(flag.name) => return Err(Ignored::FewerLearners),
-        "memory-mlock" if changed.bool(flag.name) => machine::check_memory_lock()?,
-        "log-outputs" => {
-            if let Ok(log) = logging::config(&changed) {
-                log.outputs.iter().try_for_each(|output| machine::check_log_output(output, log.rotation.is_some()))?;
-            }
-        }
-        _ => {}
+
+    if changed.get(&flags::MAX_LEARNERS) < values.get(&flags::MAX_LEARNERS) {
+        return Err(Ignored::FewerLearners);
+    }
+    if flag.is(&flags::MEMORY_MLOCK) && changed.get(&flags::MEMORY_MLOCK) {
+        machine::check_memory_lock()?;
+    }
+    if flag.is(&flags::LOG_OUTPUTS)
+        && let Ok(log) = logging::config(&changed)
+    {
+        log.outputs.iter().try_for_each(|output| machine::check_log_output(output, log.rotation.is_some()))?;
     }
     Ok(changed)
 }

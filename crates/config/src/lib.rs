@@ -31,14 +31,13 @@ mod parsing;
 mod tls;
 mod types;
 mod validation;
+mod value_error;
 mod variable_names;
 mod yaml;
 
 use std::time::Duration;
 
 use kvorum_telemetry::log::{Level, LogConfig, Value as LogValue};
-
-use arguments::Values;
 
 pub use crate::limits::{BufferLimits, ConnectionLimits, CopyLimits, ProposalLimits};
 pub use archive::ArchiveConfig;
@@ -134,11 +133,6 @@ impl ConfigError {
 
 fn error<T>(message: impl Into<String>) -> Result<T, ConfigError> {
     Err(ConfigError::new(message.into()))
-}
-
-/// A duration for which 0 and negative values mean the same.
-fn duration(values: &Values, name: &str, otherwise: Duration) -> Duration {
-    u64::try_from(values.signed(name)).ok().filter(|value| *value > 0).map_or(otherwise, Duration::from_nanos)
 }
 
 fn nonzero_or(value: u64, default: u64) -> u64 {

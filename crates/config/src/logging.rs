@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use serde_json::Value as Json;
 
 use super::arguments::Values;
+use super::flags;
 use super::{ConfigError, Notice, error};
 use kvorum_base::golang::quote;
 use kvorum_telemetry::audit::AuditConfig;
@@ -13,14 +14,14 @@ use kvorum_telemetry::log::{Level, LogConfig, LogFormat, LogOutput};
 use kvorum_telemetry::rotating_file::Rotation;
 
 pub(super) fn config(values: &Values) -> Result<LogConfig, ConfigError> {
-    let logger = values.text("logger");
+    let logger = values.get(&flags::LOGGER);
     if logger == "capnslog" {
         return error("--logger=capnslog is removed in v3.5");
     }
     if logger != "zap" {
         return error(format!("unknown logger option {}", quote(&logger)));
     }
-    let outputs = values.texts("log-outputs");
+    let outputs = values.get(&flags::LOG_OUTPUTS);
     if outputs.len() > 1 && outputs.iter().any(|output| output == "default") {
         return error(r#"multi logoutput for "default" is not supported yet"#);
     }
@@ -39,26 +40,26 @@ pub(super) fn config(values: &Values) -> Result<LogConfig, ConfigError> {
         })
         .collect::<Result<Vec<_>, _>>()?;
     if outputs.len() > 1 && outputs.contains(&LogOutput::Journal) {
-        let all: Vec<String> = values.texts("log-outputs").iter().map(quote).collect();
+        let all: Vec<String> = values.get(&flags::LOG_OUTPUTS).iter().map(quote).collect();
         return error(format!(
             "running with systemd/journal but other '--log-outputs' values ([{}]) are configured with 'default'; \
              override 'default' value with something else",
             all.join(" ")
         ));
     }
-    let rotation = values.bool("enable-log-rotation").then(|| rotation(values, &outputs)).transpose()?;
+    let rotation = values.get(&flags::ENABLE_LOG_ROTATION).then(|| rotation(values, &outputs)).transpose()?;
     // As in etcd, this output discards the log for all others too.
     let discard = LogOutput::File(PathBuf::from("/dev/null"));
     if rotation.is_none() && outputs.contains(&discard) {
         outputs = vec![discard];
     }
-    let level_text = values.text("log-level");
+    let level_text = values.get(&flags::LOG_LEVEL);
     let Some(level) = Level::parse(&level_text) else {
         return error(format!("unrecognized level: {}", quote(&level_text)));
     };
-    let format = match values.text("log-format").as_str() {
+    let format = match values.get(&flags::LOG_FORMAT).as_str() {
         "" => LogFormat::Automatic,
-        "json" if !values.is_given("log-format") => LogFormat::Automatic,
+        "json" if !values.is_given(&flags::LOG_FORMAT) => LogFormat::Automatic,
         "json" => LogFormat::Json,
         "console" => LogFormat::Console,
         other => return error(format!("unknown log format: {other}, supported values json, console")),
@@ -73,22 +74,22 @@ fn rotation(values: &Values, outputs: &[LogOutput]) -> Result<Rotation, ConfigEr
     if files > 1 || (files == 0 && outputs.len() == 1) {
         return error("--log-outputs requires a single file path when --log-rotate-config-json is defined");
     }
-    rotation_settings(&values.text("log-rotation-config-json"))
+    rotation_settings(&values.get(&flags::LOG_ROTATION_CONFIG_JSON))
 }
 
 /// The audit file; `None` if there is none.
 pub(super) fn audit(values: &Values) -> Result<Option<AuditConfig>, ConfigError> {
-    let path = values.text("audit-log");
+    let path = values.get(&flags::AUDIT_LOG);
     if path.is_empty() {
         return Ok(None);
     }
-    let rotation = rotation_settings(&values.text("audit-log-rotation-config-json"))
+    let rotation = rotation_settings(&values.get(&flags::AUDIT_LOG_ROTATION_CONFIG_JSON))
         .map_err(|reason| ConfigError::new(format!("--audit-log-rotation-config-json: {reason}")))?;
     Ok(Some(AuditConfig {
         path: PathBuf::from(path),
         rotation,
-        refuse_writes: values.text("audit-log-failure") == "refuse-writes",
-        unsafe_no_fsync: values.bool("unsafe-no-fsync"),
+        refuse_writes: values.get(&flags::AUDIT_LOG_FAILURE) == "refuse-writes",
+        unsafe_no_fsync: values.get(&flags::UNSAFE_NO_FSYNC),
     }))
 }
 
@@ -151,10 +152,11 @@ fn kind_of(value: &Json) -> String {
 /// Warnings about settings of the log that have no effect. etcd gives none.
 pub(super) fn notices(values: &Values, log: &LogConfig) -> Option<Notice> {
     let has_file = log.outputs.iter().any(|output| matches!(output, LogOutput::File(_)));
-    let has_audit_setting =
-        ["audit-log-failure", "audit-log-rotation-config-json"].iter().any(|name| values.is_given(name));
-    let has_unused_audit_setting = has_audit_setting && values.text("audit-log").is_empty();
-    let message = if values.is_given("log-rotation-config-json") && log.rotation.is_none() {
+    let has_audit_setting = [flags::AUDIT_LOG_FAILURE.flag, flags::AUDIT_LOG_ROTATION_CONFIG_JSON.flag]
+        .iter()
+        .any(|flag| values.is_given(flag));
+    let has_unused_audit_setting = has_audit_setting && values.get(&flags::AUDIT_LOG).is_empty();
+    let message = if values.is_given(&flags::LOG_ROTATION_CONFIG_JSON) && log.rotation.is_none() {
         "--log-rotation-config-json has no effect without --enable-log-rotation"
     } else if log.rotation.is_some() && !has_file {
         "--enable-log-rotation has no effect: none of the --log-outputs is a file"

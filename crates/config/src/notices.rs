@@ -1,12 +1,10 @@
 //! What a member logs about its settings when it starts.
 
-use std::time::Duration;
-
+use super::WATCH_PROGRESS_INTERVAL_MIN;
 use super::arguments::Values;
-use super::flags::{FLAGS, Support};
+use super::flags::{self, FLAGS, Support};
 use super::old_names::OldName;
 use super::{Config, DEFAULT_CATCHUP_ENTRIES, DEFAULT_NAME, DEFAULT_SNAPSHOT_COUNT, FeatureGates, Notice};
-use super::{WATCH_PROGRESS_INTERVAL_MIN, duration};
 use kvorum_base::golang;
 use kvorum_peer::{READ_TIMEOUT_MIN, WRITE_TIMEOUT_MIN};
 use kvorum_telemetry::log::{Level, Value as LogValue};
@@ -14,15 +12,15 @@ use kvorum_telemetry::log::{Level, Value as LogValue};
 /// Warnings about flags that are deprecated or from an older etcd.
 pub(super) fn deprecations(values: &Values) -> Vec<Notice> {
     [
-        ("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
+        (flags::MAX_SNAPSHOTS.flag, "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
         (
-            "v2-deprecation",
+            flags::V2_DEPRECATION.flag,
             "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring \
              user input.",
         ),
     ]
     .into_iter()
-    .filter(|(name, _)| values.is_given(name))
+    .filter(|(flag, _)| values.is_given(flag))
     .map(|(_, message)| Notice::new(Level::Warn, message, Vec::new()))
     .chain(values.old_names.iter().map(|old| old_name(*old, None)))
     .collect()
@@ -53,21 +51,25 @@ impl Config {
                 vec![("name", LogValue::text(&self.name))],
             ));
         }
-        for name in ["client-cert-allowed-hostname", "peer-cert-allowed-cn", "peer-cert-allowed-hostname"] {
-            if values.is_given(name) && values.texts(name).is_empty() {
+        for flag in
+            [flags::CLIENT_CERT_ALLOWED_HOSTNAME, flags::PEER_CERT_ALLOWED_CN, flags::PEER_CERT_ALLOWED_HOSTNAME]
+        {
+            if values.is_given(&flag) && values.get(&flag).is_empty() {
                 let message =
-                    format!("--{name} is empty, so every name is allowed: list the names, or remove the flag");
+                    format!("--{} is empty, so every name is allowed: list the names, or remove the flag", flag.name);
                 notices.push(Notice::new(Level::Warn, &message, Vec::new()));
             }
         }
-        if values.text("data-dir").is_empty() {
+        if values.get(&flags::DATA_DIR).is_empty() {
             let folder = self.files.data_dir.display().to_string();
             let message = "'data-dir' was empty; using default";
             notices.push(Notice::new(Level::Warn, message, vec![("data-dir", LogValue::Text(folder))]));
         }
-        for (name, timeout) in [("raft-read-timeout", READ_TIMEOUT_MIN), ("raft-write-timeout", WRITE_TIMEOUT_MIN)] {
-            if i128::from(values.signed(name)) < timeout.as_nanos() as i128 {
-                let message = format!("{name} increased to minimum value: {}", golang::duration_text(timeout));
+        for (flag, timeout) in
+            [(flags::RAFT_READ_TIMEOUT, READ_TIMEOUT_MIN), (flags::RAFT_WRITE_TIMEOUT, WRITE_TIMEOUT_MIN)]
+        {
+            if values.get(&flag).or_zero() < timeout {
+                let message = format!("{} increased to minimum value: {}", flag.name, golang::duration_text(timeout));
                 notices.push(Notice::new(Level::Info, &message, Vec::new()));
             }
         }
@@ -99,23 +101,26 @@ fn adjustments(values: &Values) -> Vec<Notice> {
     let mut notices = Vec::new();
     let mut add = |level, message, fields| notices.push(Notice::new(level, message, fields));
     let counts = |given, updated, default| vec![(given, LogValue::Unsigned(0)), (updated, LogValue::Unsigned(default))];
-    if values.unsigned("snapshot-count") == 0 {
+    if values.get(&flags::SNAPSHOT_COUNT) == 0 {
         let fields = counts("given-snapshot-count", "updated-snapshot-count", DEFAULT_SNAPSHOT_COUNT);
         add(Level::Info, "updating snapshot-count to default", fields);
     }
-    if values.unsigned("snapshot-catchup-entries") == 0 {
+    if values.get(&flags::SNAPSHOT_CATCHUP_ENTRIES) == 0 {
         let fields =
             counts("given-snapshot-catchup-entries", "updated-snapshot-catchup-entries", DEFAULT_CATCHUP_ENTRIES);
         add(Level::Info, "updating snapshot catch-up entries to default", fields);
     }
-    if let limit @ 1.. = values.signed("backend-batch-limit") {
+    if let limit @ 1.. = values.get(&flags::BACKEND_BATCH_LIMIT) {
         add(Level::Info, "setting backend batch limit", vec![("batch limit", LogValue::Signed(limit))]);
     }
-    let positive = |name| Some(duration(values, name, Duration::ZERO)).filter(|duration| !duration.is_zero());
-    if let Some(interval) = positive("backend-batch-interval") {
+    if let Some(interval) = values.get(&flags::BACKEND_BATCH_INTERVAL).positive() {
         add(Level::Info, "setting backend batch interval", vec![("batch interval", LogValue::Duration(interval))]);
     }
-    if positive("watch-progress-notify-interval").is_some_and(|interval| interval < WATCH_PROGRESS_INTERVAL_MIN) {
+    if values
+        .get(&flags::WATCH_PROGRESS_NOTIFY_INTERVAL)
+        .positive()
+        .is_some_and(|interval| interval < WATCH_PROGRESS_INTERVAL_MIN)
+    {
         let fields = vec![("min-watch-progress-notify-interval", LogValue::Duration(WATCH_PROGRESS_INTERVAL_MIN))];
         add(Level::Warn, "adjusting watch progress notify interval to minimum period", fields);
     }

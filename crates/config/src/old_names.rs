@@ -1,7 +1,8 @@
 //! Flags of etcd 3.4 to 3.6 that have another name in 3.7, or no longer exist. They are accepted with a warning, on the
 //! command line, as variables and in files, so that a member starts with what was written for an older etcd.
 
-use super::flags::{self, Flag, Kind, ValueError};
+use super::flags::{self, Flag, Kind};
+use super::value_error::ValueError;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OldName {
@@ -12,7 +13,8 @@ pub(super) struct OldName {
 /// What became of a flag.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Now {
-    Flag(&'static str),
+    /// A flag with the same meaning and another name.
+    Flag(&'static Flag),
     /// A feature gate with the same meaning.
     Gate(&'static str),
     /// `--debug`: a log level.
@@ -28,28 +30,28 @@ const NO_PROXY: &str = "the v2 proxy no longer exists; `grpc-proxy` replaces it"
 
 #[rustfmt::skip]
 const OLD_NAMES: &[OldName] = &[
-    flag("experimental-backend-bbolt-freelist-type", "backend-bbolt-freelist-type"),
-    flag("experimental-bootstrap-defrag-threshold-megabytes", "bootstrap-defrag-threshold-megabytes"),
-    flag("experimental-compact-hash-check-time", "compact-hash-check-time"),
-    flag("experimental-compaction-batch-limit", "compaction-batch-limit"),
-    flag("experimental-compaction-sleep-interval", "compaction-sleep-interval"),
-    flag("experimental-corrupt-check-time", "corrupt-check-time"),
-    flag("experimental-distributed-tracing-address", "distributed-tracing-address"),
-    flag("experimental-distributed-tracing-instance-id", "distributed-tracing-instance-id"),
-    flag("experimental-distributed-tracing-sampling-rate", "distributed-tracing-sampling-rate"),
-    flag("experimental-distributed-tracing-service-name", "distributed-tracing-service-name"),
-    flag("experimental-downgrade-check-time", "downgrade-check-time"),
-    flag("experimental-enable-distributed-tracing", "enable-distributed-tracing"),
-    flag("experimental-max-learners", "max-learners"),
-    flag("experimental-memory-mlock", "memory-mlock"),
-    flag("experimental-peer-skip-client-san-verification", "peer-skip-client-san-verification"),
+    flag("experimental-backend-bbolt-freelist-type", &flags::BACKEND_BBOLT_FREELIST_TYPE.flag),
+    flag("experimental-bootstrap-defrag-threshold-megabytes", &flags::BOOTSTRAP_DEFRAG_THRESHOLD_MEGABYTES.flag),
+    flag("experimental-compact-hash-check-time", &flags::COMPACT_HASH_CHECK_TIME.flag),
+    flag("experimental-compaction-batch-limit", &flags::COMPACTION_BATCH_LIMIT.flag),
+    flag("experimental-compaction-sleep-interval", &flags::COMPACTION_SLEEP_INTERVAL.flag),
+    flag("experimental-corrupt-check-time", &flags::CORRUPT_CHECK_TIME.flag),
+    flag("experimental-distributed-tracing-address", &flags::DISTRIBUTED_TRACING_ADDRESS.flag),
+    flag("experimental-distributed-tracing-instance-id", &flags::DISTRIBUTED_TRACING_INSTANCE_ID.flag),
+    flag("experimental-distributed-tracing-sampling-rate", &flags::DISTRIBUTED_TRACING_SAMPLING_RATE.flag),
+    flag("experimental-distributed-tracing-service-name", &flags::DISTRIBUTED_TRACING_SERVICE_NAME.flag),
+    flag("experimental-downgrade-check-time", &flags::DOWNGRADE_CHECK_TIME.flag),
+    flag("experimental-enable-distributed-tracing", &flags::ENABLE_DISTRIBUTED_TRACING.flag),
+    flag("experimental-max-learners", &flags::MAX_LEARNERS.flag),
+    flag("experimental-memory-mlock", &flags::MEMORY_MLOCK.flag),
+    flag("experimental-peer-skip-client-san-verification", &flags::PEER_SKIP_CLIENT_SAN_VERIFICATION.flag),
     // Spelled like this in files only.
-    flag("experimental-snapshot-catch-up-entries", "snapshot-catchup-entries"),
-    flag("experimental-snapshot-catchup-entries", "snapshot-catchup-entries"),
-    flag("experimental-warning-apply-duration", "warning-apply-duration"),
-    flag("experimental-warning-unary-request-duration", "warning-unary-request-duration"),
-    flag("experimental-watch-progress-notify-interval", "watch-progress-notify-interval"),
-    flag("log-output", "log-outputs"),
+    flag("experimental-snapshot-catch-up-entries", &flags::SNAPSHOT_CATCHUP_ENTRIES.flag),
+    flag("experimental-snapshot-catchup-entries", &flags::SNAPSHOT_CATCHUP_ENTRIES.flag),
+    flag("experimental-warning-apply-duration", &flags::WARNING_APPLY_DURATION.flag),
+    flag("experimental-warning-unary-request-duration", &flags::WARNING_UNARY_REQUEST_DURATION.flag),
+    flag("experimental-watch-progress-notify-interval", &flags::WATCH_PROGRESS_NOTIFY_INTERVAL.flag),
+    flag("log-output", &flags::LOG_OUTPUTS.flag),
     gate("experimental-compact-hash-check-enabled", "CompactHashCheck"),
     gate("experimental-enable-lease-checkpoint", "LeaseCheckpoint"),
     gate("experimental-enable-lease-checkpoint-persist", "LeaseCheckpointPersist"),
@@ -72,7 +74,7 @@ const OLD_NAMES: &[OldName] = &[
     OldName { name: "proxy-write-timeout", now: Now::Nothing("5000", NO_PROXY) },
 ];
 
-const fn flag(name: &'static str, new: &'static str) -> OldName {
+const fn flag(name: &'static str, new: &'static Flag) -> OldName {
     OldName { name, now: Now::Flag(new) }
 }
 
@@ -103,18 +105,17 @@ impl OldName {
     }
 
     /// The flag that replaces this one, and how a value for it begins.
-    fn successor(self) -> Option<(&'static Flag, String)> {
-        let found = |name| flags::find(name).expect("the new names are in the table");
+    fn successor(self) -> Option<(Flag, String)> {
         match self.now {
-            Now::Flag(name) => Some((found(name), String::new())),
-            Now::Gate(gate) => Some((found("feature-gates"), format!("{gate}="))),
-            Now::LogLevel => Some((found("log-level"), String::new())),
+            Now::Flag(flag) => Some((*flag, String::new())),
+            Now::Gate(gate) => Some((flags::FEATURE_GATES.flag, format!("{gate}="))),
+            Now::LogLevel => Some((flags::LOG_LEVEL.flag, String::new())),
             Now::NoSwitch(_) | Now::Nothing(..) => None,
         }
     }
 
     /// Translates a value: to the flag that replaces this one with its value, or to nothing.
-    pub fn translate(self, value: &str) -> Result<Option<(&'static Flag, String)>, ValueError> {
+    pub fn translate(self, value: &str) -> Result<Option<(Flag, String)>, ValueError> {
         let switch = kvorum_base::golang::parse_bool(value);
         let is_off = matches!(switch, Ok(false));
         match self.now {
@@ -133,7 +134,7 @@ impl OldName {
     /// What to write instead, for the warning.
     pub fn advice(self) -> String {
         match self.now {
-            Now::Flag(name) => format!("use --{name}"),
+            Now::Flag(flag) => format!("use --{}", flag.name),
             Now::Gate(gate) => format!("use --feature-gates={gate}=true or false"),
             Now::LogLevel => "use --log-level=debug".to_owned(),
             Now::NoSwitch(reason) | Now::Nothing(_, reason) => format!("remove it: {reason}"),

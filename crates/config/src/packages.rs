@@ -3,12 +3,12 @@
 
 use std::path::Path;
 
-use super::flags::Flag;
+use super::flags::{self, Flag};
 
 const ENDINGS: [&str; 9] = [".tar", ".tar.gz", ".tgz", ".tar.xz", ".tar.bz2", ".tar.zst", ".zip", ".deb", ".rpm"];
 
 pub(super) fn names_package(flag: &Flag, value: &str) -> bool {
-    flag.name == "archive" && is_package(value)
+    flag.is(&flags::ARCHIVE) && is_package(value)
 }
 
 /// Whether a value names a package rather than a place for backups. An existing folder and the URL of a store keep

@@ -13,12 +13,13 @@ use kvorum_peer::{READ_TIMEOUT_MIN, WRITE_TIMEOUT_MIN};
 use kvorum_telemetry::log::{Level, LogConfig, Value as LogValue};
 
 use super::arguments::Values;
+use super::flags::{self, Nanoseconds};
 use super::types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig, RequestsConfig, StoreConfig};
 use super::{
     AutoCompaction, ClusterState, ConfigError, ConnectionLimits, CopyLimits, DEFAULT_CATCHUP_ENTRIES,
     DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, DEFAULT_QUOTA_BYTES, DEFAULT_SNAPSHOT_COUNT, DiscoveryConfig, Failure,
     Mistake, Notice, ProposalLimits, Rejection, StartCheck, TracesConfig, WATCH_PROGRESS_INTERVAL_MIN, archive,
-    borrowed, certs_dir, default_host, duration, error, file, leftovers, limits, logging, nonzero_or, notices, tls,
+    borrowed, certs_dir, default_host, error, file, leftovers, limits, logging, nonzero_or, notices, tls,
 };
 
 /// Largest configuration file. Anything larger is another file, such as a snapshot.
@@ -60,11 +61,11 @@ pub fn parse_with_mistake(
         let failure = Failure::refused(format!("{} is not a valid flag", quote(stray)), notices);
         return Err(Rejection { failure, mistake: Some(Mistake::StrayArgument) });
     }
-    if values.bool("version") {
+    if values.get(&flags::VERSION) {
         return Ok(Command::Version);
     }
     let variable = environment.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE").map(|(_, value)| value.clone());
-    let config_file = Some(values.text("config-file")).filter(|path| !path.is_empty()).or(variable);
+    let config_file = Some(values.get(&flags::CONFIG_FILE)).filter(|path| !path.is_empty()).or(variable);
     if let Some(path) = config_file.filter(|path| !path.is_empty()) {
         return parse_file(&path, notices);
     }
@@ -126,7 +127,7 @@ fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<
     });
     match checked {
         Ok(mut config) => {
-            notices.extend(config.advertise_default_host(&values.text("initial-cluster"), default_host::find));
+            notices.extend(config.advertise_default_host(&values.get(&flags::INITIAL_CLUSTER), default_host::find));
             notices.extend(config.notices(&values));
             notices.extend(logging::notices(&values, &config.log));
             notices.extend(archive::notice(&values));
@@ -138,19 +139,14 @@ fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<
     }
 }
 
-/// A time to wait for which 0 is replaced by `zero_means`. A negative one is over at once.
-fn delay(values: &Values, name: &str, zero_means: Duration) -> Duration {
-    if values.signed(name) < 0 { Duration::ZERO } else { duration(values, name, zero_means) }
+/// A delay as etcd reads it: 0 stands for `zero_means`, and a negative value for no delay.
+fn delay(value: Nanoseconds, zero_means: Duration) -> Duration {
+    if value.0 == 0 { zero_means } else { value.or_zero() }
 }
 
-/// A duration that is raised to a minimum, as in etcd.
-fn at_least(values: &Values, name: &str, minimum: Duration) -> Duration {
-    Duration::from_nanos(u64::try_from(values.signed(name)).unwrap_or(0)).max(minimum)
-}
-
-/// A count for which 0 and negative values have meanings of their own.
-fn count(values: &Values, name: &str, zero_means: u64, negative_means: u64) -> u64 {
-    u64::try_from(values.signed(name)).map_or(negative_means, |count| nonzero_or(count, zero_means))
+/// A count as etcd reads it: 0 stands for `zero_means`, and a negative value for `negative_means`.
+fn count(value: i64, zero_means: u64, negative_means: u64) -> u64 {
+    u64::try_from(value).map_or(negative_means, |count| nonzero_or(count, zero_means))
 }
 
 /// Parses the retention as etcd does. A plain number means hours in periodic mode and revisions in revision mode.
@@ -183,18 +179,18 @@ pub(super) fn auto_compaction(mode: &str, retention: &str) -> Result<AutoCompact
 
 /// Refuses values that etcd refuses, too.
 fn refuse_unsupported(values: &Values) -> Result<(), ConfigError> {
-    if values.text("discovery-fallback") == "proxy" {
+    if values.get(&flags::DISCOVERY_FALLBACK) == "proxy" {
         return error(r#"v2 proxy is deprecated, and --discovery-fallback can't be configured as "proxy""#);
     }
-    let negative = |name| {
-        let nanoseconds = Some(values.signed(name)).filter(|nanoseconds| *nanoseconds < 0)?;
-        Some(format!("-{}", golang::duration_text(Duration::from_nanos(nanoseconds.unsigned_abs()))))
+    let negative = |Nanoseconds(value)| {
+        (value < 0).then(|| format!("-{}", golang::duration_text(Duration::from_nanos(value.unsigned_abs()))))
     };
-    if values.signed("compact-hash-check-time") <= 0 {
-        let given = negative("compact-hash-check-time").unwrap_or_else(|| "0s".to_owned());
+    let compact_hash_check_time = values.get(&flags::COMPACT_HASH_CHECK_TIME);
+    if compact_hash_check_time.positive().is_none() {
+        let given = negative(compact_hash_check_time).unwrap_or_else(|| "0s".to_owned());
         return error(format!("--compact-hash-check-time must be >0 (set to {given})"));
     }
-    if let Some(given) = negative("corrupt-check-time") {
+    if let Some(given) = negative(values.get(&flags::CORRUPT_CHECK_TIME)) {
         return error(format!("--corrupt-check-time must not be negative (set to {given}); 0 turns the check off"));
     }
     Ok(())
@@ -215,17 +211,18 @@ impl Config {
     ) -> Result<Config, ConfigError> {
         let seconds = Duration::from_secs;
         let milliseconds = Duration::from_millis;
-        let name = values.text("name");
-        let data_dir = match values.text("data-dir") {
+        let name = values.get(&flags::NAME);
+        let data_dir = match values.get(&flags::DATA_DIR) {
             given if given.is_empty() => format!("{name}.etcd"),
             given => given,
         };
-        let wal_dir = values.text("wal-dir");
-        let initial_advertise_peer_urls = values.urls("initial-advertise-peer-urls");
-        let mut initial_cluster = values.text("initial-cluster");
-        let finds_members = ["discovery-srv", "discovery-srv-name"].iter().any(|flag| !values.text(flag).is_empty())
-            || !values.texts("discovery-endpoints").is_empty();
-        if finds_members && !values.is_given("initial-cluster") {
+        let wal_dir = values.get(&flags::WAL_DIR);
+        let initial_advertise_peer_urls = values.get(&flags::INITIAL_ADVERTISE_PEER_URLS);
+        let mut initial_cluster = values.get(&flags::INITIAL_CLUSTER);
+        let finds_members = !values.get(&flags::DISCOVERY_SRV).is_empty()
+            || !values.get(&flags::DISCOVERY_SRV_NAME).is_empty()
+            || !values.get(&flags::DISCOVERY_ENDPOINTS).is_empty();
+        if finds_members && !values.is_given(&flags::INITIAL_CLUSTER) {
             initial_cluster.clear();
         }
         // If only the name was changed, the initial cluster gets that name, with the advertised URLs.
@@ -236,125 +233,133 @@ impl Config {
             initial_cluster = members.join(",");
         }
         // etcd clears the default here, so that `validate` reports the missing flag.
-        let advertises = values.is_given("advertise-client-urls") || !values.is_given("listen-client-urls");
-        let quota = match values.signed("quota-backend-bytes") {
+        let advertises = values.is_given(&flags::ADVERTISE_CLIENT_URLS) || !values.is_given(&flags::LISTEN_CLIENT_URLS);
+        let quota = match values.get(&flags::QUOTA_BACKEND_BYTES) {
             0 => Some(DEFAULT_QUOTA_BYTES),
             negative if negative < 0 => None,
             bytes => Some(bytes.unsigned_abs()),
         };
-        let mut client_tls = tls::options(values, "")?;
+        let mut client_tls = tls::client_options(values)?;
         extras.apply(&mut client_tls);
         let discovery = DiscoveryConfig::from_values(values, extras.discovery.clone());
         let mut config = Config {
             files: FilesConfig {
                 data_dir: PathBuf::from(data_dir),
                 wal_dir: (!wal_dir.is_empty()).then(|| PathBuf::from(wal_dir)),
-                snapshot_count: nonzero_or(values.unsigned("snapshot-count"), DEFAULT_SNAPSHOT_COUNT),
+                snapshot_count: nonzero_or(values.get(&flags::SNAPSHOT_COUNT), DEFAULT_SNAPSHOT_COUNT),
                 snapshot_catchup_entries: nonzero_or(
-                    values.unsigned("snapshot-catchup-entries"),
+                    values.get(&flags::SNAPSHOT_CATCHUP_ENTRIES),
                     DEFAULT_CATCHUP_ENTRIES,
                 ),
-                max_wals: values.unsigned("max-wals"),
-                max_snapshots: values.unsigned("max-snapshots"),
-                wal_segment_bytes: values.unsigned("wal-segment-bytes"),
-                unsafe_no_fsync: values.bool("unsafe-no-fsync"),
-                bootstrap_defrag_threshold_megabytes: values.unsigned("bootstrap-defrag-threshold-megabytes"),
+                max_wals: values.get(&flags::MAX_WALS),
+                max_snapshots: values.get(&flags::MAX_SNAPSHOTS),
+                wal_segment_bytes: values.get(&flags::WAL_SEGMENT_BYTES),
+                unsafe_no_fsync: values.get(&flags::UNSAFE_NO_FSYNC),
+                bootstrap_defrag_threshold_megabytes: values.get(&flags::BOOTSTRAP_DEFRAG_THRESHOLD_MEGABYTES),
             },
             listen: ListenConfig {
-                listen_peer_urls: values.urls("listen-peer-urls"),
-                listen_client_urls: values.urls("listen-client-urls"),
-                listen_client_http_urls: values.urls("listen-client-http-urls"),
-                listen_metrics_urls: values.urls("listen-metrics-urls"),
-                extensive_metrics: values.text("metrics") == "extensive",
+                listen_peer_urls: values.get(&flags::LISTEN_PEER_URLS),
+                listen_client_urls: values.get(&flags::LISTEN_CLIENT_URLS),
+                listen_client_http_urls: values.get(&flags::LISTEN_CLIENT_HTTP_URLS),
+                listen_metrics_urls: values.get(&flags::LISTEN_METRICS_URLS),
+                extensive_metrics: values.get(&flags::METRICS) == "extensive",
                 initial_advertise_peer_urls,
-                advertise_client_urls: if advertises { values.urls("advertise-client-urls") } else { Vec::new() },
+                advertise_client_urls: if advertises { values.get(&flags::ADVERTISE_CLIENT_URLS) } else { Vec::new() },
                 client_tls,
-                peer_tls: tls::options(values, "peer-")?,
-                client_auto_tls: values.bool("auto-tls"),
-                peer_auto_tls: values.bool("peer-auto-tls"),
-                self_signed_cert_validity_years: values.unsigned("self-signed-cert-validity"),
-                socket_reuse_port: values.bool("socket-reuse-port"),
-                socket_reuse_address: values.bool("socket-reuse-address"),
+                peer_tls: tls::peer_options(values)?,
+                client_auto_tls: values.get(&flags::AUTO_TLS),
+                peer_auto_tls: values.get(&flags::PEER_AUTO_TLS),
+                self_signed_cert_validity_years: values.get(&flags::SELF_SIGNED_CERT_VALIDITY),
+                socket_reuse_port: values.get(&flags::SOCKET_REUSE_PORT),
+                socket_reuse_address: values.get(&flags::SOCKET_REUSE_ADDRESS),
             },
             cluster: ClusterConfig {
                 initial_cluster,
-                is_initial_cluster_given: values.text("initial-cluster") != DEFAULT_INITIAL_CLUSTER,
-                wait_for_founders: values.bool("wait-for-founders"),
-                initial_cluster_state: match values.text("initial-cluster-state").as_str() {
+                is_initial_cluster_given: values.get(&flags::INITIAL_CLUSTER) != DEFAULT_INITIAL_CLUSTER,
+                wait_for_founders: values.get(&flags::WAIT_FOR_FOUNDERS),
+                initial_cluster_state: match values.get(&flags::INITIAL_CLUSTER_STATE).as_str() {
                     "existing" => ClusterState::Existing,
                     _ => ClusterState::New,
                 },
-                initial_cluster_token: values.text("initial-cluster-token"),
-                force_new_cluster: values.bool("force-new-cluster"),
-                strict_reconfig_check: values.bool("strict-reconfig-check"),
-                max_learners: values.signed("max-learners"),
-                heartbeat_interval: milliseconds(values.unsigned("heartbeat-interval")),
-                election_timeout: milliseconds(values.unsigned("election-timeout")),
-                initial_election_tick_advance: values.bool("initial-election-tick-advance"),
-                pre_vote: values.bool("pre-vote"),
-                raft_read_timeout: at_least(values, "raft-read-timeout", READ_TIMEOUT_MIN),
-                raft_write_timeout: at_least(values, "raft-write-timeout", WRITE_TIMEOUT_MIN),
-                corrupt_check_time: duration(values, "corrupt-check-time", Duration::ZERO),
-                compact_hash_check_time: duration(values, "compact-hash-check-time", Duration::ZERO),
-                downgrade_check_time: match values.signed("downgrade-check-time") {
-                    // etcd checks without a pause then.
-                    ..0 => milliseconds(values.unsigned("heartbeat-interval")),
-                    _ => duration(values, "downgrade-check-time", Duration::ZERO),
-                },
+                initial_cluster_token: values.get(&flags::INITIAL_CLUSTER_TOKEN),
+                force_new_cluster: values.get(&flags::FORCE_NEW_CLUSTER),
+                strict_reconfig_check: values.get(&flags::STRICT_RECONFIG_CHECK),
+                max_learners: values.get(&flags::MAX_LEARNERS),
+                heartbeat_interval: milliseconds(values.get(&flags::HEARTBEAT_INTERVAL)),
+                election_timeout: milliseconds(values.get(&flags::ELECTION_TIMEOUT)),
+                initial_election_tick_advance: values.get(&flags::INITIAL_ELECTION_TICK_ADVANCE),
+                pre_vote: values.get(&flags::PRE_VOTE),
+                raft_read_timeout: values.get(&flags::RAFT_READ_TIMEOUT).or_zero().max(READ_TIMEOUT_MIN),
+                raft_write_timeout: values.get(&flags::RAFT_WRITE_TIMEOUT).or_zero().max(WRITE_TIMEOUT_MIN),
+                corrupt_check_time: values.get(&flags::CORRUPT_CHECK_TIME).or_zero(),
+                compact_hash_check_time: values.get(&flags::COMPACT_HASH_CHECK_TIME).or_zero(),
+                downgrade_check_time: values.get(&flags::DOWNGRADE_CHECK_TIME).non_negative().unwrap_or_else(|| {
+                    // With a negative value, etcd checks without a pause. Kvorum checks once per heartbeat.
+                    milliseconds(values.get(&flags::HEARTBEAT_INTERVAL))
+                }),
             },
             discovery,
             store: StoreConfig {
                 quota_backend_bytes: quota,
-                no_quota_value: values.signed("quota-backend-bytes").min(-1),
-                value_budget_bytes: match values.is_given("value-budget-bytes") {
-                    true => values.unsigned("value-budget-bytes"),
+                no_quota_value: values.get(&flags::QUOTA_BACKEND_BYTES).min(-1),
+                value_budget_bytes: match values.is_given(&flags::VALUE_BUDGET_BYTES) {
+                    true => values.get(&flags::VALUE_BUDGET_BYTES),
                     false => crate::memory::default_value_budget_bytes(),
                 },
                 auto_compaction: AutoCompaction::Off,
-                compaction_batch_limit: count(values, "compaction-batch-limit", 1000, 1000),
-                compaction_sleep_interval: delay(values, "compaction-sleep-interval", milliseconds(10)),
-                backend_batch_interval: delay(values, "backend-batch-interval", limits::DEFAULT_BACKEND_BATCH_INTERVAL)
-                    .max(milliseconds(1)),
-                backend_batch_limit: count(values, "backend-batch-limit", 10_000, 1),
-                memory_mlock: values.bool("memory-mlock"),
+                compaction_batch_limit: count(values.get(&flags::COMPACTION_BATCH_LIMIT), 1000, 1000),
+                compaction_sleep_interval: delay(values.get(&flags::COMPACTION_SLEEP_INTERVAL), milliseconds(10)),
+                backend_batch_interval: delay(
+                    values.get(&flags::BACKEND_BATCH_INTERVAL),
+                    limits::DEFAULT_BACKEND_BATCH_INTERVAL,
+                )
+                .max(milliseconds(1)),
+                backend_batch_limit: count(values.get(&flags::BACKEND_BATCH_LIMIT), 10_000, 1),
+                memory_mlock: values.get(&flags::MEMORY_MLOCK),
                 lease_checkpoint_interval: CHECKPOINT_INTERVAL,
             },
             auth: AuthConfig {
-                auth_token: values.text("auth-token"),
-                auth_token_ttl_seconds: values.unsigned("auth-token-ttl"),
-                bcrypt_cost: values.unsigned("bcrypt-cost"),
+                auth_token: values.get(&flags::AUTH_TOKEN),
+                auth_token_ttl_seconds: values.get(&flags::AUTH_TOKEN_TTL),
+                bcrypt_cost: values.get(&flags::BCRYPT_COST),
             },
             requests: RequestsConfig {
-                max_txn_ops: values.unsigned("max-txn-ops"),
-                max_request_bytes: values.unsigned("max-request-bytes"),
-                max_concurrent_streams: u32::try_from(nonzero_or(values.unsigned("max-concurrent-streams"), u64::MAX))
+                max_txn_ops: values.get(&flags::MAX_TXN_OPS),
+                max_request_bytes: values.get(&flags::MAX_REQUEST_BYTES),
+                max_concurrent_streams: u32::try_from(nonzero_or(values.get(&flags::MAX_CONCURRENT_STREAMS), u64::MAX))
                     .unwrap_or(u32::MAX),
-                grpc_keepalive_min_time: duration(values, "grpc-keepalive-min-time", Duration::ZERO),
-                grpc_keepalive_interval: duration(values, "grpc-keepalive-interval", Duration::ZERO),
-                grpc_keepalive_timeout: duration(values, "grpc-keepalive-timeout", Duration::ZERO),
-                watch_progress_notify_interval: duration(values, "watch-progress-notify-interval", seconds(600))
+                grpc_keepalive_min_time: values.get(&flags::GRPC_KEEPALIVE_MIN_TIME).or_zero(),
+                grpc_keepalive_interval: values.get(&flags::GRPC_KEEPALIVE_INTERVAL).or_zero(),
+                grpc_keepalive_timeout: values.get(&flags::GRPC_KEEPALIVE_TIMEOUT).or_zero(),
+                watch_progress_notify_interval: values
+                    .get(&flags::WATCH_PROGRESS_NOTIFY_INTERVAL)
+                    .positive()
+                    .unwrap_or(seconds(600))
                     .max(WATCH_PROGRESS_INTERVAL_MIN),
-                warning_apply_duration: duration(values, "warning-apply-duration", Duration::ZERO),
-                warning_unary_request_duration: delay(values, "warning-unary-request-duration", milliseconds(300)),
-                enable_grpc_gateway: values.bool("enable-grpc-gateway"),
-                console: values.bool("console"),
-                enable_pprof: values.bool("enable-pprof"),
-                connection_threads: usize::try_from(values.unsigned("connection-threads")).unwrap_or(usize::MAX),
-                cors: values.texts("cors"),
-                host_whitelist: values.texts("host-whitelist"),
+                warning_apply_duration: values.get(&flags::WARNING_APPLY_DURATION).or_zero(),
+                warning_unary_request_duration: delay(
+                    values.get(&flags::WARNING_UNARY_REQUEST_DURATION),
+                    milliseconds(300),
+                ),
+                enable_grpc_gateway: values.get(&flags::ENABLE_GRPC_GATEWAY),
+                console: values.get(&flags::CONSOLE),
+                enable_pprof: values.get(&flags::ENABLE_PPROF),
+                connection_threads: usize::try_from(values.get(&flags::CONNECTION_THREADS)).unwrap_or(usize::MAX),
+                cors: values.get(&flags::CORS),
+                host_whitelist: values.get(&flags::HOST_WHITELIST),
                 connection_limits: ConnectionLimits::default(),
                 proposal_limits: ProposalLimits::default(),
                 copy_limits: CopyLimits::default(),
             },
-            traces: values.bool("enable-distributed-tracing").then(|| TracesConfig {
-                address: values.text("distributed-tracing-address"),
-                service_name: values.text("distributed-tracing-service-name"),
-                instance_id: values.text("distributed-tracing-instance-id"),
-                sampling_rate_per_million: values.signed("distributed-tracing-sampling-rate"),
+            traces: values.get(&flags::ENABLE_DISTRIBUTED_TRACING).then(|| TracesConfig {
+                address: values.get(&flags::DISTRIBUTED_TRACING_ADDRESS),
+                service_name: values.get(&flags::DISTRIBUTED_TRACING_SERVICE_NAME),
+                instance_id: values.get(&flags::DISTRIBUTED_TRACING_INSTANCE_ID),
+                sampling_rate_per_million: values.get(&flags::DISTRIBUTED_TRACING_SAMPLING_RATE),
                 ..TracesConfig::default()
             }),
             name,
-            feature_gates: values.gates("feature-gates").resolve(),
+            feature_gates: values.get(&flags::FEATURE_GATES).resolve(),
             log,
             audit: logging::audit(values)?,
             archive: archive::config(values)?,
@@ -364,7 +369,7 @@ impl Config {
         config.validate()?;
         extras.misplaced.iter().try_for_each(|setting| setting.check(&config))?;
         config.store.auto_compaction =
-            auto_compaction(&values.text("auto-compaction-mode"), &values.text("auto-compaction-retention"))?;
+            auto_compaction(&values.get(&flags::AUTO_COMPACTION_MODE), &values.get(&flags::AUTO_COMPACTION_RETENTION))?;
         Ok(config)
     }
 }

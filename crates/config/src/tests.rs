@@ -3,7 +3,7 @@ use std::path::{Path, PathBuf};
 use kvorum_base::urls::{self, Scheme};
 use kvorum_net::tls::TlsOptions;
 
-use super::flags::FLAGS;
+use super::flags::{FLAGS, Kind, Support};
 use super::parsing::auto_compaction;
 use super::*;
 use kvorum_cluster::addresses::SystemResolver;
@@ -98,6 +98,33 @@ fn every_flag_is_accepted_at_its_default() {
             matches!(parsed, Ok(Command::Serve { .. })) || flag.name == "v2-deprecation",
             "{arguments:?}: {parsed:?}"
         );
+    }
+}
+
+/// Finds a flag that is declared to have an effect, but whose value neither reaches the `Config` nor is checked.
+#[test]
+fn every_flag_with_an_effect_changes_the_outcome() {
+    // Some flags only adjust a feature, so these features are turned on.
+    let features = "--archive=/a --audit-log=/b --enable-distributed-tracing --enable-log-rotation --log-outputs=/c";
+    let unchanged = config(features);
+    for flag in FLAGS.iter().filter(|flag| flag.support == Support::Real) {
+        let other_values = match flag.kind {
+            // `--metrics` ignores every other text; for the other flags, this text is as good as any.
+            Kind::Text | Kind::TextSet => &["extensive"],
+            Kind::Bool => &["true", "false"][..],
+            Kind::Unsigned | Kind::Unsigned32 | Kind::Signed => &["7777"],
+            Kind::Duration => &["7777s"],
+            Kind::Urls => &["http://127.0.0.1:7777"],
+            Kind::OneOf(allowed) | Kind::SomeOf(allowed) => allowed,
+            Kind::Gates => &["InitialCorruptCheck=true"],
+            Kind::Ignored => &[],
+        };
+        let has_effect = |value: &&str| match parse(&words(&format!("{features} --{}={value}", flag.name)), &[]) {
+            Ok(Command::Serve { config, .. }) => *config != unchanged,
+            Ok(Command::Version) | Err(Failure::Refused { .. }) => true,
+            other => panic!("--{}={value}: {other:?}", flag.name),
+        };
+        assert!(other_values.iter().any(has_effect), "no value of --{} changes the configuration", flag.name);
     }
 }
 

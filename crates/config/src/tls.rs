@@ -1,35 +1,77 @@
 //! The TLS flags: converts them into options, refuses invalid combinations, and warns about questionable ones. Texts
 //! are etcd's where etcd has one. A combination that etcd accepts but does not enforce on a port with TLS is refused.
 
+use std::path::PathBuf;
+
 use super::arguments::Values;
+use super::flags::{self, TypedFlag};
 use super::{Config, ConfigError, Mistake, Notice, error};
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_net::tls::{TlsOptions, TlsVersion, Versions};
 use kvorum_telemetry::log::{Level, Value as LogValue};
 
-/// The TLS options for clients (prefix "") or for peers (prefix "peer-").
-pub(super) fn options(values: &Values, prefix: &str) -> Result<TlsOptions, ConfigError> {
-    let path = |name: &str| {
-        let text = values.text(&format!("{prefix}{name}"));
-        (!text.is_empty()).then(|| text.into())
-    };
-    let of_peers = prefix == "peer-";
-    let (crl_file, allowed_hostnames) = if of_peers {
-        (path("crl-file"), values.texts("peer-cert-allowed-hostname"))
-    } else {
-        (path("client-crl-file"), values.texts("client-cert-allowed-hostname"))
-    };
+/// The TLS flags that exist twice: for the client ports and for the peer ports.
+pub(super) struct TlsFlags {
+    pub cert_file: TypedFlag<String>,
+    pub key_file: TypedFlag<String>,
+    pub client_cert_file: TypedFlag<String>,
+    pub client_key_file: TypedFlag<String>,
+    pub trusted_ca_file: TypedFlag<String>,
+    pub crl_file: TypedFlag<String>,
+    pub client_cert_auth: TypedFlag<bool>,
+    pub auto_tls: TypedFlag<bool>,
+    pub allowed_hostnames: TypedFlag<Vec<String>>,
+}
+
+pub(super) const CLIENT_FLAGS: TlsFlags = TlsFlags {
+    cert_file: flags::CERT_FILE,
+    key_file: flags::KEY_FILE,
+    client_cert_file: flags::CLIENT_CERT_FILE,
+    client_key_file: flags::CLIENT_KEY_FILE,
+    trusted_ca_file: flags::TRUSTED_CA_FILE,
+    crl_file: flags::CLIENT_CRL_FILE,
+    client_cert_auth: flags::CLIENT_CERT_AUTH,
+    auto_tls: flags::AUTO_TLS,
+    allowed_hostnames: flags::CLIENT_CERT_ALLOWED_HOSTNAME,
+};
+
+pub(super) const PEER_FLAGS: TlsFlags = TlsFlags {
+    cert_file: flags::PEER_CERT_FILE,
+    key_file: flags::PEER_KEY_FILE,
+    client_cert_file: flags::PEER_CLIENT_CERT_FILE,
+    client_key_file: flags::PEER_CLIENT_KEY_FILE,
+    trusted_ca_file: flags::PEER_TRUSTED_CA_FILE,
+    crl_file: flags::PEER_CRL_FILE,
+    client_cert_auth: flags::PEER_CLIENT_CERT_AUTH,
+    auto_tls: flags::PEER_AUTO_TLS,
+    allowed_hostnames: flags::PEER_CERT_ALLOWED_HOSTNAME,
+};
+
+pub(super) fn client_options(values: &Values) -> Result<TlsOptions, ConfigError> {
+    options(values, &CLIENT_FLAGS)
+}
+
+pub(super) fn peer_options(values: &Values) -> Result<TlsOptions, ConfigError> {
     Ok(TlsOptions {
-        cert_file: path("cert-file"),
-        key_file: path("key-file"),
-        client_cert_file: path("client-cert-file"),
-        client_key_file: path("client-key-file"),
-        trusted_ca_file: path("trusted-ca-file"),
-        client_cert_auth: values.bool(&format!("{prefix}client-cert-auth")),
-        crl_file,
-        allowed_cns: if of_peers { values.texts("peer-cert-allowed-cn") } else { Vec::new() },
-        allowed_hostnames,
-        skip_client_san_verification: of_peers && values.bool("peer-skip-client-san-verification"),
+        allowed_cns: values.get(&flags::PEER_CERT_ALLOWED_CN),
+        skip_client_san_verification: values.get(&flags::PEER_SKIP_CLIENT_SAN_VERIFICATION),
+        ..options(values, &PEER_FLAGS)?
+    })
+}
+
+fn options(values: &Values, side: &TlsFlags) -> Result<TlsOptions, ConfigError> {
+    let path = |flag: &TypedFlag<String>| Some(values.get(flag)).filter(|path| !path.is_empty()).map(PathBuf::from);
+    Ok(TlsOptions {
+        cert_file: path(&side.cert_file),
+        key_file: path(&side.key_file),
+        client_cert_file: path(&side.client_cert_file),
+        client_key_file: path(&side.client_key_file),
+        trusted_ca_file: path(&side.trusted_ca_file),
+        client_cert_auth: values.get(&side.client_cert_auth),
+        crl_file: path(&side.crl_file),
+        allowed_cns: Vec::new(),
+        allowed_hostnames: values.get(&side.allowed_hostnames),
+        skip_client_san_verification: false,
         self_signed: false,
         domain: None,
         versions: versions(values)?,
@@ -37,10 +79,9 @@ pub(super) fn options(values: &Values, prefix: &str) -> Result<TlsOptions, Confi
 }
 
 fn versions(values: &Values) -> Result<Versions, ConfigError> {
-    let version = |name: &str| TlsVersion::parse(&values.text(name)).map_err(ConfigError::new);
-    let min = version("tls-min-version")?;
-    let max = version("tls-max-version")?;
-    Ok(Versions { min, max, cipher_suites: values.texts("cipher-suites") })
+    let min = TlsVersion::parse(&values.get(&flags::TLS_MIN_VERSION)).map_err(ConfigError::new)?;
+    let max = TlsVersion::parse(&values.get(&flags::TLS_MAX_VERSION)).map_err(ConfigError::new)?;
+    Ok(Versions { min, max, cipher_suites: values.get(&flags::CIPHER_SUITES) })
 }
 
 /// The TLS options for clients or for peers, with the names of their flags.
@@ -60,14 +101,14 @@ impl Config {
                 options: &self.listen.peer_tls,
                 auto: self.listen.peer_auto_tls,
                 prefix: "peer-",
-                crl_flag: "peer-crl-file",
+                crl_flag: flags::PEER_CRL_FILE.name,
                 urls: self.listen.listen_peer_urls.iter().collect(),
             },
             Side {
                 options: &self.listen.client_tls,
                 auto: self.listen.client_auto_tls,
                 prefix: "",
-                crl_flag: "client-crl-file",
+                crl_flag: flags::CLIENT_CRL_FILE.name,
                 urls: self
                     .listen
                     .listen_client_urls

@@ -6,7 +6,7 @@ use kvorum_base::golang::quote;
 use kvorum_base::urls::{self, Scheme, Url};
 
 use super::types::Config;
-use super::{ConfigError, Mistake, error};
+use super::{ConfigError, Mistake, error, flags};
 
 /// The longest election timeout that etcd accepts.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(50_000);
@@ -15,8 +15,8 @@ impl Config {
     /// Makes the checks that etcd makes before it starts, in its order and with its messages. Reads no files.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let listeners = [
-            ("listen-peer-urls", &self.listen.listen_peer_urls),
-            ("listen-client-urls", &self.listen.listen_client_urls),
+            (flags::LISTEN_PEER_URLS.name, &self.listen.listen_peer_urls),
+            (flags::LISTEN_CLIENT_URLS.name, &self.listen.listen_client_urls),
         ];
         for (flag, listen_urls) in listeners {
             if listen_urls.is_empty() {
@@ -24,8 +24,8 @@ impl Config {
             }
             check_listen_urls(flag, listen_urls)?;
         }
-        check_listen_urls("listen-client-http-urls", &self.listen.listen_client_http_urls)?;
-        check_listen_urls("listen-metrics-urls", &self.listen.listen_metrics_urls)?;
+        check_listen_urls(flags::LISTEN_CLIENT_HTTP_URLS.name, &self.listen.listen_client_http_urls)?;
+        check_listen_urls(flags::LISTEN_METRICS_URLS.name, &self.listen.listen_metrics_urls)?;
         let is_for_calls = |url: &&Url| {
             url.port() != Some(0) && self.listen.listen_client_urls.iter().any(|other| other.address() == url.address())
         };

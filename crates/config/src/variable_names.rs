@@ -3,7 +3,7 @@
 //! Scripts that install etcd keep their own values in names such as `ETCD_CERTS_DIR`, so a new `ETCD_*` name can break
 //! them. Only the flags in the two lists below have one. Every flag that etcd lacks has a `KVORUM_*` name.
 
-use super::flags::FLAGS;
+use super::flags::{self, FLAGS, Flag};
 
 /// The variable that sets a flag as the command line does: `ETCD_DATA_DIR` for etcd's `--data-dir`, `KVORUM_CERTS_DIR`
 /// for Kvorum's `--certs-dir`.
@@ -32,19 +32,19 @@ pub(super) fn kvorum_name(flag_name: &str) -> String {
 ///
 /// `borrowed` tries them in this order. A flag that turns a feature on follows those that adjust the feature, so that
 /// the feature is tried with all its settings.
-pub(super) const BORROWING_FLAGS: [&str; 12] = [
-    "certs-dir",
-    "connection-threads",
-    "console",
-    "value-budget-bytes",
-    "wal-segment-bytes",
-    "audit-log-failure",
-    "audit-log-rotation-config-json",
-    "audit-log",
-    "archive-instance-credentials",
-    "archive-recipient",
-    "archive-retention",
-    "archive",
+pub(super) const BORROWING_FLAGS: [Flag; 12] = [
+    flags::CERTS_DIR.flag,
+    flags::CONNECTION_THREADS.flag,
+    flags::CONSOLE.flag,
+    flags::VALUE_BUDGET_BYTES.flag,
+    flags::WAL_SEGMENT_BYTES.flag,
+    flags::AUDIT_LOG_FAILURE.flag,
+    flags::AUDIT_LOG_ROTATION_CONFIG_JSON.flag,
+    flags::AUDIT_LOG.flag,
+    flags::ARCHIVE_INSTANCE_CREDENTIALS.flag,
+    flags::ARCHIVE_RECIPIENT.flag,
+    flags::ARCHIVE_RETENTION.flag,
+    flags::ARCHIVE.flag,
 ];
 
 /// The flags of etcd 3.7. Add a name only when etcd has that flag.
@@ -82,7 +82,7 @@ const FLAGS_OF_ETCD: &[&str] = &[
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flags::{self, Group};
+    use crate::flags::Group;
 
     #[test]
     fn only_the_flags_of_etcd_have_its_prefix() {
@@ -92,7 +92,7 @@ mod tests {
         for flag in FLAGS.iter().filter(|flag| flag.group == Group::Own) {
             assert!(!is_flag_of_etcd(flag.name), "{}", flag.name);
         }
-        for name in FLAGS_OF_ETCD.iter().chain(&BORROWING_FLAGS) {
+        for name in FLAGS_OF_ETCD {
             assert!(flags::find(name).is_some(), "{name}");
         }
     }

@@ -1,6 +1,6 @@
 //! The page of all flags.
 
-use super::super::flags::{FLAGS, Group, Kind, Support};
+use super::super::flags::{DATA_DIR, FLAGS, Group, Kind, Support};
 use super::super::help::GROUPS;
 use kvorum_testkit::reference::{compare, row};
 
@@ -27,7 +27,7 @@ fn flags_reference_page() {
     for (group, title) in GROUPS {
         page.push_str(&format!("\n## {title}\n\n| flag | default | meaning |\n|---|---|---|\n"));
         for flag in FLAGS.iter().filter(|flag| flag.group == *group) {
-            let default = if flag.name == "data-dir" { "${name}.etcd" } else { flag.default };
+            let default = if flag.is(&DATA_DIR) { "${name}.etcd" } else { flag.default };
             let default = if default.is_empty() { String::new() } else { format!("`{default}`") };
             let note = match flag.support {
                 Support::Meaningless(reason) => format!(" No effect: {reason}."),

@@ -38,7 +38,7 @@ const COMPLETE: [&str; 3] = ["ca.crt", "member-default.crt", "member-default.key
 
 #[test]
 fn no_value_of_a_script_stops_a_start() {
-    for variable in BORROWING_FLAGS.map(etcd_name) {
+    for variable in BORROWING_FLAGS.map(|flag| etcd_name(flag.name)) {
         for value in ["/dev/ttyS0", "30", "64MB", "yes", "unusable", "\u{fffd}"] {
             let (config, _) = started("", &[(&variable, value)]);
             assert_eq!(start_check(&config), Ok(()), "{variable}={value}");
