@@ -1,5 +1,7 @@
-//! Decides whether a call may be served, and passes it to its service. A method that is not listed answers
-//! UNIMPLEMENTED.
+//! Decides whether a call may be served, and passes it to the handler that [`Route`] names for its method.
+//!
+//! A unary call passes these steps: `authorize` checks that the member can serve it, `identify` finds out who is
+//! calling, `admit` checks that caller's permission, and `dispatch` starts the handler.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -19,6 +21,7 @@ use crate::front::services::keep_alive::KeepAlive;
 use crate::front::services::kv::Kv;
 use crate::front::services::lease;
 use crate::front::services::parts::Parts;
+use crate::front::services::routes::{CompositeMethod, Route, StreamMethod, TaskMethod, WatchMethod};
 use crate::front::services::watch::{Watch, WatchStreams};
 use crate::front::services::{auth, cluster, election, health, keys, lock, maintenance, range_stream, snapshot};
 use crate::front::thread::{CallContext, LeaderCheck};
@@ -29,7 +32,7 @@ use crate::member::task_waits;
 
 type M = GrpcMethod;
 
-/// The services of a connection thread, and the parts that they need.
+/// Passes the calls of one connection thread to that thread's services.
 pub struct Dispatcher {
     pub context: Rc<CallContext>,
     pub resources: Arc<Resources>,
@@ -40,12 +43,13 @@ pub struct Dispatcher {
 }
 
 impl Dispatcher {
-    /// Decides whether a call with these headers is traced.
+    /// Begins the trace of a call. Returns `None` if tracing is off or the call is not sampled.
     pub fn begin_trace(&self, method: GrpcMethod, headers: &HeaderMap) -> Option<Box<CallTrace>> {
         self.resources.traces.as_ref()?.begin(method, headers)
     }
 
-    /// Starts a unary call whose message was received, or could not be; `None` if there was none.
+    /// Starts a unary call. `message` is the request or the error of reading it, or `None` if the client ended the
+    /// call without a request.
     pub fn begin_unary(self: &Rc<Self>, call: Call, message: Option<Result<Bytes, Status>>, mut respond: Responder) {
         match message {
             _ if call.deadline.is_some_and(|deadline| deadline <= Instant::now()) => {
@@ -63,7 +67,8 @@ impl Dispatcher {
 
     /// Checks whether this member can serve a unary call and who is calling, then dispatches the call.
     fn authorize(self: &Rc<Self>, mut call: Call, message: Bytes, respond: Responder) {
-        // A member that has lost its files knows no leader, and an operator must log in there to save its data.
+        // A member that has lost its files knows no leader, but an operator must be able to log in at that member
+        // to save its data.
         if call.method == M::Authenticate && self.context.core.status.is_isolated() {
             call.require_leader = false;
         }
@@ -77,7 +82,8 @@ impl Dispatcher {
         }
     }
 
-    /// Keeps a call until the election has ended. Its request counts towards the bytes that its connection may buffer.
+    /// Delays a call that requires a leader until the running election has ended. Meanwhile the request counts towards
+    /// the bytes that its connection may buffer.
     #[cold]
     fn hold(self: &Rc<Self>, call: Call, message: Bytes, mut respond: Responder) {
         let held_bytes = BufferedBytesGuard::new(respond.buffered(), message.len());
@@ -133,30 +139,40 @@ impl Dispatcher {
         }
     }
 
+    /// Passes an authorized unary call to its handler.
     fn dispatch(self: &Rc<Self>, call: Call, message: Bytes, respond: Responder) {
-        match call.method {
-            M::Range | M::Put | M::DeleteRange | M::Txn | M::Compact => self.kv.begin(call, message, respond),
-            _ => self.dispatch_to_task(call, message, respond),
+        match Route::of(call.method) {
+            Route::Kv(method) => self.kv.begin(method, call, message, respond),
+            Route::Auth(method) => self.spawn_answer(call, respond, async move |this, call| {
+                auth::answer(&this.context.core, method, call, message).await
+            }),
+            Route::Task(method) => {
+                self.spawn_answer(call, respond, async move |this, call| this.answer(method, call, message).await);
+            }
+            Route::Composite(method) => self.spawn_composite(method, call, message, respond),
+            Route::Watch(_) | Route::Stream(_) => {
+                self.context.replies.fail(call.method, respond, unimplemented(call.method));
+            }
         }
     }
 
-    /// Not inlined: its futures take 40 KB of stack, and every put and range would touch each of those pages.
+    /// Runs `answer` in a new task until the call's deadline, and sends the result to the caller.
+    ///
+    /// Not inlined: the futures of the handlers take tens of kilobytes of stack, and every put and range would touch
+    /// each of those pages.
     #[inline(never)]
-    fn dispatch_to_task(self: &Rc<Self>, call: Call, message: Bytes, mut respond: Responder) {
+    fn spawn_answer(
+        self: &Rc<Self>,
+        call: Call,
+        mut respond: Responder,
+        answer: impl AsyncFnOnce(&Self, &Call) -> Result<Bytes, Status> + 'static,
+    ) {
         let requester = self.context.core.audit.as_ref().and_then(|_| respond.requester());
         let this = Rc::clone(self);
-        if has_parts(call.method) {
-            tokio::task::spawn_local(Requester::work_for(requester, async move {
-                let (result, waits) = task_waits::observe(this.answer_in_parts(&call, &message, &mut respond)).await;
-                respond.note(|record| record.record_task(waits));
-                this.context.replies.finish(call.method, respond, result);
-            }));
-            return;
-        }
         tokio::task::spawn_local(Requester::work_for(requester, async move {
             let work = async {
                 tokio::select! {
-                    result = this.answer(&call, message) => result,
+                    result = answer(&this, &call) => result,
                     () = deadline_reached(call.deadline) => Err(late_status()),
                 }
             };
@@ -172,68 +188,81 @@ impl Dispatcher {
         }));
     }
 
-    /// Answers a call that has parts.
+    /// Serves a call of the Lock or Election service in a new task. Not inlined, for the reason given at
+    /// [`Self::spawn_answer`].
+    #[inline(never)]
+    fn spawn_composite(self: &Rc<Self>, method: CompositeMethod, call: Call, message: Bytes, mut respond: Responder) {
+        let requester = self.context.core.audit.as_ref().and_then(|_| respond.requester());
+        let this = Rc::clone(self);
+        tokio::task::spawn_local(Requester::work_for(requester, async move {
+            let (result, waits) =
+                task_waits::observe(this.answer_in_parts(method, &call, &message, &mut respond)).await;
+            respond.note(|record| record.record_task(waits));
+            this.context.replies.finish(call.method, respond, result);
+        }));
+    }
+
+    /// Answers a call of the Lock or Election service by making calls of other services, its parts. Each part is
+    /// authorized as if the client had sent it.
     async fn answer_in_parts(
         self: &Rc<Self>,
+        method: CompositeMethod,
         call: &Call,
         message: &Bytes,
         respond: &mut Responder,
     ) -> Result<Bytes, Status> {
         let begin = |part, message, respond| self.authorize(part, message, respond);
         let parts = Parts::new(&begin, &self.watch, call, respond);
-        let result = match call.method {
-            M::Lock => lock::lock(&parts, message, respond).await,
-            M::Unlock => lock::unlock(&parts, message).await,
-            M::Campaign => election::campaign(&parts, message, respond).await,
-            M::Proclaim => election::proclaim(&parts, message).await,
-            M::Leader => election::leader(&parts, message).await,
-            M::Resign => election::resign(&parts, message).await,
-            method => Err(Status::unimplemented(method.path(), M::has_service)),
+        let result = match method {
+            CompositeMethod::Lock => lock::lock(&parts, message, respond).await,
+            CompositeMethod::Unlock => lock::unlock(&parts, message).await,
+            CompositeMethod::Campaign => election::campaign(&parts, message, respond).await,
+            CompositeMethod::Proclaim => election::proclaim(&parts, message).await,
+            CompositeMethod::Leader => election::leader(&parts, message).await,
+            CompositeMethod::Resign => election::resign(&parts, message).await,
         };
         result.map_err(|status| status_of(call.method, status))
     }
 
-    async fn answer(&self, call: &Call, message: Bytes) -> Result<Bytes, Status> {
+    async fn answer(&self, method: TaskMethod, call: &Call, message: Bytes) -> Result<Bytes, Status> {
+        use TaskMethod as T;
         let CallContext { core, callers, .. } = &*self.context;
         let Resources { dialer, defragmentation, answers, .. } = &*self.resources;
         let diagnostics = Diagnostics { core, dialer, answers, has_password: call.credentials.has_password() };
-        match call.method {
-            M::LeaseGrant => lease::grant(core, call, message).await,
-            M::LeaseRevoke => lease::revoke(core, call, message).await,
-            M::LeaseTimeToLive => lease::time_to_live(core, callers, dialer, call, message).await,
-            M::LeaseLeases => lease::leases(core, callers, call),
-            M::MemberList => cluster::member_list(core, callers, call, message).await,
-            M::MemberAdd => cluster::member_add(core, message).await,
-            M::MemberRemove => cluster::member_remove(core, message).await,
-            M::MemberUpdate => cluster::member_update(core, message).await,
-            M::MemberPromote => cluster::member_promote(core, dialer, call, message).await,
-            M::Alarm => maintenance::alarm(core, message).await,
-            M::Status => maintenance::status(core, call),
-            M::Defragment => maintenance::defragment(defragmentation, message).await,
-            M::MoveLeader => maintenance::move_leader(core, message).await,
-            M::Downgrade => maintenance::downgrade(core, message).await,
-            M::Hash => maintenance::hash(core, &self.hashes).await,
-            M::HashKv => maintenance::hash_kv(core, &self.hashes, message).await,
-            M::HealthCheck => health::check(&core.lifecycle, message),
-            M::HealthList => Ok(health::list(&core.lifecycle)),
-            M::ListFolder => keys::list_folder(core, callers, call, message).await,
-            M::ListRevisions => keys::list_revisions(core, callers, call, message).await,
-            M::FirstLeases => lease::first_leases(core, callers, call).await,
-            M::FirstLeaseKeys => lease::first_keys(core, callers, call, message).await,
-            M::Activity => diagnostics.activity(message).await,
-            M::SlowRequests => diagnostics.slow_requests(message).await,
-            M::Diagnose => diagnostics.diagnose(message).await,
-            M::Examine => diagnostics.examine(message).await,
-            M::Report => diagnostics.report().await,
-            M::Authenticate => auth::authenticate(core, message).await,
-            M::AuthStatus => auth::status(core, message).await,
-            M::UserAdd | M::UserChangePassword => auth::propose_with_password(core, call, message).await,
-            // The other methods of Auth, which it lists. It answers UNIMPLEMENTED for the rest.
-            _ => auth::propose_request(core, call, message).await,
+
+        match method {
+            T::LeaseGrant => lease::grant(core, call, message).await,
+            T::LeaseRevoke => lease::revoke(core, call, message).await,
+            T::LeaseTimeToLive => lease::time_to_live(core, callers, dialer, call, message).await,
+            T::LeaseLeases => lease::leases(core, callers, call),
+            T::MemberList => cluster::member_list(core, callers, call, message).await,
+            T::MemberAdd => cluster::member_add(core, message).await,
+            T::MemberRemove => cluster::member_remove(core, message).await,
+            T::MemberUpdate => cluster::member_update(core, message).await,
+            T::MemberPromote => cluster::member_promote(core, dialer, call, message).await,
+            T::Alarm => maintenance::alarm(core, message).await,
+            T::Status => maintenance::status(core, call),
+            T::Defragment => maintenance::defragment(defragmentation, message).await,
+            T::MoveLeader => maintenance::move_leader(core, message).await,
+            T::Downgrade => maintenance::downgrade(core, message).await,
+            T::Hash => maintenance::hash(core, &self.hashes).await,
+            T::HashKv => maintenance::hash_kv(core, &self.hashes, message).await,
+            T::HealthCheck => health::check(&core.lifecycle, message),
+            T::HealthList => Ok(health::list(&core.lifecycle)),
+            T::ListFolder => keys::list_folder(core, callers, call, message).await,
+            T::ListRevisions => keys::list_revisions(core, callers, call, message).await,
+            T::FirstLeases => lease::first_leases(core, callers, call).await,
+            T::FirstLeaseKeys => lease::first_keys(core, callers, call, message).await,
+            T::Activity => diagnostics.activity(message).await,
+            T::SlowRequests => diagnostics.slow_requests(message).await,
+            T::Diagnose => diagnostics.diagnose(message).await,
+            T::Examine => diagnostics.examine(message).await,
+            T::Report => diagnostics.report().await,
         }
     }
 
-    /// Starts a streaming call in its own task. Requests of a Watch are read through `watches` instead.
+    /// Starts a streaming call. A Watch stream is added to `watches`, the watch streams of its connection; any other
+    /// stream gets a task of its own.
     pub fn begin_stream(
         self: &Rc<Self>,
         call: Call,
@@ -249,18 +278,36 @@ impl Dispatcher {
         if is_turned_away(core, &call) || LeaderCheck::of(core, &call) == LeaderCheck::Failed {
             return respond.fail(&EtcdError::NoLeader.into());
         }
+
         messages.count_in(&self.context.core.metrics, call.method);
         respond.set_meter(self.context.replies.begin_stream(call.method));
-        if call.method == M::Watch {
-            return self.watch.begin(call, messages, respond, watches);
+        match Route::of(call.method) {
+            Route::Watch(WatchMethod::Watch) => self.watch.begin(call, messages, respond, watches),
+            Route::Stream(method) => {
+                tokio::task::spawn_local(Rc::clone(self).serve_stream(method, call, messages, respond));
+            }
+            Route::Kv(_) | Route::Auth(_) | Route::Composite(_) | Route::Task(_) => {
+                respond.fail(&unimplemented(call.method));
+            }
         }
-        tokio::task::spawn_local(Rc::clone(self).serve_stream(call, messages, respond));
     }
 
-    async fn serve_stream(self: Rc<Self>, mut call: Call, messages: MessageReader, respond: Responder) {
+    /// Checks who is calling, then serves a stream until it ends.
+    async fn serve_stream(
+        self: Rc<Self>,
+        method: StreamMethod,
+        mut call: Call,
+        messages: MessageReader,
+        respond: Responder,
+    ) {
+        use StreamMethod as S;
         let CallContext { core, callers, replies } = &*self.context;
-        // Long-lived streams (LeaseKeepAlive) identify the caller at each message instead.
-        if matches!(call.method, M::RangeStream | M::Snapshot | M::Observe)
+        let is_authorized_at_start = match method {
+            S::RangeStream | S::Snapshot | S::Observe => true,
+            // The handler of keep-alives identifies the caller at each message, and health is open to everybody.
+            S::LeaseKeepAlive | S::HealthWatch => false,
+        };
+        if is_authorized_at_start
             && callers.is_checked(&call.credentials)
             && let Err(error) = callers.admit_stream(&mut call).await
         {
@@ -270,32 +317,39 @@ impl Dispatcher {
             }
             return respond.fail(&error.into());
         }
-        match call.method {
-            M::LeaseKeepAlive => self.keep_alive.serve(&call, messages, respond).await,
-            M::HealthWatch => health::watch(&core.lifecycle, &call, messages, respond).await,
-            M::RangeStream => range_stream::serve(&self.context, &call, messages, respond).await,
-            M::Snapshot => snapshot::serve(core, &self.resources.databases, replies, &call, messages, respond).await,
-            M::Observe => {
+
+        match method {
+            S::LeaseKeepAlive => self.keep_alive.serve(&call, messages, respond).await,
+            S::HealthWatch => health::watch(&core.lifecycle, &call, messages, respond).await,
+            S::RangeStream => range_stream::serve(&self.context, &call, messages, respond).await,
+            S::Snapshot => snapshot::serve(core, &self.resources.databases, replies, &call, messages, respond).await,
+            S::Observe => {
                 let begin = |part, message, respond| self.authorize(part, message, respond);
                 let parts = Parts::new(&begin, &self.watch, &call, &respond);
                 election::observe(&parts, replies, messages, respond).await;
             }
-            method => respond.fail(&Status::unimplemented(method.path(), M::has_service)),
         }
     }
 }
 
-/// The status of the current task at its caller's deadline. DEADLINE_EXCEEDED would say that nothing was written.
+/// The status of a method that arrives as a unary call although it is routed as a stream, or the reverse.
+fn unimplemented(method: GrpcMethod) -> Status {
+    Status::unimplemented(method.path(), M::has_service)
+}
+
+/// The status with which the current task's call fails at its deadline. If the task has proposed an entry, the status
+/// is etcd's timeout error: the entry may still be applied, and DEADLINE_EXCEEDED would say that nothing was written.
 fn late_status() -> Status {
     if task_waits::has_proposed() { EtcdError::Timeout.into() } else { Status::deadline_exceeded() }
 }
 
-/// Whether the call consists of calls of other services.
+/// Whether a method is implemented with calls of other services, as the methods of Lock and Election are.
 fn has_parts(method: GrpcMethod) -> bool {
     matrix::row(method).1 == DeferredCheck::Parts
 }
 
-/// The status for an error. As in etcd, errors of calls that have parts keep their text but not their code.
+/// The status that the client gets for an error of `method`. As in etcd, an error of the Lock and Election services
+/// keeps its text but gets the code UNKNOWN, unless its code is CANCELED, DEADLINE_EXCEEDED or INTERNAL.
 fn status_of(method: GrpcMethod, status: Status) -> Status {
     match status.code {
         Code::Canceled | Code::DeadlineExceeded | Code::Internal => status,
@@ -305,7 +359,7 @@ fn status_of(method: GrpcMethod, status: Status) -> Status {
 }
 
 /// Why this member cannot serve a unary call at the moment: it is a learner, or it refuses clients.
-/// Learners serve serializable ranges, see [`Kv`].
+/// A Range passes this check at a learner, because a learner serves serializable ranges; [`Kv`] refuses the others.
 fn refusal(core: &Core, call: &Call) -> Option<EtcdError> {
     if core.status.is_learner() && !(tells_state(call.method) || call.method == M::Range) {
         return Some(EtcdError::NotSupportedForLearner);
@@ -324,12 +378,13 @@ fn is_turned_away(core: &Core, call: &Call) -> bool {
     core.leader().is_none() && core.lifecycle.refuses_clients() && !is_for_operators()
 }
 
-/// The calls of `kvorumctl why`, which work before the member is ready, and with a password instead of a login.
+/// Whether `kvorumctl why` uses this method. These methods work before the member is ready, and accept a password
+/// instead of a token.
 pub fn is_diagnosis(method: GrpcMethod) -> bool {
     matches!(method, M::Report | M::Examine)
 }
 
-/// Whether a unary call only asks how the member is doing.
+/// Whether a unary method only reports the member's status, health or diagnostics.
 fn tells_state(method: GrpcMethod) -> bool {
     matches!(
         method,

@@ -1,6 +1,6 @@
 //! The gRPC services, a file for each. A service takes only the parts of its [`thread`](super::thread) that it uses,
 //! and does not know [`dispatch`](super::dispatch). [`lock`] and [`election`] keep a [`queue`] of keys, with calls of
-//! other services as their [`parts`].
+//! other services as their [`parts`]. [`routes`] says which handler serves which method.
 
 pub mod auth;
 pub mod cluster;
@@ -16,6 +16,7 @@ pub mod maintenance;
 pub mod parts;
 mod queue;
 pub mod range_stream;
+pub mod routes;
 pub mod shared_answers;
 pub mod snapshot;
 pub mod watch;

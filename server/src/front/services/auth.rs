@@ -7,10 +7,11 @@ use bytes::Bytes;
 use kvorum_api::etcdserverpb::{
     AuthStatusRequest, AuthenticateRequest, InternalAuthenticateRequest, InternalRaftRequest,
 };
-use kvorum_api::{Code, EtcdError, GrpcMethod};
+use kvorum_api::{Code, EtcdError};
 use kvorum_auth::{Authenticator, Signer, passwords};
 use kvorum_store::{AUTH_NAME_BYTES_MAX, Applied, Reply, Token, TokenChange};
 
+use crate::front::services::routes::AuthMethod;
 use crate::front::thread::linearize;
 use crate::front::transport::{Call, Status, decode, frame_of_reply};
 use crate::limits::{LOGGED_NAME_CHARACTERS_MAX, LOGIN_ATTEMPTS_MAX};
@@ -19,21 +20,17 @@ use crate::member::core::Core;
 /// etcd's error for a password login of a user without a password; it is not in its error table.
 const NO_PASSWORD: &str = "auth: authentication failed, password was given for no password user";
 
-pub async fn propose_request(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, Status> {
-    let request = decode_request(call.method, message)?;
-    check_names(&request)?;
-    let applied = core.propose_for(call.identity.as_ref(), request).await?;
-    Ok(frame(core, &applied))
-}
-
-fn decode_request(method: GrpcMethod, message: Bytes) -> Result<InternalRaftRequest, Status> {
-    use GrpcMethod as M;
+/// Answers a call of the Auth service.
+pub async fn answer(core: &Core, method: AuthMethod, call: &Call, message: Bytes) -> Result<Bytes, Status> {
+    use AuthMethod as M;
     macro_rules! request {
         ($field:ident) => {
             InternalRaftRequest { $field: Some(decode(&message)?), ..InternalRaftRequest::default() }
         };
     }
-    Ok(match method {
+    let mut request = match method {
+        M::Authenticate => return authenticate(core, message).await,
+        M::AuthStatus => return status(core, message).await,
         M::AuthEnable => request!(auth_enable),
         M::AuthDisable => request!(auth_disable),
         M::UserAdd => request!(auth_user_add),
@@ -49,8 +46,14 @@ fn decode_request(method: GrpcMethod, message: Bytes) -> Result<InternalRaftRequ
         M::RoleDelete => request!(auth_role_delete),
         M::RoleGrantPermission => request!(auth_role_grant_permission),
         M::RoleRevokePermission => request!(auth_role_revoke_permission),
-        other => return Err(Status::unimplemented(other.path(), GrpcMethod::has_service)),
-    })
+    };
+
+    check_names(&request)?;
+    if matches!(method, M::UserAdd | M::UserChangePassword) {
+        hash_password(core, call, &mut request).await?;
+    }
+    let applied = core.propose_for(call.identity.as_ref(), request).await?;
+    Ok(frame(core, &applied))
 }
 
 /// Refuses names that are too long. Names become keys, and an etcd member stops if one is too long for its database.
@@ -64,7 +67,7 @@ fn check_names(request: &InternalRaftRequest) -> Result<(), EtcdError> {
 }
 
 /// Whether authentication is enabled, and the auth revision.
-pub async fn status(core: &Core, message: Bytes) -> Result<Bytes, Status> {
+async fn status(core: &Core, message: Bytes) -> Result<Bytes, Status> {
     let AuthStatusRequest {} = decode(&message)?;
     linearize(core).await?;
     let auth = core.reader.auth();
@@ -72,10 +75,9 @@ pub async fn status(core: &Core, message: Bytes) -> Result<Bytes, Status> {
     Ok(frame(core, &Applied { reply, revision: core.reader.revision(), pending: None }))
 }
 
-/// Adds a user or changes a password. Only the password's hash is proposed.
-pub async fn propose_with_password(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, Status> {
-    let mut request = decode_request(call.method, message)?;
-    check_names(&request)?;
+/// Replaces the password in a request that adds a user or changes a password by its hash, so that only the hash is
+/// proposed.
+async fn hash_password(core: &Core, call: &Call, request: &mut InternalRaftRequest) -> Result<(), Status> {
     check_admin_before_hashing(core, call).await?;
     let hashed = |password: String| async move {
         let cost = core.authenticator.bcrypt_cost;
@@ -93,8 +95,7 @@ pub async fn propose_with_password(core: &Core, call: &Call, message: Bytes) -> 
             change.hashed_password = hashed(std::mem::take(&mut change.password)).await?;
         }
     }
-    let applied = core.propose_for(call.identity.as_ref(), request).await?;
-    Ok(frame(core, &applied))
+    Ok(())
 }
 
 /// Checks the caller's permission before a password is hashed, since hashing is expensive. If this member's copy of the
@@ -110,7 +111,7 @@ async fn check_admin_before_hashing(core: &Core, call: &Call) -> Result<(), Stat
 
 /// Checks the password, then proposes the login so that every member learns the token. Starts again if users, roles or
 /// permissions changed meanwhile, since the password may have changed too.
-pub async fn authenticate(core: &Core, message: Bytes) -> Result<Bytes, Status> {
+async fn authenticate(core: &Core, message: Bytes) -> Result<Bytes, Status> {
     let login: AuthenticateRequest = decode(&message)?;
     if core.status.is_isolated() {
         return authenticate_locally(core, &login).await;

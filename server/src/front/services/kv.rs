@@ -19,6 +19,7 @@ use kvorum_store::{
 };
 use kvorum_telemetry::metrics::RequestType;
 
+use crate::front::services::routes::KvMethod;
 use crate::front::thread::{CallContext, Proposals, Reads, raise_no_space};
 use crate::front::transport::{Call, Responder, Status, add_wait, decode, frame_of_reply, malformed};
 use log_entry::{COMPACTION_TAG, DELETE_RANGE_TAG, PUT_TAG, TXN_TAG, canonical, canonical_txn, wrap};
@@ -35,7 +36,7 @@ pub struct PendingWrite {
     pub respond: Responder,
     deadline: Instant,
     method: GrpcMethod,
-    /// See [`Work::PhysicalCompaction`].
+    /// Whether this is a physical compaction, which is answered only when its revisions are gone.
     is_physical: bool,
 }
 
@@ -54,29 +55,42 @@ enum ReadRequest {
 /// What a valid request needs.
 enum Work {
     Read(ReadRequest),
-    /// The request in its [`canonical`] form.
-    Write(Bytes),
-    /// The same for a compaction that is answered only when its revisions are gone.
-    PhysicalCompaction(Bytes),
+    Write(WriteRequest),
     /// A write of this cost exceeds the quota. As in etcd, that raises the NOSPACE alarm, unless its caller may not
     /// write.
     NoSpace(u64),
 }
 
+/// A valid write, ready to be proposed.
+struct WriteRequest {
+    /// The request's field in an `InternalRaftRequest`.
+    tag: u8,
+    kind: RequestKind,
+    /// The request in its [`canonical`] form.
+    message: Bytes,
+    /// Whether this is a physical compaction, which is answered only when its revisions are gone.
+    is_physical: bool,
+}
+
+impl WriteRequest {
+    fn new(tag: u8, kind: RequestKind, message: Bytes) -> Self {
+        Self { tag, kind, message, is_physical: false }
+    }
+}
+
 impl Kv {
     /// Starts a Range, Put, DeleteRange, Txn or Compact.
-    pub fn begin(&self, call: Call, message: Bytes, respond: Responder) {
-        let work = match call.method {
-            GrpcMethod::Range => self.range(&message),
-            GrpcMethod::Put => self.put(&call, message),
-            GrpcMethod::DeleteRange => delete_range(message),
-            GrpcMethod::Compact => compact(message),
-            _ => self.txn(&call, &message),
+    pub fn begin(&self, method: KvMethod, call: Call, message: Bytes, respond: Responder) {
+        let work = match method {
+            KvMethod::Range => self.range(&message),
+            KvMethod::Put => self.put(&call, message),
+            KvMethod::DeleteRange => delete_range(message),
+            KvMethod::Compact => compact(message),
+            KvMethod::Txn => self.txn(&call, &message),
         };
         match work {
             Ok(Work::Read(request)) => self.read(PendingRead { call, request, respond }),
-            Ok(Work::Write(message)) => self.propose(&call, &message, false, respond),
-            Ok(Work::PhysicalCompaction(message)) => self.propose(&call, &message, true, respond),
+            Ok(Work::Write(write)) => self.propose(&call, write, respond),
             Ok(Work::NoSpace(cost)) => {
                 let context = Rc::clone(&self.context);
                 tokio::task::spawn_local(async move {
@@ -105,7 +119,7 @@ impl Kv {
             self.context.callers.check_keys(call, Access::Write, &request.key, &[])?;
             return Ok(Work::NoSpace(cost));
         }
-        Ok(Work::Write(canonical(&request, message)))
+        Ok(Work::Write(WriteRequest::new(PUT_TAG, RequestKind::Put, canonical(&request, message))))
     }
 
     fn txn(&self, call: &Call, message: &Bytes) -> Result<Work, Status> {
@@ -123,7 +137,7 @@ impl Kv {
             self.context.callers.check_txn(call, &request)?;
             return Ok(Work::NoSpace(cost));
         }
-        Ok(Work::Write(canonical_txn(&request, message)))
+        Ok(Work::Write(WriteRequest::new(TXN_TAG, RequestKind::Txn, canonical_txn(&request, message))))
     }
 
     /// Answers a read immediately, unless the leader must be confirmed first.
@@ -157,17 +171,12 @@ impl Kv {
     }
 
     /// Wraps an encoded request in an `InternalRaftRequest` and proposes it.
-    fn propose(&self, call: &Call, message: &Bytes, is_physical: bool, mut respond: Responder) {
+    fn propose(&self, call: &Call, write: WriteRequest, mut respond: Responder) {
         let core = &self.context.core;
         let method = call.method;
-        let (tag, kind) = match method {
-            GrpcMethod::Put => (PUT_TAG, RequestKind::Put),
-            GrpcMethod::DeleteRange => (DELETE_RANGE_TAG, RequestKind::DeleteRange),
-            GrpcMethod::Compact => (COMPACTION_TAG, RequestKind::Compaction),
-            _ => (TXN_TAG, RequestKind::Txn),
-        };
+        let WriteRequest { tag, kind, message, is_physical } = write;
         let id = core.ids.next_id();
-        let data = wrap(tag, message, id, call.identity.as_ref());
+        let data = wrap(tag, &message, id, call.identity.as_ref());
         if let Some(error) = core.write_refusal() {
             return self.context.replies.fail(method, respond, error);
         }
@@ -214,11 +223,11 @@ impl Kv {
 fn delete_range(message: Bytes) -> Result<Work, Status> {
     let request: DeleteRangeRequest = decode(&message)?;
     check_delete_range(&request)?;
-    Ok(Work::Write(canonical(&request, message)))
+    Ok(Work::Write(WriteRequest::new(DELETE_RANGE_TAG, RequestKind::DeleteRange, canonical(&request, message))))
 }
 
 fn compact(message: Bytes) -> Result<Work, Status> {
     let request: CompactionRequest = decode(&message)?;
-    let message = canonical(&request, message);
-    Ok(if request.physical { Work::PhysicalCompaction(message) } else { Work::Write(message) })
+    let write = WriteRequest::new(COMPACTION_TAG, RequestKind::Compaction, canonical(&request, message));
+    Ok(Work::Write(WriteRequest { is_physical: request.physical, ..write }))
 }
