@@ -24,6 +24,7 @@ use crate::limits::{
 };
 use crate::metrics::Metrics;
 use crate::ownership::{self, Guarded, Ownership};
+use crate::routes::KvMethod;
 use crate::upstream::Caller;
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
@@ -53,6 +54,7 @@ impl Kv {
     /// Answers one of the service's unary calls.
     pub async fn call(
         &self,
+        method: KvMethod,
         path: &'static str,
         connection: &Connection,
         caller: &Caller,
@@ -60,18 +62,26 @@ impl Kv {
     ) -> Result<Bytes, Status> {
         let is_rewritten = !self.namespace.is_empty() || self.ownership.is_some();
         let levels_max = if is_rewritten { REWRITTEN_TXN_LEVELS_MAX } else { TXN_LEVELS_MAX };
-        if path == TXN && count_parts(&message, levels_max).ok_or_else(malformed)? > TXN_PARTS_MAX {
+        if method == KvMethod::Txn && count_parts(&message, levels_max).ok_or_else(malformed)? > TXN_PARTS_MAX {
             return Err(EtcdError::TooManyOps.into());
         }
-        let outcome = match path {
-            "/etcdserverpb.KV/Range" => self.range(path, connection, caller, message).await,
-            "/etcdserverpb.KV/Put" | "/etcdserverpb.KV/DeleteRange" | TXN if self.ownership.is_some() => {
-                self.write_unowned(path, connection, message).await
+
+        let has_owners = self.ownership.is_some();
+        let outcome = match method {
+            KvMethod::Range => self.range(path, connection, caller, message).await,
+            KvMethod::Put if has_owners => {
+                self.write_unowned(request_op::Request::RequestPut, path, connection, message).await
             }
-            "/etcdserverpb.KV/Put" => self.put(path, connection, message).await,
-            "/etcdserverpb.KV/DeleteRange" => self.delete_range(path, connection, message).await,
-            TXN => self.txn(path, connection, message).await,
-            _ => self.compact(path, connection, message).await,
+            KvMethod::DeleteRange if has_owners => {
+                self.write_unowned(request_op::Request::RequestDeleteRange, path, connection, message).await
+            }
+            KvMethod::Txn if has_owners => {
+                self.write_unowned(request_op::Request::RequestTxn, path, connection, message).await
+            }
+            KvMethod::Put => self.put(path, connection, message).await,
+            KvMethod::DeleteRange => self.delete_range(path, connection, message).await,
+            KvMethod::Txn => self.txn(path, connection, message).await,
+            KvMethod::Compact => self.compact(path, connection, message).await,
         };
         if outcome.as_ref().is_err_and(denies_access) {
             self.cache.lock().forget_token(caller.token.as_ref());
@@ -215,18 +225,16 @@ impl Kv {
         Ok(encode(&reply))
     }
 
-    /// Makes a write as soon as no leasing client owns its keys.
-    async fn write_unowned(
+    /// Makes a write as soon as no leasing client owns its keys. `as_operation` turns the decoded request into an
+    /// operation of a transaction.
+    async fn write_unowned<R: Message + Default>(
         &self,
+        as_operation: fn(R) -> request_op::Request,
         path: &'static str,
         connection: &Connection,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        let write = match path {
-            "/etcdserverpb.KV/Put" => request_op::Request::RequestPut(decode(message.clone())?),
-            TXN => request_op::Request::RequestTxn(decode(message.clone())?),
-            _ => request_op::Request::RequestDeleteRange(decode(message.clone())?),
-        };
+        let write = as_operation(decode(message.clone())?);
         let whole = TxnRequest { success: vec![RequestOp { request: Some(write.clone()) }], ..TxnRequest::default() };
         let mut written = Vec::new();
         collect_writes(&whole, false, &mut written, TXN_LEVELS_MAX)?;

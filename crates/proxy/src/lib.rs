@@ -6,9 +6,10 @@
 //! - [`command`] parses a command line and starts one of the two.
 //! - [`gateway`] passes on TCP connections.
 //! - [`start`] starts the gRPC proxy, with its [`flags`]. Its clients arrive at a [`connection`] (over a [`socket`]),
-//!   and [`services`] decides who answers a call: [`kv`] with its [`cache`] and [`ownership`], [`watch`], [`lease`],
-//!   [`cluster`], [`diagnostics`], or the members, through [`upstream`]. [`grpc`] has what all calls have in common;
-//!   [`unread`] and [`admission`] limit the memory for a client that does not read.
+//!   and [`services`] passes each call to the handler that [`routes`] names: [`kv`] with its [`cache`] and
+//!   [`ownership`], [`watch`], [`lease`], [`cluster`], [`diagnostics`], or the members, through [`upstream`]. [`grpc`]
+//!   has what all calls have in common; [`unread`] and [`admission`] limit the memory for a client that does not
+//!   read.
 //! - [`pages`] shows health and [`metrics`].
 //! - [`discovery`] finds the members, [`ports`] opens ports, [`limits`] has every limit.
 //!
@@ -32,6 +33,7 @@ pub mod metrics;
 pub mod ownership;
 pub mod pages;
 pub mod ports;
+pub mod routes;
 pub mod services;
 pub mod socket;
 pub mod start;

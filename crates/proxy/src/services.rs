@@ -1,11 +1,11 @@
-//! Which method is answered by what. Most calls are passed on to the cluster and their answers back, undecoded.
+//! Serves each call as its [`Route`] says. Most calls are passed on to the cluster and their answers back, undecoded.
 
 use std::future::poll_fn;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_api::{Code, EtcdError, descriptors};
+use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_client::Connection;
 
 use crate::admission;
@@ -15,6 +15,7 @@ use crate::grpc::{Reply, Requests, Status};
 use crate::kv::{Kv, encode};
 use crate::lease::{self, KeepAlives};
 use crate::limits::SLOW_CALL_GROUPS;
+use crate::routes::{Route, Unary};
 use crate::upstream::{Caller, Upstream};
 use crate::watch::{self, Feeds};
 
@@ -66,8 +67,8 @@ impl Services {
     /// Serves one call until it ends.
     pub async fn serve(&self, call: Call) {
         let Call { client_number, path, caller, timeout, requests, reply } = call;
-        let known = descriptors::method(&path).filter(|_| SERVICES.iter().any(|service| path.starts_with(service)));
-        let Some(path) = known.map(|method| method.path) else {
+        let known = GrpcMethod::from_path(&path).and_then(|method| Some((method.path(), Route::of(method)?)));
+        let Some((path, route)) = known else {
             let has_service = |service: &str| SERVICES.iter().any(|known| known.trim_matches('/') == service);
             return reply.refuse(http::StatusCode::OK, &Status::unimplemented(&path, has_service));
         };
@@ -76,23 +77,22 @@ impl Services {
             tracing::info!("grpc.service" = service, "grpc.method" = method, "started call");
         }
         // Streams are boxed, or each of the many unary calls would take as much memory as the largest of them.
-        match path {
-            "/etcdserverpb.Watch/Watch" => {
+        match route {
+            Route::Watch => {
                 Box::pin(watch::serve(&self.feeds, &self.upstream, &caller, requests, reply)).await;
             }
-            "/etcdserverpb.Lease/LeaseKeepAlive" => Box::pin(self.keep_alives.serve(&caller, requests, reply)).await,
-            "/etcdserverpb.KV/RangeStream" => {
-                let text = "RangeStream is not supported by the gRPC proxy";
+            Route::KeepAlive => Box::pin(self.keep_alives.serve(&caller, requests, reply)).await,
+            Route::Refused(text) => {
                 reply.refuse(http::StatusCode::OK, &Status::new(Code::Unimplemented, text));
             }
-            "/etcdserverpb.Maintenance/Snapshot" | "/v3electionpb.Election/Observe" => {
+            Route::ForwardedStream => {
                 let connection = self.upstream_for(path, client_number).connection(&caller);
                 Box::pin(forward_stream(path, &connection, timeout, requests, reply)).await;
             }
-            _ => {
+            Route::Unary(unary) => {
                 let connection = self.upstream_for(path, client_number).connection(&caller);
                 let connection = connection.with_timeout(timeout.unwrap_or(Duration::MAX));
-                self.serve_unary(path, &connection, &caller, timeout, requests, reply).await;
+                self.serve_unary((path, unary), &connection, &caller, timeout, requests, reply).await;
             }
         }
     }
@@ -116,7 +116,7 @@ impl Services {
 
     async fn serve_unary(
         &self,
-        path: &'static str,
+        (path, route): (&'static str, Unary),
         connection: &Connection,
         caller: &Caller,
         timeout: Option<Duration>,
@@ -129,7 +129,7 @@ impl Services {
             let _turn = if is_read(path) { Some(requests.turn().await?) } else { None };
             let is_range = path == "/etcdserverpb.KV/Range";
             // Boxed, so that a call that waits for its turn or for its client takes little memory.
-            let call = || self.answer(path, connection, caller, message.clone());
+            let call = || self.answer(path, route, connection, caller, message.clone());
             Box::pin(admission::answer(requests.unread(), is_range, call)).await
         };
         // If the client cancels the call, dropping the work cancels it in the cluster too.
@@ -141,25 +141,20 @@ impl Services {
     async fn answer(
         &self,
         path: &'static str,
+        route: Unary,
         connection: &Connection,
         caller: &Caller,
         message: Bytes,
     ) -> Result<Bytes, Status> {
-        if path.starts_with("/etcdserverpb.KV/") {
-            return self.kv.call(path, connection, caller, message).await;
-        }
-        if path.starts_with(diagnostics::SERVICE) {
-            return Box::pin(diagnostics::call(path, connection, message)).await;
-        }
-        if path == "/etcdserverpb.Cluster/MemberList"
-            && let Some(list) = self.proxies.list()
-        {
-            return Ok(encode(&list));
-        }
-        let reply = connection.forward(path, message).await?;
-        match path {
-            "/etcdserverpb.Lease/LeaseTimeToLive" => lease::leave_namespace(&self.namespace, reply),
-            _ => Ok(reply),
+        match route {
+            Unary::Kv(method) => self.kv.call(method, path, connection, caller, message).await,
+            Unary::Diagnostics => Box::pin(diagnostics::call(path, connection, message)).await,
+            Unary::MemberList => match self.proxies.list() {
+                Some(list) => Ok(encode(&list)),
+                None => Ok(connection.forward(path, message).await?),
+            },
+            Unary::LeaseTimeToLive => lease::leave_namespace(&self.namespace, connection.forward(path, message).await?),
+            Unary::Forwarded => Ok(connection.forward(path, message).await?),
         }
     }
 }
