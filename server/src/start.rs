@@ -53,7 +53,6 @@ use kvorum_api::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterV
 use kvorum_disk::wal::Wal;
 use kvorum_disk::{LmdbBackend, RealFileSystem, SnapDirectory};
 use kvorum_node::bootstrap::BOOTSTRAP_TERM;
-use kvorum_replica::auto_compaction::AutoCompaction;
 use kvorum_store::Backend;
 use parking_lot::Mutex;
 
@@ -372,25 +371,14 @@ fn core_config(config: &Config, member_id: MemberId, cluster_id: u64) -> CoreCon
     CoreConfig {
         member_id,
         cluster_id,
-        heartbeat_interval: config.cluster.heartbeat_interval,
-        election_timeout: config.cluster.election_timeout,
+        cluster: config.cluster.clone(),
+        requests: config.requests.clone(),
+        store: config.store.clone(),
+        feature_gates: config.feature_gates,
         request_timeout: config.request_timeout(),
-        strict_reconfig_check: config.cluster.strict_reconfig_check,
-        max_request_bytes: clamp(config.requests.max_request_bytes),
-        max_txn_ops: clamp(config.requests.max_txn_ops),
-        warning_apply_duration: config.requests.warning_apply_duration,
-        warning_unary_request_duration: config.requests.warning_unary_request_duration,
-        quota_bytes: config.store.quota_backend_bytes,
-        reported_quota: config.store.reported_quota(),
-        backend_batch_interval: config.store.backend_batch_interval,
-        backend_batch_limit: clamp(config.store.backend_batch_limit).max(1),
-        has_auto_compaction: config.store.auto_compaction != AutoCompaction::Off,
-        is_forced: config.cluster.force_new_cluster,
         advertised_peer_urls: config.listen.initial_advertise_peer_urls.iter().map(ToString::to_string).collect(),
         listen_peer_urls: config.listen.listen_peer_urls.iter().map(ToString::to_string).collect(),
         shown_settings: config.shown_settings(),
-        feature_gates: config.feature_gates.listed().collect(),
-        stop_grpc_service_on_defrag: config.feature_gates.stop_grpc_service_on_defrag,
         corrupt_check_interval: nonzero(config.cluster.corrupt_check_time),
         compact_hash_check_interval: nonzero(config.cluster.compact_hash_check_time)
             .filter(|_| config.feature_gates.compact_hash_check),

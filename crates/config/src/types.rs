@@ -144,6 +144,10 @@ pub struct StoreConfig {
 }
 
 impl StoreConfig {
+    pub fn has_auto_compaction(&self) -> bool {
+        self.auto_compaction != AutoCompaction::Off
+    }
+
     /// The quota as `Status`, the metrics and the log show it.
     pub fn reported_quota(&self) -> i64 {
         self.quota_backend_bytes.map_or(self.no_quota_value, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX))

@@ -33,6 +33,7 @@ use kvorum_api::etcdserverpb::{InternalRaftRequest, ResponseHeader};
 use kvorum_api::{EtcdError, LogIndex, MemberId, Term};
 use kvorum_base::clock::{ExactTime, MemberTime};
 use kvorum_base::repeats::NEVER_OMITTED;
+use kvorum_config::{ClusterConfig, FeatureGates, RequestsConfig, StoreConfig};
 use kvorum_disk::Wal;
 use kvorum_node::RequestIds;
 use kvorum_replica::requests::{self, Proposal};
@@ -96,33 +97,17 @@ pub enum Waiter {
 pub struct CoreConfig {
     pub member_id: MemberId,
     pub cluster_id: u64,
-    pub heartbeat_interval: Duration,
-    pub election_timeout: Duration,
+    pub cluster: ClusterConfig,
+    pub requests: RequestsConfig,
+    pub store: StoreConfig,
+    pub feature_gates: FeatureGates,
+    /// How long a request may take before it times out. It follows from the election timeout.
     pub request_timeout: Duration,
-    pub strict_reconfig_check: bool,
-    pub max_request_bytes: usize,
-    pub max_txn_ops: usize,
-    /// A request that takes longer than this to apply is logged.
-    pub warning_apply_duration: Duration,
-    /// A unary request that takes longer than this from arrival to reply is logged.
-    pub warning_unary_request_duration: Duration,
-    pub quota_bytes: Option<u64>,
-    /// The quota as it is shown to clients: negative if there is no quota.
-    pub reported_quota: i64,
-    pub backend_batch_interval: Duration,
-    pub backend_batch_limit: usize,
-    pub has_auto_compaction: bool,
-    /// Whether the member was started with `--force-new-cluster`.
-    pub is_forced: bool,
     /// `--initial-advertise-peer-urls`. The cluster's member list may have other URLs for this member.
     pub advertised_peer_urls: Vec<String>,
     pub listen_peer_urls: Vec<String>,
     /// The member's settings without secrets, for support bundles.
     pub shown_settings: Vec<String>,
-    /// Name, stage and state of each feature gate.
-    pub feature_gates: Vec<(&'static str, &'static str, bool)>,
-    /// Whether the gRPC health service reports `NOT_SERVING` during a defragmentation.
-    pub stop_grpc_service_on_defrag: bool,
     /// The interval of the corruption check that hashes all data; `None` if the check is off.
     pub corrupt_check_interval: Option<Duration>,
     /// The interval of the corruption check that compares the hashes of compactions; `None` if the check is off.
@@ -258,7 +243,8 @@ impl Core {
         let ReplicaParts { raft, machine, shared, reader, wal, ids, .. } = replica;
         let CoreParts { publisher, metrics, authenticator, audit, archive } = parts;
         let quota_alarm = Arc::new(QuotaAlarm::from_opened(&reader.alarms(), config.member_id));
-        let schedule = CommitSchedule::new(config.backend_batch_interval, config.backend_batch_limit);
+        let batch_limit = usize::try_from(config.store.backend_batch_limit).unwrap_or(usize::MAX).max(1);
+        let schedule = CommitSchedule::new(config.store.backend_batch_interval, batch_limit);
         Self {
             config,
             reader,
@@ -416,7 +402,7 @@ impl Core {
     /// since deletes are the way out of a full store.
     pub fn has_room(&self, cost: u64) -> bool {
         let fits = |quota| self.backend.in_use_bytes().saturating_add(cost) < quota;
-        cost == 0 || self.config.quota_bytes.is_none_or(fits)
+        cost == 0 || self.config.store.quota_backend_bytes.is_none_or(fits)
     }
 
     /// Connects the member to its peers. Called once, before its threads start.
@@ -457,7 +443,7 @@ impl Core {
     fn timeout_error(&self) -> EtcdError {
         let began = self.now() - self.config.request_timeout;
         let elected = self.status.leader_elected_at();
-        if began > elected - 2 * self.config.election_timeout && began < elected {
+        if began > elected - 2 * self.config.cluster.election_timeout && began < elected {
             return EtcdError::TimeoutDueToLeaderFail;
         }
 
@@ -537,7 +523,7 @@ impl Core {
     ) -> Result<kvorum_store::Applied, EtcdError> {
         let kind = RequestKind::of(&request);
         let (id, data) = requests::encode_with_id(&self.ids, caller, request);
-        if data.len() > self.config.max_request_bytes {
+        if data.len() as u64 > self.config.requests.max_request_bytes {
             return Err(EtcdError::RequestTooLarge);
         }
 

@@ -40,7 +40,7 @@ impl Defragmentation {
         let backend = Arc::clone(&self.backend);
         let work = move || {
             scheduling::prefer_others();
-            let sends_clients_away = core.config.stop_grpc_service_on_defrag;
+            let sends_clients_away = core.config.feature_gates.stop_grpc_service_on_defrag;
             if sends_clients_away {
                 tracing::warn!(
                     status = "NOT_SERVING",

@@ -58,7 +58,7 @@ pub async fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity 
         applied_index: core.reader.applied_index().0,
         db_size: signed(core.backend.total_bytes()),
         db_size_in_use: signed(core.backend.in_use_bytes()),
-        db_size_quota: core.config.reported_quota,
+        db_size_quota: core.config.store.reported_quota(),
         uptime_seconds: core.now().as_millis() / 1000,
         watchers: u64::try_from(core.publisher.statistics().watchers).unwrap_or(0),
         leases: core.reader.lease_count() as u64,
@@ -81,7 +81,8 @@ pub async fn watch_condition(core: &Core) {
         let now = unix_now();
         outlook.record_condition(now, READING_INTERVAL, &condition, core.sync_time());
         outlook.record_processors(now, &condition);
-        let tolerated = round_trips::tolerated(core.config.heartbeat_interval, core.config.election_timeout);
+        let tolerated =
+            round_trips::tolerated(core.config.cluster.heartbeat_interval, core.config.cluster.election_timeout);
         outlook.record_round_trip(now, slowest_round_trip(core), tolerated);
         tokio::time::sleep(READING_INTERVAL).await;
     }

@@ -84,7 +84,7 @@ impl Pause {
     /// timeouts, so a heartbeat after that time proves a quorum.
     fn others_have_leader(&mut self, core: &Core) -> bool {
         let count = core.files.leader_messages();
-        self.began.elapsed() >= 2 * core.config.election_timeout + NOTICING_TIME
+        self.began.elapsed() >= 2 * core.config.cluster.election_timeout + NOTICING_TIME
             && count > *self.leader_messages.get_or_insert(count)
     }
 

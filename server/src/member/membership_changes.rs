@@ -24,7 +24,7 @@ pub async fn add(core: &Core, peer_urls: &[String], learner: bool) -> Result<(Me
     let member = reconfiguration::new_member(peer_urls, learner, now)?;
 
     catch_up(core).await;
-    if core.config.strict_reconfig_check {
+    if core.config.cluster.strict_reconfig_check {
         reconfiguration::check_add(&core.reader.members(), learner, &connections(core)).inspect_err(|error| {
             tracing::warn!(error = %error.text(), member = %member, "rejecting member add request");
         })?;
@@ -35,7 +35,7 @@ pub async fn add(core: &Core, peer_urls: &[String], learner: bool) -> Result<(Me
 
 pub async fn remove(core: &Core, id: MemberId) -> Result<Vec<Member>, EtcdError> {
     catch_up(core).await;
-    if core.config.strict_reconfig_check {
+    if core.config.cluster.strict_reconfig_check {
         let members = core.reader.members();
         reconfiguration::check_remove(&members, id, &connections(core)).inspect_err(|error| {
             let member = members.describe(id);
@@ -98,7 +98,7 @@ pub async fn promote_here(core: &Core, id: MemberId) -> Result<Vec<Member>, Etcd
         return Err(EtcdError::NotLeader);
     }
     catch_up(core).await;
-    if core.config.strict_reconfig_check {
+    if core.config.cluster.strict_reconfig_check {
         reconfiguration::check_promote(&core.reader.members())?;
     }
     configure(core, reconfiguration::promote_change(id)).await
@@ -217,7 +217,7 @@ pub fn transfer_leadership_before_stop(core: &Core) {
 
     tracing::info!(current_leader_member_id = %to_hex(own), "leadership transfer starting");
     let mut transfer = begin_transfer(core, None);
-    let deadline = std::time::Instant::now() + LEADER_TRANSFER_TIME_MAX.min(core.config.election_timeout);
+    let deadline = std::time::Instant::now() + LEADER_TRANSFER_TIME_MAX.min(core.config.cluster.election_timeout);
     // Keep running until the election is over: requests that were forwarded to this member wait here for the new
     // leader.
     while transfer.try_recv() == Err(oneshot::error::TryRecvError::Empty) && std::time::Instant::now() < deadline {

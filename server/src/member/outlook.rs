@@ -178,7 +178,7 @@ impl Observer {
             0 => Duration::MAX,
             _ if is_joining => STARTING_TIME_MAX,
             // An ordinary election takes up to two timeouts.
-            _ => 2 * core.config.election_timeout,
+            _ => 2 * core.config.cluster.election_timeout,
         };
         let leaderless = seen.leaderless_since.map(|since| since.elapsed()).filter(|time| *time > tolerated);
 
@@ -308,7 +308,7 @@ impl Observer {
 
     fn database_reserves(&self, measured: &[Reserve]) -> Vec<Reserve> {
         let sizes = &self.core.backend;
-        let quota = self.core.config.quota_bytes;
+        let quota = self.core.config.store.quota_backend_bytes;
         let database = self.backend.generation();
         let file = |name, limit| reserve(Kind::DatabaseFile, name, sizes.file_bytes(), limit);
         let mut all = vec![file("address space", database.map_bytes())];

@@ -57,10 +57,10 @@ async fn check(core: &Arc<Core>, checks: u32) {
     }
 
     let refused = alarm.refused_bytes();
-    if has_room(core.backend.in_use_bytes(), refused, core.config.quota_bytes) {
+    if has_room(core.backend.in_use_bytes(), refused, core.config.store.quota_backend_bytes) {
         tracing::info!(
             current_db_size_in_use_bytes = core.backend.in_use_bytes(),
-            quota_size_bytes = core.config.quota_bytes.unwrap_or(0),
+            quota_size_bytes = core.config.store.quota_backend_bytes.unwrap_or(0),
             "the database is below its quota again; disarming this member's NOSPACE alarm"
         );
         match core.propose(alarm_request(core.config.member_id, AlarmAction::Deactivate)).await {
@@ -89,7 +89,7 @@ async fn disarm_orphaned(core: &Core) {
         // A proposal to a leader that was just removed would be lost, and delay the next attempt until it times out.
         if !core.leader().is_some_and(|leader| membership.members.contains_key(&leader))
             || !core.quota_alarm.is_orphaned(&alarm, &membership)
-            || !has_room(core.backend.in_use_bytes(), 0, core.config.quota_bytes)
+            || !has_room(core.backend.in_use_bytes(), 0, core.config.store.quota_backend_bytes)
         {
             continue;
         }
@@ -120,7 +120,7 @@ async fn follow_largest_prefixes(core: &Core, checks: u32, sampled_bytes: &mut u
     let outlook = &core.records.outlook;
     let is_low = (outlook.measured.lock().reserves.iter())
         .any(|one| one.kind() == reserve::Kind::Quota && reserves::severity(one).is_some());
-    if !is_low && core.config.quota_bytes.is_none_or(|quota| in_use < quota / 4) {
+    if !is_low && core.config.store.quota_backend_bytes.is_none_or(|quota| in_use < quota / 4) {
         outlook.largest_prefixes.lock().clear();
         *sampled_bytes = 0;
     } else if in_use.abs_diff(*sampled_bytes) > *sampled_bytes / 10
@@ -154,7 +154,7 @@ async fn find_largest_prefixes(core: &Core, is_logged: bool) {
     if is_logged {
         tracing::warn!(
             current_db_size_in_use_bytes = core.backend.in_use_bytes(),
-            quota_size_bytes = core.config.quota_bytes.unwrap_or(0),
+            quota_size_bytes = core.config.store.quota_backend_bytes.unwrap_or(0),
             largest_prefixes = text,
             "database space exceeded: delete keys and compact, above all what is under largest-prefixes"
         );

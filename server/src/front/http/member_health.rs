@@ -61,7 +61,7 @@ impl HealthSource for Core {
             known_peers: members.chain(membership.removed.iter().map(|id| (to_hex(*id), false))).collect(),
             server_id: to_hex(self.config.member_id),
             cluster_version: self.cluster_version().map(|version| major_minor(&version)),
-            feature_gates: self.config.feature_gates.clone(),
+            feature_gates: self.config.feature_gates.listed().collect(),
             peers: self.peer_metrics(),
             alarms: self.reader.alarms().iter().map(alarm_labels).collect(),
             outlook: self.records.outlook.report(unix_now()),
@@ -80,7 +80,7 @@ impl HealthSource for Core {
         metrics.db_file_size_bytes.set(gauge(self.backend.file_bytes()));
         metrics.db_total_size_bytes.set(gauge(self.backend.total_bytes()));
         metrics.db_total_size_in_use_bytes.set(gauge(self.backend.in_use_bytes()));
-        metrics.quota_backend_bytes.set(self.config.reported_quota);
+        metrics.quota_backend_bytes.set(self.config.store.reported_quota());
         metrics.current_revision.set(self.reader.revision());
         self.archive.iter().for_each(|archive| archive.refresh_metrics(metrics));
         metrics.auth_revision.set(gauge(self.reader.auth().revision()));

@@ -128,7 +128,8 @@ impl Kv {
             DecodeError::NestedTooDeeply => EtcdError::TooManyOps.into(),
             DecodeError::Malformed(error) => malformed(&error),
         })?;
-        check_txn(&request, self.context.core.config.max_txn_ops)?;
+        let max_txn_ops = self.context.core.config.requests.max_txn_ops;
+        check_txn(&request, usize::try_from(max_txn_ops).unwrap_or(usize::MAX))?;
         if is_read_only(&request) {
             return Ok(Work::Read(ReadRequest::Txn(request)));
         }
@@ -180,7 +181,7 @@ impl Kv {
         if let Some(error) = core.write_refusal() {
             return self.context.replies.fail(method, respond, error);
         }
-        if data.len() > core.config.max_request_bytes {
+        if data.len() as u64 > core.config.requests.max_request_bytes {
             return self.context.replies.fail(method, respond, EtcdError::RequestTooLarge);
         }
         let requester = core.audit.as_ref().and_then(|_| respond.requester());

@@ -67,13 +67,13 @@ impl<'a> EndedCall<'a> {
             Some(RequestType::ReadOnlyTxn) => "read-only txn ",
             _ => "",
         };
-        let expected = core.config.warning_apply_duration;
+        let expected = core.config.requests.warning_apply_duration;
         if !prefix.is_empty() && took > expected {
             core.metrics.slow_apply_total.increment();
             let content = self.record.content(self.method);
             warn_of_slow_apply(took, expected, prefix, &content, self.result.ok(), self.reason());
         }
-        if took > core.config.warning_unary_request_duration {
+        if took > core.config.requests.warning_unary_request_duration {
             self.warn();
         }
     }

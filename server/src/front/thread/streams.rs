@@ -130,7 +130,7 @@ async fn leader_lost(core: &Core, call: &Call) {
         return drop(refuses.wait_for(|refuses| *refuses && core.leader().is_none()).await);
     }
     let mut seen = core.status.watch_leader();
-    let patience = 3 * core.config.election_timeout;
+    let patience = 3 * core.config.cluster.election_timeout;
     loop {
         // The sender lives as long as the member.
         if seen.wait_for(Option::is_none).await.is_err() {

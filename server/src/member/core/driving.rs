@@ -215,7 +215,7 @@ impl Core {
         // Apply the entries. After each one, record what the metrics, the archive and the audit file need.
         let now = self.now();
         let output = &mut outputs.machine;
-        let mut timing = ApplyTiming::new(&self.metrics, self.config.warning_apply_duration);
+        let mut timing = ApplyTiming::new(&self.metrics, self.config.requests.warning_apply_duration);
         let mut fingerprints = Vec::new();
         let began = timing.last();
         let bytes_before = machine.writer().pending_bytes();
@@ -370,7 +370,7 @@ impl Core {
 
     /// Runs the raft thread, which is raft's clock. It never waits for the disk or the store.
     pub fn run_raft_thread(&self) {
-        let mut next_tick = Instant::now() + self.config.heartbeat_interval;
+        let mut next_tick = Instant::now() + self.config.cluster.heartbeat_interval;
         while !self.is_stopping() {
             #[cfg(test)]
             self.panic_points.strike(crate::member::panic_points::PanicPoint::RaftThread);
@@ -378,7 +378,7 @@ impl Core {
             let late = Instant::now().checked_duration_since(next_tick);
             let Some(late) = late else { continue };
             self.record_late_heartbeats(late);
-            next_tick = (next_tick + self.config.heartbeat_interval).max(Instant::now());
+            next_tick = (next_tick + self.config.cluster.heartbeat_interval).max(Instant::now());
             self.tick();
             self.records.turns.count(CountedThread::Raft);
         }
@@ -392,14 +392,14 @@ impl Core {
         self.clock.tick.wait(time);
         let overslept = asleep.elapsed().saturating_sub(time);
         if overslept >= BEAT {
-            self.records.outlook.record_pause(unix_now(), overslept, self.config.election_timeout);
+            self.records.outlook.record_pause(unix_now(), overslept, self.config.cluster.election_timeout);
         }
     }
 
     /// Counts and logs heartbeats that were sent more than one interval late: followers may start an election.
     fn record_late_heartbeats(&self, late: Duration) {
         static LIMIT: RepeatLimit = RepeatLimit::per_minute(10);
-        let interval = self.config.heartbeat_interval;
+        let interval = self.config.cluster.heartbeat_interval;
         if late <= interval || self.status.is_alone() || self.leader() != Some(self.config.member_id) {
             return;
         }
