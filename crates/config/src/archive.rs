@@ -1,4 +1,5 @@
-//! The flags of the archive. The server parses the URL and the keys, because that reads files and variables.
+//! The flags of the archive. The location and the encryption keys are only stored here: the server parses them, because
+//! parsing them reads files and environment variables.
 
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use super::flags;
 use super::{ConfigError, Notice, error};
 use kvorum_telemetry::log::Level;
 
-/// A shorter retention is a number of hours or days in a configuration file, where numbers are nanoseconds.
+/// The shortest `--archive-retention`. Numbers in a configuration file are nanoseconds, so a shorter value most likely
+/// was meant as hours or days.
 const RETENTION_MIN: Duration = Duration::from_secs(1);
 
 /// Where and how the changes of the cluster are archived.
@@ -17,14 +19,16 @@ pub struct ArchiveConfig {
     pub location: String,
     /// How far back a restore can go; `None`: nothing is removed.
     pub retention: Option<Duration>,
-    /// Public keys of age, or files with them; empty: no encryption.
+    /// Public keys of the encryption tool `age`, or files with such keys. If the list is empty, the archive is not
+    /// encrypted.
     pub recipients: Vec<String>,
     pub instance_credentials: bool,
-    /// The timelines up to this number do not keep a new cluster from starting.
+    /// The value of `--abandon-timeline`: data in the archive's timelines up to this number does not prevent an empty
+    /// cluster from being founded.
     pub abandoned_timeline: u32,
 }
 
-/// `None` if there is no archive.
+/// Reads the flags of the archive. Returns `None` if `--archive` is empty.
 pub(super) fn config(values: &Values) -> Result<Option<ArchiveConfig>, ConfigError> {
     let location = values.get(&flags::ARCHIVE);
     if location.is_empty() {
@@ -36,7 +40,8 @@ pub(super) fn config(values: &Values) -> Result<Option<ArchiveConfig>, ConfigErr
         _ => return error("--archive-retention must be at least 1s, such as 12h or 7d; 0 keeps everything"),
     };
     let recipients = values.get(&flags::ARCHIVE_RECIPIENT);
-    // Usually a variable that was not set. The data must not leave the machine unencrypted because of that.
+    // An empty value usually comes from a shell variable that was not set. That mistake must not cause data to leave
+    // the machine unencrypted.
     if values.is_given(&flags::ARCHIVE_RECIPIENT) && recipients.is_empty() {
         return error("--archive-recipient is empty: give a public key, or remove the flag to archive unencrypted");
     }

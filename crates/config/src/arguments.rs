@@ -15,7 +15,8 @@ use kvorum_telemetry::log::{Level, Value as LogValue};
 const CONFLICT: &str = "conflicting environment variable is shadowed by corresponding command-line flag \
                         (either unset environment variable or disable flag))";
 
-/// Flags whose values are not logged. Those of the archive are refused if they hold a secret, but only afterwards.
+/// Flags whose values are never logged. A value of the archive's flags that holds a secret is refused, but the command
+/// line is logged before that check.
 const SECRETS: &[Flag] = &[flags::DISCOVERY_PASSWORD.flag, flags::ARCHIVE.flag, flags::ARCHIVE_RECIPIENT.flag];
 
 /// A command line for the log, without passwords.
@@ -42,9 +43,11 @@ pub(super) struct Values {
     given: BTreeSet<&'static str>,
     /// Flags that were given by a name from an older etcd.
     pub old_names: Vec<OldName>,
-    /// Variables and settings of a file with such a name, and their values. They are not applied yet.
+    /// Environment variables and settings of a file that have a name from an older etcd, with their values.
+    /// [`leftovers`](super::leftovers) applies them later.
     pub leftovers: Vec<(OldName, String)>,
-    /// The values of [borrowed variables](super::borrowed), by the names of their flags. They are not applied yet.
+    /// The values of `ETCD_*` variables of flags that etcd lacks, by the name of the flag.
+    /// [`borrowed`](super::borrowed) applies them later.
     pub borrowed: BTreeMap<&'static str, String>,
     /// The first argument that is not a flag, if any.
     pub stray: Option<String>,
@@ -88,6 +91,7 @@ impl Values {
                 Some((name, value)) => (name, Some(value)),
                 None => (body, None),
             };
+
             let flag = flags::find(name);
             let old = old_names::find(name);
             let is_switch = match (flag, old) {
@@ -100,6 +104,7 @@ impl Values {
                     return Err((!help).then_some(ConfigError { message, mistake }));
                 }
             };
+
             let value = match inline {
                 Some(value) => value,
                 None if is_switch => "true",
@@ -125,7 +130,8 @@ impl Values {
         let value_of = |variable: &str| {
             environment.iter().find(|(name, value)| name == variable && !value.is_empty()).map(|(_, value)| value)
         };
-        // A flag of etcd conflicts with its variable. A flag of Kvorum overrides it.
+        // As in etcd, giving one of etcd's flags together with its variable is an error. A flag that only Kvorum has
+        // overrides its variable instead.
         let shadowed: BTreeSet<String> =
             self.given.iter().filter(|name| is_flag_of_etcd(name)).map(|name| etcd_name(name)).collect();
         let mut used = BTreeSet::new();
@@ -165,7 +171,7 @@ impl Values {
                 });
             }
             if name.starts_with("ETCD_") {
-                // Its value may be a secret of another program.
+                // Only the name is logged, because the value may be a secret of another program.
                 let fields = vec![("environment-variable", LogValue::text(name))];
                 notices.push(Notice::new(Level::Warn, "unrecognized environment variable", fields));
             } else if let Some(flag) = FLAGS.iter().find(|flag| kvorum_name(flag.name) == *name) {
@@ -178,11 +184,13 @@ impl Values {
         }
     }
 
-    /// Where etcd treats a file differently from the same flags.
+    /// Adjusts which flags count as given, where etcd treats a configuration file differently from a command line.
     pub fn apply_rules_of_files(&mut self) {
-        // On the command line, --listen-client-urls requires this flag. In a file, the default remains valid.
+        // On the command line, --listen-client-urls requires --advertise-client-urls. In a file, the default advertised
+        // URL remains valid.
         self.keep_default(&flags::ADVERTISE_CLIENT_URLS);
-        // Discovery replaces the default initial cluster even if the file spells it out. A service name alone does not.
+        // Discovery replaces the default initial cluster even if the file spells that default out. In a file,
+        // `discovery-srv-name` alone does not turn discovery on.
         let finds_members =
             !self.get(&flags::DISCOVERY_SRV).is_empty() || !self.get(&flags::DISCOVERY_ENDPOINTS).is_empty();
         if finds_members && self.get(&flags::INITIAL_CLUSTER) == super::DEFAULT_INITIAL_CLUSTER {
@@ -254,7 +262,7 @@ pub(super) fn used_variable(variable: &str, flag: &Flag, value: &str) -> Notice 
     Notice::new(Level::Info, "recognized and used environment variable", fields)
 }
 
-/// The warning about a `KVORUM_*` variable that has the name of a flag, but has not set it.
+/// The warning about a `KVORUM_*` variable that is named after a flag but was not used to set the flag.
 fn unused_variable(variable: &str, flag: &Flag, value: &str) -> Notice {
     let reason = if is_flag_of_etcd(flag.name) {
         format!("the variable for --{} is {}", flag.name, etcd_name(flag.name))

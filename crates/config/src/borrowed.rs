@@ -15,8 +15,8 @@ use super::value_error::ValueError;
 use super::variable_names::{BORROWING_FLAGS, etcd_name, kvorum_name};
 use super::{Config, ConfigError, Notice, certs_dir, logging};
 
-/// The checks of a start that this crate cannot make, such as that of the archive's location. Returns why the start
-/// would be refused. It must change nothing.
+/// A function with the startup checks that this crate cannot make itself, such as the check of the archive's location.
+/// The function returns the reason why the start would be refused, and must change nothing.
 pub type StartCheck = fn(&Config) -> Result<(), String>;
 
 /// Applies the borrowed variables that `values` has collected, and returns a log line for each.
@@ -35,7 +35,8 @@ pub(super) fn apply(values: &mut Values, start_check: StartCheck) -> Vec<Notice>
         }
     }
 
-    // The default could remove what the operator meant to keep for longer.
+    // If ETCD_ARCHIVE_RETENTION was ignored, keep everything: the default retention could remove backups that the
+    // operator meant to keep for longer.
     let is_retention_ignored =
         has_retention && !values.is_given(&flags::ARCHIVE_RETENTION) && !values.get(&flags::ARCHIVE).is_empty();
     if is_retention_ignored {

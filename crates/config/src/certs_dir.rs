@@ -1,5 +1,6 @@
-//! `--certs-dir`: sets etcd's TLS flags for both ports from a folder of `kvorumutl certs`, and makes the default URLs
-//! https. It promises mutual TLS, so it refuses every setting that would weaken or replace that.
+//! `--certs-dir`: sets etcd's TLS flags for the client and peer ports from a folder that `kvorumutl certs` wrote, and
+//! makes the default URLs https. The flag promises mutual TLS, so every setting that would weaken or replace mutual TLS
+//! is refused.
 
 use kvorum_base::golang::{self, quote};
 use kvorum_base::urls::{Scheme, Url};
@@ -57,12 +58,12 @@ pub(super) fn apply(values: &mut Values) -> Result<(), ConfigError> {
     check_certificate_exists(&folder, &member)
 }
 
-/// Whether etcd's flags give one of the ports a certificate.
+/// Whether etcd's TLS flags give the client port or the peer port a certificate, from a file or generated.
 pub(super) fn has_other_tls(values: &Values) -> bool {
     [CLIENT_FLAGS, PEER_FLAGS].iter().any(|side| !values.get(&side.cert_file).is_empty() || values.get(&side.auto_tls))
 }
 
-/// Whether the files that [`apply`] has chosen can be opened.
+/// Checks that the certificate, key and CA files that [`apply`] has chosen can be opened.
 pub(super) fn check_files(values: &Values) -> Result<(), ConfigError> {
     if values.get(&flags::CERTS_DIR).is_empty() {
         return Ok(());
@@ -78,7 +79,8 @@ pub(super) fn check_files(values: &Values) -> Result<(), ConfigError> {
 fn secure_urls(values: &mut Values) -> Result<(), ConfigError> {
     let secured = |urls: &str| urls.replace("http://", "https://");
     for flag in &URL_FLAGS {
-        // A configuration file always counts as giving the advertised URL.
+        // With a configuration file, --advertise-client-urls always counts as given, so only its value shows that it is
+        // the default.
         if values.is_default(flag) && (!values.is_given(flag) || flag.is(&flags::ADVERTISE_CLIENT_URLS)) {
             values.replace_default(flag, &secured(flag.default));
         }
@@ -89,7 +91,8 @@ fn secure_urls(values: &mut Values) -> Result<(), ConfigError> {
         let mut urls = members.split(',').filter_map(|member| Url::parse(member.split_once('=')?.1).ok());
         return urls.try_for_each(|url| refuse_plain(&flags::INITIAL_CLUSTER, &url));
     }
-    // With another name, the initial cluster follows the advertised URLs.
+    // If --name is not the default, `Config::from_values` derives the initial cluster from the advertised URLs, which
+    // are https already.
     if values.get(&flags::NAME) == DEFAULT_NAME {
         values.replace_default(&flags::INITIAL_CLUSTER, &secured(&members));
     }

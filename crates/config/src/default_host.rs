@@ -25,7 +25,7 @@ impl Config {
         let follows_urls = self.name != DEFAULT_NAME
             && given_cluster == DEFAULT_INITIAL_CLUSTER
             && !self.cluster.initial_cluster.is_empty();
-        // An initial cluster that keeps the default URL would contradict the new one.
+        // An initial cluster that still had the default URL would contradict the newly advertised URL.
         let peer_port = port(&listen.listen_peer_urls, &listen.initial_advertise_peer_urls, DEFAULT_PEER_URL)
             .filter(|_| follows_urls || !self.cluster.initial_cluster.contains(DEFAULT_PEER_URL));
         let client_port = port(&listen.listen_client_urls, &listen.advertise_client_urls, DEFAULT_CLIENT_URL);
@@ -45,7 +45,7 @@ impl Config {
     }
 }
 
-/// The first address of the interface with the default route. As in etcd, only Linux tells.
+/// The first address of the interface with the default route. As in etcd, the address is only found on Linux.
 pub(super) fn find() -> Option<Ipv4Addr> {
     address_of(default_interface(&std::fs::read_to_string("/proc/net/route").ok()?)?)
 }

@@ -14,7 +14,8 @@ const REQUEST_BYTES_RECOMMENDED: u64 = 10 << 20;
 type Fields = Vec<(&'static str, Value)>;
 
 impl Config {
-    /// The lines before a member opens its ports and data. `is_initialized`: it has a log from an earlier start.
+    /// The lines that a member logs before it opens its ports and data. `is_initialized` says whether the member has a
+    /// write-ahead log from an earlier start.
     pub fn start_lines(&self, is_initialized: bool) -> Vec<Notice> {
         let mut lines = Vec::new();
         let mut info = |message, fields| lines.push(Notice::new(Level::Info, message, fields));
@@ -34,7 +35,7 @@ impl Config {
         let mut fields = self.log_fields();
         fields.push(("member-initialized", Value::Bool(is_initialized)));
         for (name, value) in &mut fields {
-            // Only a first start reads them.
+            // Only a first start reads these two flags, so a restart logs them as empty.
             if is_initialized && matches!(*name, "initial-cluster" | "initial-cluster-token") {
                 *value = Value::text("");
             }
@@ -65,10 +66,10 @@ impl Config {
         shown.map(|(name, value)| format!("{name}={}", hide(value).to_json())).collect()
     }
 
-    /// Settings that etcd's line lacks.
+    /// The settings that a support bundle shows in addition to the fields of "starting an etcd server".
     fn further_fields(&self) -> Fields {
         let Self { listen, requests, store, auth, .. } = self;
-        // The query of its URL may hold anything.
+        // The query of the archive's URL is left out, because it may hold a secret.
         let archive = self.archive.as_ref().and_then(|archive| archive.location.split('?').next());
         let retention = self.archive.as_ref().and_then(|archive| archive.retention);
         vec![
@@ -99,7 +100,7 @@ impl Config {
         ]
     }
 
-    /// The URLs, as in "now serving peer/client/metrics".
+    /// The member's URLs, as the fields of the log line "now serving peer/client/metrics".
     pub fn url_fields(&self) -> Fields {
         vec![
             ("initial-advertise-peer-urls", Value::list(&self.listen.initial_advertise_peer_urls)),
@@ -182,7 +183,8 @@ impl Config {
     }
 
     fn store_fields(&self) -> Fields {
-        // etcd keeps a number of revisions as nanoseconds.
+        // etcd stores the retention as a duration even in revision mode, so it logs a number of revisions as that many
+        // nanoseconds.
         let (mode, retention) = match self.store.auto_compaction {
             AutoCompaction::Off => ("periodic", std::time::Duration::ZERO),
             AutoCompaction::Periodic(duration) => ("periodic", duration),
@@ -225,7 +227,7 @@ impl Config {
             ("discovery-cert", optional_path(service.tls.cert.as_ref())),
             ("discovery-key", optional_path(service.tls.key.as_ref())),
             ("discovery-cacert", optional_path(service.tls.cacert.as_ref())),
-            // A password may follow the name.
+            // The flag may have the form `name:password`, and only the name is logged.
             ("discovery-user", Value::text(service.user.split(':').next().unwrap_or_default())),
         ]
     }

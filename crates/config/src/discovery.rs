@@ -24,7 +24,7 @@ pub struct DiscoveryConfig {
 /// A cluster of etcd or Kvorum at which the members of a new cluster register.
 #[derive(Clone, Default, PartialEq)]
 pub struct DiscoveryService {
-    /// Empty: there is no discovery service.
+    /// The client endpoints of the discovery service. If the list is empty, no discovery service is used.
     pub endpoints: Vec<String>,
     /// Names the new cluster at the discovery service, and becomes its `initial_cluster_token`.
     pub token: String,
@@ -32,20 +32,20 @@ pub struct DiscoveryService {
     pub request_timeout: Duration,
     pub keepalive_time: Duration,
     pub keepalive_timeout: Duration,
-    /// Size limits of messages; 0: those of the client library.
+    /// Size limits of requests to the discovery service and of its responses; 0 means the client library's default.
     pub max_request_bytes: u64,
     pub max_recv_bytes: u64,
     pub tls: DiscoveryTls,
     pub user: String,
     pub password: String,
-    /// Used instead of user and password; only configuration files can set it.
+    /// An authentication token that is used instead of user and password. Only a configuration file can set it.
     pub auth_token: String,
 }
 
 /// TLS for connections to the discovery service.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DiscoveryTls {
-    /// Without a certificate, authority or server name, use TLS only for https endpoints.
+    /// If true, and no certificate, CA or server name is configured, TLS is used only for https endpoints.
     pub insecure_transport: bool,
     pub insecure_skip_verify: bool,
     pub cert: Option<PathBuf>,
@@ -55,7 +55,7 @@ pub struct DiscoveryTls {
     pub server_name: Option<String>,
 }
 
-/// Shows no secret.
+/// Leaves out the password and the authentication token.
 impl std::fmt::Debug for DiscoveryService {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { endpoints, token, user, tls, .. } = self;
@@ -100,7 +100,8 @@ impl DiscoveryConfig {
         }
     }
 
-    /// Checks that there is one source of members, with all its settings.
+    /// Checks that at most one of `--initial-cluster`, SRV records and a discovery service lists the members, and that
+    /// the settings of a discovery service are complete.
     pub(super) fn validate(&self, initial_cluster: &str) -> Result<(), ConfigError> {
         let DiscoveryService { endpoints, token, .. } = &self.service;
         let sources = [!initial_cluster.is_empty(), !self.srv_domain.is_empty(), !endpoints.is_empty()];
@@ -160,7 +161,7 @@ mod tests {
         let config = accepted("--name a --discovery-token b --discovery-endpoints d:1,c:1 --discovery-dial-timeout 3s");
         let service = &config.discovery.service;
         assert_eq!((service.endpoints.join(","), service.dial_timeout), ("c:1,d:1".to_owned(), Duration::from_secs(3)));
-        // At first, the member stands for itself under the token.
+        // Until the discovery service has answered, the initial cluster is this member alone, with the discovery token.
         let alone = config.initial_cluster();
         assert_eq!((alone.members.as_str(), alone.token.as_str()), ("a=http://localhost:2380", "b"));
     }

@@ -1,6 +1,6 @@
 //! Reads a configuration file, which replaces command line and environment variables. The names are etcd's, in any
-//! letter case: those of the flags, and sections for TLS and sockets. Whatever does not count causes a warning, where
-//! etcd is silent: unknown names, the first of two equal ones, a second document.
+//! letter case: the names of the flags, and sections for TLS, sockets and discovery. Where etcd silently ignores a part
+//! of the file, Kvorum warns: about an unknown name, the first of two equal names, and a second YAML document.
 
 mod misplaced;
 
@@ -18,7 +18,7 @@ use kvorum_net::tls::TlsOptions;
 use kvorum_telemetry::log::{Level, Value as LogValue};
 use misplaced::{Misplaced, is_off};
 
-/// What only a configuration file can say.
+/// The settings that a configuration file can have but that have no flag.
 #[derive(Clone, Default)]
 pub(super) struct FileOnlySettings {
     pub client_allowed_cns: Vec<String>,
@@ -28,7 +28,7 @@ pub(super) struct FileOnlySettings {
 }
 
 impl FileOnlySettings {
-    /// Adds the settings for clients.
+    /// Copies the TLS settings that have no flag into the TLS options of the client ports.
     pub fn apply(&self, client_tls: &mut TlsOptions) {
         client_tls.allowed_cns.clone_from(&self.client_allowed_cns);
         client_tls.skip_client_san_verification = self.client_skip_san_verification;
@@ -160,7 +160,7 @@ impl Reader<'_> {
                 _ => this.ignore(name, node, "socket-options has reuse-port and reuse-address"),
             }),
             "discovery-config" => self.section(name, node, Self::discovery),
-            // etcd replaces any value by its default.
+            // etcd replaces any value of this setting by its default, so the value is not read.
             _ if name == flags::V2_DEPRECATION.name => {
                 self.values.keep_default(&flags::V2_DEPRECATION);
                 Ok(())
@@ -206,8 +206,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// etcd also reads the fields of its own structure by their names in Go. That is the only way to name a revocation
-    /// list in a file.
+    /// Reads a setting of the sections `ClientTLSInfo` and `PeerTLSInfo`. etcd fills its Go struct `TLSInfo` from them,
+    /// by the names of the struct's fields. These sections are the only way to name a revocation list in a file.
     fn tls_info(&mut self, name: &str, node: &Node, side: &'static str) -> Result<(), FileError> {
         match name {
             "crlfile" if side == "peer" => self.set(&flags::PEER_CRL_FILE, node),
@@ -264,7 +264,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads entries with their names in lower case. Of two spellings of a name, the one that sorts last counts.
+    /// Calls `read` for each entry, with the name in lower case. If a name occurs in two spellings, such as `Name` and
+    /// `name`, the spelling that sorts last takes effect.
     fn each(
         &mut self,
         entries: &Entries,
@@ -338,7 +339,8 @@ fn is_tls_setting(name: &str) -> bool {
         })
 }
 
-/// The value of a setting of an older etcd as it would be on a command line. etcd does not look at its type.
+/// Converts the value of a setting with an older etcd's name to the text that a command line would have. A value of any
+/// type is accepted, because etcd 3.7 ignores the setting and so refuses no type.
 fn leftover(old: OldName, node: &Node) -> Option<String> {
     match &node.value {
         Value::Null => None,
@@ -354,7 +356,7 @@ fn wrong(name: &str, node: &Node, wanted: &str) -> FileError {
     FileError::WrongType { line: node.line, name: name.to_owned(), wanted: wanted.to_owned() }
 }
 
-/// A number or a truth value counts as the text that is written.
+/// Reads a node as text. A number or a boolean is accepted too, exactly as it is written in the file.
 fn text(name: &str, node: &Node) -> Result<String, FileError> {
     match &node.value {
         Value::Null => Ok(String::new()),

@@ -13,7 +13,8 @@ Usage:
     Start a server: a member of a new cluster, or of the one that its data directory belongs to.
 
   kvorum --check [flags]
-    Report what a start with these flags would refuse, or do differently from etcd. Changes nothing; etcd may be running.
+    Report what a start with these flags would refuse, or do differently from etcd. Changes nothing; etcd may be \
+running.
 
   kvorum grpc-proxy start
     Start a gRPC proxy in front of a cluster. With --help it explains its own flags.
@@ -30,7 +31,8 @@ Usage:
   kvorum -h | --help
     Show all flags with their defaults.
 
-Each flag can also be set by an environment variable (ETCD_DATA_DIR for --data-dir), or all of them in a file (--config-file).
+Each flag can also be set by an environment variable (ETCD_DATA_DIR for --data-dir), or all of them in a file \
+(--config-file).
 The variables of the flags that etcd lacks begin with KVORUM_ (KVORUM_CERTS_DIR for --certs-dir).
 ";
 

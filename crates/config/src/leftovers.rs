@@ -1,5 +1,6 @@
-//! Variables and settings of a file that have the names of an older etcd. etcd 3.7 ignores them. Here they take effect,
-//! unless that would prevent a start that etcd makes.
+//! Leftovers: environment variables and settings of a file that have a name from an older etcd, such as
+//! `ETCD_EXPERIMENTAL_MAX_LEARNERS`. etcd 3.7 ignores them. Kvorum applies a leftover, unless its value would prevent a
+//! start that succeeds without it.
 
 use kvorum_telemetry::log::Value;
 

@@ -1,11 +1,12 @@
 //! The configuration of a member, read from the command line and environment variables, or from a file. Flags,
 //! defaults, checks and messages are those of etcd 3.7.1.
 //!
-//! `types` has the settings, `parsing` makes them, and `validation` checks them.
+//! `flags` declares the flags, `types` has the settings, `parsing` fills the settings from the flags, and `validation`
+//! checks them.
 //!
 //! This crate starts nothing and changes nothing. It reads only the file of `--config-file`, the folder of
-//! `--certs-dir`, the machine's address and memory if a default depends on them, and what the machine permits if a
-//! setting of an older etcd does.
+//! `--certs-dir`, and the machine's address and memory if a default depends on them. Before it applies a setting with
+//! the name of an older etcd, it also checks that the machine permits the setting.
 
 mod archive;
 mod arguments;
@@ -92,10 +93,11 @@ impl Failure {
     }
 }
 
-/// A common mistake in the settings, whose message is etcd's and does not say what to do.
+/// A common mistake in the settings. etcd's message for such a mistake does not say what to do, so the caller adds
+/// advice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mistake {
-    /// The name, without its dashes.
+    /// A flag does not exist. The text is its name, without the dashes.
     UnknownFlag(String),
     StrayArgument,
     ClientUrlNotAdvertised,
@@ -104,7 +106,8 @@ pub enum Mistake {
     TlsFileMissing,
 }
 
-/// A [`Failure`] with its cause. Programs match all fields of that type, so it cannot get another one.
+/// A [`Failure`] with the mistake that caused it, if that is known. The mistake is not a field of `Failure`, because a
+/// new field would break programs that match on all its fields.
 #[derive(Debug)]
 pub struct Rejection {
     pub failure: Failure,

@@ -14,9 +14,10 @@ pub struct CopyLimits {
     /// Longest time that a client may read nothing. A client that forwards a backup over a slow line may pause for
     /// minutes.
     pub stall_max: Duration,
-    /// The same limit while other copies wait.
+    /// Longest time that a client may read nothing while other clients wait for a copy.
     pub stall_max_while_others_wait: Duration,
-    /// With less free disk space than this, a copy is aborted once the database file has grown by more than is left.
+    /// While the disk has less free space than this, a copy is aborted once the database file has grown, during the
+    /// copy, by more than the free space that is left.
     pub free_bytes_min: u64,
 }
 
@@ -30,8 +31,8 @@ impl Default for CopyLimits {
     }
 }
 
-/// Limits for proposals waiting for the disk; when either is exceeded, requests are refused with "too many
-/// requests". A program that embeds a member may change them.
+/// Limits for the number and size of proposals that wait for the disk. When either limit is exceeded, requests are
+/// refused with "too many requests". A program that embeds a member may change the limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProposalLimits {
     pub count: usize,
@@ -51,7 +52,8 @@ pub struct ConnectionLimits {
     pub preface_time: Duration,
     /// How long the headers of a request to the HTTP pages may take, from its first byte. etcd allows five minutes.
     pub page_head_time: Duration,
-    /// The same for the peer port. etcd allows five minutes for a whole request and five seconds for each read.
+    /// How long the headers of a request to the peer port may take. etcd allows five minutes for a whole request and
+    /// five seconds for each read.
     pub peer_head_time: Duration,
     /// Largest number of client connections; while it is reached, no more are accepted. `None`: derived from the
     /// process's limit of file descriptors, as in etcd.
@@ -76,8 +78,9 @@ impl Default for ConnectionLimits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BufferLimits {
     pub connection_bytes: usize,
-    /// For all connections of a thread. Above it, connections that buffer more than `connection_bytes_floor` count as
-    /// full; above twice as much, those that buffer more than one large message (64 KiB).
+    /// The limit for all connections of one thread together. Above this limit, each connection that buffers more than
+    /// `connection_bytes_floor` counts as full; above twice the limit, so does each connection that buffers more than
+    /// one large message (64 KiB).
     pub thread_bytes: usize,
     pub connection_bytes_floor: usize,
 }
@@ -98,15 +101,15 @@ impl Default for BufferLimits {
 /// allows old segments to be purged.
 pub const LOG_SEGMENTS_PER_SNAPSHOT_MAX: u64 = 4;
 
-/// A start reads the log after the last snapshot into memory. So a snapshot is also due when that takes one in this
-/// many bytes of the process's memory.
+/// A snapshot is also due when the log since the last snapshot exceeds the process's memory limit divided by this
+/// number, because a start reads that part of the log into memory.
 pub const LOG_MEMORY_DIVISOR: u64 = 8;
 
-/// Memory that the default of `--value-budget-bytes` leaves to the rest of the member in any case.
+/// Memory that is set aside for the rest of the member before the default of `--value-budget-bytes` is computed.
 pub const RESERVED_MEMORY_BYTES: u64 = 256 * 1024 * 1024;
 
-/// By default, one in this many of the other bytes is for values. They are in memory twice while a database is
-/// received, and the index of keys and the system's cache of the file need room too.
+/// The default of `--value-budget-bytes` is the memory above [`RESERVED_MEMORY_BYTES`], divided by this number. Values
+/// are in memory twice while a database is received, and the index of keys and the system's page cache need room too.
 pub const VALUE_MEMORY_DIVISOR: u64 = 4;
 
 /// Largest default of `--value-budget-bytes`.

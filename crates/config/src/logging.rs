@@ -21,6 +21,7 @@ pub(super) fn config(values: &Values) -> Result<LogConfig, ConfigError> {
     if logger != "zap" {
         return error(format!("unknown logger option {}", quote(&logger)));
     }
+
     let outputs = values.get(&flags::LOG_OUTPUTS);
     if outputs.len() > 1 && outputs.iter().any(|output| output == "default") {
         return error(r#"multi logoutput for "default" is not supported yet"#);
@@ -47,12 +48,14 @@ pub(super) fn config(values: &Values) -> Result<LogConfig, ConfigError> {
             all.join(" ")
         ));
     }
+
     let rotation = values.get(&flags::ENABLE_LOG_ROTATION).then(|| rotation(values, &outputs)).transpose()?;
     // As in etcd, this output discards the log for all others too.
     let discard = LogOutput::File(PathBuf::from("/dev/null"));
     if rotation.is_none() && outputs.contains(&discard) {
         outputs = vec![discard];
     }
+
     let level_text = values.get(&flags::LOG_LEVEL);
     let Some(level) = Level::parse(&level_text) else {
         return error(format!("unrecognized level: {}", quote(&level_text)));
@@ -108,6 +111,7 @@ fn rotation_settings(text: &str) -> Result<Rotation, ConfigError> {
             "invalid log rotation config: json: cannot unmarshal {kind} into Go value of type embed.logRotationConfig"
         ));
     };
+
     let mut rotation = Rotation::default();
     for (name, value) in settings.iter().filter(|(_, value)| !value.is_null()) {
         let name = name.to_ascii_lowercase();

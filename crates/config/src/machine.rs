@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use kvorum_telemetry::log::{self, LogOutput};
 
-/// What keeps this process from doing it, and the remedy.
+/// Why the machine does not let this process apply a setting. Most messages name the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum Obstacle {
     #[error("cannot create {path}: {existing} is no directory")]
@@ -21,9 +21,9 @@ pub enum Obstacle {
     MemoryLock,
 }
 
-/// The path itself, or else the directory in which its first missing part would be created.
+/// Returns the path if it exists, and otherwise its nearest ancestor that exists.
 pub fn nearest_existing(path: &Path) -> &Path {
-    // A link counts, even if it leads nowhere.
+    // A symbolic link counts as existing, even if its target does not.
     path.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(Path::new("."))
 }
 
@@ -55,8 +55,8 @@ pub fn check_log_output(output: &LogOutput, is_rotated: bool) -> Result<(), Obst
     }
 }
 
-/// Whether the process has no limit for locked memory, or Linux's capability to exceed it. Other limits are too low,
-/// because the database's whole address range counts.
+/// Checks that the process may lock all its memory: it needs an unlimited `RLIMIT_MEMLOCK`, or Linux's capability
+/// `CAP_IPC_LOCK`. Any finite limit counts as too low, because the database's whole address range is charged to it.
 pub fn check_memory_lock() -> Result<(), Obstacle> {
     const CAP_IPC_LOCK: u32 = 14;
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();

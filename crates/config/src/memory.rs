@@ -1,6 +1,6 @@
-//! How much memory the process may use, and the budgets that follow from it. That is the least of the machine's memory,
-//! the limits of its control group and of those above it (versions 1 and 2), and its resource limits. A source that is
-//! missing or unreadable limits nothing.
+//! How much memory the process may use, and the budgets that follow from that limit. The limit is the smallest of the
+//! machine's memory, the limits of the process's control group and its ancestors (cgroup v1 and v2), and the process's
+//! resource limits. A source that is missing or unreadable is ignored.
 
 use std::path::{Path, PathBuf};
 
@@ -39,14 +39,15 @@ fn machine_bytes() -> Option<u64> {
     u64::try_from(pages).ok().filter(|pages| *pages > 0)?.checked_mul(rustix::param::page_size() as u64)
 }
 
-/// The lowest limit of the process's control groups. `root` is that of the file system.
+/// The lowest memory limit of the process's control groups. `root` is the root of the file system, which tests replace.
 fn control_group_bytes(root: &Path) -> Option<u64> {
     let mut limits = Vec::new();
     for folder in control_groups(root, "memory") {
         let read = |name| std::fs::read_to_string(folder.join(name)).unwrap_or_default();
         // Version 2 writes "max" for no limit. Above `memory.high`, the process is slowed down to a crawl.
         let own = ["memory.max", "memory.high", "memory.limit_in_bytes"].map(read);
-        // Version 1 also shows the limit of the groups above a container's, which are not mounted in it.
+        // In cgroup v1, `memory.stat` also shows the limit inherited from ancestor groups, which are not mounted inside
+        // a container.
         let statistics = read("memory.stat");
         let inherited = statistics.lines().filter_map(|line| line.strip_prefix("hierarchical_memory_limit "));
         limits.extend(own.iter().map(|text| text.trim()).chain(inherited).filter_map(|text| text.parse::<u64>().ok()));
@@ -66,8 +67,9 @@ pub fn control_groups(root: &Path, controller: &str) -> Vec<PathBuf> {
     folders
 }
 
-/// If a line of `mountinfo` is a hierarchy that can have the controller: where it is mounted, and the process's group
-/// below that, both as relative paths. The lines look like these:
+/// Parses one line of `mountinfo`. If the line mounts a cgroup hierarchy that can have `controller`, returns the mount
+/// point and the process's group below it, both as relative paths. `groups` is the content of `/proc/self/cgroup`.
+/// Lines of the two files look like this:
 ///
 /// ```text
 /// mountinfo  40 36 0:36 /docker/1f /sys/fs/cgroup/memory rw,relatime - cgroup cgroup rw,memory

@@ -96,7 +96,7 @@ impl Config {
     }
 }
 
-/// etcd's lines about values that it replaces, or that replace its defaults.
+/// The lines that etcd logs when it replaces a flag's value, or when a flag overrides a default of its backend.
 fn adjustments(values: &Values) -> Vec<Notice> {
     let mut notices = Vec::new();
     let mut add = |level, message, fields| notices.push(Notice::new(level, message, fields));

@@ -10,7 +10,7 @@ pub(super) struct OldName {
     pub now: Now,
 }
 
-/// What became of a flag.
+/// What a flag of an older etcd has become in etcd 3.7.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Now {
     /// A flag with the same meaning and another name.
@@ -19,9 +19,9 @@ pub(super) enum Now {
     Gate(&'static str),
     /// `--debug`: a log level.
     LogLevel,
-    /// A switch without a successor. It may be off.
+    /// A boolean flag without a successor. Only `false` is accepted; the text says why.
     NoSwitch(&'static str),
-    /// Something without a successor. It may have this value.
+    /// Any other flag without a successor. The first text is the only value that is accepted, the second says why.
     Nothing(&'static str, &'static str),
 }
 
@@ -45,7 +45,7 @@ const OLD_NAMES: &[OldName] = &[
     flag("experimental-max-learners", &flags::MAX_LEARNERS.flag),
     flag("experimental-memory-mlock", &flags::MEMORY_MLOCK.flag),
     flag("experimental-peer-skip-client-san-verification", &flags::PEER_SKIP_CLIENT_SAN_VERIFICATION.flag),
-    // Spelled like this in files only.
+    // Older etcd versions spell this name with `catch-up` in configuration files only.
     flag("experimental-snapshot-catch-up-entries", &flags::SNAPSHOT_CATCHUP_ENTRIES.flag),
     flag("experimental-snapshot-catchup-entries", &flags::SNAPSHOT_CATCHUP_ENTRIES.flag),
     flag("experimental-warning-apply-duration", &flags::WARNING_APPLY_DURATION.flag),
@@ -104,7 +104,8 @@ impl OldName {
         self.successor().is_some_and(|(flag, _)| flag.kind == Kind::Duration)
     }
 
-    /// The flag that replaces this one, and how a value for it begins.
+    /// The flag that replaces this old name, and the prefix that its value needs, such as `LeaseCheckpoint=` for a
+    /// feature gate.
     fn successor(self) -> Option<(Flag, String)> {
         match self.now {
             Now::Flag(flag) => Some((*flag, String::new())),
@@ -114,7 +115,8 @@ impl OldName {
         }
     }
 
-    /// Translates a value: to the flag that replaces this one with its value, or to nothing.
+    /// Translates a value of the old flag to the current flag and its value. Returns `None` if the value is accepted
+    /// but sets nothing, as with `--enable-v2=false`.
     pub fn translate(self, value: &str) -> Result<Option<(Flag, String)>, ValueError> {
         let switch = kvorum_base::golang::parse_bool(value);
         let is_off = matches!(switch, Ok(false));

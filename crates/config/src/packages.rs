@@ -18,12 +18,12 @@ fn is_package(value: &str) -> bool {
     let has_ending = ENDINGS.iter().any(|ending| lowercase.ends_with(ending));
     match lowercase.split_once("://") {
         Some((scheme, _)) => has_ending && matches!(scheme, "http" | "https" | "ftp"),
-        // A script unpacks the release into a folder of that name.
+        // The name of a release counts even if that folder exists, because a script unpacks the release there.
         None => is_release_name(&lowercase) || (has_ending && !Path::new(value).is_dir()),
     }
 }
 
-/// Such as `etcd-v3.7.1-linux-amd64`, to which a script adds the ending.
+/// Whether a path ends with the name of an etcd release without a file extension, such as `etcd-v3.7.1-linux-amd64`.
 fn is_release_name(value: &str) -> bool {
     let name = value.rsplit('/').next().unwrap_or(value);
     name.starts_with("etcd-") && ["-linux-", "-darwin-"].iter().any(|system| name.contains(system))

@@ -22,7 +22,7 @@ use super::{
     borrowed, certs_dir, default_host, error, file, leftovers, limits, logging, nonzero_or, notices, tls,
 };
 
-/// Largest configuration file. Anything larger is another file, such as a snapshot.
+/// The largest size of a configuration file. A larger file was named by mistake, and may be a snapshot.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// The action that a command line requests.
@@ -41,8 +41,8 @@ pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<C
     parse_with_mistake(arguments, environment, |_| Ok(())).map_err(|rejection| rejection.failure)
 }
 
-/// Like [`parse`], for a caller that gives advice. `start_check` helps to find the `ETCD_*` variables of Kvorum's own
-/// flags that would stop the start, and are therefore ignored.
+/// Like [`parse`], but a rejection also names the [`Mistake`], so that the caller can give advice. `start_check` is
+/// used to try out the `ETCD_*` variables of Kvorum's own flags: a variable that would stop the start is ignored.
 pub fn parse_with_mistake(
     arguments: &[String],
     environment: &[(String, String)],
@@ -56,6 +56,7 @@ pub fn parse_with_mistake(
             return Err(Rejection { failure: Failure::Usage { message }, mistake });
         }
     }
+
     let mut notices = Vec::new();
     if let Some(stray) = &values.stray {
         let failure = Failure::refused(format!("{} is not a valid flag", quote(stray)), notices);
@@ -64,11 +65,13 @@ pub fn parse_with_mistake(
     if values.get(&flags::VERSION) {
         return Ok(Command::Version);
     }
+
     let variable = environment.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE").map(|(_, value)| value.clone());
     let config_file = Some(values.get(&flags::CONFIG_FILE)).filter(|path| !path.is_empty()).or(variable);
     if let Some(path) = config_file.filter(|path| !path.is_empty()) {
         return parse_file(&path, notices);
     }
+
     let mut environment = environment.to_vec();
     environment.retain(|(name, value)| {
         let special = name == "ETCD_VERSION";
@@ -217,6 +220,7 @@ impl Config {
             given => given,
         };
         let wal_dir = values.get(&flags::WAL_DIR);
+
         let initial_advertise_peer_urls = values.get(&flags::INITIAL_ADVERTISE_PEER_URLS);
         let mut initial_cluster = values.get(&flags::INITIAL_CLUSTER);
         let finds_members = !values.get(&flags::DISCOVERY_SRV).is_empty()
@@ -225,14 +229,17 @@ impl Config {
         if finds_members && !values.is_given(&flags::INITIAL_CLUSTER) {
             initial_cluster.clear();
         }
-        // If only the name was changed, the initial cluster gets that name, with the advertised URLs.
+        // If --name was changed but --initial-cluster was not, the initial cluster is this member with its advertised
+        // URLs.
         if name != DEFAULT_NAME && initial_cluster == DEFAULT_INITIAL_CLUSTER {
             let member = if name.is_empty() { DEFAULT_NAME } else { &name };
             let members: Vec<String> =
                 initial_advertise_peer_urls.iter().map(|url| format!("{member}={url}")).collect();
             initial_cluster = members.join(",");
         }
-        // etcd clears the default here, so that `validate` reports the missing flag.
+
+        // If only --listen-client-urls is given, etcd drops the default advertised URL, so that `validate` reports the
+        // missing flag.
         let advertises = values.is_given(&flags::ADVERTISE_CLIENT_URLS) || !values.is_given(&flags::LISTEN_CLIENT_URLS);
         let quota = match values.get(&flags::QUOTA_BACKEND_BYTES) {
             0 => Some(DEFAULT_QUOTA_BYTES),
@@ -242,6 +249,7 @@ impl Config {
         let mut client_tls = tls::client_options(values)?;
         extras.apply(&mut client_tls);
         let discovery = DiscoveryConfig::from_values(values, extras.discovery.clone());
+
         let mut config = Config {
             files: FilesConfig {
                 data_dir: PathBuf::from(data_dir),
@@ -364,6 +372,7 @@ impl Config {
             audit: logging::audit(values)?,
             archive: archive::config(values)?,
         };
+
         refuse_unsupported(values)?;
         // etcd checks URLs and times before the retention, so errors are reported in that order.
         config.validate()?;

@@ -84,7 +84,7 @@ fn versions(values: &Values) -> Result<Versions, ConfigError> {
     Ok(Versions { min, max, cipher_suites: values.get(&flags::CIPHER_SUITES) })
 }
 
-/// The TLS options for clients or for peers, with the names of their flags.
+/// The TLS options of the client ports or of the peer ports, with what is needed to name their flags in messages.
 struct Side<'a> {
     options: &'a TlsOptions,
     auto: bool,
@@ -205,7 +205,8 @@ impl Side<'_> {
         self.urls.iter().any(|url| is_secure(url))
     }
 
-    /// The name of the first flag that only has a meaning if certificates of others are verified.
+    /// The first given flag that restricts which certificates are accepted: a revocation list, or allowed names. Such a
+    /// flag has an effect only if the port asks for certificates.
     fn certificate_rule(&self) -> Option<String> {
         let Side { options, prefix, crl_flag, .. } = self;
         if options.crl_file.is_some() {
@@ -265,7 +266,7 @@ fn file_missing(message: impl Into<String>) -> Result<(), ConfigError> {
     Err(ConfigError { message: message.into(), mistake: Some(Mistake::TlsFileMissing) })
 }
 
-/// Whether a port for members, or one for clients, has TLS.
+/// Whether any peer port (if `is_for_peers`) or any client port (otherwise) has TLS.
 pub(super) fn is_used(config: &Config, is_for_peers: bool) -> bool {
     let [peers, clients] = config.tls_sides();
     if is_for_peers { peers.is_used() } else { clients.is_used() }

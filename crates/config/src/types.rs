@@ -93,7 +93,7 @@ pub struct ListenConfig {
 pub struct ClusterConfig {
     /// `name=url,...` as configured; [`Config::initial_cluster`] parses it.
     pub initial_cluster: String,
-    /// `initial_cluster` is not the default.
+    /// Whether `--initial-cluster` has a value other than its default.
     pub is_initial_cluster_given: bool,
     pub initial_cluster_state: ClusterState,
     /// Found a cluster only when every member of `initial_cluster` has answered that it has no data.
@@ -106,7 +106,7 @@ pub struct ClusterConfig {
     /// Largest number of learners in the cluster. As in etcd, a member does not start if there are more, or if this is
     /// negative.
     pub max_learners: i64,
-    /// Also the duration of one raft tick.
+    /// The time between two heartbeats of the leader, and the duration of one raft tick.
     pub heartbeat_interval: Duration,
     pub election_timeout: Duration,
     pub initial_election_tick_advance: bool,
@@ -127,7 +127,7 @@ pub struct ClusterConfig {
 pub struct StoreConfig {
     /// `None`: no limit.
     pub quota_backend_bytes: Option<u64>,
-    /// What is reported in place of a quota if there is none: the negative value of the flag.
+    /// The number that is reported as the quota if there is no quota: the negative value of `--quota-backend-bytes`.
     #[doc(hidden)]
     pub no_quota_value: i64,
     /// Memory for current values; others are read from the backend. 0 keeps none in memory.
@@ -160,7 +160,7 @@ pub struct AuthConfig {
     /// Type of token with its options; checked when the member starts.
     pub auth_token: String,
     pub auth_token_ttl_seconds: u64,
-    /// As configured; an invalid cost is replaced when the member starts.
+    /// The value of `--bcrypt-cost`. An invalid cost is replaced when the member starts.
     pub bcrypt_cost: u64,
 }
 
@@ -196,14 +196,15 @@ pub struct RequestsConfig {
 }
 
 impl RequestsConfig {
-    /// The console calls the JSON gateway.
+    /// Whether the web console is served. The console needs the JSON gateway, which it calls.
     pub fn has_console(&self) -> bool {
         self.console && self.enable_grpc_gateway
     }
 }
 
 impl Config {
-    /// For a member inside a program, which may change its working directory.
+    /// Makes the data and log directories absolute paths, because a program that embeds a member may change its working
+    /// directory.
     #[must_use]
     pub fn with_absolute_folders(mut self) -> Self {
         for folder in std::iter::once(&mut self.files.data_dir).chain(&mut self.files.wal_dir) {
@@ -216,7 +217,7 @@ impl Config {
 
     /// The settings that matter at a member's first start.
     pub fn initial_cluster(&self) -> InitialCluster {
-        // At the discovery service, this member stands for itself at first.
+        // With a discovery service, the initial cluster is this member alone until the service has listed the others.
         let service = Some(&self.discovery.service).filter(|service| !service.endpoints.is_empty());
         InitialCluster {
             name: self.name.clone(),
@@ -230,7 +231,8 @@ impl Config {
         }
     }
 
-    /// The settings that matter for what a member does with its disk. Its intent depends on [`Self::initial_cluster`].
+    /// The settings that the verdict of a start depends on: whether the member serves, founds a cluster, joins one or
+    /// waits. `intent` is left at its default; the caller derives it from [`Self::initial_cluster`].
     pub fn verdict_flags(&self) -> Flags {
         let ListenConfig { initial_advertise_peer_urls: advertised, listen_peer_urls: listened, .. } = &self.listen;
         let peer_urls: BTreeSet<String> = advertised.iter().chain(listened).map(ToString::to_string).collect();
@@ -269,8 +271,8 @@ impl Config {
         self
     }
 
-    /// The address from which this member connects to others, with the feature gate SetMemberLocalAddr: the first in
-    /// the advertised peer URLs that other machines can use.
+    /// The address from which this member connects to other members if the feature gate SetMemberLocalAddr is on: the
+    /// first IP address in the advertised peer URLs that is neither loopback nor unspecified.
     pub fn local_peer_address(&self) -> Option<IpAddr> {
         let urls = self.listen.initial_advertise_peer_urls.iter().filter(|_| self.feature_gates.set_member_local_addr);
         let addresses = urls.filter_map(|url| url.host().parse::<IpAddr>().ok());

@@ -34,6 +34,7 @@ impl Config {
                 "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {url}"
             ));
         }
+
         if let Some(url) = self.listen.initial_advertise_peer_urls.iter().find(|url| hostless(url)) {
             let all = quote(urls::join(&self.listen.initial_advertise_peer_urls));
             return error(format!(
@@ -43,10 +44,13 @@ impl Config {
         if let Some(url) = self.listen.advertise_client_urls.iter().find(|url| hostless(url)) {
             let all = quote(urls::join(&self.listen.advertise_client_urls));
             return error(format!(
-                r#"--advertise-client-urls {all} must be in the format "host:port", "unix:/path/to/socket" or "unixs:/path/to/socket" (unexpected empty host ({url}))"#
+                "--advertise-client-urls {all} must be in the format \"host:port\", \"unix:/path/to/socket\" or \
+                 \"unixs:/path/to/socket\" (unexpected empty host ({url}))"
             ));
         }
+
         self.discovery.validate(&self.cluster.initial_cluster)?;
+
         let heartbeat = self.cluster.heartbeat_interval.as_millis();
         let election = self.cluster.election_timeout.as_millis();
         if heartbeat == 0 {
@@ -66,6 +70,7 @@ impl Config {
                 ELECTION_TIMEOUT_MAX.as_millis()
             ));
         }
+
         if self.listen.advertise_client_urls.is_empty() {
             let message = "--advertise-client-urls is required when --listen-client-urls is set explicitly".to_owned();
             return Err(ConfigError { message, mistake: Some(Mistake::ClientUrlNotAdvertised) });

@@ -20,7 +20,7 @@ const DEPTH_MAX: usize = 64;
 /// Largest number of entries that all merges (`<<`) of a file may copy.
 const MERGED_ENTRIES_MAX: usize = 10_000;
 
-/// The settings of a file, and the parts of it that do not count.
+/// The settings of a file, and the parts of the file that are ignored.
 #[derive(Debug, Default)]
 pub struct Document {
     pub entries: Rc<Entries>,
@@ -40,7 +40,7 @@ pub struct Repeat {
 /// Sorted by the bytes of the names, the order in which etcd applies them.
 pub type Entries = BTreeMap<Rc<str>, Node>;
 
-/// A value, and the line of its name, or else the line on which it starts.
+/// A value, with the line of its name. A value without a name, such as a list item, has the line on which it starts.
 #[derive(Clone, Debug)]
 pub struct Node {
     pub line: usize,
@@ -63,7 +63,7 @@ pub enum Value {
 pub enum Type {
     Text,
     Bool(bool),
-    /// Also a whole number that is written with a point or an exponent.
+    /// A whole number, even if it is written with a decimal point or an exponent.
     Integer(i128),
     Fraction,
 }

@@ -1,5 +1,7 @@
-//! TLS settings that a file has in a place where they are not read: outside of the TLS sections, or by a wrong name in
-//! them. etcd ignores them. They are refused only if a port with TLS lacks the protection that they ask for.
+//! TLS settings that a file has in a place where they are not read: outside of the TLS sections, or under a wrong name
+//! in these sections. For example, `client-cert-auth: true` at the top level looks as if clients needed a certificate,
+//! but etcd ignores the line. Kvorum refuses such a file only if a port with TLS lacks the protection that the setting
+//! asks for.
 
 use super::super::yaml::{Node, Type, Value};
 use super::super::{Config, ConfigError, error, tls};
@@ -21,7 +23,8 @@ enum Protection {
 }
 
 impl Misplaced {
-    /// `None` if the setting asks for no protection, as far as its name in lower case and its value tell.
+    /// Guesses from a setting's name, in lower case, and its value which protection the setting asks for. Returns
+    /// `None` if it asks for none.
     pub fn of(name: &str, node: &Node, is_for_peers: bool) -> Option<Self> {
         if is_off(node) {
             return None;
@@ -71,7 +74,7 @@ impl Misplaced {
     }
 }
 
-/// Whether a value is Go's zero value, or says the same in quotes.
+/// Whether a value turns its setting off: null, false, 0, an empty text, list or mapping, or "false" in quotes.
 pub fn is_off(node: &Node) -> bool {
     match &node.value {
         Value::Null | Value::Scalar(_, Type::Bool(false) | Type::Integer(0)) => true,

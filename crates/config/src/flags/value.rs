@@ -94,7 +94,8 @@ impl Value {
                 }
                 texts.sort();
                 texts.dedup();
-                // An empty value is the same as none, except for these flags, where etcd reports an error.
+                // An empty text means an empty list, except for these two flags: they keep the empty item, which is
+                // refused later, as in etcd.
                 if texts == [""] && !flag.is(&LOG_OUTPUTS) && !flag.is(&DISCOVERY_ENDPOINTS) {
                     texts.clear();
                 }

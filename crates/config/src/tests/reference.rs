@@ -7,15 +7,20 @@ use kvorum_testkit::reference::{compare, row};
 const INTRODUCTION: &str = "\
 # All flags of the server
 
-Flags have etcd's names and, apart from [some differences](../differences.md), its defaults and effects. Each can also be set by an
+Flags have etcd's names and, apart from [some differences](../differences.md), its defaults and effects. Each can \
+also be set by an
 environment variable, such as `ETCD_DATA_DIR` for `--data-dir`, or in a YAML file, under its name without the `--`:
 `kvorum --config-file kvorum.yaml`. With a file, other flags and variables are ignored.
 
-A file is read as etcd reads it. Names may be in any letter case, durations are nanoseconds, and TLS settings are in the sections
-`client-transport-security` and `peer-transport-security`. A warning names whatever does not count: an unknown name, the first of two equal
-ones, a second YAML document. `kvorum --check` with the flags or the file [shows these warnings](../migration.md#check-first) without a start.
+A file is read as etcd reads it. Names may be in any letter case, durations are nanoseconds, and TLS settings are in \
+the sections
+`client-transport-security` and `peer-transport-security`. A warning names whatever does not count: an unknown name, \
+the first of two equal
+ones, a second YAML document. `kvorum --check` with the flags or the file [shows these \
+warnings](../migration.md#check-first) without a start.
 
-The variables of the flags under [Kvorum](#kvorum), which etcd lacks, begin with `KVORUM_`: `KVORUM_CERTS_DIR` for `--certs-dir`. The flag overrides them.
+The variables of the flags under [Kvorum](#kvorum), which etcd lacks, begin with `KVORUM_`: `KVORUM_CERTS_DIR` for \
+`--certs-dir`. The flag overrides them.
 Some of these flags [also have an `ETCD_` name](../differences.md#variables-of-flags-that-etcd-lacks).
 
 `kvorum --help` prints this list, `kvorumctl --help` that of the command-line tool.
