@@ -115,3 +115,16 @@ methods! {
     Examine = "kvorumpb.Diagnostics" / "Examine" "unary";
     Report = "kvorumpb.Diagnostics" / "Report" "unary";
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The server answers UNIMPLEMENTED for an RPC that is in a `.proto` file but not in the table.
+    #[test]
+    fn the_table_has_every_rpc_of_the_proto_files() {
+        for method in crate::descriptors::METHODS {
+            assert!(GrpcMethod::from_path(method.path).is_some(), "{} is missing from the table", method.path);
+        }
+    }
+}
