@@ -208,74 +208,51 @@ pub fn parse(flags: &[&Flag], words: &[Word]) -> Result<Parsed, FlagError> {
     let mut parsed = Parsed::default();
     let mut rest = words.iter();
     while let Some(word) = rest.next() {
-        if &**word == "--" {
-            parsed.separator = Some(parsed.operands.len());
-            parsed.operands.extend(rest.cloned());
-            break;
-        }
-        if word.len() < 2 || !word.starts_with('-') {
+        if parsed.separator.is_some() || &**word == "-" || !word.starts_with('-') {
             parsed.operands.push(word.clone());
-            continue;
-        }
-        if let Some(long) = word.strip_prefix("--") {
-            parse_long_flag(flags, word, long, &mut rest, &mut parsed)?;
+        } else if &**word == "--" {
+            parsed.separator = Some(parsed.operands.len());
         } else {
-            parse_short_flags(flags, word, &mut rest, &mut parsed)?;
+            for (flag, value) in flags_in(flags, word)? {
+                let value = value.or_else(|missing| rest.next().map(|next| &**next).ok_or(missing))?;
+                set_flag(flag, value, &mut parsed)?;
+            }
         }
     }
     Ok(parsed)
 }
 
-fn parse_long_flag<'a>(
-    flags: &[&Flag],
-    word: &str,
-    long: &str,
-    rest: &mut impl Iterator<Item = &'a Word>,
-    parsed: &mut Parsed,
-) -> Result<(), FlagError> {
-    let (name, value) = match long.split_once('=') {
-        Some((name, value)) => (name, Some(value)),
-        None => (long, None),
-    };
-    if name.is_empty() || name.starts_with('-') {
-        return Err(FlagError::Syntax(word.to_owned()));
-    }
-    let flag = flags.iter().copied().chain([&HELP]).find(|flag| flag.name == name);
-    let flag = flag.ok_or_else(|| FlagError::Unknown(name.to_owned()))?;
-    let value = match (value, flag.value) {
-        (Some(value), _) => value,
-        (None, None) => "true",
-        (None, Some(_)) => rest.next().ok_or(FlagError::NoValue(flag.name))?,
-    };
-    set_flag(flag, value, parsed)
-}
+/// A flag in a word, and its value. If the word lacks the value, the next word is the value, and the error applies if
+/// there is no next word.
+type Mention<'a> = (&'a Flag, Result<&'a str, FlagError>);
 
-/// Several one-letter flags may share a dash; the first one that needs a value takes the rest of the word.
-fn parse_short_flags<'a>(
-    flags: &[&Flag],
-    word: &str,
-    rest: &mut impl Iterator<Item = &'a Word>,
-    parsed: &mut Parsed,
-) -> Result<(), FlagError> {
-    let mut letters = word[1..].chars();
-    while let Some(letter) = letters.next() {
-        let flag = flags.iter().copied().chain([&HELP]).find(|flag| flag.short == Some(letter));
-        let flag = flag.ok_or_else(|| FlagError::UnknownShort { letter, word: word.to_owned() })?;
-        let remainder = letters.as_str();
-        if let Some(value) = remainder.strip_prefix('=') {
-            return set_flag(flag, value, parsed);
-        }
-        if flag.value.is_none() {
-            set_flag(flag, "true", parsed)?;
-            continue;
-        }
-        if !remainder.is_empty() {
-            return set_flag(flag, remainder, parsed);
-        }
-        let value = rest.next().ok_or_else(|| FlagError::NoValueOfShort { letter, word: word.to_owned() })?;
-        return set_flag(flag, value, parsed);
+/// The flags in a word that begins with a dash. Several one-letter flags may share a dash; the first of them that needs
+/// a value takes the rest of the word.
+fn flags_in<'a>(flags: &[&'a Flag], word: &'a str) -> Result<Vec<Mention<'a>>, FlagError> {
+    let is_long = word.starts_with("--");
+    let mut unread = &word[1 + usize::from(is_long)..];
+    let mut mentions = Vec::new();
+    while let Some(letter) = unread.chars().next() {
+        let length = if is_long { unread.find('=').unwrap_or(unread.len()) } else { letter.len_utf8() };
+        let (name, tail) = unread.split_at(length);
+        let is_named = |flag: &&Flag| if is_long { flag.name == name } else { flag.short == Some(letter) };
+        let flag = flags.iter().copied().chain([&HELP]).find(is_named).ok_or_else(|| match (is_long, letter) {
+            (true, '-' | '=') => FlagError::Syntax(word.to_owned()),
+            (true, _) => FlagError::Unknown(name.to_owned()),
+            (false, _) => FlagError::UnknownShort { letter, word: word.to_owned() },
+        })?;
+
+        let is_bare_switch = flag.value.is_none() && !tail.starts_with('=');
+        let value = match tail {
+            _ if is_bare_switch => Ok("true"),
+            "" if is_long => Err(FlagError::NoValue(flag.name)),
+            "" => Err(FlagError::NoValueOfShort { letter, word: word.to_owned() }),
+            _ => Ok(tail.strip_prefix('=').unwrap_or(tail)),
+        };
+        mentions.push((flag, value));
+        unread = if is_bare_switch { tail } else { "" };
     }
-    Ok(())
+    Ok(mentions)
 }
 
 fn set_flag(flag: &Flag, value: &str, parsed: &mut Parsed) -> Result<(), FlagError> {

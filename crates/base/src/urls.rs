@@ -201,16 +201,16 @@ pub fn join(urls: &[Url]) -> String {
 
 /// Splits off `scheme:`. Returns `Ok(None, text)` if there is no scheme.
 fn split_scheme(text: &str) -> Result<(Option<&str>, &str), &'static str> {
-    for (index, byte) in text.bytes().enumerate() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' => {}
-            b'0'..=b'9' | b'+' | b'-' | b'.' if index > 0 => {}
-            b':' if index == 0 => return Err("missing protocol scheme"),
-            b':' => return Ok((Some(&text[..index]), &text[index + 1..])),
-            _ => break,
-        }
+    // RFC 3986, section 3.1.
+    let is_scheme = |name: &str| {
+        name.starts_with(|c: char| c.is_ascii_alphabetic())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
+    };
+    match text.split_once(':') {
+        Some(("", _)) => Err("missing protocol scheme"),
+        Some((name, rest)) if is_scheme(name) => Ok((Some(name), rest)),
+        _ => Ok((None, text)),
     }
-    Ok((None, text))
 }
 
 /// Why Go's parser would reject the host, if it would.

@@ -1,7 +1,10 @@
 //! Finds the end of a JSON value in data that arrive in chunks. Invalid JSON causes the same error texts as Go's
 //! `encoding/json`, which reads request bodies in etcd.
+//!
+//! A [`Token`] reads one string, number or word. Between tokens, a [`Slot`] for each open array or object says what may
+//! follow.
 
-use kvorum_base::golang::quote;
+use kvorum_base::golang::printable;
 
 /// Go's limit for nested objects and arrays.
 const DEPTH_MAX: usize = 10_000;
@@ -30,212 +33,232 @@ pub enum SyntaxError {
     IncompleteText,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Within {
-    ObjectKey,
-    ObjectValue,
-    Array,
-}
-
+/// What the grammar allows next in one array or object.
 #[derive(Clone, Copy)]
-enum Expected {
-    Value,
-    /// After `[`.
-    ValueOrEnd,
-    Key,
-    /// After `{`.
-    KeyOrEnd,
-    /// A comma, a colon, or the end of the array or object.
-    Next,
-    InString,
-    Escape,
-    /// This number of hexadecimal digits.
-    EscapeDigits(u8),
-    /// The remaining letters of `true`, `false` or `null`.
-    Literal(&'static str, usize),
-    Minus,
-    /// After a leading zero.
-    Zero,
-    Digits,
-    Point,
-    FractionDigits,
-    Exponent,
-    ExponentSign,
-    ExponentDigits,
+enum Slot {
+    FirstElement,
+    Element,
+    AfterElement,
+    FirstName,
+    Name,
+    Colon,
+    MemberValue,
+    AfterMember,
 }
 
-/// Scans one value at a time; ready for the next one after each.
-pub struct Scanner {
-    expected: Expected,
-    open: Vec<Within>,
-    has_begun: bool,
-}
-
-impl Default for Scanner {
-    fn default() -> Self {
-        Self { expected: Expected::Value, open: Vec::new(), has_begun: false }
+impl Slot {
+    /// How an error describes an unexpected byte in this slot.
+    fn context(self) -> &'static str {
+        match self {
+            Self::FirstElement | Self::Element | Self::MemberValue => "looking for beginning of value",
+            Self::FirstName | Self::Name => "looking for beginning of object key string",
+            Self::Colon => "after object key",
+            Self::AfterElement => "after array element",
+            Self::AfterMember => "after object key:value pair",
+        }
     }
+}
+
+/// A token whose first byte has been read. It may continue in the next chunk.
+enum Token {
+    Text(Text),
+    Number(Number),
+    /// `true`, `false` or `null`, and the number of its letters that have been read.
+    Word(&'static str, usize),
+}
+
+impl Token {
+    fn beginning_with(byte: u8) -> Option<Self> {
+        match byte {
+            b'"' => Some(Self::Text(Text::default())),
+            b'-' | b'0'..=b'9' => Some(Self::Number(Number { last: byte, ..Number::default() })),
+            _ => ["true", "false", "null"]
+                .into_iter()
+                .find(|word| word.as_bytes()[0] == byte)
+                .map(|word| Self::Word(word, 1)),
+        }
+    }
+
+    /// Returns how many of `bytes` belong to the token, or `None` if the token continues after them.
+    fn read(&mut self, bytes: &[u8]) -> Result<Option<usize>, SyntaxError> {
+        match self {
+            Self::Text(text) => text.read(bytes),
+            Self::Number(number) => number.read(bytes),
+            Self::Word(word, length) => {
+                let missing = &word.as_bytes()[*length..];
+                if let Some((&byte, &letter)) = bytes.iter().zip(missing).find(|(byte, letter)| byte != letter) {
+                    return Err(SyntaxError::Literal { byte, word, letter });
+                }
+                *length += bytes.len();
+                Ok((bytes.len() >= missing.len()).then_some(missing.len()))
+            }
+        }
+    }
+}
+
+/// The progress within a string.
+#[derive(Default)]
+struct Text {
+    after_backslash: bool,
+    /// The hexadecimal digits that a `\u` escape still needs.
+    digits_missing: u8,
+}
+
+impl Text {
+    fn read(&mut self, bytes: &[u8]) -> Result<Option<usize>, SyntaxError> {
+        let mut index = 0;
+        loop {
+            if !self.after_backslash && self.digits_missing == 0 {
+                // Nearly all of a long body is plain text in strings.
+                index += bytes[index..].iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | 0..b' ')).count();
+            }
+            let Some(&byte) = bytes.get(index) else { return Ok(None) };
+            index += 1;
+
+            let (is_valid, context) = if self.digits_missing > 0 {
+                self.digits_missing -= 1;
+                (byte.is_ascii_hexdigit(), "in \\u hexadecimal character escape")
+            } else if std::mem::take(&mut self.after_backslash) {
+                self.digits_missing = if byte == b'u' { 4 } else { 0 };
+                (br#""\/bfnrtu"#.contains(&byte), "in string escape code")
+            } else if byte == b'"' {
+                return Ok(Some(index));
+            } else {
+                self.after_backslash = true;
+                (byte == b'\\', "in string literal")
+            };
+            if !is_valid {
+                return Err(SyntaxError::Character(byte, context));
+            }
+        }
+    }
+}
+
+/// The progress within a number.
+#[derive(Default)]
+struct Number {
+    last: u8,
+    /// Whether two digits have followed each other. Before that, an integer part that ends with 0 is a leading zero.
+    has_several_digits: bool,
+    has_fraction: bool,
+    has_exponent: bool,
+}
+
+impl Number {
+    fn read(&mut self, bytes: &[u8]) -> Result<Option<usize>, SyntaxError> {
+        for (index, &byte) in bytes.iter().enumerate() {
+            if !self.continues_with(byte) {
+                return if self.is_complete() { Ok(Some(index)) } else { Err(self.missing_digit(byte)) };
+            }
+            self.has_several_digits |= byte.is_ascii_digit() && self.last.is_ascii_digit();
+            self.has_fraction |= byte == b'.';
+            self.has_exponent |= byte.eq_ignore_ascii_case(&b'e');
+            self.last = byte;
+        }
+        Ok(None)
+    }
+
+    fn continues_with(&self, byte: u8) -> bool {
+        let is_integer = !self.has_fraction && !self.has_exponent;
+        match byte {
+            b'0'..=b'9' => !is_integer || self.has_several_digits || self.last != b'0',
+            b'.' => is_integer && self.is_complete(),
+            b'e' | b'E' => !self.has_exponent && self.is_complete(),
+            b'+' | b'-' => self.last.eq_ignore_ascii_case(&b'e'),
+            _ => false,
+        }
+    }
+
+    fn is_complete(&self) -> bool {
+        self.last.is_ascii_digit()
+    }
+
+    fn missing_digit(&self, found: u8) -> SyntaxError {
+        let context = match (self.has_exponent, self.has_fraction) {
+            (true, _) => "in exponent of numeric literal",
+            (false, true) => "after decimal point in numeric literal",
+            (false, false) => "in numeric literal",
+        };
+        SyntaxError::Character(found, context)
+    }
+}
+
+/// Scans one value at a time, and is ready for the next value after each.
+#[derive(Default)]
+pub struct Scanner {
+    /// One slot for each open array or object, the innermost last.
+    open: Vec<Slot>,
+    token: Option<Token>,
 }
 
 impl Scanner {
     /// Scans the next chunk up to the end of a value.
     pub fn scan(&mut self, chunk: &[u8]) -> Scanned {
-        let mut index = 0;
-        while let Some(byte) = chunk.get(index) {
-            match self.step(*byte) {
-                Ok(Step::Continue) => index += 1,
-                Ok(Step::EndBefore) => return self.end(index),
-                Ok(Step::EndWith) => return self.end(index + 1),
-                Err(error) => return Scanned::Invalid(error),
-            }
-            if matches!(self.expected, Expected::InString) {
-                // Nearly all of a long body is in strings.
-                let is_plain = |byte: &&u8| !matches!(byte, b'"' | b'\\' | 0..b' ');
-                index += chunk[index..].iter().take_while(is_plain).count();
-            }
-        }
-        Scanned::More
+        self.find_end(chunk).map_or_else(Scanned::Invalid, |end| end.map_or(Scanned::More, Scanned::End))
     }
 
     /// Call at the end of the body, which completes a number. Returns false if there was no value.
     pub fn finish(&mut self) -> Result<bool, SyntaxError> {
-        if !self.has_begun {
-            return Ok(false);
-        }
-        match self.step(b' ') {
-            Ok(Step::EndBefore) => Ok(true),
+        match (&self.open[..], &self.token) {
+            ([], None) => Ok(false),
+            ([], Some(Token::Number(number))) if number.is_complete() => Ok(self.token.take().is_some()),
             _ => Err(SyntaxError::IncompleteStream),
         }
     }
 
-    fn end(&mut self, index: usize) -> Scanned {
-        *self = Self::default();
-        Scanned::End(index)
-    }
-
-    fn step(&mut self, byte: u8) -> Result<Step, SyntaxError> {
-        use Expected as E;
-        let is_space = matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
-        match self.expected {
-            E::Value | E::ValueOrEnd | E::Key | E::KeyOrEnd | E::Next if is_space => return Ok(Step::Continue),
-            E::ValueOrEnd if byte == b']' => return Ok(self.close()),
-            E::Value | E::ValueOrEnd => return self.begin_value(byte),
-            E::KeyOrEnd if byte == b'}' => return Ok(self.close()),
-            E::Key | E::KeyOrEnd if byte == b'"' => self.expected = E::InString,
-            E::Key | E::KeyOrEnd => {
-                return Err(SyntaxError::Character(byte, "looking for beginning of object key string"));
+    fn find_end(&mut self, chunk: &[u8]) -> Result<Option<usize>, SyntaxError> {
+        let mut rest = chunk;
+        loop {
+            if let Some(token) = &mut self.token {
+                let Some(length) = token.read(rest)? else { return Ok(None) };
+                rest = &rest[length..];
+                self.token = None;
+            } else {
+                let Some(start) = rest.iter().position(|byte| !is_space(*byte)) else { return Ok(None) };
+                self.follow_grammar(rest[start])?;
+                rest = &rest[start + 1..];
             }
-            E::Next => return self.after_value(byte),
-            E::InString => match byte {
-                b'"' => return Ok(self.end_value()),
-                b'\\' => self.expected = E::Escape,
-                0..b' ' => return Err(SyntaxError::Character(byte, "in string literal")),
-                _ => {}
-            },
-            E::Escape => match byte {
-                b'b' | b'f' | b'n' | b'r' | b't' | b'\\' | b'/' | b'"' => self.expected = E::InString,
-                b'u' => self.expected = E::EscapeDigits(4),
-                _ => return Err(SyntaxError::Character(byte, "in string escape code")),
-            },
-            E::EscapeDigits(_) if !byte.is_ascii_hexdigit() => {
-                return Err(SyntaxError::Character(byte, "in \\u hexadecimal character escape"));
+            if self.open.is_empty() && self.token.is_none() {
+                return Ok(Some(chunk.len() - rest.len()));
             }
-            E::EscapeDigits(1) => self.expected = E::InString,
-            E::EscapeDigits(left) => self.expected = E::EscapeDigits(left - 1),
-            E::Literal(word, at) => {
-                let letter = word.as_bytes()[at];
-                if byte != letter {
-                    return Err(SyntaxError::Literal { byte, word, letter });
-                }
-                if at + 1 == word.len() {
-                    return Ok(self.end_value());
-                }
-                self.expected = E::Literal(word, at + 1);
-            }
-            E::Minus => match byte {
-                b'0' => self.expected = E::Zero,
-                b'1'..=b'9' => self.expected = E::Digits,
-                _ => return Err(SyntaxError::Character(byte, "in numeric literal")),
-            },
-            E::Digits if byte.is_ascii_digit() => {}
-            E::Zero | E::Digits if byte == b'.' => self.expected = E::Point,
-            E::Point if !byte.is_ascii_digit() => {
-                return Err(SyntaxError::Character(byte, "after decimal point in numeric literal"));
-            }
-            E::Point => self.expected = E::FractionDigits,
-            E::FractionDigits if byte.is_ascii_digit() => {}
-            E::Zero | E::Digits | E::FractionDigits if matches!(byte, b'e' | b'E') => self.expected = E::Exponent,
-            E::Exponent if matches!(byte, b'+' | b'-') => self.expected = E::ExponentSign,
-            E::Exponent | E::ExponentSign if !byte.is_ascii_digit() => {
-                return Err(SyntaxError::Character(byte, "in exponent of numeric literal"));
-            }
-            E::Exponent | E::ExponentSign => self.expected = E::ExponentDigits,
-            E::ExponentDigits if byte.is_ascii_digit() => {}
-            E::Zero | E::Digits | E::FractionDigits | E::ExponentDigits => return self.after_number(byte),
         }
-        Ok(Step::Continue)
     }
 
-    fn begin_value(&mut self, byte: u8) -> Result<Step, SyntaxError> {
-        self.has_begun = true;
-        self.expected = match byte {
-            b'{' => self.open(byte, Within::ObjectKey, Expected::KeyOrEnd)?,
-            b'[' => self.open(byte, Within::Array, Expected::ValueOrEnd)?,
-            b'"' => Expected::InString,
-            b'-' => Expected::Minus,
-            b'0' => Expected::Zero,
-            b'1'..=b'9' => Expected::Digits,
-            b't' => Expected::Literal("true", 1),
-            b'f' => Expected::Literal("false", 1),
-            b'n' => Expected::Literal("null", 1),
-            _ => return Err(SyntaxError::Character(byte, "looking for beginning of value")),
+    /// Takes a punctuation mark, or the first byte of a token.
+    fn follow_grammar(&mut self, byte: u8) -> Result<(), SyntaxError> {
+        let Some(slot) = self.open.last_mut() else { return self.enter(byte) };
+        let (next, begins_value) = match (*slot, byte) {
+            (Slot::FirstElement | Slot::AfterElement, b']') | (Slot::FirstName | Slot::AfterMember, b'}') => {
+                self.open.pop();
+                return Ok(());
+            }
+            (Slot::FirstElement | Slot::Element, _) => (Slot::AfterElement, true),
+            (Slot::AfterElement, b',') => (Slot::Element, false),
+            (Slot::FirstName | Slot::Name, b'"') => (Slot::Colon, true),
+            (Slot::Colon, b':') => (Slot::MemberValue, false),
+            (Slot::MemberValue, _) => (Slot::AfterMember, true),
+            (Slot::AfterMember, b',') => (Slot::Name, false),
+            _ => return Err(SyntaxError::Character(byte, slot.context())),
         };
-        Ok(Step::Continue)
+        *slot = next;
+        if begins_value { self.enter(byte) } else { Ok(()) }
     }
 
-    fn open(&mut self, byte: u8, within: Within, expected: Expected) -> Result<Expected, SyntaxError> {
-        self.open.push(within);
-        if self.open.len() > DEPTH_MAX { Err(SyntaxError::Character(byte, "exceeded max depth")) } else { Ok(expected) }
-    }
-
-    fn close(&mut self) -> Step {
-        self.open.pop();
-        self.end_value()
-    }
-
-    fn end_value(&mut self) -> Step {
-        self.expected = Expected::Next;
-        if self.open.is_empty() { Step::EndWith } else { Step::Continue }
-    }
-
-    /// A number ends at the first byte that is not part of it.
-    fn after_number(&mut self, byte: u8) -> Result<Step, SyntaxError> {
-        self.expected = Expected::Next;
-        if self.open.is_empty() {
-            return Ok(Step::EndBefore);
+    /// Opens the array, object or token that begins with `byte`.
+    fn enter(&mut self, byte: u8) -> Result<(), SyntaxError> {
+        let invalid = |context| SyntaxError::Character(byte, context);
+        match byte {
+            b'[' | b'{' if self.open.len() >= DEPTH_MAX => return Err(invalid("exceeded max depth")),
+            b'[' => self.open.push(Slot::FirstElement),
+            b'{' => self.open.push(Slot::FirstName),
+            _ => self.token = Some(Token::beginning_with(byte).ok_or(invalid(Slot::Element.context()))?),
         }
-        if matches!(byte, b' ' | b'\t' | b'\r' | b'\n') { Ok(Step::Continue) } else { self.after_value(byte) }
+        Ok(())
     }
+}
 
-    fn after_value(&mut self, byte: u8) -> Result<Step, SyntaxError> {
-        let Some(within) = self.open.last_mut() else { return Ok(Step::EndBefore) };
-        match (*within, byte) {
-            (Within::ObjectKey, b':') => {
-                *within = Within::ObjectValue;
-                self.expected = Expected::Value;
-            }
-            (Within::ObjectValue, b',') => {
-                *within = Within::ObjectKey;
-                self.expected = Expected::Key;
-            }
-            (Within::Array, b',') => self.expected = Expected::Value,
-            (Within::ObjectValue, b'}') | (Within::Array, b']') => return Ok(self.close()),
-            (Within::ObjectKey, _) => return Err(SyntaxError::Character(byte, "after object key")),
-            (Within::ObjectValue, _) => return Err(SyntaxError::Character(byte, "after object key:value pair")),
-            (Within::Array, _) => return Err(SyntaxError::Character(byte, "after array element")),
-        }
-        Ok(Step::Continue)
-    }
+fn is_space(byte: u8) -> bool {
+    b" \t\r\n".contains(&byte)
 }
 
 /// Checks that `text` is one JSON value, as Go's `json.Unmarshal` does first.
@@ -249,30 +272,16 @@ pub fn check(text: &[u8]) -> Result<(), SyntaxError> {
             _ => return Err(SyntaxError::IncompleteText),
         },
     };
-    match text[end..].iter().find(|byte| !matches!(byte, b' ' | b'\t' | b'\r' | b'\n')) {
+    match text[end..].iter().find(|byte| !is_space(**byte)) {
         Some(byte) => Err(SyntaxError::Character(*byte, "after top-level value")),
         None => Ok(()),
     }
 }
 
-enum Step {
-    Continue,
-    /// The value ended before this byte.
-    EndBefore,
-    /// The value ended with this byte.
-    EndWith,
-}
-
-/// Quotes a byte like Go in these errors.
+/// A byte as the error texts show it: in single quotes, with Go's escapes.
 fn quoted(byte: u8) -> String {
-    match byte {
-        b'\'' => r"'\''".to_owned(),
-        b'"' => "'\"'".to_owned(),
-        _ => {
-            let text = quote(char::from(byte).to_string());
-            format!("'{}'", &text[1..text.len() - 1])
-        }
-    }
+    let backslash = if br"'\".contains(&byte) { "\\" } else { "" };
+    format!("'{backslash}{}'", printable(&char::from(byte).to_string()))
 }
 
 #[cfg(test)]
