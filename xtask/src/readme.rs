@@ -25,6 +25,18 @@ const CLIENT: &str = "client/README.md";
 /// Begins the line before a block of code that is a copy of a program. The program's path follows.
 const COPY: &str = "<!-- test: copy of ";
 
+/// The measured columns that the READMEs may show, each with the unit that follows its figures there.
+const UNITS: [(&str, &str); 7] = [
+    ("per second", " puts/s"),
+    ("p99 ms", " ms"),
+    ("CPU s/100k", " s"),
+    ("peak MB", " MB"),
+    ("resident MB", " MB"),
+    ("written kB/s", " kB/s"),
+    // The measured figures have their percent sign already.
+    ("of a core", ""),
+];
+
 /// Fails with the first difference.
 pub fn check() -> Result<(), String> {
     for (english, chinese) in PAGES {
@@ -75,25 +87,42 @@ fn read(name: &str) -> Result<String, String> {
     fs::read_to_string(workspace_root().join(name)).map_err(|error| format!("{name}: {error}"))
 }
 
-/// A table row with measurements keeps its first cell, and gets the others from the measured row that a comment in that
-/// cell names: `<!-- CASE -->`, or `<!-- CASE 2 -->` for the second row of a case.
+/// Fills the last two cells of each row with measurements: etcd's figure and Kvorum's. A comment in the row names the
+/// source, `<!-- CASE: COLUMN -->`, or `<!-- CASE 2: COLUMN -->` for the second row of a case.
 fn with_headlines(readme: &str, measured: &str) -> Result<String, String> {
     let updated = |line: &str| {
-        let (title, _) = line.strip_prefix('|')?.split_once('|')?;
-        let (source, _) = title.split_once("<!-- ")?.1.split_once(" -->")?;
-        let (case, number) = source.split_once(' ').unwrap_or((source, "1"));
-        let mut rows = measured.lines().filter_map(|row| row.strip_prefix(&format!("| `{case}` |")));
-        let (_, figures) = rows.nth(number.parse::<usize>().ok()?.checked_sub(1)?)?.split_once('|')?;
-        Some(format!("|{title}|{figures}\n"))
+        let (source, _) = line.split_once("<!-- ")?.1.split_once(" -->")?;
+        let (etcd, kvorum) = headline(measured, source)?;
+        let labels = line.rsplitn(4, '|').nth(3)?;
+        Some(format!("{labels}| {etcd} | {kvorum} |\n"))
     };
     let line = |line: &str| {
-        if !(line.starts_with('|') && line.contains('→')) {
+        let has_figure = UNITS.iter().any(|(_, unit)| !unit.is_empty() && line.ends_with(&format!("{unit} |\n")));
+        let is_speed_row = line.starts_with('|') && (line.contains("<!--") || has_figure);
+        if !is_speed_row {
             return Ok(line.to_owned());
         }
-        updated(line)
-            .ok_or_else(|| format!("this row needs a comment <!-- CASE --> that names a row of {MEASURED}: {line}"))
+        updated(line).ok_or_else(|| {
+            format!("this row needs a comment <!-- CASE: COLUMN --> that names a cell of {MEASURED}: {line}")
+        })
     };
     readme.split_inclusive('\n').map(line).collect()
+}
+
+/// The figures of etcd and Kvorum, with their unit, from a measured cell such as `75 → 16 (0.21x)`.
+fn headline(measured: &str, source: &str) -> Option<(String, String)> {
+    let (row, column) = source.split_once(": ")?;
+    let (case, number) = row.split_once(' ').unwrap_or((row, "1"));
+    let (_, unit) = UNITS.iter().find(|(title, _)| *title == column)?;
+
+    let first_cell = format!("| `{case}` |");
+    let (start, _) = measured.match_indices(&first_cell).nth(number.parse::<usize>().ok()?.checked_sub(1)?)?;
+    let titles = measured[..start].lines().rfind(|line| line.starts_with("| case |"))?;
+    let position = titles.split('|').position(|title| title.trim() == column)?;
+    let cell = measured[start..].lines().next()?.split('|').nth(position)?;
+
+    let (etcd, kvorum) = cell.split('(').next()?.trim().split_once(" → ")?;
+    Some((format!("{etcd}{unit}"), format!("{kvorum}{unit}")))
 }
 
 /// Compares two pages, given by path and text.
@@ -200,12 +229,14 @@ mod tests {
 
     #[test]
     fn headline_figures_must_be_measured_ones() {
-        let measured = "| `put` | puts | 1 → 2 | 3 → 4 |\n| `put` | more | 5 → 6 |\n";
-        let readme = "etcd → Kvorum\n| one <!-- put --> | 1 → 2 | 3 → 4 |\n| two <!-- put 2 --> | 5 → 6 |\n";
+        let measured = "| case | load | p99 ms | peak MB |\n| `put` | puts | 1 → 2 (2x) | 3 → 4 (1.3x) |\n\
+                        | case | load | peak MB |\n| `put` | more | 5 → 6 |\n";
+        let readme = "| a | one <!-- put: peak MB --> | 3 MB | 4 MB |\n| two <!-- put 2: peak MB --> | 5 MB | 6 MB |\n";
         assert_eq!(with_headlines(&readme.replace(['4', '5'], "9"), measured).as_deref(), Ok(readme));
-        for title in ["one", "<!-- range -->", "<!-- put 3 -->", "<!-- put 0 -->"] {
-            assert!(with_headlines(&format!("| {title} | 1 → 2 | 3 → 4 |\n"), measured).is_err(), "{title}");
+        for source in ["range: p99 ms", "put 3: p99 ms", "put 0: p99 ms", "put 2: p99 ms", "put"] {
+            assert!(with_headlines(&format!("| <!-- {source} --> | 1 ms | 2 ms |\n"), measured).is_err(), "{source}");
         }
+        assert!(with_headlines("| no source | 1 ms | 2 ms |\n", measured).is_err());
     }
 
     #[test]
