@@ -1,6 +1,6 @@
 //! Generates `crates/api/src/generated` from `crates/api/proto`. The result is committed, so that building Kvorum needs
 //! neither `protoc` nor a build script; `check` fails if it is stale. `write` also updates the book's reference pages,
-//! which tests of the server generate from its tables and compare.
+//! which tests generate from the tables of the server and the tools, and compare.
 
 use std::collections::BTreeMap;
 use std::fs;
