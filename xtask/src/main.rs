@@ -30,7 +30,8 @@ const USAGE: &str = "usage: cargo xtask <command>
 commands:
   book             check the book's contents, links and translations alone
   check            lint, then test --all
-  codegen          regenerate crates/api/src/generated from crates/api/proto, and the book's lists of flags, metrics and causes
+  codegen          regenerate crates/api/src/generated from crates/api/proto, and the book's lists of flags,
+                   commands, metrics and causes
   codegen --check  fail if the generated files are stale
   compare --etcd PATH [--kvorum PATH] [--only CASE,...] [--seconds N] [--runs N] [--keys N] [--markdown]
                    compare the speed of a release build (or the binary given) with etcd's; takes minutes
@@ -38,14 +39,16 @@ commands:
                    the same on slow disks and networks; by default with a steady load at each of three members
   compare (--before PATH | --with archive,audit,traces,console) [the same options]
                    measure what a change or a feature costs, with margins of error; use many short runs
-  compare-clients --etcd PATH [--kvorum PATH] [--client NAME=PATH] [--only CASE,...] [--seconds N] [--runs N] [--markdown]
+  compare-clients --etcd PATH [--kvorum PATH] [--client NAME=PATH] [--only CASE,...] [--seconds N] [--runs N]
+                  [--markdown]
                    compare the speed of our client with Go's clientv3 and the crate etcd-client, on etcd and Kvorum
   dist [--arm64] [--profile NAME | --programs FOLDER]
                    make the packages of a release; the first build takes many minutes. See docs/packages.md
-  faults [--profile cloud|distant] [--kvorum PATH] [--minutes N] [--seed S] [--members 3|5] [--round-seconds N] [--rounds N]
-         [--why-percent N]
+  faults [--profile cloud|distant] [--kvorum PATH] [--minutes N] [--seed S] [--members 3|5] [--round-seconds N]
+         [--rounds N] [--why-percent N]
                    inject faults into clusters of real processes under load, and check what clients saw
-  lint             check generated code, map, book, both READMEs, pictures, dependencies (with cargo-deny), format and lints
+  lint             check generated code, map, book, both READMEs, pictures, dependencies (with cargo-deny),
+                   format and lints
   measure --etcd PATH [--kvorum PATH --build NAME] [--only TABLE,...] [--scale N]
                    measure the tables of docs/performance.md and write them into it; takes two hours
   migrate [--rounds N] [--calm-seconds N] [--in-place | --replace] [--etcd PATH] [--kvorum PATH]

@@ -158,7 +158,9 @@ fn key_calls(client: &Client) -> Calls<'_> {
         "swap::Swap" => kv.create("a", "1"),
         "swap::update" => kv.update("a", |_| Some("1")),
         "pages::next" => async { client.get("a").prefix().pages(1).next().await.expect("a page or an error") },
-        "pages::next of Chunks" => async { client.get("a").prefix().stream().next().await.expect("a piece or an error") },
+        "pages::next of Chunks" => async {
+            client.get("a").prefix().stream().next().await.expect("a piece or an error")
+        },
         "watcher::WatchRequest" => client.watch("a"),
     ]
 }

@@ -13,7 +13,9 @@ macro_rules! without_secrets {
     ($($message:ident { $($shown:ident),* })*) => {
         $(impl Debug for $message {
             fn fmt(&self, formatter: &mut Formatter<'_>) -> Result {
-                formatter.debug_struct(stringify!($message))$(.field(stringify!($shown), &self.$shown))*.finish_non_exhaustive()
+                formatter.debug_struct(stringify!($message))
+                    $(.field(stringify!($shown), &self.$shown))*
+                    .finish_non_exhaustive()
             }
         })*
     };

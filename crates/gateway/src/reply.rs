@@ -183,7 +183,8 @@ mod tests {
             pieces(&mut json).concat()
         };
         for size in [1, 4, 5, 6, 7, 100] {
-            let lines = "{\"result\":{\"ID\":\"1\",\"TTL\":\"3\"}}\n{\"result\":{}}\n{\"result\":{\"ID\":\"2\",\"TTL\":\"3\"}}\n";
+            let lines = "{\"result\":{\"ID\":\"1\",\"TTL\":\"3\"}}\n{\"result\":{}}\n\
+                         {\"result\":{\"ID\":\"2\",\"TTL\":\"3\"}}\n";
             assert_eq!(convert(&frames, size, true), lines.as_bytes(), "pieces of {size}");
             assert_eq!(convert(&frame_of(&message(1)), size, false), br#"{"ID":"1","TTL":"3"}"#);
         }

@@ -117,7 +117,8 @@ pub(crate) async fn accept(
                     limit_logs.report(|repeated| {
                         let connections_max = shared.config.connections_max;
                         tracing::warn!(
-                            remote_addr = %remote_address(&stream).map_or_else(|_| String::new(), |address| address.to_string()),
+                            remote_addr = %remote_address(&stream)
+                                .map_or_else(|_| String::new(), |address| address.to_string()),
                             connections_max,
                             repeated,
                             "peer connection limit reached; closed a new connection"

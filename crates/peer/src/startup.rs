@@ -68,7 +68,9 @@ impl StartupPort {
                 Some(_) = connections.next() => {}
                 Some((tls, stream)) = accepted.next(), if connections.len() < CONNECTIONS_MAX => {
                     match stream.and_then(TcpStream::from_std) {
-                        Ok(stream) => connections.push(tokio::time::timeout(CONNECTION_TIME_MAX, self.answer(stream, tls))),
+                        Ok(stream) => {
+                            connections.push(tokio::time::timeout(CONNECTION_TIME_MAX, self.answer(stream, tls)));
+                        }
                         Err(_) => tokio::time::sleep(kvorum_net::ACCEPT_PAUSE).await,
                     }
                 }

@@ -77,7 +77,10 @@ pub struct Labels {
 }
 
 macro_rules! metrics {
-    ($( $(#[doc = $help:literal])+ $field:ident : $kind:ident $(($buckets:expr))? = $name:literal as $type:ident ; )+) => {
+    ($(
+        $(#[doc = $help:literal])+
+        $field:ident : $kind:ident $(($buckets:expr))? = $name:literal as $type:ident ;
+    )+) => {
         /// All metrics of one member. Each field is documented by its help text.
         pub struct Metrics {
             $( $(#[doc = $help])+ pub $field: $kind, )+
@@ -227,7 +230,8 @@ metrics! {
     /// Duration of writing a snapshot file and its fsync, in seconds.
     snapshot_fsync_seconds: Histogram(DISK_BUCKETS) = "etcd_snap_fsync_duration_seconds" as histogram;
     /// Time to receive and save a database from the leader, in seconds.
-    received_database_seconds: Histogram(SHRINK_BUCKETS.split_at(10).0) = "etcd_snap_db_save_total_duration_seconds" as histogram;
+    received_database_seconds: Histogram(SHRINK_BUCKETS.split_at(10).0) =
+        "etcd_snap_db_save_total_duration_seconds" as histogram;
     /// Time to make a received database durable, in seconds.
     received_database_fsync_seconds: Histogram(DISK_BUCKETS) = "etcd_snap_db_fsync_duration_seconds" as histogram;
     /// Traces of calls that did not reach the OpenTelemetry collector.

@@ -84,7 +84,8 @@ Register-ArgumentCompleter -Native -CommandName TOOL -ScriptBlock {
     if (-not $current) { $words += '' }
     TOOL REQUEST @words 2>$null | ForEach-Object {
         $name, $about = $_ -split ([char]9), 2
-        [System.Management.Automation.CompletionResult]::new($name, $name, 'ParameterValue', $(if ($about) { $about } else { $name }))
+        [System.Management.Automation.CompletionResult]::new($name, $name, 'ParameterValue', \
+            $(if ($about) { $about } else { $name }))
     }
 }
 ";

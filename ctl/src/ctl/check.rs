@@ -301,7 +301,9 @@ impl<'a> Run<'a> {
                     self.is_stopped.store(true, Ordering::Relaxed);
                 }
                 _ = ticks.tick() => match self.duration {
-                    Some(duration) => progress.set(began.elapsed().as_secs().min(duration.as_secs()), duration.as_secs()),
+                    Some(duration) => {
+                        progress.set(began.elapsed().as_secs().min(duration.as_secs()), duration.as_secs());
+                    }
                     None => progress.set(self.next.load(Ordering::Relaxed).min(self.load.writes), self.load.writes),
                 },
             }

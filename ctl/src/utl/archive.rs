@@ -140,7 +140,10 @@ fn timeline_json(timeline: &Timeline) -> Value {
         "timeline": timeline.number,
         "clusterId": ids::to_hex(timeline.cluster_id),
         "beginning": timeline.beginning.to_string(),
-        "gap": timeline.gap.as_ref().map(|gap| json!({ "after": point_json(&gap.after), "before": point_json(&gap.before) })),
+        "gap": timeline.gap.as_ref().map(|gap| json!({
+            "after": point_json(&gap.after),
+            "before": point_json(&gap.before),
+        })),
         "first": timeline.first.as_ref().map(point_json),
         "last": timeline.last.as_ref().map(point_json),
         "copies": timeline.copies.iter().map(point_json).collect::<Value>(),

@@ -46,7 +46,8 @@ impl ArchiveLookup {
     /// Waits for the end of the first attempt, for at most `time_max`. Returns whether the archive has answered.
     pub async fn wait_for_first_attempt(&mut self, time_max: Duration) -> bool {
         let attempt = self.0.wait_for(|outcome| !matches!(outcome, Outcome::Pending));
-        matches!(tokio::time::timeout(time_max, attempt).await, Ok(Ok(outcome)) if matches!(*outcome, Outcome::Answered(_)))
+        let result = tokio::time::timeout(time_max, attempt).await;
+        matches!(result, Ok(Ok(outcome)) if matches!(*outcome, Outcome::Answered(_)))
     }
 
     pub fn is_answered(&self) -> bool {

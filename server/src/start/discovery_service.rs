@@ -137,7 +137,8 @@ impl<'a> Registration<'a> {
     async fn read(&self) -> Result<Result<Status, RegistryError>, ()> {
         let answer = self.client.get(self.keys.size.as_str()).await.map_err(|error| {
             let key = self.keys.size.as_str();
-            report!(warn, self, clusterSizeKey = key, error = %error, "failed to get cluster size from discovery service");
+            report!(warn, self, clusterSizeKey = key, error = %error,
+                "failed to get cluster size from discovery service");
         })?;
         let size = match read_size(answer.kvs.first().map(|pair| &pair.value[..])) {
             Ok(size) => size,

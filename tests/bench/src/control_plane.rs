@@ -40,7 +40,8 @@ impl ControlPlane {
         authority.member_flags(&folder);
         let token_key = signing_key(&folder);
         let configuration = format!(
-            "{{apiVersion: v1, kind: Config, current-context: a, contexts: [{{name: a, context: {{cluster: a, user: a}}}}],
+            "{{apiVersion: v1, kind: Config, current-context: a, \
+              contexts: [{{name: a, context: {{cluster: a, user: a}}}}],
               clusters: [{{name: a, cluster: {{server: 'https://{address}', certificate-authority: authority.crt}}}}],
               users: [{{name: a, user: {{client-certificate: server.crt, client-key: server.key}}}}]}}"
         );

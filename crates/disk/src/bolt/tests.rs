@@ -321,7 +321,8 @@ proptest! {
             prop::collection::btree_map(
                 prop::collection::vec(any::<u8>(), 1..40),
                 // Drawing each byte by itself would take nearly all of the test's time.
-                (any::<u8>(), 0..3_000_usize).prop_map(|(first, length)| (first..=u8::MAX).cycle().take(length).collect()),
+                (any::<u8>(), 0..3_000_usize)
+                    .prop_map(|(first, length)| (first..=u8::MAX).cycle().take(length).collect()),
                 0..60,
             ),
             0..5,

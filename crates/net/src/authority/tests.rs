@@ -333,7 +333,10 @@ proptest! {
 
     /// Also checks that nothing panics, and that buffers and output stay bounded ([`repaired`]).
     #[test]
-    fn output_does_not_depend_on_input_pieces(stream in any_stream(), cuts in prop::collection::vec(1..300_usize, 1..20)) {
+    fn output_does_not_depend_on_input_pieces(
+        stream in any_stream(),
+        cuts in prop::collection::vec(1..300_usize, 1..20),
+    ) {
         let (repair, output) = whole(&stream);
         prop_assert_eq!(&repaired(&stream, &cuts).1, &output);
         prop_assert_eq!(&repaired(&stream, &[1]).1, &output);

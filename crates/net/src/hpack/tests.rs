@@ -197,7 +197,10 @@ proptest! {
 
     #[test]
     fn encoded_fields_round_trip(
-        list in prop::collection::vec((prop::collection::vec(any::<u8>(), 0..300), prop::collection::vec(any::<u8>(), 0..20_000)), 0..4),
+        list in prop::collection::vec(
+            (prop::collection::vec(any::<u8>(), 0..300), prop::collection::vec(any::<u8>(), 0..20_000)),
+            0..4,
+        ),
     ) {
         let mut block = Vec::new();
         for (name, value) in &list {
@@ -211,7 +214,9 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_never_panic_or_exceed_the_table(blocks in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..200), 1..20)) {
+    fn random_bytes_never_panic_or_exceed_the_table(
+        blocks in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..200), 1..20),
+    ) {
         let mut decoder = Decoder::default();
         for block in &blocks {
             let decoded = decoder.decode(block, |_, _| {});

@@ -202,7 +202,10 @@ fn any_message() -> impl Strategy<Value = Message> {
 
 proptest! {
     #[test]
-    fn encoded_messages_decode_to_the_same(messages in prop::collection::vec(any_message(), 0..30), piece in 1usize..200) {
+    fn encoded_messages_decode_to_the_same(
+        messages in prop::collection::vec(any_message(), 0..30),
+        piece in 1usize..200,
+    ) {
         let appends = |message: &&Message| message.r#type() == MessageType::MsgApp;
         for kind in StreamKind::ALL {
             let sent: Vec<Message> = match kind {

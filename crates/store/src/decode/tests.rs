@@ -210,7 +210,10 @@ fn decode_by_level(message: &Bytes) -> Option<TxnRequest> {
 proptest! {
     /// Whatever the library decodes, decoding level by level gives the same, even if the message is damaged.
     #[test]
-    fn agrees_with_the_library(txn in any_txn(), flips in proptest::collection::vec((any::<usize>(), any::<u8>()), 0..3)) {
+    fn agrees_with_the_library(
+        txn in any_txn(),
+        flips in proptest::collection::vec((any::<usize>(), any::<u8>()), 0..3),
+    ) {
         let mut message = txn.encode_to_vec();
         for (position, mask) in flips {
             if !message.is_empty() {

@@ -73,9 +73,12 @@ mod tests {
     proptest! {
         /// Few different pieces, so that keys repeat, begin with each other, and end with zeros.
         #[test]
-        fn equals_a_sort_by_key_and_revision(keys in prop::collection::vec(prop::collection::vec(0..4usize, 0..6), 0..200)) {
+        fn equals_a_sort_by_key_and_revision(
+            keys in prop::collection::vec(prop::collection::vec(0..4usize, 0..6), 0..200),
+        ) {
             let pieces: [&[u8]; 4] = [b"\0", b"\xff", b"\0\0\0\0\0\0", b"/registry/"];
-            let keys: Vec<Vec<u8>> = keys.iter().map(|key| key.iter().flat_map(|n| pieces[*n]).copied().collect()).collect();
+            let keys: Vec<Vec<u8>> =
+                keys.iter().map(|key| key.iter().flat_map(|n| pieces[*n]).copied().collect()).collect();
             let mut expected: Vec<usize> = (0..keys.len()).collect();
             let revision = |position: usize| mix(position as u64);
             expected.sort_by_key(|position| (&keys[*position], revision(*position)));

@@ -72,7 +72,8 @@ pub fn entry(cause: Cause) -> Entry {
             "Start it at the URL in the list, or change the list with `kvorumctl member update`.").explains(OF_LINKS),
         FlappingMember => row("The connections with a member end again and again.",
             "Look in the logs for restarts, and for the reasons in \"lost TCP streaming connection\": a process that \
-             is killed or paused, packet loss, or a proxy or firewall that ends long connections.").explains(&[LeaderChanges]),
+             is killed or paused, packet loss, or a proxy or firewall that ends long connections.")
+            .explains(&[LeaderChanges]),
         UnreachableEndpoint => row("The members work, but `kvorumctl` cannot connect to one of its endpoints.",
             "Compare the endpoints with the client URLs in `kvorumctl member list`: a member that was removed stops. \
              Otherwise check --listen-client-urls, the firewall and the certificate of that member's client port."),
@@ -275,7 +276,8 @@ pub fn entry(cause: Cause) -> Entry {
             "Its clients could not write then. The line \"no leader\" in its log names the members that it did not \
              reach."),
         RecentDiskStall => row("The disk of the member stalled.",
-            "Look for what else used the disk then, such as a backup, and for errors in `journalctl -k`.").explains(&[RecentSlowDisk]),
+            "Look for what else used the disk then, such as a backup, and for errors in `journalctl -k`.")
+            .explains(&[RecentSlowDisk]),
         RecentSlowDisk => row("The disk of the member was slow.",
             "Look for what else used the disk then, such as a backup, and for a limit of the cloud provider."),
         RecentSlowNetwork => row("Round trips from the member took too long for its timeouts.",
@@ -315,7 +317,8 @@ mod tests {
     const INTRODUCTION: &str = "\
 # All causes that `why` names
 
-[`kvorumctl why`](../problems/slow.md) gives each finding one of these causes. Their names do not change between versions. A finding has the
+[`kvorumctl why`](../problems/slow.md) gives each finding one of these causes. Their names do not change \
+between versions. A finding has the
 figures, and often more exact advice. [How `why` judges](diagnosis.md) has the thresholds.
 
 | cause | meaning | remedy |

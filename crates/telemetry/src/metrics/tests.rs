@@ -187,10 +187,12 @@ fn methods_are_found_by_path() {
 const INTRODUCTION: &str = "\
 # All metrics of a member
 
-`/metrics` on the client port, and on `--listen-metrics-urls`, is a page in Prometheus' text format. Metrics have etcd's names and meanings, so
+`/metrics` on the client port, and on `--listen-metrics-urls`, is a page in Prometheus' text format. \
+Metrics have etcd's names and meanings, so
 that dashboards and alerts for etcd work. [Monitor](../monitor.md) says which ones to watch.
 
-Those that begin with `grpc_server_handling_` need `--metrics=extensive`. Those that describe other members, alarms or health checks appear
+Those that begin with `grpc_server_handling_` need `--metrics=extensive`. Those that describe other members, \
+alarms or health checks appear
 once there is something to report.
 ";
 

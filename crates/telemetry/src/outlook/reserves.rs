@@ -176,7 +176,8 @@ fn rule(reserve: &Reserve) -> Option<Rule> {
     let row = |measure, severity_max, cause, what, effect| Rule { measure, severity_max, cause, what, effect };
     let of_disk = |measure, cause, what| match &*reserve.name {
         LOG_FILES => row(measure, Warning, cause, what, "On a full disk, log lines are lost."),
-        "--audit-log" => row(measure, Critical, cause, what, "On a full disk, audit lines are lost or writes are refused."),
+        "--audit-log" => row(measure, Critical, cause, what,
+            "On a full disk, audit lines are lost or writes are refused."),
         _ => row(measure, Critical, cause, what, "On a full disk, the member stops."),
     };
     let of_certificate = match (reserve.used, reserve.seconds_left) {
@@ -196,14 +197,16 @@ fn rule(reserve: &Reserve) -> Option<Rule> {
             "At the quota, nothing can be written, only deleted."),
         Kind::DatabaseFile => row(Bytes, Critical, DatabaseFileLimit, "room for its database file",
             "When the file cannot grow, the member stops."),
-        Kind::Memory => row(Bytes, Critical, MemoryNearlyFull, "memory", "Without memory, the system kills the member."),
+        Kind::Memory => row(Bytes, Critical, MemoryNearlyFull, "memory",
+            "Without memory, the system kills the member."),
         Kind::Buffers => row(Bytes, Warning, BuffersNearlyFull, "memory for unread replies and incomplete requests",
             "At the limit, clients that hold much of it are refused with \"too many requests\"."),
         Kind::Descriptors => row(Count, Critical, DescriptorsNearlyUsedUp, "file descriptors",
             "Without them, the member cannot open its next log file, and stops."),
         Kind::Threads => row(Count, Critical, ThreadsNearlyUsedUp, "threads",
             "Without new threads, reads, backups and defragmentations fail."),
-        Kind::Connections => row(Count, Critical, TooManyConnections, "connections", "At the limit, no new connection is served."),
+        Kind::Connections => row(Count, Critical, TooManyConnections, "connections",
+            "At the limit, no new connection is served."),
         Kind::Watchers => row(Count, Critical, TooManyWatchers, "watchers", "At the limit, new watches are canceled."),
         Kind::Tokens => row(Count, Critical, TooManyTokens, "places for tokens", "At the limit, logins are refused."),
         Kind::Certificate => row(OWN, Critical, of_certificate, "uses",
@@ -215,8 +218,10 @@ fn rule(reserve: &Reserve) -> Option<Rule> {
             "After that, the client cannot connect again."),
         Kind::RevocationList => row(FOREIGN, Warning, RevocationListOutdated, "uses",
             "The member keeps using an outdated list, so it accepts certificates that were revoked later."),
-        Kind::TlsFiles => row(Fault, Critical, TlsFilesUnusable, "its TLS files", "It uses the last good files, but a restart may fail."),
-        Kind::LeaderArchive => row(Lag, Warning, ArchiveLags, "has not archived", "If all members are lost now, so are these changes."),
+        Kind::TlsFiles => row(Fault, Critical, TlsFilesUnusable, "its TLS files",
+            "It uses the last good files, but a restart may fail."),
+        Kind::LeaderArchive => row(Lag, Warning, ArchiveLags, "has not archived",
+            "If all members are lost now, so are these changes."),
         Kind::FollowerArchive => row(Lag, Warning, ArchiveNotWritten, "finds that its archive lacks",
             "A restore from there loses these changes."),
     })

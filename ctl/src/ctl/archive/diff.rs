@@ -154,7 +154,10 @@ impl Answer for Diff {
     }
 
     fn json(&self, _: Style) -> Option<String> {
-        let side = |side: &Archived| json!({ "value": self.shows_values.then(|| BASE64_STANDARD.encode(&side.value)), "lease": side.lease });
+        let side = |side: &Archived| {
+            let value = self.shows_values.then(|| BASE64_STANDARD.encode(&side.value));
+            json!({ "value": value, "lease": side.lease })
+        };
         let change = |change: Change<'_>| {
             json!({
                 "change": change.kind,

@@ -193,8 +193,12 @@ async fn lose_reply(member: &Member, marker: &'static [u8]) -> (String, mpsc::Re
         while !sent.windows(marker.len()).any(|bytes| bytes == marker) {
             let known = sent.len();
             tokio::select! {
-                Ok(1..) = client.read_buf(&mut sent) => server.write_all(&sent[known..]).await.expect("the member reads"),
-                Ok(count @ 1..) = server.read(&mut answer) => client.write_all(&answer[..count]).await.expect("the tool reads"),
+                Ok(1..) = client.read_buf(&mut sent) => {
+                    server.write_all(&sent[known..]).await.expect("the member reads");
+                }
+                Ok(count @ 1..) = server.read(&mut answer) => {
+                    client.write_all(&answer[..count]).await.expect("the tool reads");
+                }
             }
         }
         let (close, mut closed) = oneshot::channel();

@@ -192,26 +192,46 @@ fn matrix() -> Vec<(GrpcMethod, Vec<u8>, &'static str)> {
     let name = |name: &str| name.to_owned();
     let leader = || Some(LeaderKey { key: key(), rev: 1, lease: 7, ..Default::default() });
     let put = || pb::PutRequest { key: key(), ..Default::default() };
-    let put_op = |prev_kv| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(pb::PutRequest { prev_kv, ..put() })) };
-    let range_op = || pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(pb::RangeRequest { key: key(), ..Default::default() })) };
+    let put_op = |prev_kv| pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestPut(pb::PutRequest { prev_kv, ..put() })),
+    };
+    let range_op = || pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestRange(pb::RangeRequest { key: key(), ..Default::default() })),
+    };
     let txn = |op| pb::TxnRequest { success: vec![op], ..Default::default() };
     let watch = pb::WatchCreateRequest { key: key(), ..Default::default() };
     let watch = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(watch)) };
-    let alarm = |action: pb::alarm_request::AlarmAction| pb::AlarmRequest { action: action as i32, ..Default::default() };
+    let alarm = |action: pb::alarm_request::AlarmAction| pb::AlarmRequest {
+        action: action as i32,
+        ..Default::default()
+    };
     vec![
         (M::Range, pb::RangeRequest { key: key(), ..Default::default() }.encode_to_vec(), READS),
         (M::Range, pb::RangeRequest { key: key(), serializable: true, ..Default::default() }.encode_to_vec(), READS),
-        (M::Range, pb::RangeRequest { key: key(), range_end: b"\0".to_vec().into(), ..Default::default() }.encode_to_vec(), "ETTDDDO."),
+        (
+            M::Range,
+            pb::RangeRequest { key: key(), range_end: b"\0".to_vec().into(), ..Default::default() }.encode_to_vec(),
+            "ETTDDDO.",
+        ),
         (M::RangeStream, pb::RangeRequest { key: key(), ..Default::default() }.encode_to_vec(), READS),
         (M::Watch, watch.encode_to_vec(), READS),
         (M::Put, put().encode_to_vec(), WRITES),
         (M::Put, pb::PutRequest { prev_kv: true, ..put() }.encode_to_vec(), "ETTDDDO."),
         (M::DeleteRange, pb::DeleteRangeRequest { key: key(), ..Default::default() }.encode_to_vec(), WRITES),
-        (M::DeleteRange, pb::DeleteRangeRequest { key: key(), prev_kv: true, ..Default::default() }.encode_to_vec(), "ETTDDDO."),
+        (
+            M::DeleteRange,
+            pb::DeleteRangeRequest { key: key(), prev_kv: true, ..Default::default() }.encode_to_vec(),
+            "ETTDDDO.",
+        ),
         (M::Txn, txn(put_op(false)).encode_to_vec(), WRITES),
         (M::Txn, txn(put_op(true)).encode_to_vec(), "ETTDDDO."),
         (M::Txn, txn(range_op()).encode_to_vec(), READS),
-        (M::Txn, txn(pb::RequestOp { request: Some(pb::request_op::Request::RequestTxn(txn(put_op(false)))) }).encode_to_vec(), WRITES),
+        (
+            M::Txn,
+            txn(pb::RequestOp { request: Some(pb::request_op::Request::RequestTxn(txn(put_op(false)))) })
+                .encode_to_vec(),
+            WRITES,
+        ),
         (M::Compact, pb::CompactionRequest { revision: 1 << 40, physical: false }.encode_to_vec(), ADMIN),
         (M::LeaseGrant, pb::LeaseGrantRequest { ttl: 60, id: 0 }.encode_to_vec(), ANY_USER),
         (M::LeaseTimeToLive, pb::LeaseTimeToLiveRequest { id: 7, keys: true }.encode_to_vec(), READS),
@@ -240,16 +260,40 @@ fn matrix() -> Vec<(GrpcMethod, Vec<u8>, &'static str)> {
         (M::AuthStatus, Vec::new(), ANYBODY),
         (M::UserAdd, pb::AuthUserAddRequest { name: name("root"), ..Default::default() }.encode_to_vec(), ADMIN),
         (M::UserDelete, pb::AuthUserDeleteRequest { name: name("root") }.encode_to_vec(), ADMIN),
-        (M::UserChangePassword, pb::AuthUserChangePasswordRequest { name: name("nobody"), ..Default::default() }.encode_to_vec(), ADMIN),
-        (M::UserGrantRole, pb::AuthUserGrantRoleRequest { user: name("nobody"), role: name("root") }.encode_to_vec(), ADMIN),
-        (M::UserGrantRole, pb::AuthUserGrantRoleRequest { user: name("reader"), role: name("nothing") }.encode_to_vec(), ADMIN),
-        (M::UserRevokeRole, pb::AuthUserRevokeRoleRequest { name: name("nobody"), role: name("root") }.encode_to_vec(), ADMIN),
+        (
+            M::UserChangePassword,
+            pb::AuthUserChangePasswordRequest { name: name("nobody"), ..Default::default() }.encode_to_vec(),
+            ADMIN,
+        ),
+        (
+            M::UserGrantRole,
+            pb::AuthUserGrantRoleRequest { user: name("nobody"), role: name("root") }.encode_to_vec(),
+            ADMIN,
+        ),
+        (
+            M::UserGrantRole,
+            pb::AuthUserGrantRoleRequest { user: name("reader"), role: name("nothing") }.encode_to_vec(),
+            ADMIN,
+        ),
+        (
+            M::UserRevokeRole,
+            pb::AuthUserRevokeRoleRequest { name: name("nobody"), role: name("root") }.encode_to_vec(),
+            ADMIN,
+        ),
         (M::UserGet, pb::AuthUserGetRequest { name: name("reader") }.encode_to_vec(), "ETTD.D.."),
         (M::UserList, Vec::new(), ADMIN),
         (M::RoleAdd, pb::AuthRoleAddRequest { name: name("reading") }.encode_to_vec(), ADMIN),
         (M::RoleDelete, pb::AuthRoleDeleteRequest { role: name("root") }.encode_to_vec(), ADMIN),
-        (M::RoleGrantPermission, pb::AuthRoleGrantPermissionRequest { name: name("nothing"), perm: None }.encode_to_vec(), ADMIN),
-        (M::RoleRevokePermission, pb::AuthRoleRevokePermissionRequest { role: name("nothing"), ..Default::default() }.encode_to_vec(), ADMIN),
+        (
+            M::RoleGrantPermission,
+            pb::AuthRoleGrantPermissionRequest { name: name("nothing"), perm: None }.encode_to_vec(),
+            ADMIN,
+        ),
+        (
+            M::RoleRevokePermission,
+            pb::AuthRoleRevokePermissionRequest { role: name("nothing"), ..Default::default() }.encode_to_vec(),
+            ADMIN,
+        ),
         (M::RoleGet, pb::AuthRoleGetRequest { role: name("reading") }.encode_to_vec(), "ETTD.D.."),
         (M::RoleList, Vec::new(), ADMIN),
         (M::AuthEnable, Vec::new(), ADMIN),
@@ -263,7 +307,11 @@ fn matrix() -> Vec<(GrpcMethod, Vec<u8>, &'static str)> {
         (M::HealthCheck, Vec::new(), OPEN),
         (M::HealthList, Vec::new(), OPEN),
         (M::HealthWatch, Vec::new(), OPEN),
-        (M::ListFolder, kvorumpb::ListFolderRequest { prefix: key(), ..Default::default() }.encode_to_vec(), "ETTDDDO."),
+        (
+            M::ListFolder,
+            kvorumpb::ListFolderRequest { prefix: key(), ..Default::default() }.encode_to_vec(),
+            "ETTDDDO.",
+        ),
         (M::ListRevisions, kvorumpb::ListRevisionsRequest { key: key(), ..Default::default() }.encode_to_vec(), READS),
         (M::Activity, Vec::new(), ADMIN),
         (M::SlowRequests, Vec::new(), ADMIN),

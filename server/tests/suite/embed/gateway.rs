@@ -248,7 +248,12 @@ fn a_caller_whose_key_is_deleted_with_the_owners_does_not_get_the_lock() {
             let delete = |key: &'static str| {
                 connection.call("/v3lockpb.Lock/Unlock", frame_of(&UnlockRequest { key: key.into() }), |_| {})
             };
-            let (locked, ..) = tokio::join!(biased; connection.call("/v3lockpb.Lock/Lock", lock, |_| {}), delete("m/2"), delete("m/1"));
+            let (locked, ..) = tokio::join!(
+                biased;
+                connection.call("/v3lockpb.Lock/Lock", lock, |_| {}),
+                delete("m/2"),
+                delete("m/1"),
+            );
             let has_lock = locked.expect("an answer").status().0 == 0;
             // Concurrent calls may overtake each other: the key remains if its deletion came first.
             assert_eq!(has_lock, member.client().get("m/2").await.is_some());

@@ -50,7 +50,8 @@ fn metrics_count_requests_and_events() {
     run(async {
         let member = start();
         let client = member.client();
-        let puts = "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"}";
+        let puts = "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Put\",\
+                    grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"}";
         let (_, head, before) = http1(&client.address, "GET", "/metrics").await;
         assert!(head.contains("content-type: text/plain; version=0.0.4"), "{head}");
         assert_eq!(value(&before, puts), 0.0);

@@ -142,7 +142,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn heads_follow_the_order_of_keys_and_survive_packing(mut keys: [Vec<u8>; 2], same in 0..3usize, sub: u32, flag: bool) {
+        fn heads_follow_the_order_of_keys_and_survive_packing(
+            mut keys: [Vec<u8>; 2],
+            same in 0..3usize,
+            sub: u32,
+            flag: bool,
+        ) {
             keys.iter_mut().for_each(|key| _ = key.splice(..0, vec![0xff; same]));
             keys.sort();
             let [lower, higher] = keys.map(|key| head_of(&key, 0));

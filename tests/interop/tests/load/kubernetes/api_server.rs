@@ -31,7 +31,10 @@ impl Kubernetes {
         let access = serde_json::json!({
             "current-context": "test",
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": "admin"}}],
-            "clusters": [{"name": "test", "cluster": {"server": format!("https://127.0.0.1:{port}"), "certificate-authority": "ca.pem"}}],
+            "clusters": [{
+                "name": "test",
+                "cluster": {"server": format!("https://127.0.0.1:{port}"), "certificate-authority": "ca.pem"},
+            }],
             "users": [{"name": "admin", "user": {"token": "admin-token"}}],
         });
         write(folder.path(), "kubeconfig", access.to_string());
