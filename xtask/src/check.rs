@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use crate::cargo::{self, has_subcommand, succeed};
-use crate::{book, circles, codegen, map, metrics, packages, pictures, readme, tests};
+use crate::{book, circles, codegen, map, metrics, packages, pictures, readme, tests, width};
 
 /// Runs every step and stops at the first that fails.
 pub fn run() -> Result<(), String> {
@@ -24,6 +24,7 @@ pub fn lint() -> Result<(), String> {
     step("no circles of modules", circles::check)?;
     step("every metric is written", metrics::check)?;
     step("format", || cargo(&["fmt", "--all", "--check"]))?;
+    step("no line is too long", width::check)?;
     step("lints", || cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))?;
     // The workspace builds the client with the feature `tls`, because other crates enable it.
     step("lints of the client without TLS", || {

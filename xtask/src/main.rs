@@ -22,6 +22,7 @@ mod pictures;
 mod platforms;
 mod readme;
 mod tests;
+mod width;
 
 use std::process::ExitCode;
 
@@ -48,7 +49,7 @@ commands:
          [--rounds N] [--why-percent N]
                    inject faults into clusters of real processes under load, and check what clients saw
   lint             check generated code, map, book, both READMEs, pictures, dependencies (with cargo-deny),
-                   format and lints
+                   format, the width of lines and lints
   measure --etcd PATH [--kvorum PATH --build NAME] [--only TABLE,...] [--scale N]
                    measure the tables of docs/performance.md and write them into it; takes two hours
   migrate [--rounds N] [--calm-seconds N] [--in-place | --replace] [--etcd PATH] [--kvorum PATH]
