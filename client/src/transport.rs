@@ -21,7 +21,10 @@
 //!         self.0.unary(head, message)
 //!     }
 //!
-//!     fn stream(&self, head: CallHead) -> BoxFuture<'static, Result<(Box<dyn SendHalf>, Box<dyn ReceiveHalf>), Failure>> {
+//!     fn stream(
+//!         &self,
+//!         head: CallHead,
+//!     ) -> BoxFuture<'static, Result<(Box<dyn SendHalf>, Box<dyn ReceiveHalf>), Failure>> {
 //!         self.0.stream(head)
 //!     }
 //!
