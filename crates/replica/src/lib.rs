@@ -16,9 +16,8 @@
 //! - [`raft`] and [`machine`] are the halves, and [`shared`] lies between them.
 //! - [`durable`] defines the order in which log, store and snapshot files are written.
 //! - [`requests`] encodes what goes into the log, and [`proposals`] tracks each proposal until it is answered.
-//! - `reads` and `leases` hold reads and lease renewals until a quorum has confirmed the leader.
-//! - [`renewer`] sends renewals to the leader, and [`leader_call`] times other requests that only the leader can
-//!   answer.
+//! - `reads` holds linearizable reads until a quorum has confirmed the leader.
+//! - [`leases`] renews and expires leases, and [`leader_call`] times other requests that only the leader can answer.
 //! - [`failover`] says how long a member that has lost its leader expects the next one.
 //! - [`stalls`] detects stages of a write that make no progress, and `handover` decides when a stalled leader resigns.
 //! - [`auto_compaction`] decides when old revisions are compacted.
@@ -32,13 +31,12 @@ pub mod failover;
 mod forwarded;
 mod handover;
 pub mod leader_call;
-mod leases;
+pub mod leases;
 pub mod limits;
 pub mod machine;
 pub mod proposals;
 pub mod raft;
 mod reads;
-pub mod renewer;
 pub mod requests;
 pub mod restore;
 pub mod shared;

@@ -10,7 +10,7 @@
 //!    sends them to the leader in batches, and retries until they are decided or time out.
 //! 4. Each answer returns to its stream with the renewal's sequence number.
 //!
-//! [`kvorum_replica::renewer`] decides how renewals are batched and retried; this module sends and waits.
+//! [`kvorum_replica::leases::renewer`] decides how renewals are batched and retried; this module sends and waits.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -26,8 +26,8 @@ use kvorum_api::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use kvorum_peer::questions::{self, LeaseUnanswered};
 use kvorum_peer::{Dialer, LeaseRefusal};
 use kvorum_replica::leader_call::PAUSE;
+use kvorum_replica::leases::renewer::{self, RenewalRequest, RenewerOutput, Response, StreamId};
 use kvorum_replica::limits::RENEWALS_PER_STEP_MAX;
-use kvorum_replica::renewer::{self, RenewalRequest, RenewerOutput, Response, StreamId};
 use kvorum_replica::{Renewed, WhileUndecided};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_replica::ReplicaConfig;
+use kvorum_replica::leases::renewer::{RenewalRequest, Renewer, RenewerOutput, Response, StreamId};
 use kvorum_replica::limits::{RENEWAL_LISTS_MAX, RENEWALS_PER_STEP_MAX, SINGLE_RENEWALS_MAX};
-use kvorum_replica::renewer::{RenewalRequest, Renewer, RenewerOutput, Response, StreamId};
 
 const TIMELY: i64 = -7;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use kvorum_base::clock::MemberTime;
 use kvorum_replica::leader_call::PAUSE;
-use kvorum_replica::renewer::{RenewalRequest, Renewer, RenewerOutput, Response, StreamId};
+use kvorum_replica::leases::renewer::{RenewalRequest, Renewer, RenewerOutput, Response, StreamId};
 use kvorum_replica::{Renewed, ReplicaConfig, WhileUndecided};
 
 use super::timing::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS};
