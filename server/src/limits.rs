@@ -15,7 +15,7 @@ pub const RENEWAL_GROUPS_PER_THREAD: usize = 8_192;
 
 /// How long an answer on a keep-alive stream waits for those of earlier renewals; then it overtakes them. The shortest
 /// lease has less than a second to spare.
-pub const RENEWAL_ORDER_PATIENCE: Duration = Duration::from_millis(250);
+pub const RENEWAL_ORDER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Bytes of applied changes at which the backend commits, unless `--backend-batch-interval` is given. LMDB copies them
 /// into memory that it never frees.

@@ -13,6 +13,7 @@ mod error;
 pub mod fields;
 pub mod framing;
 mod hidden_keys;
+mod leases;
 mod methods;
 pub mod nested;
 mod numbers;
@@ -23,6 +24,7 @@ pub mod status;
 
 pub use causes::Cause;
 pub use error::{Code, EtcdError};
+pub use leases::{LeaseId, RenewalOutcome, WhileUndecided};
 pub use methods::GrpcMethod;
 pub use numbers::{HistoryName, LogIndex, MemberId, Term};
 pub use raft_log::{HardState, LogEntry, Position, UnknownEntryType};

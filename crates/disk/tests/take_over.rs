@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest, RangeRequest};
-use kvorum_api::{LogIndex, MemberId, Term};
+use kvorum_api::{LeaseId, LogIndex, MemberId, Term};
 use kvorum_disk::bolt::BoltFile;
 use kvorum_disk::{LmdbBackend, LmdbOptions, RealFileSystem};
 use kvorum_store::{Backend, Effects, Position, Progress, Reader, ReplyTo, StoreConfig, Writer, open};
@@ -108,7 +108,7 @@ fn a_follower_that_installs_the_leaders_database_has_the_same_data() {
     follower.commit();
     assert!(follower.all_records() == leader.all_records(), "the same keys");
     assert_eq!(follower.reader.hash().unwrap(), leader.reader.hash().unwrap());
-    assert_eq!(follower.reader.lease_keys(9), leader.reader.lease_keys(9));
+    assert_eq!(follower.reader.lease_keys(LeaseId(9)), leader.reader.lease_keys(LeaseId(9)));
     drop(received);
     let before = follower.all_records();
     drop(follower);

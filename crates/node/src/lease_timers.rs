@@ -15,8 +15,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kvorum_api::Term;
 use kvorum_api::etcdserverpb::LeaseCheckpoint;
+use kvorum_api::{LeaseId, Term};
 use kvorum_base::clock::MemberTime;
 
 use crate::limits::{
@@ -85,14 +85,14 @@ impl Timer {
 /// The deadline of one lease, as a leader passes it to its successor. The lease expires at `at` plus `credit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deadline {
-    pub id: i64,
+    pub id: LeaseId,
     pub at: MemberTime,
     pub credit: Duration,
 }
 
-/// The outcome of a renewal.
+/// What a renewal did to the lease's timer. The answer to the holder also depends on the leader's unapplied entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Renewal {
+pub enum TimerRenewal {
     /// The timer was restarted. If `has_checkpoint` is set, a log entry must clear the checkpoint first; otherwise the
     /// next leader would restart the lease with the checkpoint's shorter time.
     Renewed {
@@ -107,11 +107,11 @@ pub enum Renewal {
 /// The timers of all leases.
 #[derive(Debug, Default)]
 pub struct LeaseTimers {
-    timers: BTreeMap<i64, Timer>,
+    timers: BTreeMap<LeaseId, Timer>,
     /// The running timers as (`Timer::due`, lease id), earliest first.
-    expiries: BTreeSet<(MemberTime, i64)>,
+    expiries: BTreeSet<(MemberTime, LeaseId)>,
     /// The scheduled checkpoints as (`Timer::checkpoint_due`, lease id), earliest first.
-    checkpoints: BTreeSet<(MemberTime, i64)>,
+    checkpoints: BTreeSet<(MemberTime, LeaseId)>,
     /// The term in which this member leads and the timers run; `None` while they are stopped.
     term: Option<Term>,
     /// `None` if checkpoints are off.
@@ -130,7 +130,7 @@ impl LeaseTimers {
 
     /// Adds the timer of a lease that was granted, or read from the backend at startup. `remaining_ttl_seconds` is the
     /// lease's stored checkpoint, or 0.
-    pub fn insert(&mut self, now: MemberTime, id: i64, ttl_seconds: i64, remaining_ttl_seconds: i64) {
+    pub fn insert(&mut self, now: MemberTime, id: LeaseId, ttl_seconds: i64, remaining_ttl_seconds: i64) {
         self.remove(id);
         let timer = Timer {
             ttl_seconds,
@@ -153,7 +153,7 @@ impl LeaseTimers {
     }
 
     /// Removes the timer of a revoked lease.
-    pub fn remove(&mut self, id: i64) {
+    pub fn remove(&mut self, id: LeaseId) {
         if let Some(timer) = self.timers.remove(&id) {
             self.expiries.remove_due(timer.due, id);
             self.checkpoints.remove_due(timer.checkpoint_due, id);
@@ -162,7 +162,7 @@ impl LeaseTimers {
 
     /// Records an applied checkpoint. The checkpoint takes effect at the next election; a running timer keeps its
     /// deadline.
-    pub fn checkpoint(&mut self, now: MemberTime, id: i64, remaining_ttl_seconds: i64) {
+    pub fn checkpoint(&mut self, now: MemberTime, id: LeaseId, remaining_ttl_seconds: i64) {
         let Some(timer) = self.timers.get_mut(&id) else { return };
         timer.remaining_ttl_seconds = remaining_ttl_seconds;
         if self.term.is_some() {
@@ -235,7 +235,7 @@ impl LeaseTimers {
             self.shorten(&inherited);
         }
 
-        let deadline = |(id, timer): (&i64, &Timer)| {
+        let deadline = |(id, timer): (&LeaseId, &Timer)| {
             Some(Deadline { id: *id, at: timer.deadline?, credit: timer.credit(self.stall_time) })
         };
         self.timers.iter().filter_map(deadline).collect()
@@ -273,10 +273,10 @@ impl LeaseTimers {
     ///
     /// A lease whose deadline plus credit is at or before `expiry_cutoff` has expired and is not renewed. If the timers
     /// do not run in `term` yet, the full TTL starts when they do.
-    pub fn renew(&mut self, term: Term, now: MemberTime, expiry_cutoff: MemberTime, id: i64) -> Renewal {
-        let Some(timer) = self.timers.get_mut(&id) else { return Renewal::NotFound };
+    pub fn renew(&mut self, term: Term, now: MemberTime, expiry_cutoff: MemberTime, id: LeaseId) -> TimerRenewal {
+        let Some(timer) = self.timers.get_mut(&id) else { return TimerRenewal::NotFound };
         let ttl_seconds = timer.ttl_seconds;
-        let renewed = Renewal::Renewed { ttl_seconds, has_checkpoint: timer.remaining_ttl_seconds > 0 };
+        let renewed = TimerRenewal::Renewed { ttl_seconds, has_checkpoint: timer.remaining_ttl_seconds > 0 };
 
         if self.term != Some(term) {
             timer.renewed_in_term = Some(term);
@@ -290,7 +290,7 @@ impl LeaseTimers {
             self.expiries.insert((MemberTime::START, id));
         }
         if timer.is_expired {
-            return Renewal::Expired;
+            return TimerRenewal::Expired;
         }
 
         timer.renewed_in_term = Some(term);
@@ -302,14 +302,14 @@ impl LeaseTimers {
     ///
     /// The seconds left are never negative. Clients read a negative value as "the lease is gone", but an expired lease
     /// is gone only once its revocation is committed.
-    pub fn time_to_live(&self, now: MemberTime, id: i64) -> Option<(i64, i64)> {
+    pub fn time_to_live(&self, now: MemberTime, id: LeaseId) -> Option<(i64, i64)> {
         let timer = self.timers.get(&id)?;
         Some((timer.ttl_seconds, timer.end(self.stall_time).map_or(timer.ttl_seconds, |end| whole_seconds(end - now))))
     }
 
     /// Takes the expired leases whose revocation must be proposed, the longest overdue first and at most
     /// `LEASE_EXPIRIES_PER_CHECK_MAX` of them.
-    pub fn take_expired(&mut self, now: MemberTime) -> Vec<i64> {
+    pub fn take_expired(&mut self, now: MemberTime) -> Vec<LeaseId> {
         let mut expired = Vec::new();
         while let Some(&(due, id)) = self.expiries.first() {
             if due > now || expired.len() == LEASE_EXPIRIES_PER_CHECK_MAX {
@@ -345,7 +345,7 @@ impl LeaseTimers {
             let left = timer.end(self.stall_time).map_or(Duration::ZERO, |end| end - now);
             let remaining = whole_seconds(left) + i64::from(left.subsec_nanos() > 0);
             if !left.is_zero() && remaining < timer.ttl_seconds {
-                checkpoints.push(LeaseCheckpoint { id, remaining_ttl: remaining });
+                checkpoints.push(LeaseCheckpoint { id: id.0, remaining_ttl: remaining });
             }
         }
         checkpoints
@@ -358,7 +358,7 @@ impl LeaseTimers {
         expiry.into_iter().chain(checkpoint).min()
     }
 
-    fn set_deadline(&mut self, id: i64, deadline: MemberTime) {
+    fn set_deadline(&mut self, id: LeaseId, deadline: MemberTime) {
         let timer = self.timers.get_mut(&id).expect("the caller checked that the lease exists");
         let previous = timer.due;
         timer.set_deadline(deadline, Duration::ZERO, self.stall_time);
@@ -366,7 +366,7 @@ impl LeaseTimers {
         self.expiries.insert((deadline, id));
     }
 
-    fn schedule_checkpoint(&mut self, now: MemberTime, id: i64) {
+    fn schedule_checkpoint(&mut self, now: MemberTime, id: LeaseId) {
         let Some(interval) = self.checkpoint_interval else { return };
         let timer = self.timers.get_mut(&id).expect("the caller checked that the lease exists");
         let previous = timer.checkpoint_due.take();
@@ -385,7 +385,7 @@ impl LeaseTimers {
     /// with room, plus `extension`. No deadline moves earlier. The caller must call `rebuild_due_sets` afterwards.
     fn spread_out(&mut self, now: MemberTime, extension: Duration) {
         let per_second = REVOKES_PER_SECOND * 3 / 4;
-        let due: Vec<(MemberTime, i64)> = self.expiries.iter().copied().collect();
+        let due: Vec<(MemberTime, LeaseId)> = self.expiries.iter().copied().collect();
         let mut window_start = due.first().map_or(now, |&(deadline, _)| deadline);
         let mut window_count = 0;
 
@@ -411,7 +411,10 @@ impl LeaseTimers {
     }
 }
 
-fn due_times(timers: &BTreeMap<i64, Timer>, of: fn(&Timer) -> Option<MemberTime>) -> BTreeSet<(MemberTime, i64)> {
+fn due_times(
+    timers: &BTreeMap<LeaseId, Timer>,
+    of: fn(&Timer) -> Option<MemberTime>,
+) -> BTreeSet<(MemberTime, LeaseId)> {
     timers.iter().filter_map(|(id, timer)| Some((of(timer)?, *id))).collect()
 }
 
@@ -428,11 +431,11 @@ fn whole_seconds(duration: Duration) -> i64 {
 }
 
 trait RemoveDue {
-    fn remove_due(&mut self, due: Option<MemberTime>, id: i64);
+    fn remove_due(&mut self, due: Option<MemberTime>, id: LeaseId);
 }
 
-impl RemoveDue for BTreeSet<(MemberTime, i64)> {
-    fn remove_due(&mut self, due: Option<MemberTime>, id: i64) {
+impl RemoveDue for BTreeSet<(MemberTime, LeaseId)> {
+    fn remove_due(&mut self, due: Option<MemberTime>, id: LeaseId) {
         if let Some(due) = due {
             self.remove(&(due, id));
         }
@@ -456,13 +459,13 @@ mod tests {
     #[test]
     fn an_expired_lease_is_proposed_for_revocation_until_it_is_revoked() {
         let mut timers = leader_timers();
-        timers.insert(at(0), 1, 10, 0);
+        timers.insert(at(0), LeaseId(1), 10, 0);
         assert!(timers.take_expired(at(9_999)).is_empty());
         assert_eq!(timers.next_due(), Some(at(10_000)));
-        assert_eq!(timers.take_expired(at(10_000)), [1]);
+        assert_eq!(timers.take_expired(at(10_000)), [LeaseId(1)]);
         assert!(timers.take_expired(at(10_001)).is_empty());
-        assert_eq!(timers.take_expired(at(13_000)), [1]);
-        timers.remove(1);
+        assert_eq!(timers.take_expired(at(13_000)), [LeaseId(1)]);
+        timers.remove(LeaseId(1));
         assert!(timers.take_expired(at(99_000)).is_empty());
         assert_eq!(timers.next_due(), None);
     }
@@ -470,42 +473,42 @@ mod tests {
     #[test]
     fn a_renewal_after_the_deadline_waits_for_the_revocation() {
         let mut timers = leader_timers();
-        timers.insert(at(0), 1, 10, 0);
+        timers.insert(at(0), LeaseId(1), 10, 0);
         assert_eq!(
-            timers.renew(Term(2), at(9_000), at(9_000), 1),
-            Renewal::Renewed { ttl_seconds: 10, has_checkpoint: false }
+            timers.renew(Term(2), at(9_000), at(9_000), LeaseId(1)),
+            TimerRenewal::Renewed { ttl_seconds: 10, has_checkpoint: false }
         );
         assert!(timers.take_expired(at(18_999)).is_empty());
-        assert_eq!(timers.renew(Term(2), at(19_000), at(19_000), 1), Renewal::Expired);
-        assert_eq!(timers.take_expired(at(19_000)), [1]);
-        timers.remove(1);
-        assert_eq!(timers.renew(Term(2), at(19_001), at(19_001), 1), Renewal::NotFound);
+        assert_eq!(timers.renew(Term(2), at(19_000), at(19_000), LeaseId(1)), TimerRenewal::Expired);
+        assert_eq!(timers.take_expired(at(19_000)), [LeaseId(1)]);
+        timers.remove(LeaseId(1));
+        assert_eq!(timers.renew(Term(2), at(19_001), at(19_001), LeaseId(1)), TimerRenewal::NotFound);
     }
 
     #[test]
     fn an_expired_lease_is_not_reported_as_gone_before_its_revocation() {
         let mut timers = LeaseTimers::new(None);
         timers.promote(Term(2), at(0), Duration::from_millis(1_000));
-        timers.insert(at(0), 1, 5, 0);
-        assert_eq!(timers.take_expired(at(5_000)), [1]);
-        assert_eq!(timers.time_to_live(at(6_500), 1), Some((5, 0)));
+        timers.insert(at(0), LeaseId(1), 5, 0);
+        assert_eq!(timers.take_expired(at(5_000)), [LeaseId(1)]);
+        assert_eq!(timers.time_to_live(at(6_500), LeaseId(1)), Some((5, 0)));
     }
 
     #[test]
     fn only_the_leaders_timers_run_and_an_election_extends_them() {
         let mut timers = LeaseTimers::new(Some(CHECKPOINT_INTERVAL));
-        timers.insert(at(0), 1, 10, 4);
+        timers.insert(at(0), LeaseId(1), 10, 4);
         assert!(timers.take_expired(at(u64::MAX / 2)).is_empty());
         timers.promote(Term(2), at(100_000), Duration::from_millis(1_000));
-        assert_eq!(timers.time_to_live(at(100_000), 1), Some((10, 5)));
+        assert_eq!(timers.time_to_live(at(100_000), LeaseId(1)), Some((10, 5)));
         assert_eq!(
-            timers.renew(Term(2), at(100_001), at(100_001), 1),
-            Renewal::Renewed { ttl_seconds: 10, has_checkpoint: true }
+            timers.renew(Term(2), at(100_001), at(100_001), LeaseId(1)),
+            TimerRenewal::Renewed { ttl_seconds: 10, has_checkpoint: true }
         );
-        timers.checkpoint(at(100_001), 1, 0);
+        timers.checkpoint(at(100_001), LeaseId(1), 0);
         assert_eq!(
-            timers.renew(Term(2), at(100_001), at(100_001), 1),
-            Renewal::Renewed { ttl_seconds: 10, has_checkpoint: false }
+            timers.renew(Term(2), at(100_001), at(100_001), LeaseId(1)),
+            TimerRenewal::Renewed { ttl_seconds: 10, has_checkpoint: false }
         );
         timers.demote();
         assert_eq!(timers.next_due(), None);
@@ -514,19 +517,19 @@ mod tests {
     #[test]
     fn a_renewal_before_the_timers_run_overrides_a_checkpoint_and_the_previous_leader() {
         let mut timers = LeaseTimers::new(None);
-        (1..=2).for_each(|id| timers.insert(at(0), id, 10, 4));
-        timers.renew(Term(2), at(0), at(0), 1);
+        (1..=2).for_each(|id| timers.insert(at(0), LeaseId(id), 10, 4));
+        timers.renew(Term(2), at(0), at(0), LeaseId(1));
         let ends = |id, milliseconds| Deadline { id, at: at(milliseconds), credit: Duration::ZERO };
-        let inherited = vec![ends(1, 500), ends(2, 500)];
-        assert_eq!(timers.final_deadlines(Term(2), inherited.clone()), [ends(2, 500)]);
+        let inherited = vec![ends(LeaseId(1), 500), ends(LeaseId(2), 500)];
+        assert_eq!(timers.final_deadlines(Term(2), inherited.clone()), [ends(LeaseId(2), 500)]);
         timers.promote(Term(2), at(0), Duration::from_millis(1_000));
-        assert_eq!(timers.final_deadlines(Term(2), inherited), [ends(1, 11_000), ends(2, 500)]);
+        assert_eq!(timers.final_deadlines(Term(2), inherited), [ends(LeaseId(1), 11_000), ends(LeaseId(2), 500)]);
     }
 
     #[test]
     fn a_follower_with_many_leases_looks_at_none_of_them_in_its_turns() {
         let mut timers = LeaseTimers::new(Some(CHECKPOINT_INTERVAL));
-        (1..=1_000).for_each(|id| timers.insert(at(0), id, 1_000, 0));
+        (1..=1_000).for_each(|id| timers.insert(at(0), LeaseId(id), 1_000, 0));
         timers.demote();
         assert_eq!(timers.stopped, 0, "none was running");
         timers.promote(Term(2), at(0), Duration::ZERO);
@@ -540,11 +543,11 @@ mod tests {
     #[test]
     fn long_leases_are_checkpointed_every_interval() {
         let mut timers = leader_timers();
-        timers.insert(at(0), 1, 1_000, 0);
-        timers.insert(at(0), 2, 300, 0);
+        timers.insert(at(0), LeaseId(1), 1_000, 0);
+        timers.insert(at(0), LeaseId(2), 300, 0);
         assert!(timers.take_checkpoints(at(299_999)).is_empty());
         assert_eq!(timers.take_checkpoints(at(300_000)), [LeaseCheckpoint { id: 1, remaining_ttl: 700 }]);
-        timers.checkpoint(at(300_000), 1, 700);
+        timers.checkpoint(at(300_000), LeaseId(1), 700);
         assert_eq!(timers.take_checkpoints(at(600_000)), [LeaseCheckpoint { id: 1, remaining_ttl: 400 }]);
     }
 
@@ -552,7 +555,7 @@ mod tests {
     fn after_an_election_expiries_are_spread_out_and_none_comes_earlier() {
         let mut timers = LeaseTimers::new(None);
         for id in 1..=3_000 {
-            timers.insert(at(0), id, 5, 0);
+            timers.insert(at(0), LeaseId(id), 5, 0);
         }
         timers.promote(Term(2), at(0), Duration::ZERO);
         let mut revoked = 0;

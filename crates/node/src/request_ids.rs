@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kvorum_api::MemberId;
+use kvorum_api::{LeaseId, MemberId};
 
 /// Generates the request ids of one member, for any thread.
 #[derive(Debug)]
@@ -29,9 +29,9 @@ impl RequestIds {
     }
 
     /// A lease id for a grant request that does not choose one: positive, from the same sequence.
-    pub fn next_lease_id(&self) -> i64 {
+    pub fn next_lease_id(&self) -> LeaseId {
         let id = self.next_id() & (i64::MAX as u64);
-        i64::try_from(id).expect("the sign bit was cleared")
+        LeaseId(i64::try_from(id).expect("the sign bit was cleared"))
     }
 }
 
@@ -49,8 +49,8 @@ mod tests {
         let first = ids.next_id();
         assert_eq!(first, 0x694d_2345_6789_ab01);
         assert_eq!(ids.next_id(), first + 1);
-        assert!(ids.next_lease_id() > 0);
+        assert!(ids.next_lease_id() > LeaseId::NONE);
         let negative = RequestIds::new(MemberId(u64::MAX), 1);
-        assert!(negative.next_lease_id() > 0);
+        assert!(negative.next_lease_id() > LeaseId::NONE);
     }
 }

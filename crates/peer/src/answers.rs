@@ -6,9 +6,9 @@ use std::sync::Arc;
 use http::header::AUTHORIZATION;
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
-use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use kvorum_api::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
+use kvorum_api::{LeaseId, MemberId, RenewalOutcome, WhileUndecided};
 use kvorum_store::{Member, members_to_json};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
@@ -30,18 +30,17 @@ pub const PROMOTE_PREFIX: &str = "/members/promote/";
 pub const HASH_KV: &str = "/members/hashkv";
 pub const LEASES: &str = "/leases";
 pub const LEASES_INTERNAL: &str = "/leases/internal";
-/// The path that renews many leases with one request. A renewal that the leader cannot decide yet gets the TTL
-/// [`UNDECIDED`]. etcd and the first three releases of Kvorum answer 404.
+/// The path that renews many leases with one request, and answers without waiting for undecided leases. etcd and the
+/// first three releases of Kvorum answer 404.
 pub const RENEWALS: &str = "/kvorum/renewals";
-pub const UNDECIDED: i64 = -1;
-/// The path at which members of the third release renew many leases with one request. They do not understand
-/// `UNDECIDED`, so the response waits until every renewal is decided.
+/// The path at which members of the third release renew many leases with one request. They cannot ask again, so the
+/// response waits until every lease is decided.
 pub const MANY_LEASES: &str = "/kvorum/leases";
 /// The path prefix of diagnostics requests; a method of the gRPC service Diagnostics follows it. etcd answers 404.
 pub const DIAGNOSTICS_PREFIX: &str = "/kvorum/diagnostics/";
 
 /// The body of requests to [`RENEWALS`] and [`MANY_LEASES`], and of their responses. A request holds lease ids, and its
-/// response holds their TTLs in the same order.
+/// response holds their outcomes in the same order, as [`RenewalOutcome::to_wire`] writes them.
 #[derive(prost::Message)]
 pub struct LeaseNumbers {
     #[prost(sfixed64, repeated, tag = "1")]
@@ -220,17 +219,20 @@ async fn lease_page(shared: &SharedTransport, request: &mut Request<Incoming>, p
     let unreadable = || failure(StatusCode::BAD_REQUEST, "error unmarshalling request");
     let answered = if path == LEASES {
         let Ok(request) = LeaseKeepAliveRequest::decode(body) else { return unreadable() };
-        let renewed = shared.answers.renew_leases(vec![request.id]).await;
-        let renewed = renewed.and_then(|mut ttls| ttls.pop().filter(|ttl| *ttl > 0).ok_or(LeaseRefusal::NotFound));
-        renewed.map(|ttl| LeaseKeepAliveResponse { id: request.id, ttl, ..Default::default() }.encode_to_vec())
-    } else if path == RENEWALS {
-        let Ok(ids) = LeaseNumbers::decode(body) else { return unreadable() };
-        shared.answers.try_renew_leases(ids.numbers).await.map(|ttls| {
-            LeaseNumbers { numbers: ttls.into_iter().map(|ttl| ttl.unwrap_or(UNDECIDED)).collect() }.encode_to_vec()
+        let outcomes = shared.answers.renew_leases(vec![LeaseId(request.id)], WhileUndecided::Blocks).await;
+        outcomes.and_then(|outcomes| match outcomes[..] {
+            [RenewalOutcome::Renewed { ttl_seconds }] => {
+                Ok(LeaseKeepAliveResponse { header: None, id: request.id, ttl: ttl_seconds }.encode_to_vec())
+            }
+            _ => Err(LeaseRefusal::NotFound),
         })
-    } else if path == MANY_LEASES {
-        let Ok(ids) = LeaseNumbers::decode(body) else { return unreadable() };
-        shared.answers.renew_leases(ids.numbers).await.map(|numbers| LeaseNumbers { numbers }.encode_to_vec())
+    } else if path == RENEWALS || path == MANY_LEASES {
+        let Ok(LeaseNumbers { numbers }) = LeaseNumbers::decode(body) else { return unreadable() };
+        let sender = if path == RENEWALS { WhileUndecided::Continues } else { WhileUndecided::Blocks };
+        let outcomes = shared.answers.renew_leases(numbers.into_iter().map(LeaseId).collect(), sender).await;
+        outcomes.map(|outcomes| {
+            LeaseNumbers { numbers: outcomes.into_iter().map(RenewalOutcome::to_wire).collect() }.encode_to_vec()
+        })
     } else {
         let Ok(request) = LeaseInternalRequest::decode(body) else { return unreadable() };
         // Refuse a request without this field. etcd's handler panics on it instead, which ends the connection.

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use kvorum_api::raftpb;
-use kvorum_api::{EtcdError, HistoryName, MemberId, Term};
+use kvorum_api::{EtcdError, HistoryName, LeaseId, MemberId, RenewalOutcome, Term, WhileUndecided};
 use kvorum_store::Member;
 use serde::{Deserialize, Serialize};
 
@@ -112,13 +112,13 @@ pub trait PeerAnswers: Send + Sync + 'static {
     /// The server and cluster versions (`/version`).
     fn versions(&self) -> Versions;
 
-    /// Renews leases as the leader (`/leases`, `/kvorum/leases`). Returns each lease's TTL in seconds, or 0 for a lease
-    /// that does not exist.
-    fn renew_leases(&self, ids: Vec<i64>) -> Answer<Result<Vec<i64>, LeaseRefusal>>;
-
-    /// Renews leases like [`Self::renew_leases`], but does not wait for a renewal that cannot be decided yet
-    /// (`/kvorum/renewals`). The result for that lease is `None`, and the sender must ask again.
-    fn try_renew_leases(&self, ids: Vec<i64>) -> Answer<Result<Vec<Option<i64>>, LeaseRefusal>>;
+    /// Renews leases as the leader (`/leases`, `/kvorum/leases`, `/kvorum/renewals`), and returns one outcome for each.
+    /// If the `sender` blocks, the answer waits until no lease is undecided.
+    fn renew_leases(
+        &self,
+        ids: Vec<LeaseId>,
+        sender: WhileUndecided,
+    ) -> Answer<Result<Vec<RenewalOutcome>, LeaseRefusal>>;
 
     /// Returns, as the leader, the remaining TTL of a lease, and its keys if requested (`/leases/internal`).
     fn lease_times(&self, request: LeaseTimeToLiveRequest) -> Answer<Result<LeaseTimeToLiveResponse, LeaseRefusal>>;

@@ -21,7 +21,7 @@ use kvorum_api::etcdserverpb::{
     ResponseHeader,
 };
 use kvorum_api::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
-use kvorum_api::{HistoryName, MemberId};
+use kvorum_api::{HistoryName, LeaseId, MemberId, RenewalOutcome};
 use kvorum_net::failure::{ConnectionFailure, FailureKind};
 use prost::Message as _;
 
@@ -153,21 +153,21 @@ fn parse(url: &str) -> Result<Url, String> {
     Url::parse(url).map_err(|error| error.to_string())
 }
 
-/// Renews a lease at the leader, and returns the TTL in seconds.
+/// Renews one lease at the leader with etcd's request, and returns the TTL in seconds.
 ///
 /// Tries the leader's URLs in order, each with the full `deadline`. Success or "lease not found" ends the search; any
 /// other result leads to the next URL.
 pub async fn renew_lease(
     dialer: &Dialer,
     urls: &[Url],
-    lease_id: i64,
+    lease_id: LeaseId,
     deadline: Duration,
 ) -> Result<i64, LeaseUnanswered> {
-    let body = LeaseKeepAliveRequest { id: lease_id }.encode_to_vec();
+    let body = LeaseKeepAliveRequest { id: lease_id.0 }.encode_to_vec();
     let bytes = post_lease_request(dialer, urls, answers::LEASES, body.into(), deadline).await?;
     let response =
         LeaseKeepAliveResponse::decode(bytes).map_err(|error| LeaseUnanswered::Unanswered(unclear(error)))?;
-    if response.id != lease_id {
+    if response.id != lease_id.0 {
         return Err(LeaseUnanswered::Unanswered(unclear("lease: renew id mismatch")));
     }
     Ok(response.ttl)
@@ -175,19 +175,18 @@ pub async fn renew_lease(
 
 /// Renews several leases at the leader with one request. URLs and `deadline` work as in [`renew_lease`].
 ///
-/// Returns the TTLs in the order of `ids`: 0 for a lease that does not exist, and `None` for an undecided renewal,
-/// which the caller must send again. The error `NotFound` means that the leader does not support this request.
+/// Returns the outcomes in the order of `ids`. The error `NotFound` means that the leader does not support this request.
 pub async fn renew_leases(
     dialer: &Dialer,
     urls: &[Url],
-    ids: &[i64],
+    ids: &[LeaseId],
     deadline: Duration,
-) -> Result<Vec<Option<i64>>, LeaseUnanswered> {
-    let body = LeaseNumbers { numbers: ids.to_vec() }.encode_to_vec();
+) -> Result<Vec<RenewalOutcome>, LeaseUnanswered> {
+    let body = LeaseNumbers { numbers: ids.iter().map(|id| id.0).collect() }.encode_to_vec();
     let answer = post_lease_request(dialer, urls, answers::RENEWALS, body.into(), deadline).await?;
     let renewed = LeaseNumbers::decode(answer).ok().filter(|renewed| renewed.numbers.len() == ids.len());
     let renewed = renewed.ok_or_else(|| LeaseUnanswered::Unanswered(unclear("lease: invalid list of TTLs")))?;
-    Ok(renewed.numbers.into_iter().map(|ttl| (ttl != answers::UNDECIDED).then_some(ttl)).collect())
+    Ok(renewed.numbers.into_iter().map(RenewalOutcome::from_wire).collect())
 }
 
 /// Requests the remaining TTL of a lease from the leader. URLs and `deadline` work as in [`renew_lease`].

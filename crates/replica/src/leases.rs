@@ -54,9 +54,9 @@ use std::ops::DerefMut;
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
-use kvorum_api::{EtcdError, LogIndex, Term, raftpb};
+use kvorum_api::{EtcdError, LeaseId, LogIndex, RenewalOutcome, Term, WhileUndecided, raftpb};
 use kvorum_base::clock::MemberTime;
-use kvorum_node::lease_timers::Renewal;
+use kvorum_node::lease_timers::TimerRenewal;
 use kvorum_node::{Consensus, LeaseTimers, RequestIds};
 use kvorum_store::Caller;
 
@@ -66,7 +66,7 @@ pub(crate) use self::inheritance::RemainingTimes;
 use self::log_end::LogEnd;
 use self::unapplied::Unapplied;
 use crate::shared::SharedReplica;
-use crate::{Renewed, ReplicaConfig, WhileUndecided, requests};
+use crate::{Renewed, ReplicaConfig, requests};
 
 /// The longest time by which a leader postpones an expiry while renewals may not reach it, in election timeouts.
 const POSTPONEMENT_MAX: u32 = 3;
@@ -88,7 +88,7 @@ pub(crate) struct LeaseKeeper<W> {
     previous_term: Option<Term>,
     unapplied: Unapplied,
     /// The renewal requests that arrived in this step of raft and are not decided yet.
-    arrived: Vec<(W, Vec<i64>, WhileUndecided)>,
+    arrived: Vec<(W, Vec<LeaseId>, WhileUndecided)>,
     /// The decided renewal requests whose answers are held back, in order of arrival.
     unconfirmed: VecDeque<Unconfirmed<W>>,
     /// The last round of heartbeats that was requested for renewals. At most one requested round is in flight.
@@ -112,8 +112,8 @@ pub(crate) struct LeaseKeeper<W> {
 struct Unconfirmed<W> {
     waiter: W,
     caller: WhileUndecided,
-    /// For each lease of the request: its TTL in seconds, 0 if it does not exist, or `None` if it is undecided.
-    ttls: Vec<Option<i64>>,
+    /// One outcome for each lease of the request.
+    outcomes: Vec<RenewalOutcome>,
     /// When the request fails with a timeout.
     deadline: MemberTime,
     /// The round of heartbeats that must be confirmed: the first that begins after the request arrived. An earlier
@@ -124,14 +124,14 @@ struct Unconfirmed<W> {
     index: LogIndex,
     /// The request's lease ids, whose timers restart again after the wait for `index`. Empty with the feature gate
     /// `FastLeaseKeepAlive`.
-    renewed_again: Vec<i64>,
+    renewed_again: Vec<LeaseId>,
 }
 
 impl<W> Unconfirmed<W> {
     /// How long this request may wait for a log entry before the wait counts as a stall, which puts the leases of the
     /// renewals queued behind it at risk. `None` if the request waits for no entry.
     fn stall_threshold(&self, consensus: &Consensus, election_timeout: Duration) -> Option<Duration> {
-        let is_undecided = self.ttls.contains(&None);
+        let is_undecided = self.outcomes.contains(&RenewalOutcome::Undecided);
         if is_undecided && self.caller == WhileUndecided::Blocks {
             // The caller blocks its later renewals, and pauses before it retries, however soon the entry is applied.
             Some(Duration::ZERO)
@@ -165,7 +165,7 @@ impl<W> LeaseKeeper<W> {
     }
 
     /// Queues a request to renew the leases `ids`. The next call of `advance` decides it.
-    pub(crate) fn renew(&mut self, ids: &[i64], caller: WhileUndecided, waiter: W) {
+    pub(crate) fn renew(&mut self, ids: &[LeaseId], caller: WhileUndecided, waiter: W) {
         self.arrived.push((waiter, ids.to_vec(), caller));
     }
 
@@ -222,11 +222,13 @@ impl<W> LeaseKeeper<W> {
         for mut call in self.unconfirmed.drain(..due) {
             // A lease may have expired while the request waited for the store, so renew it again. If that fails, the
             // lease is undecided.
-            for (id, ttl) in call.renewed_again.iter().zip(&mut call.ttls).filter(|(_, ttl)| **ttl > Some(0)) {
-                let renewal = shared.leases().renew(self.term, now, expiry_cutoff, *id);
-                *ttl = ttl.filter(|_| matches!(renewal, Renewal::Renewed { .. }));
+            for (id, outcome) in call.renewed_again.iter().zip(&mut call.outcomes) {
+                let renew = || shared.leases().renew(self.term, now, expiry_cutoff, *id);
+                if outcome.is_renewed() && !matches!(renew(), TimerRenewal::Renewed { .. }) {
+                    *outcome = RenewalOutcome::Undecided;
+                }
             }
-            answers.push((call.waiter, Ok(call.ttls)));
+            answers.push((call.waiter, Ok(call.outcomes)));
         }
 
         // Request a round of heartbeats for the requests that no round covers yet.
@@ -260,11 +262,11 @@ impl<W> LeaseKeeper<W> {
         let mut log = LogEnd { unapplied, commit_index, known_until, lease_rules, to_clear: BTreeSet::new() };
 
         for (waiter, leases, caller) in self.arrived.drain(..) {
-            let renew = |id| log.ttl_seconds(id, timers.renew(self.term, now, expiry_cutoff, id));
+            let renew = |id| log.outcome(id, timers.renew(self.term, now, expiry_cutoff, id));
             self.unconfirmed.push_back(Unconfirmed {
                 waiter,
                 caller,
-                ttls: leases.iter().copied().map(renew).collect(),
+                outcomes: leases.iter().copied().map(renew).collect(),
                 deadline: now + self.config.request_timeout,
                 round: consensus.current_round() + 1,
                 index: if self.config.fast_lease_keep_alive { LogIndex::default() } else { commit_index },
@@ -319,13 +321,13 @@ impl<W> LeaseKeeper<W> {
         // the same id.
         let unapplied = self.unapplied.update(consensus).expect(LEADER_HAS_ITS_LOG);
         expired.retain(|id| !unapplied.revokes(*id));
-        checkpoints.retain(|checkpoint| !unapplied.revokes(checkpoint.id));
+        checkpoints.retain(|checkpoint| !unapplied.revokes(LeaseId(checkpoint.id)));
 
         if !checkpoints.is_empty() {
             propose(consensus, ids, requests::checkpoint(checkpoints));
         }
         consensus.propose(expired.iter().map(|&id| {
-            let lease_revoke = Some(LeaseRevokeRequest { id });
+            let lease_revoke = Some(LeaseRevokeRequest { id: id.0 });
             requests::encode_with_id(
                 ids,
                 revoker,

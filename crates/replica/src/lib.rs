@@ -44,7 +44,7 @@ pub mod stalls;
 
 use std::time::Duration;
 
-use kvorum_api::EtcdError;
+use kvorum_api::{EtcdError, RenewalOutcome};
 use kvorum_store::{Applied, ApplyError};
 
 pub use machine::{Answer, ApplyBudget, Machine, MachineFailure, MachineOutput};
@@ -58,22 +58,9 @@ pub type Outcome = Result<Applied, ApplyError>;
 /// The answer to a request for a linearizable read: `Ok` if the read may be served now.
 pub type Confirmed = Result<(), EtcdError>;
 
-/// The leader's answer to a renewal request, with one element for each lease.
-///
-/// An element is the lease's TTL in seconds, or 0 if the lease does not exist. `None` means *undecided*: the result
-/// depends on an entry that is not committed or applied yet, and the caller must ask again. The error "no leader" means
-/// that this member is not the leader.
-pub type Renewed = Result<Vec<Option<i64>>, EtcdError>;
-
-/// What the sender of a renewal request does while the leader cannot decide one of its leases yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WhileUndecided {
-    /// The sender continues with other renewals, and asks again for the undecided lease.
-    Continues,
-    /// The sender waits for the decision, which blocks the later renewals of the same client stream. Members of etcd
-    /// and of release 49e52aa5 do this.
-    Blocks,
-}
+/// The leader's answer to a renewal request, with one outcome for each lease. The error "no leader" means that this
+/// member is not the leader.
+pub type Renewed = Result<Vec<RenewalOutcome>, EtcdError>;
 
 /// Timeouts and limits of a member.
 #[derive(Clone, Copy, Debug)]

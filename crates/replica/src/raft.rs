@@ -7,7 +7,7 @@ mod transfers;
 
 use std::sync::Arc;
 
-use kvorum_api::{EtcdError, LogIndex, MemberId, Term, raftpb};
+use kvorum_api::{EtcdError, LeaseId, LogIndex, MemberId, Term, WhileUndecided, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::{Consensus, DataLoss, InvalidMessage, Persist, RaftError, ReadIndex, Refusal, RequestIds, Role};
 use kvorum_store::{Caller, auth};
@@ -24,7 +24,7 @@ use crate::proposals::{InDoubt, NotExecuted};
 use crate::reads::Reads;
 use crate::shared::{Decision, SharedReplica, Work};
 use crate::stalls::{Stalls, Stuck};
-use crate::{Confirmed, Renewed, ReplicaConfig, WhileUndecided};
+use crate::{Confirmed, Renewed, ReplicaConfig};
 
 /// What the caller must do after a step.
 #[derive(Debug)]
@@ -346,7 +346,7 @@ impl<W> Raft<W> {
     /// Renews the leases `ids`, or fails with "no leader" if this member does not lead. `waiter` is returned in
     /// [`RaftOutput::renewals`]. The caller limits `ids` to
     /// [`RENEWALS_PER_STEP_MAX`](crate::limits::RENEWALS_PER_STEP_MAX).
-    pub fn renew(&mut self, ids: &[i64], caller: WhileUndecided, waiter: W, output: &mut RaftOutput<W>) {
+    pub fn renew(&mut self, ids: &[LeaseId], caller: WhileUndecided, waiter: W, output: &mut RaftOutput<W>) {
         match &mut self.leases {
             Some(leases) => leases.renew(ids, caller, waiter),
             None => output.renewals.push((waiter, Err(EtcdError::NoLeader))),

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
 use bytes::Bytes;
+use kvorum_api::LeaseId;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, RequestHeader};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::RequestIds;
@@ -38,8 +39,8 @@ pub fn checkpoint(checkpoints: Vec<LeaseCheckpoint>) -> InternalRaftRequest {
 }
 
 /// The request that clears the checkpoints of leases that are renewed.
-pub(crate) fn clear_checkpoints(ids: impl IntoIterator<Item = i64>) -> InternalRaftRequest {
-    checkpoint(ids.into_iter().map(|id| LeaseCheckpoint { id, remaining_ttl: 0 }).collect())
+pub(crate) fn clear_checkpoints(ids: impl IntoIterator<Item = LeaseId>) -> InternalRaftRequest {
+    checkpoint(ids.into_iter().map(|id| LeaseCheckpoint { id: id.0, remaining_ttl: 0 }).collect())
 }
 
 /// Whether an encoded request revokes a lease.

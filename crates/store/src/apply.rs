@@ -14,7 +14,7 @@ use kvorum_api::etcdserverpb::{
     LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, TxnRequest,
 };
 use kvorum_api::membershippb::{ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
-use kvorum_api::{EtcdError, LogIndex, MemberId, Position, Term};
+use kvorum_api::{EtcdError, LeaseId, LogIndex, MemberId, Position, Term};
 
 use self::changes::Change;
 use crate::auth::{Access, AuthState, Caller, TokenChange};
@@ -59,15 +59,15 @@ pub enum ReplyTo {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
     Granted {
-        id: i64,
+        id: LeaseId,
         ttl_seconds: i64,
     },
     Revoked {
-        id: i64,
+        id: LeaseId,
     },
     /// The lease's remaining TTL was checkpointed. A `remaining_ttl_seconds` of 0 clears the earlier checkpoint.
     Checkpointed {
-        id: i64,
+        id: LeaseId,
         remaining_ttl_seconds: i64,
     },
 }
@@ -518,21 +518,22 @@ impl Writer {
     }
 
     fn grant(&mut self, request: &LeaseGrantRequest, effects: &mut Effects) -> Result<Reply, EntryError> {
+        let id = LeaseId(request.id);
         let ttl_seconds = self.lease_rules().ttl_seconds(request)?;
         {
             let mut leases = self.shared.leases.write();
-            if leases.contains(request.id) {
+            if leases.contains(id) {
                 return Err(EtcdError::LeaseExist.into());
             }
-            leases.insert(request.id, LeaseInfo { ttl_seconds, remaining_ttl_seconds: 0 });
+            leases.insert(id, LeaseInfo { ttl_seconds, remaining_ttl_seconds: 0 });
         }
 
-        let value = lease_record::value(request.id, ttl_seconds, 0);
-        self.set(Bucket::Lease, lease_record::key(request.id), Some(value));
-        effects.leases.push(LeaseChange::Granted { id: request.id, ttl_seconds });
+        let value = lease_record::value(id, ttl_seconds, 0);
+        self.set(Bucket::Lease, lease_record::key(id), Some(value));
+        effects.leases.push(LeaseChange::Granted { id, ttl_seconds });
 
         self.check_quota(check::LEASE_COST_BYTES, effects)?;
-        Ok(Reply::LeaseGrant { id: request.id, ttl_seconds })
+        Ok(Reply::LeaseGrant { id, ttl_seconds })
     }
 
     /// Revokes a lease. Its keys are deleted in key order, all at one revision.
@@ -543,37 +544,39 @@ impl Writer {
         effects: &mut Effects,
     ) -> Result<Reply, EntryError> {
         self.check_corrupt()?;
+        let id = LeaseId(request.id);
         let leases = &self.shared.leases;
-        self.check_permission(|auth| auth.check_lease(caller, Access::Write, &leases.read(), request.id))?;
-        if !leases.read().contains(request.id) {
+        self.check_permission(|auth| auth.check_lease(caller, Access::Write, &leases.read(), id))?;
+        if !leases.read().contains(id) {
             return Err(EtcdError::LeaseNotFound.into());
         }
 
         let mut reads = EntryReads::new(ReplyTo::Nobody);
         let mut session = self.session(&mut reads);
-        session.revoke(request.id);
+        session.revoke(id);
         session.finish(&mut effects.events);
 
-        self.set(Bucket::Lease, lease_record::key(request.id), None);
-        effects.leases.push(LeaseChange::Revoked { id: request.id });
+        self.set(Bucket::Lease, lease_record::key(id), None);
+        effects.leases.push(LeaseChange::Revoked { id });
         Ok(Reply::LeaseRevoke)
     }
 
     fn checkpoint(&mut self, request: &LeaseCheckpointRequest, effects: &mut Effects) -> Reply {
         let persist = self.persists_checkpoints();
         for checkpoint in &request.checkpoints {
+            let id = LeaseId(checkpoint.id);
             let remaining_ttl_seconds = checkpoint.remaining_ttl;
             let ttl_seconds = {
                 let mut leases = self.shared.leases.write();
-                let Some(lease) = leases.info_mut(checkpoint.id) else { continue };
+                let Some(lease) = leases.info_mut(id) else { continue };
                 lease.remaining_ttl_seconds = remaining_ttl_seconds;
                 lease.ttl_seconds
             };
             if persist {
-                let value = lease_record::value(checkpoint.id, ttl_seconds, remaining_ttl_seconds);
-                self.set(Bucket::Lease, lease_record::key(checkpoint.id), Some(value));
+                let value = lease_record::value(id, ttl_seconds, remaining_ttl_seconds);
+                self.set(Bucket::Lease, lease_record::key(id), Some(value));
             }
-            effects.leases.push(LeaseChange::Checkpointed { id: checkpoint.id, remaining_ttl_seconds });
+            effects.leases.push(LeaseChange::Checkpointed { id, remaining_ttl_seconds });
         }
         Reply::LeaseCheckpoint
     }

@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use kvorum_api::EtcdError;
 use kvorum_api::authpb::{self, Role};
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use kvorum_api::{EtcdError, LeaseId};
 
 use crate::lease::Leases;
 use permissions::{Keys, Permissions};
@@ -220,7 +220,7 @@ impl AuthState {
     pub(crate) fn check_put(&self, caller: Caller<'_>, leases: &Leases, put: &PutRequest) -> Result<(), EtcdError> {
         self.check_keys(caller, Access::Write, &put.key, &[])?;
         if put.lease != 0 {
-            self.check_lease(caller, Access::Write, leases, put.lease)?;
+            self.check_lease(caller, Access::Write, leases, LeaseId(put.lease))?;
         }
         if put.prev_kv {
             self.check_keys(caller, Access::Read, &put.key, &[])?;
@@ -268,7 +268,7 @@ impl AuthState {
         caller: Caller<'_>,
         access: Access,
         leases: &Leases,
-        id: i64,
+        id: LeaseId,
     ) -> Result<(), EtcdError> {
         if self.check_admin(caller).is_ok() {
             return Ok(());

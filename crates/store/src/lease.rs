@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::LeaseGrantRequest;
+use kvorum_api::{EtcdError, LeaseId};
 
 /// etcd's maximum for a granted TTL.
 pub(crate) const LEASE_TTL_SECONDS_MAX: i64 = 9_000_000_000;
@@ -63,12 +63,12 @@ pub(crate) struct LeaseState {
     keys: BTreeMap<Box<[u8]>, i64>,
 }
 
-/// A key that an entry moves from one lease to another; 0 means no lease.
+/// A key that an entry moves from one lease to another. Either id may be [`LeaseId::NONE`].
 #[derive(Debug)]
 pub(crate) struct LeaseMove {
     pub(crate) key: Box<[u8]>,
-    pub(crate) from: i64,
-    pub(crate) to: i64,
+    pub(crate) from: LeaseId,
+    pub(crate) to: LeaseId,
 }
 
 /// How one log entry changes which keys are attached to which leases.
@@ -87,10 +87,10 @@ impl LeaseChanges {
 
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
-    by_id: BTreeMap<i64, LeaseState>,
+    by_id: BTreeMap<LeaseId, LeaseState>,
     /// Changes by a large log entry that are not in `by_id` yet: lease id → key → true if attached, false if detached.
     /// Readers see these changes at once, and the writer merges them into `by_id` in small steps.
-    unmerged: BTreeMap<i64, BTreeMap<Box<[u8]>, bool>>,
+    unmerged: BTreeMap<LeaseId, BTreeMap<Box<[u8]>, bool>>,
     /// The ranges that bulk deletions have covered, while their keys are still listed in `by_id`. Each map key starts a
     /// range that ends at the next map key. The value is the revision at which that range was deleted, or 0 if it was
     /// not.
@@ -101,25 +101,25 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
-    pub(crate) fn contains(&self, id: i64) -> bool {
+    pub(crate) fn contains(&self, id: LeaseId) -> bool {
         self.by_id.contains_key(&id)
     }
 
-    pub(crate) fn insert(&mut self, id: i64, info: LeaseInfo) {
+    pub(crate) fn insert(&mut self, id: LeaseId, info: LeaseInfo) {
         self.by_id.insert(id, LeaseState { info, keys: BTreeMap::new() });
     }
 
     /// Removes a lease. If it has more than `keys_max` keys, their memory is freed later, after
     /// [`Self::finish_clean_up`].
-    pub(crate) fn remove(&mut self, id: i64, keys_max: usize) {
+    pub(crate) fn remove(&mut self, id: LeaseId, keys_max: usize) {
         self.ended.extend(self.by_id.remove(&id).filter(|lease| lease.keys.len() > keys_max));
     }
 
-    pub(crate) fn info(&self, id: i64) -> Option<LeaseInfo> {
+    pub(crate) fn info(&self, id: LeaseId) -> Option<LeaseInfo> {
         self.by_id.get(&id).map(|lease| lease.info)
     }
 
-    pub(crate) fn info_mut(&mut self, id: i64) -> Option<&mut LeaseInfo> {
+    pub(crate) fn info_mut(&mut self, id: LeaseId) -> Option<&mut LeaseInfo> {
         self.by_id.get_mut(&id).map(|lease| &mut lease.info)
     }
 
@@ -127,18 +127,18 @@ impl Leases {
         self.by_id.len()
     }
 
-    pub(crate) fn ids(&self) -> impl Iterator<Item = i64> {
+    pub(crate) fn ids(&self) -> impl Iterator<Item = LeaseId> {
         self.by_id.keys().copied()
     }
 
     /// The number of keys of a lease. Approximate while a large entry's changes are unmerged, and until the keys of a
     /// bulk deletion are cleaned up.
-    pub(crate) fn key_count(&self, id: i64) -> usize {
+    pub(crate) fn key_count(&self, id: LeaseId) -> usize {
         self.by_id.get(&id).map_or(0, |lease| lease.keys.len())
     }
 
     /// The keys attached to a lease, in no particular order; none if there is no such lease.
-    pub(crate) fn keys(&self, id: i64) -> impl Iterator<Item = &Box<[u8]>> {
+    pub(crate) fn keys(&self, id: LeaseId) -> impl Iterator<Item = &Box<[u8]>> {
         let lease = self.by_id.get(&id);
         let moved = self.unmerged.get(&id).filter(|_| lease.is_some());
         let known = lease.into_iter().flat_map(|lease| self.attached(lease, Bound::Unbounded));
@@ -149,7 +149,7 @@ impl Leases {
 
     /// Up to `limit` keys of a lease, in order, starting at `from`. Only the writer may call this: the method ignores
     /// `unmerged`, which is certain to be empty only from the writer's point of view.
-    pub(crate) fn keys_from(&self, id: i64, from: Bound<&[u8]>, limit: usize) -> Vec<Box<[u8]>> {
+    pub(crate) fn keys_from(&self, id: LeaseId, from: Bound<&[u8]>, limit: usize) -> Vec<Box<[u8]>> {
         assert!(self.unmerged.is_empty(), "the moves of an entry are merged before the next is applied");
         let Some(lease) = self.by_id.get(&id) else { return Vec::new() };
         self.attached(lease, from).take(limit).cloned().collect()
@@ -175,7 +175,7 @@ impl Leases {
     }
 
     /// Removes a key that was deleted in bulk at `revision` from lease `id`, unless the key was attached again since.
-    pub(crate) fn remove_deleted_key(&mut self, id: i64, key: &[u8], revision: i64) {
+    pub(crate) fn remove_deleted_key(&mut self, id: LeaseId, key: &[u8], revision: i64) {
         if let Some(lease) = self.by_id.get_mut(&id)
             && let Some((key, attached)) = lease.keys.remove_entry(key)
             && attached >= revision
@@ -202,13 +202,13 @@ impl Leases {
     }
 
     /// Attaches a key to a lease. Returns false if there is no such lease.
-    pub(crate) fn attach(&mut self, id: i64, key: Box<[u8]>, revision: i64) -> bool {
+    pub(crate) fn attach(&mut self, id: LeaseId, key: Box<[u8]>, revision: i64) -> bool {
         let Some(lease) = self.by_id.get_mut(&id) else { return false };
         lease.keys.insert(key, revision);
         true
     }
 
-    fn detach(&mut self, id: i64, key: &[u8]) {
+    fn detach(&mut self, id: LeaseId, key: &[u8]) {
         if let Some(lease) = self.by_id.get_mut(&id) {
             lease.keys.remove(key);
         }
@@ -219,10 +219,10 @@ impl Leases {
             self.clear(from, end, revision);
         }
         for LeaseMove { key, from, to } in changes.moves.drain(..) {
-            if from != 0 {
+            if from != LeaseId::NONE {
                 self.detach(from, &key);
             }
-            if to != 0 {
+            if to != LeaseId::NONE {
                 self.attach(to, key, revision);
             }
         }
@@ -255,17 +255,17 @@ impl Leases {
 /// leases are locked.
 #[derive(Debug, Default)]
 pub(crate) struct MovedKeys {
-    by_lease: BTreeMap<i64, BTreeMap<Box<[u8]>, bool>>,
+    by_lease: BTreeMap<LeaseId, BTreeMap<Box<[u8]>, bool>>,
 }
 
 impl MovedKeys {
     pub(crate) fn new(moves: impl Iterator<Item = LeaseMove>) -> Self {
-        let mut by_lease: BTreeMap<i64, BTreeMap<Box<[u8]>, bool>> = BTreeMap::new();
+        let mut by_lease: BTreeMap<LeaseId, BTreeMap<Box<[u8]>, bool>> = BTreeMap::new();
         for LeaseMove { key, from, to } in moves {
-            if from != 0 {
+            if from != LeaseId::NONE {
                 by_lease.entry(from).or_default().insert(key.clone(), false);
             }
-            if to != 0 {
+            if to != LeaseId::NONE {
                 by_lease.entry(to).or_default().insert(key, true);
             }
         }

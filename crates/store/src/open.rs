@@ -8,7 +8,7 @@ mod revisions;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use kvorum_api::{LogIndex, MemberId, Term};
+use kvorum_api::{LeaseId, LogIndex, MemberId, Term};
 use kvorum_base::ids::bytes_to_hex;
 
 use crate::alarm::Alarms;
@@ -54,7 +54,7 @@ pub struct StoreConfig {
 /// A lease as stored in the backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestoredLease {
-    pub id: i64,
+    pub id: LeaseId,
     pub ttl_seconds: i64,
     /// The remaining TTL at the last stored checkpoint; 0 if no checkpoint is stored.
     pub remaining_ttl_seconds: i64,
@@ -244,9 +244,9 @@ impl Loaded {
             let RestoredLease { id, ttl_seconds, remaining_ttl_seconds } = *lease;
             lease_table.insert(id, LeaseInfo { ttl_seconds, remaining_ttl_seconds });
         }
-        for entry in index.entries_mut().filter(|entry| entry.lease() != 0) {
+        for entry in index.entries_mut().filter(|entry| entry.lease() != LeaseId::NONE) {
             if !lease_table.attach(entry.lease(), entry.key().into(), 0) {
-                entry.set_lease(0);
+                entry.set_lease(LeaseId::NONE);
             }
         }
 
@@ -371,7 +371,7 @@ fn read_leases(backend: &dyn Backend, ttl_seconds_min: i64) -> Result<Vec<Restor
     read_bucket(backend, Bucket::Lease, &mut |_, value| {
         let stored = lease::parse(value)?;
         leases.push(RestoredLease {
-            id: stored.id,
+            id: LeaseId(stored.id),
             ttl_seconds: stored.ttl.max(ttl_seconds_min),
             remaining_ttl_seconds: stored.remaining_ttl,
         });

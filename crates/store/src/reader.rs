@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb::{AlarmMember, AlarmType, RangeRequest, TxnRequest};
-use kvorum_api::{EtcdError, LogIndex};
+use kvorum_api::{EtcdError, LeaseId, LogIndex};
 
 use crate::auth::{Access, AuthState, Caller};
 use crate::backend::BackendError;
@@ -236,7 +236,7 @@ impl Reader {
         auth: &AuthState,
         caller: Caller<'_>,
         access: Access,
-        id: i64,
+        id: LeaseId,
     ) -> Result<(), EtcdError> {
         auth.check_lease(caller, access, &self.shared.leases.read(), id)
     }
@@ -254,17 +254,17 @@ impl Reader {
     }
 
     /// The ids of all leases, in ascending order.
-    pub fn lease_ids(&self) -> Vec<i64> {
+    pub fn lease_ids(&self) -> Vec<LeaseId> {
         self.first_lease_ids(usize::MAX)
     }
 
-    pub fn first_lease_ids(&self, limit: usize) -> Vec<i64> {
+    pub fn first_lease_ids(&self, limit: usize) -> Vec<LeaseId> {
         self.shared.leases.read().ids().take(limit).collect()
     }
 
     /// Up to `limit` keys of a lease, and the total number of its keys. After a log entry that changed many keys, the
     /// total may be out of date until the next commit.
-    pub fn first_lease_keys(&self, id: i64, limit: usize) -> (Vec<Box<[u8]>>, usize) {
+    pub fn first_lease_keys(&self, id: LeaseId, limit: usize) -> (Vec<Box<[u8]>>, usize) {
         let leases = self.shared.leases.read();
         (leases.keys(id).take(limit).cloned().collect(), leases.key_count(id))
     }
@@ -273,12 +273,12 @@ impl Reader {
         self.shared.leases.read().len()
     }
 
-    pub fn lease(&self, id: i64) -> Option<LeaseInfo> {
+    pub fn lease(&self, id: LeaseId) -> Option<LeaseInfo> {
         self.shared.leases.read().info(id)
     }
 
     /// The keys attached to a lease, sorted; empty if there is no such lease.
-    pub fn lease_keys(&self, id: i64) -> Vec<Box<[u8]>> {
+    pub fn lease_keys(&self, id: LeaseId) -> Vec<Box<[u8]>> {
         let mut keys: Vec<Box<[u8]>> = self.shared.leases.read().keys(id).cloned().collect();
         keys.sort_unstable();
         keys

@@ -1,6 +1,7 @@
 //! Replies to requests, and their encoding. The bytes equal those of prost and of Go's protobuf for the same message,
 //! but values are copied only once, from where they are stored.
 
+use kvorum_api::LeaseId;
 use kvorum_api::authpb::Permission;
 use kvorum_api::etcdserverpb::AlarmMember;
 use prost::Message;
@@ -74,7 +75,7 @@ pub enum Reply {
     Txn(TxnReply),
     Compaction,
     LeaseGrant {
-        id: i64,
+        id: LeaseId,
         ttl_seconds: i64,
     },
     LeaseRevoke,
@@ -216,7 +217,7 @@ impl<'a> Encoder<'a> {
                 }
             }
             Reply::LeaseGrant { id, ttl_seconds } => {
-                put_int64(2, *id, out);
+                put_int64(2, id.0, out);
                 put_int64(3, *ttl_seconds, out);
             }
             Reply::Alarm(alarms) => {
@@ -303,7 +304,7 @@ impl<'a> Encoder<'a> {
                 let responses = txn.responses.iter().map(|response| frame_len(self.op_len(response)));
                 int64_len(i64::from(txn.succeeded)) + responses.sum::<usize>()
             }
-            Reply::LeaseGrant { id, ttl_seconds } => int64_len(*id) + int64_len(*ttl_seconds),
+            Reply::LeaseGrant { id, ttl_seconds } => int64_len(id.0) + int64_len(*ttl_seconds),
             Reply::Alarm(alarms) => alarms.iter().map(|alarm| frame_len(alarm.encoded_len())).sum(),
             Reply::AuthStatus { enabled, revision } => int64_len(i64::from(*enabled)) + int64_len(*revision as i64),
             Reply::Authenticated { token, .. } => frame_len(token.0.len()),

@@ -21,14 +21,14 @@ use bytes::Bytes;
 use futures_util::future::abortable;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
+use kvorum_api::{EtcdError, LeaseId, RenewalOutcome, WhileUndecided};
 use kvorum_peer::questions::{self, LeaseUnanswered};
 use kvorum_peer::{Dialer, LeaseRefusal};
+use kvorum_replica::Renewed;
 use kvorum_replica::leader_call::PAUSE;
 use kvorum_replica::leases::renewer::{self, RenewalRequest, RenewerOutput, Response, StreamId};
 use kvorum_replica::limits::RENEWALS_PER_STEP_MAX;
-use kvorum_replica::{Renewed, WhileUndecided};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
@@ -52,8 +52,8 @@ impl RenewalAnswers {
     }
 }
 
-/// The sequence number of a renewal in its stream, and the lease's TTL in seconds, which is 0 if the lease does not
-/// exist.
+/// The sequence number of a renewal in its stream, and its answer: the lease's TTL in seconds, `LeaseNotFound`, or
+/// the error that prevented the renewal.
 type RenewalAnswer = (u64, Result<i64, EtcdError>);
 
 /// Renews leases on any member. The renewals of all clients share a few requests to the leader, so neither the
@@ -70,7 +70,7 @@ pub struct RenewalForwarder {
 
 /// Renewals of one stream that go to the leader, each as sequence number and lease id, and the channel for their
 /// answers.
-type Forwarded = (Vec<(u64, i64)>, RenewalAnswers);
+type Forwarded = (Vec<(u64, LeaseId)>, RenewalAnswers);
 
 impl RenewalForwarder {
     pub fn new(core: Arc<Core>, dialer: Dialer) -> Self {
@@ -90,26 +90,28 @@ impl RenewalForwarder {
     ///
     /// This does not wait, so the stream can read further renewals meanwhile. A lease is extended when its renewal
     /// reaches the leader, so no renewal should wait for the answer to an earlier one.
-    pub fn renew(self: &Arc<Self>, first: u64, ids: Vec<i64>, answers: &RenewalAnswers) {
+    pub fn renew(self: &Arc<Self>, first: u64, ids: Vec<LeaseId>, answers: &RenewalAnswers) {
         if !ids.is_empty() {
             tokio::task::spawn_local(Arc::clone(self).renew_or_forward(first, ids, answers.clone()));
         }
     }
 
-    async fn renew_or_forward(self: Arc<Self>, first: u64, ids: Vec<i64>, answers: RenewalAnswers) {
-        let renewed = if is_leader(&self.core) { renew_as_leader(&self.core, &ids).await } else { Ok(Vec::new()) };
-        let mut ttls = match renewed {
-            Ok(ttls) => ttls,
-            Err(EtcdError::NoLeader) => Vec::new(),
+    async fn renew_or_forward(self: Arc<Self>, first: u64, ids: Vec<LeaseId>, answers: RenewalAnswers) {
+        let renewed = match is_leader(&self.core) {
+            true => renew_as_leader(&self.core, &ids, WhileUndecided::Continues).await,
+            false => Err(EtcdError::NoLeader),
+        };
+        let outcomes = match renewed {
+            Ok(outcomes) => outcomes,
+            Err(EtcdError::NoLeader) => vec![RenewalOutcome::Undecided; ids.len()],
             Err(error) => return answer(&answers, first, Err(error)),
         };
-        ttls.resize(ids.len(), None);
 
         // Answer what this member has decided as the leader. On a follower, that is nothing.
         let mut undecided = Vec::new();
-        for ((number, id), ttl) in (first..).zip(ids).zip(ttls) {
-            match ttl {
-                Some(ttl) => answer(&answers, number, Ok(ttl)),
+        for ((number, id), outcome) in (first..).zip(ids).zip(outcomes) {
+            match outcome.answer() {
+                Some(decided) => answer(&answers, number, decided),
                 None => undecided.push((number, id)),
             }
         }
@@ -210,62 +212,64 @@ fn take_arrived(first: Forwarded, forwarded: &mut UnboundedReceiver<Forwarded>) 
 }
 
 /// Sends one request of the renewer to the leader, which may be this member. A leader that answers a list of leases
-/// with "not found" does not support lists, as etcd does not.
+/// with "not found" does not know the request for lists. etcd is such a leader.
 async fn ask(core: &Core, dialer: &Dialer, request: RenewalRequest) -> Response {
     const NOT_FOUND: LeaseUnanswered = LeaseUnanswered::Refused(LeaseRefusal::NotFound);
     let RenewalRequest { leader, ids, is_list, failures, .. } = request;
     let timeout = core.config.request_timeout;
     match locate(core, leader, failures) {
-        Leader::Here => renew_as_leader(core, &ids).await.map_or(Response::Failed, Response::Ttls),
+        Leader::Here => {
+            renew_as_leader(core, &ids, WhileUndecided::Continues).await.map_or(Response::Failed, Response::Outcomes)
+        }
         Leader::At(urls) if is_list => match questions::renew_leases(dialer, &urls, &ids, timeout).await {
-            Ok(ttls) => Response::Ttls(ttls),
+            Ok(outcomes) => Response::Outcomes(outcomes),
             Err(error) if error == NOT_FOUND => Response::TakesNoLists,
             Err(_) => Response::Failed,
         },
         Leader::At(urls) => match questions::renew_lease(dialer, &urls, ids[0], timeout).await {
-            Ok(ttl) => Response::Ttls(vec![Some(ttl)]),
-            Err(error) if error == NOT_FOUND => Response::Ttls(vec![Some(0)]),
+            Ok(ttl) => Response::Outcomes(vec![RenewalOutcome::from_wire(ttl)]),
+            Err(error) if error == NOT_FOUND => Response::Outcomes(vec![RenewalOutcome::NotFound]),
             Err(_) => Response::Failed,
         },
     }
 }
 
-/// Renews leases with this member's own timers. For each lease, returns its TTL, 0 if it does not exist, or `None` if
-/// the caller must ask again. Fails with "no leader" on a follower.
-pub async fn renew_as_leader(core: &Core, ids: &[i64]) -> Renewed {
-    renew_for(core, ids, WhileUndecided::Continues).await
-}
-
-async fn renew_for(core: &Core, ids: &[i64], caller: WhileUndecided) -> Renewed {
-    let ttls = in_parts(ids, |ids, answer| {
-        core.with_raft(|raft, _, output| raft.renew(ids, caller, Waiter::Renewals(answer), output));
-    })
-    .await?;
-    core.metrics.lease_renewed_total.add(ttls.iter().flatten().filter(|ttl| **ttl > 0).count() as u64);
-    Ok(ttls)
-}
-
-/// Like [`renew_as_leader`], but retries until every lease is decided, for at most one request timeout. This serves
-/// followers that cannot ask again, such as etcd.
-pub async fn renew_all_as_leader(core: &Core, ids: &[i64]) -> Result<Vec<i64>, EtcdError> {
+/// Renews leases with this member's own timers, and returns one outcome for each. Fails with "no leader" on a follower.
+///
+/// A `sender` that blocks, such as a member of etcd, cannot ask again. For it, this function retries the undecided
+/// leases, for at most one request timeout.
+pub async fn renew_as_leader(core: &Core, ids: &[LeaseId], sender: WhileUndecided) -> Renewed {
     let began = tokio::time::Instant::now();
-    let mut ttls = renew_for(core, ids, WhileUndecided::Blocks).await?;
+    let mut outcomes = renew_once(core, ids, sender).await?;
 
-    while ttls.contains(&None) {
+    while sender == WhileUndecided::Blocks && outcomes.contains(&RenewalOutcome::Undecided) {
         if began.elapsed() >= core.config.request_timeout {
             return Err(EtcdError::Timeout);
         }
         tokio::time::sleep(PAUSE).await;
-        let undecided: Vec<i64> = ids.iter().zip(&ttls).filter(|(_, ttl)| ttl.is_none()).map(|(id, _)| *id).collect();
-        let renewed = renew_for(core, &undecided, WhileUndecided::Blocks).await?;
-        ttls.iter_mut().filter(|ttl| ttl.is_none()).zip(renewed).for_each(|(ttl, renewed)| *ttl = renewed);
+
+        let undecided = ids.iter().zip(&mut outcomes).filter(|(_, outcome)| **outcome == RenewalOutcome::Undecided);
+        let (undecided_ids, slots): (Vec<LeaseId>, Vec<&mut RenewalOutcome>) =
+            undecided.map(|(id, slot)| (*id, slot)).unzip();
+        for (slot, outcome) in slots.into_iter().zip(renew_once(core, &undecided_ids, sender).await?) {
+            *slot = outcome;
+        }
     }
-    Ok(ttls.into_iter().flatten().collect())
+    Ok(outcomes)
+}
+
+async fn renew_once(core: &Core, ids: &[LeaseId], sender: WhileUndecided) -> Renewed {
+    let outcomes = in_parts(ids, |ids, answer| {
+        core.with_raft(|raft, _, output| raft.renew(ids, sender, Waiter::Renewals(answer), output));
+    })
+    .await?;
+    core.metrics.lease_renewed_total.add(outcomes.iter().filter(|outcome| outcome.is_renewed()).count() as u64);
+    Ok(outcomes)
 }
 
 /// Calls `begin` for parts of at most `RENEWALS_PER_STEP_MAX` leases, and then waits for all answers. Other tasks run
 /// between the parts.
-async fn in_parts(ids: &[i64], begin: impl Fn(&[i64], oneshot::Sender<Renewed>)) -> Renewed {
+async fn in_parts(ids: &[LeaseId], begin: impl Fn(&[LeaseId], oneshot::Sender<Renewed>)) -> Renewed {
     let mut answers = Vec::new();
     for part in ids.chunks(RENEWALS_PER_STEP_MAX) {
         if !answers.is_empty() {
@@ -276,11 +280,11 @@ async fn in_parts(ids: &[i64], begin: impl Fn(&[i64], oneshot::Sender<Renewed>))
         answers.push(receiver);
     }
 
-    let mut ttls = Vec::with_capacity(ids.len());
+    let mut outcomes = Vec::with_capacity(ids.len());
     for answer in answers {
-        ttls.extend(answer.await.unwrap_or(Err(EtcdError::Stopped))?);
+        outcomes.extend(answer.await.unwrap_or(Err(EtcdError::Stopped))?);
     }
-    Ok(ttls)
+    Ok(outcomes)
 }
 
 /// Returns the granted and remaining time of a lease, and its keys if requested; `None` if the lease does not exist.
@@ -293,7 +297,7 @@ pub async fn times(
     ask_leader(core, core.now(), async |leader| match leader {
         Leader::Here => times_as_leader(core, request).await.ok(),
         Leader::At(urls) => match questions::lease_times(dialer, &urls, *request, core.config.request_timeout).await {
-            // A leader that runs etcd or release 49e52aa5 reports a negative TTL for a lease that has run out but may
+            // A leader that runs etcd or an early release of Kvorum reports a negative TTL for a lease that has run out but may
             // not be revoked yet.
             Ok(response) => Some(Some(LeaseTimeToLiveResponse { ttl: response.ttl.max(0), ..response })),
             Err(LeaseUnanswered::Refused(LeaseRefusal::NotFound)) => Some(None),
@@ -321,12 +325,12 @@ pub async fn times_as_leader(
         let timers = core.shared.leases();
         // Right after an election, the timers may still be those of an earlier term, whose remaining times are wrong.
         term.filter(|term| timers.run_in(*term)).ok_or(EtcdError::NoLeader)?;
-        timers.time_to_live(core.now(), request.id)
+        timers.time_to_live(core.now(), LeaseId(request.id))
     };
 
     let Some((granted_ttl, ttl)) = found else { return Ok(None) };
     let keys = match request.keys {
-        true => core.reader.lease_keys(request.id).into_iter().map(Bytes::from).collect(),
+        true => core.reader.lease_keys(LeaseId(request.id)).into_iter().map(Bytes::from).collect(),
         false => Vec::new(),
     };
     let header = core.response_header(core.reader.revision());
@@ -343,12 +347,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_has_at_most_a_thousand_leases() {
+        let renewed = |ttl_seconds| RenewalOutcome::Renewed { ttl_seconds };
         // Each lease gets the size of its part as the answer.
-        let answer =
-            |ids: &[i64], answer: oneshot::Sender<_>| drop(answer.send(Ok(vec![Some(ids.len() as i64); ids.len()])));
+        let answer = |ids: &[LeaseId], answer: oneshot::Sender<_>| {
+            drop(answer.send(Ok(vec![renewed(ids.len() as i64); ids.len()])))
+        };
         for (leases, last_part) in [(1_000, 1_000), (1_001, 1)] {
-            let ttls = in_parts(&vec![7; leases], answer).await.expect("answers");
-            assert_eq!((ttls.len(), ttls[0], ttls[leases - 1]), (leases, Some(1_000), Some(last_part)));
+            let outcomes = in_parts(&vec![LeaseId(7); leases], answer).await.expect("answers");
+            assert_eq!(
+                (outcomes.len(), outcomes[0], outcomes[leases - 1]),
+                (leases, renewed(1_000), renewed(last_part))
+            );
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
-use kvorum_api::{EtcdError, HistoryName, MemberId, Term, raftpb};
+use kvorum_api::{EtcdError, HistoryName, LeaseId, MemberId, RenewalOutcome, Term, WhileUndecided, raftpb};
 use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::wal::EntryReader;
 use kvorum_disk::{FileSystem, Wal};
@@ -423,19 +423,15 @@ impl PeerAnswers for PeerBridge {
         }
     }
 
-    fn renew_leases(&self, ids: Vec<i64>) -> Answer<Result<Vec<i64>, LeaseRefusal>> {
+    fn renew_leases(
+        &self,
+        ids: Vec<LeaseId>,
+        sender: WhileUndecided,
+    ) -> Answer<Result<Vec<RenewalOutcome>, LeaseRefusal>> {
         let core = self.core.upgrade();
         Box::pin(async move {
             let core = core.ok_or(LeaseRefusal::Timeout)?;
-            leases::renew_all_as_leader(&core, &ids).await.map_err(lease_refusal)
-        })
-    }
-
-    fn try_renew_leases(&self, ids: Vec<i64>) -> Answer<Result<Vec<Option<i64>>, LeaseRefusal>> {
-        let core = self.core.upgrade();
-        Box::pin(async move {
-            let core = core.ok_or(LeaseRefusal::Timeout)?;
-            leases::renew_as_leader(&core, &ids).await.map_err(lease_refusal)
+            leases::renew_as_leader(&core, &ids, sender).await.map_err(lease_refusal)
         })
     }
 

@@ -31,6 +31,7 @@ mod transactions;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use kvorum_api::LeaseId;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_api::etcdserverpb::watch_client::WatchClient;
 use kvorum_api::mvccpb::Event;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use kvorum_api::LeaseId;
 use kvorum_store::keyspace::key_value::KeyValueParts;
 use kvorum_store::keyspace::{lease, meta};
 use kvorum_store::{Bucket, Operation, Revision};
@@ -222,8 +223,8 @@ impl<'a> Database<'a> {
     fn add_unknown_lease(&mut self, operation: &Operation) {
         let Operation::AppendRevision { value, .. } = operation else { return };
         if let Some(id) = KeyValueParts::parse(value).map(|parts| parts.lease).filter(|id| *id != 0) {
-            let record = self.records.entry((Bucket::Lease, lease::key(id)));
-            record.or_insert_with(|| lease::value(id, UNKNOWN_TTL_SECONDS, 0));
+            let record = self.records.entry((Bucket::Lease, lease::key(LeaseId(id))));
+            record.or_insert_with(|| lease::value(LeaseId(id), UNKNOWN_TTL_SECONDS, 0));
         }
     }
 

@@ -12,7 +12,7 @@ use kvorum_api::etcdserverpb::{
     AuthRoleAddRequest, AuthUserAddRequest, AuthUserDeleteRequest, CompactionRequest, DeleteRangeRequest,
     InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
 };
-use kvorum_api::{LogIndex, MemberId, Term};
+use kvorum_api::{LeaseId, LogIndex, MemberId, Term};
 use kvorum_archive::{
     Archive, Archiver, At, Cipher, Config, Error, Event, Member, MemoryObjects, Point, Step, Tail, Verified,
     fingerprint,
@@ -51,7 +51,7 @@ pub struct VisibleState {
     pub keys: Vec<u8>,
     pub compacted: i64,
     pub history: u32,
-    pub leases: Vec<i64>,
+    pub leases: Vec<LeaseId>,
     pub users: String,
 }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_api::{LeaseId};
 use kvorum_api::etcdserverpb::{AuthUserAddRequest, InternalRaftRequest, LeaseGrantRequest};
 use kvorum_archive::{Archive, At, Config, Creation, Folder, ListRequest, Objects, probe};
 use kvorum_store::Bucket;
@@ -46,7 +47,7 @@ fn check_example(folder: &Path) {
     for (at, revision, value, leases) in [
         (At::Time(time(3_000)), 10, "first", &[][..]),
         (At::Revision(12), 12, "second", &[]),
-        (At::Latest, 13, "third", &[5]),
+        (At::Latest, 13, "third", &[LeaseId(5)]),
     ] {
         let backend = restored(at);
         let (_, last) = backend.records(Bucket::Key).pop().expect("a revision");

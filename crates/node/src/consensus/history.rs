@@ -549,7 +549,7 @@ fn name_of_data(store: &Reader) -> Result<HistoryName, ReadError> {
     let hash = if keys.is_comparable { keys.hash } else { 0 };
 
     let revisions = [keys.revision, keys.compact_revision.max(0)];
-    let numbers = revisions.into_iter().chain(leases).map(i64::cast_unsigned);
+    let numbers = revisions.into_iter().chain(leases.iter().map(|id| id.0)).map(i64::cast_unsigned);
     let has_authentication = store.auth_generation() != 0;
     let numbers =
         numbers.chain([hash.into(), auth_revision, has_authentication.into()]).chain(alarms.into_iter().flatten());

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use kvorum_api::MemberId;
 use kvorum_api::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
+use kvorum_api::{LeaseId, MemberId};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
 use parking_lot::Mutex;
@@ -114,10 +114,10 @@ fn send_all_requests(url: &Url, cluster: u64, our_id: u64, their_id: u64) {
         let downgrade = downgrade_enabled(&dialer(), url, DEADLINE).await;
         assert_eq!(downgrade, Ok(false));
         assert_eq!(
-            renew_lease(&dialer(), std::slice::from_ref(url), 99, DEADLINE).await,
+            renew_lease(&dialer(), std::slice::from_ref(url), LeaseId(99), DEADLINE).await,
             Err(LeaseUnanswered::Refused(LeaseRefusal::NotFound))
         );
-        let renewed = renew_leases(&dialer(), std::slice::from_ref(url), &[98, 99], DEADLINE).await;
+        let renewed = renew_leases(&dialer(), std::slice::from_ref(url), &[LeaseId(98), LeaseId(99)], DEADLINE).await;
         assert_eq!(renewed, Err(LeaseUnanswered::Refused(LeaseRefusal::NotFound)));
         let hash = hash_kv(&dialer(), url, cluster, HashKvQuestion::at(0), DEADLINE).await.expect("answered");
         assert_eq!(hash.header.map(|header| header.revision), Some(1));

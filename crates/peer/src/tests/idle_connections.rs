@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kvorum_api::MemberId;
+use kvorum_api::{LeaseId, MemberId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -192,7 +192,7 @@ async fn a_renewal_does_not_wait_for_a_stalled_idle_connection() {
     let (url, counts) = member(Behavior::StallsAfter(1)).await;
     let dialer = dialer();
     join_all((0..3).map(|_| version_of(&dialer, &url, DEADLINE))).await;
-    let renewed = renew_lease(&dialer, &[url], 7, DEADLINE / 4).await;
+    let renewed = renew_lease(&dialer, &[url], LeaseId(7), DEADLINE / 4).await;
     // This member answers every request with its versions.
     assert!(matches!(renewed, Err(LeaseUnanswered::Unanswered(Unanswered::Unclear(_)))), "{renewed:?}");
     assert_eq!((counts.totals(), dialer.idle_connections.count()), ((4, 5), 1));

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb::LeaseTimeToLiveRequest;
-use kvorum_api::{EtcdError, MemberId};
+use kvorum_api::{EtcdError, LeaseId, MemberId, RenewalOutcome};
 
 use super::world::{CLUSTER, Node, ask, dialer, members};
 use crate::HashKvQuestion;
@@ -66,13 +66,15 @@ async fn lease_requests_try_one_url_after_another() {
     let node = Node::start(1);
     let dead = Url::parse("http://127.0.0.1:1").expect("a URL");
     let urls = [dead.clone(), node.url()];
-    assert_eq!(renew_lease(&dialer(), &urls, 7, DEADLINE).await, Ok(60));
-    assert_eq!(renew_leases(&dialer(), &urls, &[7, -1, 8], DEADLINE).await, Ok(vec![Some(60), Some(0), None]));
+    assert_eq!(renew_lease(&dialer(), &urls, LeaseId(7), DEADLINE).await, Ok(60));
+    let outcomes =
+        vec![RenewalOutcome::Renewed { ttl_seconds: 60 }, RenewalOutcome::NotFound, RenewalOutcome::Undecided];
+    assert_eq!(renew_leases(&dialer(), &urls, &[7, -1, 8].map(LeaseId), DEADLINE).await, Ok(outcomes));
     let refused = |refusal| Err(LeaseUnanswered::Refused(refusal));
-    assert_eq!(renew_lease(&dialer(), &urls, 1, DEADLINE).await, refused(LeaseRefusal::NotFound));
-    assert_eq!(renew_lease(&dialer(), &urls, 8, DEADLINE).await, refused(LeaseRefusal::Timeout));
+    assert_eq!(renew_lease(&dialer(), &urls, LeaseId(1), DEADLINE).await, refused(LeaseRefusal::NotFound));
+    assert_eq!(renew_lease(&dialer(), &urls, LeaseId(8), DEADLINE).await, refused(LeaseRefusal::Timeout));
     let unclear = LeaseRefusal::Other("lease: unknown error(not a primary lessor)".to_owned());
-    assert_eq!(renew_lease(&dialer(), &urls, 9, DEADLINE).await, refused(unclear));
+    assert_eq!(renew_lease(&dialer(), &urls, LeaseId(9), DEADLINE).await, refused(unclear));
     let request = LeaseTimeToLiveRequest { id: 7, keys: true };
     let times = lease_times(&dialer(), &urls, request, DEADLINE).await.expect("answered");
     assert_eq!((times.ttl, times.granted_ttl, times.keys.len()), (42, 60, 1));
@@ -81,7 +83,7 @@ async fn lease_requests_try_one_url_after_another() {
         lease_times(&dialer(), &urls, request, DEADLINE).await.map(drop),
         Err(LeaseUnanswered::Refused(LeaseRefusal::NotFound))
     );
-    assert!(matches!(renew_lease(&dialer(), &[dead], 7, DEADLINE).await, Err(LeaseUnanswered::Unanswered(_))));
+    assert!(matches!(renew_lease(&dialer(), &[dead], LeaseId(7), DEADLINE).await, Err(LeaseUnanswered::Unanswered(_))));
 }
 
 #[test]

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::LeaseTimeToLiveRequest;
+use kvorum_api::{LeaseId, MemberId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -97,7 +97,7 @@ async fn etcd_3_5_11_questions_follow_no_redirect() {
         unclear(version_of(&dialer, &url, DEADLINE).await.map(drop));
         unclear(downgrade_enabled(&dialer, &url, DEADLINE).await.map(drop));
         let other = || LeaseUnanswered::Refused(LeaseRefusal::Other("lease: unknown error()".to_owned()));
-        assert_eq!(renew_lease(&dialer, &urls, 7, DEADLINE).await, Err(other()));
+        assert_eq!(renew_lease(&dialer, &urls, LeaseId(7), DEADLINE).await, Err(other()));
         let request = LeaseTimeToLiveRequest { id: 7, keys: true };
         assert_eq!(lease_times(&dialer, &urls, request, DEADLINE).await, Err(other()));
         let hash = hash_kv(&dialer, &url, CLUSTER, HashKvQuestion::at(5), DEADLINE).await;

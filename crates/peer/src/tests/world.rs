@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, ResponseHeader};
 use kvorum_api::raftpb::{Entry, Message, MessageType};
-use kvorum_api::{EtcdError, MemberId, Term};
+use kvorum_api::{EtcdError, LeaseId, MemberId, RenewalOutcome, Term, WhileUndecided};
 use kvorum_store::Member;
 use parking_lot::{Condvar, Mutex};
 
@@ -156,17 +156,17 @@ impl PeerAnswers for Answers {
         Versions { server: "3.7.1".to_owned(), cluster: "3.7.0".to_owned(), storage: "3.7.0".to_owned() }
     }
 
-    fn try_renew_leases(&self, ids: Vec<i64>) -> Answer<Result<Vec<Option<i64>>, LeaseRefusal>> {
-        let renew = |id| (id != 8).then_some(if id == 7 { 60 } else { 0 });
-        Box::pin(async move { Ok(ids.into_iter().map(renew).collect()) })
-    }
-
-    fn renew_leases(&self, ids: Vec<i64>) -> Answer<Result<Vec<i64>, LeaseRefusal>> {
-        let renew = |id| match id {
-            7 => Ok(60),
+    fn renew_leases(
+        &self,
+        ids: Vec<LeaseId>,
+        sender: WhileUndecided,
+    ) -> Answer<Result<Vec<RenewalOutcome>, LeaseRefusal>> {
+        let renew = move |LeaseId(id)| match id {
+            7 => Ok(RenewalOutcome::Renewed { ttl_seconds: 60 }),
+            8 if sender == WhileUndecided::Continues => Ok(RenewalOutcome::Undecided),
             8 => Err(LeaseRefusal::Timeout),
             9 => Err(LeaseRefusal::NotPrimary),
-            _ => Ok(0),
+            _ => Ok(RenewalOutcome::NotFound),
         };
         Box::pin(async move { ids.into_iter().map(renew).collect() })
     }

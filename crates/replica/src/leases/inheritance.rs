@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kvorum_api::raftpb::{Message, MessageType};
-use kvorum_api::{MemberId, Term};
+use kvorum_api::{LeaseId, MemberId, Term};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Consensus;
 use kvorum_node::lease_timers::Deadline;
@@ -41,7 +41,7 @@ impl RemainingTimes {
         let remaining = |lease: &Deadline| (lease.at.as_millis() + 1).wrapping_sub(now.as_millis()).cast_signed();
         let credit = |lease: &Deadline| u32::try_from(lease.credit.as_millis()).unwrap_or(u32::MAX);
         let context = Context {
-            ids: self.deadlines.iter().map(|lease| lease.id).collect(),
+            ids: self.deadlines.iter().map(|lease| lease.id.0).collect(),
             remaining_milliseconds: self.deadlines.iter().map(remaining).collect(),
             credit_milliseconds: self.deadlines.iter().map(credit).collect(),
         };
@@ -59,7 +59,7 @@ impl RemainingTimes {
 
 /// The lease deadlines received from the previous leader, kept until this leader's timers run.
 pub(super) struct Inherited {
-    deadlines: BTreeMap<i64, Deadline>,
+    deadlines: BTreeMap<LeaseId, Deadline>,
     arrived: MemberTime,
     /// Added to every deadline: the time beyond half an election timeout that this leader needed for its first commit.
     delay: Duration,
@@ -73,7 +73,7 @@ impl Inherited {
     pub(super) fn from_message(now: MemberTime, message: &Message) -> Option<Self> {
         let context = Context::decode(message.context.clone()?).ok()?;
         let times = context.remaining_milliseconds.into_iter().zip(context.credit_milliseconds);
-        let deadlines = context.ids.into_iter().zip(times).map(|(id, (left, credit))| {
+        let deadlines = context.ids.into_iter().map(LeaseId).zip(times).map(|(id, (left, credit))| {
             let after = |time: i64| MemberTime::from_millis(now.as_millis().saturating_add_signed(time));
             // A deadline before the start of this member's clock is raised to that start. The credit shrinks by the
             // same amount, so that the lease gains no time.
@@ -91,7 +91,7 @@ impl Inherited {
 
     /// Drops the inherited deadline of a lease that is being renewed. The lease may have no timer yet that could record
     /// the renewal.
-    pub(super) fn record_renewal(&mut self, id: i64) {
+    pub(super) fn record_renewal(&mut self, id: LeaseId) {
         self.deadlines.remove(&id);
     }
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kvorum_api::LogIndex;
-use kvorum_node::lease_timers::Renewal;
+use kvorum_api::{LeaseId, LogIndex, RenewalOutcome};
+use kvorum_node::lease_timers::TimerRenewal;
 use kvorum_store::LeaseRules;
 
 use super::unapplied::{Change, Unapplied};
@@ -19,29 +19,29 @@ pub(super) struct LogEnd<'a> {
     /// cannot be predicted.
     pub(super) lease_rules: Option<LeaseRules>,
     /// Renewed leases whose checkpoints must be cleared.
-    pub(super) to_clear: BTreeSet<i64>,
+    pub(super) to_clear: BTreeSet<LeaseId>,
 }
 
 impl LogEnd<'_> {
-    /// Turns the timer's result into the answer for lease `id`, as in [`Renewed`]: the TTL in seconds, 0 if the lease
-    /// does not exist, or `None` if it is undecided.
-    pub(super) fn ttl_seconds(&mut self, id: i64, renewal: Renewal) -> Option<i64> {
+    /// The outcome of a renewal of lease `id`, given what the renewal did to the lease's timer.
+    pub(super) fn outcome(&mut self, id: LeaseId, renewal: TimerRenewal) -> RenewalOutcome {
         // A revocation that no client can know of yet is ordered after this renewal, and ignored here. If an expiry
         // caused that revocation, the timer reports `Expired` below.
         if self.unapplied.first_revocation(id).is_some_and(|index| index <= self.known_until) {
-            return self.is_revoked(id).then_some(0);
+            return if self.is_revoked(id) { RenewalOutcome::NotFound } else { RenewalOutcome::Undecided };
         }
+
         match renewal {
-            Renewal::Expired => None,
-            Renewal::NotFound => self.granted_ttl_seconds(id),
-            Renewal::Renewed { ttl_seconds, has_checkpoint } => {
-                self.clear_checkpoint(id, has_checkpoint).then_some(ttl_seconds)
+            TimerRenewal::Renewed { ttl_seconds, has_checkpoint } if self.clear_checkpoint(id, has_checkpoint) => {
+                RenewalOutcome::Renewed { ttl_seconds }
             }
+            TimerRenewal::Renewed { .. } | TimerRenewal::Expired => RenewalOutcome::Undecided,
+            TimerRenewal::NotFound => self.outcome_without_timer(id),
         }
     }
 
     /// Whether a committed revocation is certain to end the lease, and no grant of the same id follows in the log.
-    fn is_revoked(&self, id: i64) -> bool {
+    fn is_revoked(&self, id: LeaseId) -> bool {
         let Some(rules) = self.lease_rules else { return false };
         let mut after_last_grant =
             self.unapplied.changes(id).rev().take_while(|(_, change)| !matches!(change, Change::Grant(_)));
@@ -51,24 +51,25 @@ impl LogEnd<'_> {
         })
     }
 
-    /// The answer for a lease without a timer: the TTL if the log has a committed grant, `None` if the grant is
-    /// uncommitted or its result unpredictable, and 0 if there is no valid grant.
+    /// The outcome for a lease that has no timer, which depends on whether the log has a grant that will succeed.
     ///
-    /// A committed grant needs no renewal, because its timer starts later, when the grant is applied.
-    fn granted_ttl_seconds(&self, id: i64) -> Option<i64> {
+    /// A committed grant counts as renewed, because its timer starts later, when the grant is applied.
+    fn outcome_without_timer(&self, id: LeaseId) -> RenewalOutcome {
         for (index, change) in self.unapplied.changes(id) {
-            if let Change::Grant(grant) = change
-                && let Ok(ttl_seconds) = self.lease_rules?.ttl_seconds(&grant)
-            {
-                return (index <= self.commit_index).then_some(ttl_seconds);
+            let Change::Grant(grant) = change else { continue };
+            match self.lease_rules.map(|rules| rules.ttl_seconds(&grant)) {
+                Some(Ok(ttl_seconds)) if index <= self.commit_index => return RenewalOutcome::Renewed { ttl_seconds },
+                // The grant is not committed, or its result cannot be predicted.
+                Some(Ok(_)) | None => return RenewalOutcome::Undecided,
+                Some(Err(_)) => {}
             }
         }
-        Some(0)
+        RenewalOutcome::NotFound
     }
 
     /// Whether the renewal may be acknowledged: no checkpoint can make a later leader restart the lease with less than
     /// its TTL. If a checkpoint still needs an entry that clears it, adds the lease to `to_clear`.
-    fn clear_checkpoint(&mut self, id: i64, has_checkpoint: bool) -> bool {
+    fn clear_checkpoint(&mut self, id: LeaseId, has_checkpoint: bool) -> bool {
         match self
             .unapplied
             .changes(id)

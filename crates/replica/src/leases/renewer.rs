@@ -16,7 +16,7 @@ mod fair_queue;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use kvorum_api::{EtcdError, MemberId};
+use kvorum_api::{EtcdError, LeaseId, MemberId, RenewalOutcome};
 use kvorum_base::clock::MemberTime;
 
 use self::fair_queue::FairQueue;
@@ -34,7 +34,7 @@ pub struct RenewalRequest {
     /// Identifies the request in `Renewer::handle_response`. Numbers increase with each request.
     pub number: u64,
     pub leader: MemberId,
-    pub ids: Vec<i64>,
+    pub ids: Vec<LeaseId>,
     /// Whether to send the request as a list of leases. If false, `ids` has one element, and the request uses etcd's
     /// protocol.
     pub is_list: bool,
@@ -45,9 +45,8 @@ pub struct RenewalRequest {
 /// The result of sending a `RenewalRequest` to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
-    /// One result for each lease of the request, as in [`Renewed`](crate::Renewed): the TTL in seconds, 0 if the lease
-    /// does not exist, or `None` if it is undecided.
-    Ttls(Vec<Option<i64>>),
+    /// One outcome for each lease of the request.
+    Outcomes(Vec<RenewalOutcome>),
     /// The leader does not support lists of renewals, and needs one request for each lease.
     TakesNoLists,
     Failed,
@@ -59,7 +58,7 @@ pub struct RenewerOutput<W> {
     pub requests: Vec<RenewalRequest>,
     /// The numbers of cancelled requests, whose connections must be closed.
     pub cancelled: Vec<u64>,
-    /// Answers for clients: the lease's TTL in seconds, or 0 if the lease does not exist.
+    /// Answers for clients: the lease's TTL in seconds, `LeaseNotFound`, or the error that prevented the renewal.
     pub answers: Vec<(W, Result<i64, EtcdError>)>,
 }
 
@@ -74,13 +73,13 @@ impl<W> Default for RenewerOutput<W> {
 pub struct Renewer<W> {
     config: ReplicaConfig,
     /// The leases with unanswered renewals, by lease id.
-    leases: BTreeMap<i64, Lease<W>>,
+    leases: BTreeMap<LeaseId, Lease<W>>,
     /// The leases that wait for a first attempt. An id in this queue is stale, and skipped, unless the lease's `state`
     /// is `New`.
     new_queue: FairQueue,
     /// The leases that wait for a retry, each with the end of its backoff. An id in this queue is stale, and skipped,
     /// unless the lease's `state` is `Retry`.
-    retry_queue: VecDeque<(MemberTime, i64)>,
+    retry_queue: VecDeque<(MemberTime, LeaseId)>,
     /// The requests in flight, by number.
     open: BTreeMap<u64, InFlightRequest>,
     next_number: u64,
@@ -105,7 +104,7 @@ struct Lease<W> {
 }
 
 impl<W> Lease<W> {
-    fn queue_as_new(&mut self, id: i64, new_queue: &mut FairQueue) {
+    fn queue_as_new(&mut self, id: LeaseId, new_queue: &mut FairQueue) {
         self.state = QueueState::New;
         self.waiters.iter().for_each(|waiting| new_queue.push(waiting.stream, id));
     }
@@ -134,7 +133,7 @@ enum QueueState {
 
 /// A request in flight to the leader.
 struct InFlightRequest {
-    ids: Vec<i64>,
+    ids: Vec<LeaseId>,
     is_retry: bool,
     began: MemberTime,
 }
@@ -157,7 +156,7 @@ impl<W> Renewer<W> {
     }
 
     /// Queues a client's renewal of lease `id`. `waiter` is returned with the result in [`RenewerOutput::answers`].
-    pub fn renew(&mut self, now: MemberTime, stream: StreamId, id: i64, waiter: W) {
+    pub fn renew(&mut self, now: MemberTime, stream: StreamId, id: LeaseId, waiter: W) {
         if self.leases.is_empty() {
             // Try lists again after a while: the leader may have been upgraded.
             self.refused_list_at.take_if(|refused| *refused + self.config.request_timeout <= now);
@@ -201,13 +200,13 @@ impl<W> Renewer<W> {
             self.refused_list_at = Some(now);
         }
 
-        let mut ttls = if let Response::Ttls(ttls) = response { ttls } else { Vec::new() }.into_iter();
+        let mut outcomes = if let Response::Outcomes(outcomes) = response { outcomes } else { Vec::new() }.into_iter();
         for id in request.ids {
-            let ttl = ttls.next().flatten();
+            let answer = outcomes.next().and_then(RenewalOutcome::answer);
             let Some(lease) = self.leases.get_mut(&id) else { continue };
-            if let Some(ttl_seconds) = ttl {
+            if let Some(answer) = answer {
                 let asked = lease.waiters.partition_point(|waiting| waiting.request <= number);
-                output.answers.extend(lease.waiters.drain(..asked).map(|waiting| (waiting.waiter, Ok(ttl_seconds))));
+                output.answers.extend(lease.waiters.drain(..asked).map(|waiting| (waiting.waiter, answer)));
                 lease.failures = 0;
                 self.decided_at = now;
                 if lease.waiters.is_empty() {
@@ -325,7 +324,7 @@ impl<W> Renewer<W> {
 
     /// Builds a request for the leases in `ids` that are still in the queue `state`, and marks them as in flight.
     /// `None` if all the ids are stale.
-    fn request(&mut self, leader: MemberId, state: QueueState, mut ids: Vec<i64>) -> Option<RenewalRequest> {
+    fn request(&mut self, leader: MemberId, state: QueueState, mut ids: Vec<LeaseId>) -> Option<RenewalRequest> {
         let number = self.next_number;
         let mut failures = 0;
         ids.retain(|id| {

@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kvorum_api::LogIndex;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{
     AlarmRequest, AuthDisableRequest, AuthEnableRequest, LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest,
     RequestHeader,
 };
 use kvorum_api::raftpb::EntryType;
+use kvorum_api::{LeaseId, LogIndex};
 use kvorum_node::Consensus;
 use kvorum_store::auth::ROOT;
 use prost::Message;
@@ -34,9 +34,9 @@ pub(super) struct Unapplied {
     /// The index of the last entry that `update` has read.
     read_index: LogIndex,
     /// The unapplied changes, keyed by lease id and log index.
-    changes: BTreeMap<(i64, LogIndex), Change>,
+    changes: BTreeMap<(LeaseId, LogIndex), Change>,
     /// The keys of `changes`, in the order of the log.
-    order: VecDeque<(i64, LogIndex)>,
+    order: VecDeque<(LeaseId, LogIndex)>,
     /// The index of the last unapplied entry that changes an alarm, or turns authentication on or off. Such an entry
     /// changes which grants and revocations the store accepts.
     rules_index: Option<LogIndex>,
@@ -94,13 +94,13 @@ impl Unapplied {
         });
 
         for (id, change) in grant.into_iter().chain(revoke).chain(checkpoints) {
-            self.changes.insert((id, index), change);
-            self.order.push_back((id, index));
+            self.changes.insert((LeaseId(id), index), change);
+            self.order.push_back((LeaseId(id), index));
         }
     }
 
     /// The unapplied changes of lease `id` with their log indexes, in log order.
-    pub(super) fn changes(&self, id: i64) -> impl DoubleEndedIterator<Item = (LogIndex, Change)> {
+    pub(super) fn changes(&self, id: LeaseId) -> impl DoubleEndedIterator<Item = (LogIndex, Change)> {
         self.changes
             .range((id, LogIndex::default())..=(id, LogIndex::MAX))
             .map(|((_, index), change)| (*index, *change))
@@ -108,11 +108,11 @@ impl Unapplied {
 
     /// Whether an unapplied entry revokes lease `id`. The timer with this id may then belong to a lease that has
     /// already ended.
-    pub(super) fn revokes(&self, id: i64) -> bool {
+    pub(super) fn revokes(&self, id: LeaseId) -> bool {
         self.first_revocation(id).is_some()
     }
 
-    pub(super) fn first_revocation(&self, id: i64) -> Option<LogIndex> {
+    pub(super) fn first_revocation(&self, id: LeaseId) -> Option<LogIndex> {
         self.changes(id).find(|(_, change)| matches!(change, Change::Revoke { .. })).map(|(index, _)| index)
     }
 

@@ -6,14 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest};
 use kvorum_api::raftpb::{ConfChange, ConfChangeType, Message};
-use kvorum_api::{EtcdError, LogIndex, MemberId};
+use kvorum_api::{EtcdError, LeaseId, LogIndex, MemberId, WhileUndecided};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{HardState, LogEntry, Persist, RequestIds, Start, WantedEntries};
 use kvorum_replica::requests::{self, Proposal};
 use kvorum_replica::{
     ApplyBudget, Confirmed, InDoubt, MachineOutput, NotExecuted, Raft, RaftOutput, Renewed, ReplicaConfig,
-    WhileUndecided,
 };
 use kvorum_store::Caller;
 
@@ -103,7 +102,7 @@ impl Cluster {
     }
 
     pub fn has_lease(&self, member: u64, lease: i64) -> bool {
-        self.members[&member].reader.lease(lease).is_some()
+        self.members[&member].reader.lease(LeaseId(lease)).is_some()
     }
 
     pub fn answer(&self, waiter: usize) -> Option<Answer> {
@@ -176,7 +175,8 @@ impl Cluster {
 
     pub fn renew(&mut self, member: u64, ids: &[i64]) -> usize {
         let caller = self.renewals_caller;
-        self.call(member, |raft, _, waiter, output| raft.renew(ids, caller, waiter, output))
+        let ids: Vec<LeaseId> = ids.iter().copied().map(LeaseId).collect();
+        self.call(member, |raft, _, waiter, output| raft.renew(&ids, caller, waiter, output))
     }
 
     pub fn move_leader(&mut self, from: u64, to: u64) {

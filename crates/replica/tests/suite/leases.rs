@@ -9,8 +9,8 @@ use kvorum_api::etcdserverpb::{
     InternalRaftRequest, LeaseRevokeRequest, PutRequest,
 };
 use kvorum_api::raftpb::MessageType;
-use kvorum_api::{EtcdError, LogIndex, MemberId};
-use kvorum_replica::{ApplyBudget, MachineOutput, WhileUndecided};
+use kvorum_api::{EtcdError, LeaseId, LogIndex, MemberId, RenewalOutcome, WhileUndecided};
+use kvorum_replica::{ApplyBudget, MachineOutput};
 use kvorum_store::Caller;
 
 use crate::cluster::{Answer, Cluster, isolates};
@@ -22,7 +22,7 @@ use kvorum_replica::ReplicaConfig;
 const UNDECIDED: i64 = -1;
 
 fn renewed(ttls: &[i64]) -> Option<Answer> {
-    Some(Answer::Renewed(Ok(ttls.iter().map(|ttl| (*ttl != UNDECIDED).then_some(*ttl)).collect())))
+    Some(Answer::Renewed(Ok(ttls.iter().copied().map(RenewalOutcome::from_wire).collect())))
 }
 
 impl Cluster {
@@ -251,7 +251,7 @@ fn an_old_timer_neither_ends_nor_checkpoints_the_next_lease_with_its_id() {
         cluster.revoke(2, 7);
         cluster.grant(2, 7, 60);
         cluster.pass(CHECKPOINT_INTERVAL - 23_000);
-        assert_eq!(cluster.members[&2].reader.lease(7).map(|lease| lease.remaining_ttl_seconds), Some(0));
+        assert_eq!(cluster.members[&2].reader.lease(LeaseId(7)).map(|lease| lease.remaining_ttl_seconds), Some(0));
     }
 }
 
@@ -274,7 +274,7 @@ fn a_timer_starts_when_its_grant_is_applied_however_long_the_entries_before_took
         },
     );
     assert!(!applied.expect("valid entries").is_left);
-    assert_eq!(member.shared.leases().time_to_live(clock.get(), 7), Some((5, 5)));
+    assert_eq!(member.shared.leases().time_to_live(clock.get(), LeaseId(7)), Some((5, 5)));
 }
 
 #[test]
@@ -343,7 +343,7 @@ fn a_slow_transfer_ends_no_lease_whose_renewal_waited_for_the_new_leader() {
         cluster.pass(100);
     }
     let renewal = cluster.renew(cluster.leader(1), &[7]);
-    assert_eq!(cluster.answer(renewal), Some(Answer::Renewed(Ok(vec![Some(2)]))));
+    assert_eq!(cluster.answer(renewal), renewed(&[2]));
 }
 
 #[test]
@@ -354,7 +354,7 @@ fn a_successor_that_has_not_applied_the_grant_ends_no_lease_that_is_renewed() {
     cluster.move_leader(1, 2);
     for _ in 0..55 {
         let renewal = cluster.renew(2, &[7]);
-        assert_ne!(cluster.answer(renewal), Some(Answer::Renewed(Ok(vec![Some(0)]))));
+        assert_ne!(cluster.answer(renewal), renewed(&[0]));
         cluster.pass(100);
     }
     cluster.heal();
@@ -375,10 +375,10 @@ fn a_successor_that_commits_late_ends_no_lease_whose_renewal_waited_in_its_strea
     cluster.pass(5_500);
     assert_eq!((cluster.leader(3), cluster.answer(first)), (2, None));
     cluster.heal();
-    assert_eq!(cluster.answer(first), Some(Answer::Renewed(Ok(vec![Some(2)]))));
+    assert_eq!(cluster.answer(first), renewed(&[2]));
     let second = cluster.renew(2, &[8]);
     cluster.pass(100);
-    assert_eq!((cluster.answer(second), cluster.has_lease(3, 8)), (Some(Answer::Renewed(Ok(vec![Some(2)]))), true));
+    assert_eq!((cluster.answer(second), cluster.has_lease(3, 8)), (renewed(&[2]), true));
 }
 
 #[test]
@@ -393,7 +393,7 @@ fn a_successor_that_never_starts_its_timers_hands_over_no_deadline_that_it_could
     }
     cluster.move_leader(2, 3);
     let renewal = cluster.renew(3, &[7]);
-    assert_eq!(cluster.answer(renewal), Some(Answer::Renewed(Ok(vec![Some(2)]))));
+    assert_eq!(cluster.answer(renewal), renewed(&[2]));
 }
 
 #[test]
@@ -486,7 +486,7 @@ fn a_stalled_leader_that_cannot_decide_a_renewal_ends_no_lease_that_may_wait_beh
         cluster.grant(2, 8, 60);
         for _ in 0..65 {
             let renewal = cluster.renew(1, &[8]);
-            assert_eq!(cluster.answer(renewal), Some(Answer::Renewed(Ok(vec![None]))));
+            assert_eq!(cluster.answer(renewal), renewed(&[UNDECIDED]));
             cluster.pass(100);
         }
         cluster.move_leader(1, successor);

@@ -3,13 +3,15 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use kvorum_api::{EtcdError, MemberId};
+use kvorum_api::{EtcdError, LeaseId, MemberId, RenewalOutcome};
 use kvorum_base::clock::MemberTime;
 use kvorum_replica::ReplicaConfig;
 use kvorum_replica::leases::renewer::{RenewalRequest, Renewer, RenewerOutput, Response, StreamId};
 use kvorum_replica::limits::{RENEWAL_LISTS_MAX, RENEWALS_PER_STEP_MAX, SINGLE_RENEWALS_MAX};
 
 const TIMELY: i64 = -7;
+
+const RENEWED: RenewalOutcome = RenewalOutcome::Renewed { ttl_seconds: 5 };
 
 /// A member whose waiters are the ids of their leases.
 struct Follower {
@@ -34,7 +36,7 @@ impl Follower {
     }
 
     fn renew_on(&mut self, stream: StreamId, ids: impl IntoIterator<Item = i64>) -> Vec<RenewalRequest> {
-        ids.into_iter().for_each(|id| self.renewer.renew(self.now, stream, id, id));
+        ids.into_iter().for_each(|id| self.renewer.renew(self.now, stream, LeaseId(id), id));
         self.pass(0)
     }
 
@@ -61,12 +63,16 @@ impl Follower {
 fn only_undecided_leases_are_asked_for_again_until_they_time_out() {
     let mut follower = Follower::new();
     let first = follower.renew([1, 2, 3]).remove(0);
-    assert_eq!(follower.respond(&first, Response::Ttls(vec![None, Some(5), Some(0)])), []);
-    assert_eq!(follower.output.answers, [(2, Ok(5)), (3, Ok(0))]);
+    assert_eq!(
+        follower
+            .respond(&first, Response::Outcomes(vec![RenewalOutcome::Undecided, RENEWED, RenewalOutcome::NotFound])),
+        []
+    );
+    assert_eq!(follower.output.answers, [(2, Ok(5)), (3, Err(EtcdError::LeaseNotFound))]);
     for _ in 1..140 {
         let again = follower.pass(50).remove(0);
-        assert_eq!(again.ids, [1]);
-        follower.respond(&again, Response::Ttls(vec![None]));
+        assert_eq!(again.ids, [LeaseId(1)]);
+        follower.respond(&again, Response::Outcomes(vec![RenewalOutcome::Undecided]));
     }
     assert_eq!(follower.pass(50), []);
     assert_eq!(follower.output.answers[2..], [(1, Err(EtcdError::Timeout))]);
@@ -77,7 +83,7 @@ fn renewals_share_a_limited_number_of_lists() {
     let mut follower = Follower::new();
     let lists = follower.renew(0..20_000);
     assert_eq!(Vec::from_iter(lists.iter().map(|list| list.ids.len())), [RENEWALS_PER_STEP_MAX; RENEWAL_LISTS_MAX]);
-    assert_eq!(follower.respond(&lists[0], Response::Ttls(vec![Some(5); 1_000]))[0].ids[0], 16_000);
+    assert_eq!(follower.respond(&lists[0], Response::Outcomes(vec![RENEWED; 1_000]))[0].ids[0], LeaseId(16_000));
 }
 
 #[test]
@@ -90,8 +96,8 @@ fn renewals_that_wait_at_a_leader_of_etcd_give_up_their_slots() {
     for _ in 0..10 {
         let mut asked = follower.renew([TIMELY]);
         asked.extend((0..6).flat_map(|_| follower.pass(50)));
-        let timely = asked.iter().find(|request| request.ids == [TIMELY]).expect("it has got a slot");
-        follower.respond(timely, Response::Ttls(vec![Some(5)]));
+        let timely = asked.iter().find(|request| request.ids == [LeaseId(TIMELY)]).expect("it has got a slot");
+        follower.respond(timely, Response::Outcomes(vec![RENEWED]));
     }
     assert_eq!(follower.output.answers, [(TIMELY, Ok(5)); 10]);
 }
@@ -104,7 +110,7 @@ fn a_burst_may_take_longer_than_the_request_timeout_while_the_leader_answers() {
     let mut asked = Vec::from_iter(lists.iter().flat_map(|list| follower.respond(list, Response::TakesNoLists)));
     while !asked.is_empty() {
         follower.now += Duration::from_millis(600);
-        asked = asked.iter().flat_map(|single| follower.respond(single, Response::Ttls(vec![Some(5)]))).collect();
+        asked = asked.iter().flat_map(|single| follower.respond(single, Response::Outcomes(vec![RENEWED]))).collect();
     }
     assert!(follower.now > MemberTime::from_millis(7_000));
     assert_eq!(follower.output.answers.iter().filter(|(_, ttl)| *ttl == Ok(5)).count(), 4_000);
@@ -115,11 +121,11 @@ fn a_response_answers_only_earlier_renewals_and_a_lost_one_delays_no_later_renew
     let mut follower = Follower::new();
     let first = follower.renew([1]).remove(0);
     let _lost = follower.renew([1]);
-    follower.respond(&first, Response::Ttls(vec![Some(5)]));
+    follower.respond(&first, Response::Outcomes(vec![RENEWED]));
     assert_eq!(follower.output.answers, [(1, Ok(5))]);
     let third = follower.renew([1]).remove(0);
-    follower.respond(&third, Response::Ttls(vec![Some(0)]));
-    assert_eq!(follower.output.answers[1..], [(1, Ok(0)); 2]);
+    follower.respond(&third, Response::Outcomes(vec![RenewalOutcome::NotFound]));
+    assert_eq!(follower.output.answers[1..], [(1, Err(EtcdError::LeaseNotFound)); 2]);
 }
 
 #[test]
@@ -131,7 +137,7 @@ fn a_new_leader_is_asked_at_once_and_with_a_list() {
     assert_eq!(follower.renew([2]), []);
     follower.leader = 3;
     let list = follower.pass(0).remove(0);
-    assert_eq!((list.leader.0, list.ids, list.is_list), (3, vec![1, 2], true));
+    assert_eq!((list.leader.0, list.ids, list.is_list), (3, vec![LeaseId(1), LeaseId(2)], true));
     assert_eq!(follower.output.cancelled, [single.number]);
     follower.leader = 0;
     follower.pass(7_000);
@@ -145,14 +151,14 @@ fn a_burst_on_one_stream_delays_no_other_stream() {
         let mut follower = Follower::new();
         let singles = follower.renew_at_etcd(0..30_000);
         assert_eq!(follower.renew_on(StreamId(1), [id]), []);
-        let next = singles[..2].iter().flat_map(|single| follower.respond(single, Response::Ttls(vec![Some(5)])));
-        assert!(next.collect::<Vec<_>>().iter().any(|single| single.ids == [id]), "single, lease {id}");
+        let next = singles[..2].iter().flat_map(|single| follower.respond(single, Response::Outcomes(vec![RENEWED])));
+        assert!(next.collect::<Vec<_>>().iter().any(|single| single.ids == [LeaseId(id)]), "single, lease {id}");
 
         let mut follower = Follower::new();
         let lists = follower.renew(0..30_000);
         assert_eq!(follower.renew_on(StreamId(1), [id]), []);
-        let next = follower.respond(&lists[0], Response::Ttls(vec![Some(5); 1_000]));
-        assert!(next[0].ids.contains(&id), "list, lease {id}");
+        let next = follower.respond(&lists[0], Response::Outcomes(vec![RENEWED; 1_000]));
+        assert!(next[0].ids.contains(&LeaseId(id)), "list, lease {id}");
     }
 }
 
@@ -164,7 +170,7 @@ fn a_leader_that_is_slow_for_all_gets_time_to_answer() {
         let mut asked = follower.pass(10);
         while open.front().is_some_and(|(began, _)| began + 600 <= time) {
             let (_, single) = open.pop_front().expect("front() returned it");
-            asked.extend(follower.respond(&single, Response::Ttls(vec![Some(5)])));
+            asked.extend(follower.respond(&single, Response::Outcomes(vec![RENEWED])));
         }
         open.extend(asked.into_iter().map(|single| (time, single)));
     }
@@ -178,8 +184,8 @@ fn renewals_whose_clients_have_left_are_not_sent() {
     let singles = follower.renew_at_etcd(0..4_999);
     follower.renew_on(StreamId(1), [4_999]);
     follower.renewer.withdraw(StreamId(0));
-    let asked = singles.iter().flat_map(|single| follower.respond(single, Response::Ttls(vec![Some(5)])));
-    assert_eq!(Vec::from_iter(asked.flat_map(|single| single.ids)), [4_999]);
+    let asked = singles.iter().flat_map(|single| follower.respond(single, Response::Outcomes(vec![RENEWED])));
+    assert_eq!(Vec::from_iter(asked.flat_map(|single| single.ids)), [LeaseId(4_999)]);
     assert_eq!(follower.renewer.into_waiters().collect::<Vec<_>>(), [4_999]);
 }
 
@@ -187,9 +193,9 @@ fn renewals_whose_clients_have_left_are_not_sent() {
 fn a_client_that_leaves_takes_no_turn_of_another_one_with_it() {
     let mut follower = Follower::new();
     let first = follower.renew([1]).remove(0);
-    follower.renewer.renew(follower.now, StreamId(1), 1, -1);
+    follower.renewer.renew(follower.now, StreamId(1), LeaseId(1), -1);
     follower.renewer.withdraw(StreamId(1));
     let again = follower.respond(&first, Response::Failed).remove(0);
-    follower.respond(&again, Response::Ttls(vec![Some(5)]));
+    follower.respond(&again, Response::Outcomes(vec![RENEWED]));
     assert_eq!(follower.output.answers, [(1, Ok(5))]);
 }

@@ -5,6 +5,8 @@ use std::ops::{Bound, ControlFlow};
 pub(crate) use super::key_entry::KeyEntry;
 pub(crate) use super::stamps::Stamp;
 
+use kvorum_api::LeaseId;
+
 use super::key_entry::Compacted;
 use super::key_order::key_order;
 use super::key_table::{Counted, Entries, KeyTable, Retention};
@@ -18,7 +20,7 @@ const COUNT_STEP_EFFORT: usize = 1_000;
 pub(crate) struct Overwritten {
     pub(crate) stamp: Stamp,
     pub(crate) value: Option<KvBytes>,
-    pub(crate) lease: i64,
+    pub(crate) lease: LeaseId,
 }
 
 /// What one call of [`Index::delete_some`] has deleted.
@@ -29,10 +31,10 @@ pub(crate) struct DeletedKeys {
     pub(crate) records: Vec<u8>,
     /// The offset of the last tombstone in `records`.
     pub(crate) last_record: usize,
-    /// The lease of each deleted key, or 0, in key order. The list ends with the last key that had a lease.
-    pub(crate) leases: Vec<i64>,
-    /// Deleted keys that the same log entry had put with a lease, each with that lease. `leases` has 0 for these keys.
-    pub(crate) just_attached: Vec<(Box<[u8]>, i64)>,
+    /// The lease of each deleted key, or `NONE`, in key order. The list ends with the last key that had a lease.
+    pub(crate) leases: Vec<LeaseId>,
+    /// Deleted keys that the same log entry had put with a lease, each with that lease. `leases` has `NONE` for these keys.
+    pub(crate) just_attached: Vec<(Box<[u8]>, LeaseId)>,
 }
 
 #[derive(Debug)]
@@ -104,7 +106,7 @@ impl Index {
         &mut self,
         key: &[u8],
         revision: Revision,
-        lease: i64,
+        lease: LeaseId,
         encode: impl FnOnce(&Stamp) -> KvBytes,
     ) -> (KvBytes, Option<Overwritten>) {
         let Self { keys, live_keys_so_far, value_bytes, value_bytes_max, .. } = self;
@@ -153,7 +155,7 @@ impl Index {
             let tombstone = encode();
             let value = entry.push(Stamp::tombstone(revision), None);
             let lease = entry.lease();
-            entry.set_lease(0);
+            entry.set_lease(LeaseId::NONE);
             self.live_keys_so_far -= 1;
             (None, Some((tombstone, Overwritten { stamp: previous, value, lease })))
         })
@@ -162,12 +164,12 @@ impl Index {
     /// Runs one step of a bulk deletion: visits the first `limit` keys of `interval` and deletes them, with sub
     /// revisions that count up from `first`.
     ///
-    /// If `revoked` is not 0, only the keys of that lease are deleted. Returns the key to continue with, or `None` at
+    /// If `revoked` is not `NONE`, only the keys of that lease are deleted. Returns the key to continue with, or `None` at
     /// the end.
     pub(crate) fn delete_some(
         &mut self,
         interval: &Interval<'_>,
-        revoked: i64,
+        revoked: LeaseId,
         first: Revision,
         mut limit: usize,
         deleted: &mut DeletedKeys,
@@ -185,14 +187,14 @@ impl Index {
                 limit -= 1;
 
                 let lease = entry.lease();
-                if !entry.is_live() || (revoked != 0 && lease != revoked) {
+                if !entry.is_live() || (revoked != LeaseId::NONE && lease != revoked) {
                     continue;
                 }
 
                 if lease != revoked && entry.latest().revision.main == first.main {
                     deleted.just_attached.push((entry.key().into(), lease));
                 } else if lease != revoked {
-                    deleted.leases.resize(deleted.count, 0);
+                    deleted.leases.resize(deleted.count, LeaseId::NONE);
                     deleted.leases.push(lease);
                 }
 

@@ -9,6 +9,8 @@
 
 mod content;
 
+use kvorum_api::LeaseId;
+
 use self::content::Content;
 pub(crate) use self::content::head_of;
 use super::stamps::{Stamp, Stamps};
@@ -43,7 +45,7 @@ const _: () = assert!(size_of::<KeyEntry>() <= 56);
 struct ColdFields {
     /// All revisions of the key including the latest; empty if the key has only one revision.
     stamps: Stamps,
-    lease: i64,
+    lease: LeaseId,
 }
 
 impl KeyEntry {
@@ -52,7 +54,7 @@ impl KeyEntry {
     ///
     /// # Panics
     /// If a single transaction made 2^32 changes.
-    pub(crate) fn new(key: &[u8], value: Option<KvBytes>, latest: Stamp, lease: i64) -> Self {
+    pub(crate) fn new(key: &[u8], value: Option<KvBytes>, latest: Stamp, lease: LeaseId) -> Self {
         let mut entry = Self { content: Content::new(key, value), main: 0, create_revision: 0, version: 0, cold: None };
         entry.set_latest(latest);
         entry.set_lease(lease);
@@ -118,12 +120,12 @@ impl KeyEntry {
         self.value().map_or(0, |value| value.len() as u64)
     }
 
-    /// The lease the key is attached to now, 0 for none.
-    pub(crate) fn lease(&self) -> i64 {
-        self.cold.as_ref().map_or(0, |cold| cold.lease)
+    /// The lease to which the key is attached now, or `NONE`.
+    pub(crate) fn lease(&self) -> LeaseId {
+        self.cold.as_ref().map_or(LeaseId::NONE, |cold| cold.lease)
     }
 
-    pub(crate) fn set_lease(&mut self, lease: i64) {
+    pub(crate) fn set_lease(&mut self, lease: LeaseId) {
         if lease != self.lease() {
             self.cold.get_or_insert_default().lease = lease;
             self.drop_empty_cold_fields();
@@ -198,7 +200,7 @@ impl KeyEntry {
         }
 
         if let Some(cold) = &mut self.cold {
-            cold.lease = 0;
+            cold.lease = LeaseId::NONE;
         }
     }
 
@@ -225,7 +227,7 @@ impl KeyEntry {
     /// overlap, instead of occurring one after another.
     #[inline]
     pub(crate) fn prefetch(entries: &[Self]) {
-        let read = |entry: &Self| i64::from(entry.content.first_byte()) ^ entry.lease();
+        let read = |entry: &Self| i64::from(entry.content.first_byte()) ^ entry.lease().0;
         std::hint::black_box(entries.iter().fold(0, |all, entry| all ^ read(entry)));
     }
 
@@ -322,7 +324,7 @@ impl KeyEntry {
     }
 
     fn drop_empty_cold_fields(&mut self) {
-        if self.cold.as_ref().is_some_and(|cold| cold.stamps.is_empty() && cold.lease == 0) {
+        if self.cold.as_ref().is_some_and(|cold| cold.stamps.is_empty() && cold.lease == LeaseId::NONE) {
             self.cold = None;
         }
     }
@@ -351,10 +353,10 @@ mod tests {
                 let put = Stamp { revision: Revision::new(2 + age, u32::MAX.into()), create_revision: 2, version };
                 let mut kv = Vec::new();
                 KeyValueParts { key: b"k", version, value: b"value", ..KeyValueParts::default() }.encode(&mut kv);
-                let mut entry = KeyEntry::new(b"k", Some(kv.into()), put, 7);
+                let mut entry = KeyEntry::new(b"k", Some(kv.into()), put, LeaseId(7));
                 let deleted = Revision::new(put.revision.main + distance, 3);
                 entry.delete_in_place(deleted);
-                assert_eq!((entry.is_live(), entry.value(), entry.lease()), (false, None, 0));
+                assert_eq!((entry.is_live(), entry.value(), entry.lease()), (false, None, LeaseId::NONE));
                 entry.free_deleted_value();
                 assert_eq!((entry.key(), entry.content.value()), (&b"k"[..], None));
                 assert_eq!(entry.newest_first().collect::<Vec<_>>(), [Stamp::tombstone(deleted), put]);

@@ -18,6 +18,7 @@ use std::collections::btree_map;
 use std::ops::{Bound, ControlFlow};
 
 pub(crate) use self::count::Counted;
+
 use self::count::LiveKeys;
 use self::spans::Spans;
 use super::key_entry::{KeyEntry, head_of};
@@ -465,6 +466,8 @@ impl<'a> Iterator for Entries<'a, '_> {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_api::LeaseId;
+
     use super::*;
     use crate::kv::stamps::Stamp;
     use crate::revision::Revision;
@@ -489,7 +492,7 @@ mod tests {
     }
 
     fn entry(key: &[u8]) -> KeyEntry {
-        KeyEntry::new(key, None, Stamp::tombstone(Revision::new(1, 0)), 0)
+        KeyEntry::new(key, None, Stamp::tombstone(Revision::new(1, 0)), LeaseId::NONE)
     }
 
     fn insert(table: &mut KeyTable, model: &mut BTreeSet<Vec<u8>>, key: &[u8]) {
@@ -593,7 +596,7 @@ mod tests {
         const KEYS: usize = (SKIPPED_CHUNKS_MAX + 100) * CHUNK_KEYS;
         let stamp = |main, version| Stamp { revision: Revision::new(main, 0), create_revision: 1, version };
         let name = |number: usize| number.to_be_bytes();
-        let created = |number| KeyEntry::new(&name(number), None, stamp(1, 1), 0);
+        let created = |number| KeyEntry::new(&name(number), None, stamp(1, 1), LeaseId::NONE);
         let mut table = KeyTable::from_sorted((0..KEYS).map(created));
         for (number, main) in [(70, 5), (KEYS - 1, 6), (7_000, 9)] {
             table.update(&name(number), |entry| (None, entry.expect("it exists").push(stamp(main, 2), None)));

@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use kvorum_api::LeaseId;
+
 use crate::backend::Bucket;
 use crate::revision::{KvBytes, Revision};
 use crate::tombstones::Tombstones;
@@ -26,8 +28,8 @@ const CHUNK_ITEMS: usize = 256;
 #[derive(Debug)]
 pub(crate) struct BulkDeletion {
     pub(crate) tombstones: Tombstones,
-    /// The lease that each deleted key had, or 0, in key order. The list ends with the last key that had a lease.
-    pub(crate) leases: Box<[i64]>,
+    /// The lease that each deleted key had, or `NONE`, in key order. The list ends with the last key that had a lease.
+    pub(crate) leases: Box<[LeaseId]>,
     pub(crate) sequence: u64,
 }
 

@@ -4,9 +4,9 @@
 //! *path* through the tree of transactions, and only the operations on that path are checked and executed. Until the
 //! path is known, nothing is written and no lock is held for long.
 
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use kvorum_api::{EtcdError, LeaseId};
 
 use super::compare::{CompareWalk, Compared};
 use super::index::Interval;
@@ -129,7 +129,7 @@ pub(crate) fn check_range(shared: &SharedStore, request: &RangeRequest) -> Resul
 }
 
 pub(crate) fn check_put(shared: &SharedStore, request: &PutRequest) -> Result<(), EtcdError> {
-    if request.lease != 0 && !shared.leases.read().contains(request.lease) {
+    if request.lease != 0 && !shared.leases.read().contains(LeaseId(request.lease)) {
         return Err(EtcdError::LeaseNotFound);
     }
     let needs_previous = request.ignore_value || request.ignore_lease;
@@ -237,7 +237,7 @@ impl WriteSession<'_> {
         }
 
         let view = self.view(ReplyField::Put);
-        let overwritten = self.put(&request.key, &request.value, request.lease);
+        let overwritten = self.put(&request.key, &request.value, LeaseId(request.lease));
         let Some(old) = overwritten.filter(|_| request.prev_kv && self.reads.has_requester()) else {
             return Ok(Reply::Put { previous: None });
         };
@@ -260,7 +260,7 @@ impl WriteSession<'_> {
         let parts = previous.as_deref().and_then(KeyValueParts::parse).unwrap_or_default();
         let value = if request.ignore_value { parts.value } else { &request.value };
         let lease = if request.ignore_lease { parts.lease } else { request.lease };
-        self.put(&request.key, value, lease);
+        self.put(&request.key, value, LeaseId(lease));
         Ok(Reply::Put { previous: previous.filter(|_| request.prev_kv) })
     }
 }

@@ -12,6 +12,7 @@ pub(crate) mod bulk;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use kvorum_api::LeaseId;
 use parking_lot::RwLockWriteGuard;
 
 use super::index::{Index, Interval, Overwritten, Stamp};
@@ -78,8 +79,8 @@ pub(crate) struct WriteSession<'a> {
     pub(crate) operations: OperationCounts,
     events: Vec<Event>,
     omitted: Option<Box<OmittedDeletions>>,
-    /// The id of the lease that this log entry revokes, or 0. The lease still lists its keys until the session ends.
-    revoked: i64,
+    /// The id of the lease that this log entry revokes, or `NONE`. The lease still lists its keys until the session ends.
+    revoked: LeaseId,
 }
 
 impl<'a> WriteSession<'a> {
@@ -104,7 +105,7 @@ impl<'a> WriteSession<'a> {
             operations: OperationCounts::default(),
             events: Vec::new(),
             omitted: None,
-            revoked: 0,
+            revoked: LeaseId::NONE,
         }
     }
 
@@ -150,13 +151,14 @@ impl<'a> WriteSession<'a> {
     }
 
     /// Puts a key. Returns the key's previous state, if the key existed.
-    pub(crate) fn put(&mut self, key: &[u8], value: &[u8], lease: i64) -> Option<Overwritten> {
+    pub(crate) fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> Option<Overwritten> {
         self.spend(1);
         let revision = self.next_revision();
 
         // With `ignore_lease`, `lease` may name a lease that does not exist any more. The id is then stored in the
         // `KeyValue`, but the key is attached to no lease.
-        let attached = if lease != 0 && self.shared.leases.read().contains(lease) { lease } else { 0 };
+        let attached =
+            if lease != LeaseId::NONE && self.shared.leases.read().contains(lease) { lease } else { LeaseId::NONE };
         let scratch = &mut self.uncommitted.scratch;
         let (kv, overwritten) = self.index.put(key, revision, attached, |stamp: &Stamp| {
             let parts = KeyValueParts {
@@ -165,12 +167,12 @@ impl<'a> WriteSession<'a> {
                 mod_revision: revision.main,
                 version: stamp.version,
                 value,
-                lease,
+                lease: lease.0,
             };
             encode(&parts, scratch)
         });
 
-        let old_lease = overwritten.as_ref().map_or(0, |old| old.lease);
+        let old_lease = overwritten.as_ref().map_or(LeaseId::NONE, |old| old.lease);
         if old_lease != attached {
             self.uncommitted.lease_changes.moves.push(LeaseMove { key: key.into(), from: old_lease, to: attached });
         }
@@ -221,7 +223,7 @@ impl<'a> WriteSession<'a> {
     }
 
     /// Deletes the keys of a lease in key order. The lease itself is removed when the session ends.
-    pub(crate) fn revoke(&mut self, id: i64) {
+    pub(crate) fn revoke(&mut self, id: LeaseId) {
         self.revoked = id;
         let mut last: Option<Box<[u8]>> = None;
         'keys: loop {
@@ -253,8 +255,12 @@ impl<'a> WriteSession<'a> {
         })?;
         self.changes += 1;
 
-        if overwritten.lease != 0 && overwritten.lease != self.revoked {
-            self.uncommitted.lease_changes.moves.push(LeaseMove { key: key.into(), from: overwritten.lease, to: 0 });
+        if overwritten.lease != LeaseId::NONE && overwritten.lease != self.revoked {
+            self.uncommitted.lease_changes.moves.push(LeaseMove {
+                key: key.into(),
+                from: overwritten.lease,
+                to: LeaseId::NONE,
+            });
         }
         self.append(revision, true, stored);
 
@@ -296,7 +302,7 @@ impl<'a> WriteSession<'a> {
         let revision = self.revision();
         self.shared.operations.add(&self.operations);
         self.index.complete();
-        if self.uncommitted.lease_changes.is_empty() && self.revoked == 0 {
+        if self.uncommitted.lease_changes.is_empty() && self.revoked == LeaseId::NONE {
             self.shared.publish_revision(revision);
         } else {
             drop(self.index);
@@ -318,7 +324,7 @@ impl<'a> WriteSession<'a> {
 fn publish_with_leases(
     shared: &SharedStore,
     revision: i64,
-    revoked: i64,
+    revoked: LeaseId,
     changes: &mut LeaseChanges,
     pauses: &mut Pauses,
 ) {

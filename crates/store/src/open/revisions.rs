@@ -2,6 +2,8 @@
 
 use std::ops::{ControlFlow, Range};
 
+use kvorum_api::LeaseId;
+
 use super::jobs::{CallingThread, Jobs, Workers};
 use super::key_ranges::build_index;
 use super::malformed;
@@ -113,7 +115,7 @@ impl StoredRevisions {
             return Err("the KeyValue has no key");
         }
         if tombstone {
-            self.batch.add(parts.key, None, Stamp::tombstone(revision), 0);
+            self.batch.add(parts.key, None, Stamp::tombstone(revision), LeaseId::NONE);
             return Ok(());
         }
 
@@ -128,7 +130,7 @@ impl StoredRevisions {
         // Keep the value in memory if the budget has room for it, and otherwise only the key.
         let left = self.value_bytes_free.checked_sub(value.len() as u64);
         self.value_bytes_free = left.unwrap_or(self.value_bytes_free);
-        self.batch.add(parts.key, left.map(|_| value), stamp, parts.lease);
+        self.batch.add(parts.key, left.map(|_| value), stamp, LeaseId(parts.lease));
         Ok(())
     }
 }
@@ -146,7 +148,7 @@ struct Parsed {
     content: Range<usize>,
     has_value: bool,
     stamp: Stamp,
-    lease: i64,
+    lease: LeaseId,
 }
 
 impl Batch {
@@ -161,7 +163,7 @@ impl Batch {
         self.bytes.len() + size_of_val(&self.revisions[..])
     }
 
-    fn add(&mut self, key: &[u8], value: Option<&[u8]>, stamp: Stamp, lease: i64) {
+    fn add(&mut self, key: &[u8], value: Option<&[u8]>, stamp: Stamp, lease: LeaseId) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(value.unwrap_or(key));
         self.revisions.push(Parsed { content: start..self.bytes.len(), has_value: value.is_some(), stamp, lease });
@@ -236,7 +238,7 @@ mod tests {
                 for (key, expected) in &stamps {
                     let entry = index.entry(key).expect("a search finds it");
                     assert!(entry.newest_first().eq(expected.iter().rev().copied()));
-                    assert_eq!(entry.lease(), entry.latest().version);
+                    assert_eq!(entry.lease(), LeaseId(entry.latest().version));
                     assert!(budget < u64::MAX || entry.value().is_some() == entry.is_live());
                 }
                 let live = index.range(&all).filter(|entry| entry.is_live()).count();

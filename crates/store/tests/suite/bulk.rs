@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kvorum_api::LeaseId;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{
     DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
@@ -47,13 +48,13 @@ fn the_work_for_each_key_is_left_to_the_commit() {
         assert!(store.writer.pending_operations() < 10_010, "the backlog refuses no request");
         assert_eq!(Arc::strong_count(&last_value), owners);
         let statistics = store.reader.statistics();
-        assert_eq!((statistics.keys, statistics.value_bytes, store.reader.lease_keys(1).len()), (0, 0, 0));
+        assert_eq!((statistics.keys, statistics.value_bytes, store.reader.lease_keys(LeaseId(1)).len()), (0, 0, 0));
         let history = store.reader.history(batch.revision, 1).expect("not compacted").batches;
         let events = history[0].events.iter().map(|event| (event.revision.sub as usize, event.key().to_vec()));
         assert!(events.eq((0..KEYS).map(|number| (number, key(number).into_bytes()))));
 
         store.commit();
-        assert_eq!((Arc::strong_count(&last_value), store.reader.first_lease_keys(1, 0).1), (owners - 1, 0));
+        assert_eq!((Arc::strong_count(&last_value), store.reader.first_lease_keys(LeaseId(1), 0).1), (owners - 1, 0));
         assert_eq!(store.backend.records(Bucket::Key).len(), 2 * KEYS);
         assert_eq!(store.reader.history(batch.revision, 1).expect("not compacted").batches, history);
     }
@@ -87,7 +88,7 @@ fn only_puts_after_a_bulk_deletion_stay_attached_to_their_lease() {
     store.apply(InternalRaftRequest { txn, ..Default::default() }).expect("valid");
     store.apply(put(1, 1)).expect("valid");
     let expected = [0, 1].map(|number| key(number).into_bytes().into_boxed_slice());
-    assert_eq!(store.reader.lease_keys(1), expected);
+    assert_eq!(store.reader.lease_keys(LeaseId(1)), expected);
     store.commit();
-    assert_eq!(store.reader.first_lease_keys(1, 9), (expected.to_vec(), 2));
+    assert_eq!(store.reader.first_lease_keys(LeaseId(1), 9), (expected.to_vec(), 2));
 }

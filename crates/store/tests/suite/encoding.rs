@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kvorum_api::LeaseId;
 use kvorum_api::etcdserverpb::response_op::Response;
 use kvorum_api::etcdserverpb::*;
 use kvorum_api::mvccpb::KeyValue;
@@ -63,7 +64,7 @@ fn plain_replies() {
     check(&Reply::LeaseRevoke, &LeaseRevokeResponse { header });
     check(&Reply::LeaseCheckpoint, &LeaseCheckpointResponse { header });
     let grant = LeaseGrantResponse { header, id: -7, ttl: 60, ..LeaseGrantResponse::default() };
-    check(&Reply::LeaseGrant { id: -7, ttl_seconds: 60 }, &grant);
+    check(&Reply::LeaseGrant { id: LeaseId(-7), ttl_seconds: 60 }, &grant);
     let alarms = vec![AlarmMember { member_id: 1, alarm: 1 }, AlarmMember::default()];
     check(&Reply::Alarm(alarms.clone()), &AlarmResponse { header, alarms });
 }

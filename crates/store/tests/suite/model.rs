@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::support::{Commits, Harness, config};
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::*;
 use kvorum_api::mvccpb::KeyValue;
+use kvorum_api::{EtcdError, LeaseId};
 use kvorum_store::{Bucket, BulkLimits, HistoryError, Progress, RangeCursor, RangeReply, ReadError, Reply, Revision};
 use proptest::prelude::*;
 use prost::Message;
@@ -522,7 +522,7 @@ impl Run {
         assert!(statistics.value_bytes <= self.store.config.value_budget_bytes);
         assert_eq!(statistics.keys, self.model.live_at(self.model.revision).len() as u64);
         for (id, keys) in &self.model.leases {
-            let got: Vec<Vec<u8>> = self.store.reader.lease_keys(*id).into_iter().map(Vec::from).collect();
+            let got: Vec<Vec<u8>> = self.store.reader.lease_keys(LeaseId(*id)).into_iter().map(Vec::from).collect();
             assert_eq!(got, keys.iter().cloned().collect::<Vec<_>>());
         }
     }

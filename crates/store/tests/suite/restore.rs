@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::support::config;
 use kvorum_api::etcdserverpb::*;
-use kvorum_api::{LogIndex, Term};
+use kvorum_api::{LeaseId, LogIndex, Term};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{
     BackendError, CompactionStep, Effects, HistoryError, OpenError, Position, Progress, ReadError, Reader, ReplyTo,
@@ -134,7 +134,7 @@ fn a_restored_follower_equals_the_leader() {
         assert_eq!(follower.reader.revision(), leader.reader.revision());
         assert_eq!(follower.reader.compact_revision(), 320);
         assert_eq!(follower.reader.applied_index(), leader.reader.applied_index());
-        assert_eq!(follower.reader.lease_keys(7), leader.reader.lease_keys(7));
+        assert_eq!(follower.reader.lease_keys(LeaseId(7)), leader.reader.lease_keys(LeaseId(7)));
         assert_eq!(follower.reader.statistics(), leader.reader.statistics());
         assert_eq!(follower.values(0).expect("now"), leader.values(0).expect("now"));
         assert_eq!(follower.reader.hash_kv(0).expect("all"), leader.reader.hash_kv(0).expect("all"));

@@ -180,7 +180,7 @@ impl Scenario {
                     let keys: Vec<String> = reader.lease_keys(id).iter().map(|key| text::show(key)).collect();
                     let ttl = lease.ttl_seconds;
                     let left = lease.remaining_ttl_seconds;
-                    writeln!(text, "{id} ttl={ttl} remaining={left} keys={}", keys.join(",")).expect("a string");
+                    writeln!(text, "{} ttl={ttl} remaining={left} keys={}", id.0, keys.join(",")).expect("a string");
                 }
                 return text.trim_end().to_owned();
             }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use kvorum_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{Compare, InternalRaftRequest, RangeRequest, RequestOp, TxnRequest};
-use kvorum_api::{EtcdError, LogIndex, MemberId, Term};
+use kvorum_api::{EtcdError, LeaseId, LogIndex, MemberId, Term};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{
     Applied, Backend, Bucket, BulkLimits, CommitBatch, CompactionStep, Effects, EventBatch, EventKind, Header, KvBytes,
@@ -57,7 +57,7 @@ struct Observation {
     all: RangeReply,
     before: Option<RangeReply>,
     keys: u64,
-    leases: Vec<(i64, Option<LeaseInfo>, Vec<Box<[u8]>>)>,
+    leases: Vec<(LeaseId, Option<LeaseInfo>, Vec<Box<[u8]>>)>,
     history: Vec<EventBatch>,
     hash: u32,
     values: Vec<Option<KvBytes>>,

@@ -259,7 +259,7 @@ pub fn show_reply(reply: &Reply) -> String {
             }
             text
         }
-        Reply::LeaseGrant { id, ttl_seconds } => format!("lease {id} ttl={ttl_seconds}"),
+        Reply::LeaseGrant { id, ttl_seconds } => format!("lease {} ttl={ttl_seconds}", id.0),
         Reply::Alarm(alarms) => {
             let list = alarms.iter().map(|alarm| format!("alarm {} member {}", alarm.alarm, alarm.member_id));
             list.collect::<Vec<_>>().join("\n")

@@ -13,6 +13,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use kvorum_api::{EtcdError, LeaseId};
 use kvorum_auth::Identity;
 use kvorum_store::Access;
 use kvorum_telemetry::activity::Load;
@@ -21,7 +22,7 @@ use tokio::time::Instant;
 
 use crate::front::thread::{CallContext, interruption};
 use crate::front::transport::{Call, MessageReader, Responder, Status, StreamResponder, decode_streamed, frame_of};
-use crate::limits::{RENEWAL_ORDER_PATIENCE, RENEWALS_PER_GROUP, STREAM_RENEWALS_MAX};
+use crate::limits::{RENEWAL_ORDER_TIMEOUT, RENEWALS_PER_GROUP, STREAM_RENEWALS_MAX};
 use crate::member::leases::RenewalForwarder;
 
 /// Serves keep-alive streams.
@@ -60,6 +61,8 @@ impl KeepAlive {
             for (number, renewed) in first_answer.into_iter().chain(std::iter::from_fn(|| answered.try_recv().ok())) {
                 match renewed {
                     Ok(ttl) => stream.open.answer(number, ttl),
+                    // etcd reports a missing lease as the TTL 0, and keeps the stream open.
+                    Err(EtcdError::LeaseNotFound) => stream.open.answer(number, 0),
                     Err(error) => failure = Some(error.into()),
                 }
             }
@@ -89,7 +92,7 @@ impl Stream<'_> {
         &mut self,
         mut next: Option<Result<Bytes, Status>>,
         messages: &mut MessageReader,
-        ids: &mut Vec<i64>,
+        ids: &mut Vec<LeaseId>,
     ) -> Option<Result<(), Status>> {
         loop {
             let Some(message) = next else { return Some(Ok(())) };
@@ -122,7 +125,7 @@ impl Stream<'_> {
 
     /// The caller must be permitted to write all keys of the lease. That is checked at every renewal, because a stream
     /// can outlive a permission.
-    async fn add(&mut self, message: Result<Bytes, Status>) -> Result<i64, Status> {
+    async fn add(&mut self, message: Result<Bytes, Status>) -> Result<LeaseId, Status> {
         let CallContext { core, callers, .. } = &*self.service.context;
         let message = message?;
         let received_bytes = message.len() as u64;
@@ -132,14 +135,14 @@ impl Stream<'_> {
         }
         let LeaseKeepAliveRequest { id } = decode_streamed(message)?;
         if let Some(call) = &admitted {
-            callers.check_leases(call, Access::Write, &[id])?;
+            callers.check_leases(call, Access::Write, &[LeaseId(id)])?;
         }
         self.identity = admitted.and_then(|call| call.identity);
         // The header has the revision from before the renewal. A watch that starts there misses no delete that the
         // lease's expiry would have caused.
         let response = LeaseKeepAliveResponse { header: core.current_header(), id, ttl: 0 };
         self.open.push(Renewal { response, received_bytes, is_answered: false });
-        Ok(id)
+        Ok(LeaseId(id))
     }
 
     /// Returns false if the client has disconnected.
@@ -228,7 +231,7 @@ impl Order {
         if self.queue.capacity() > 4 * self.queue.len() + RENEWALS_PER_GROUP {
             self.queue.shrink_to(2 * self.queue.len());
         }
-        self.overtake_at = (self.answered > 0).then(|| self.overtake_at.unwrap_or(now + RENEWAL_ORDER_PATIENCE));
+        self.overtake_at = (self.answered > 0).then(|| self.overtake_at.unwrap_or(now + RENEWAL_ORDER_TIMEOUT));
         ready
     }
 }
@@ -246,7 +249,7 @@ mod tests {
             order.take_ready(now, false).iter().map(|renewal| renewal.response.ttl).collect()
         };
         let began = Instant::now();
-        let later = began + RENEWAL_ORDER_PATIENCE;
+        let later = began + RENEWAL_ORDER_TIMEOUT;
         assert!(answer(Some(1), began).is_empty());
         assert_eq!(answer(Some(0), began), [0, 1]);
         assert!(answer(Some(3), began).is_empty());

@@ -2,12 +2,12 @@
 //! leader's timers.
 
 use bytes::Bytes;
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{
     InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeRequest,
     LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use kvorum_api::kvorumpb::{FirstLeaseKeysRequest, FirstLeaseKeysResponse, FirstLeasesResponse};
+use kvorum_api::{EtcdError, LeaseId};
 use kvorum_peer::Dialer;
 use kvorum_store::{Access, Reply, quota_cost};
 
@@ -22,7 +22,7 @@ pub async fn grant(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, St
     while grant.id == 0 {
         let id = core.ids.next_lease_id();
         if core.reader.lease(id).is_none() {
-            grant.id = id;
+            grant.id = id.0;
         }
     }
     let request = InternalRaftRequest { lease_grant: Some(grant), ..InternalRaftRequest::default() };
@@ -36,7 +36,7 @@ pub async fn grant(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, St
         unreachable!("a grant is answered with a grant");
     };
     let header = core.response_header(applied.revision);
-    Ok(frame_of(&LeaseGrantResponse { header, id, ttl: ttl_seconds, error: String::new() }))
+    Ok(frame_of(&LeaseGrantResponse { header, id: id.0, ttl: ttl_seconds, error: String::new() }))
 }
 
 pub async fn revoke(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, Status> {
@@ -98,14 +98,14 @@ pub async fn first_leases(core: &Core, callers: &Callers, call: &Call) -> Result
 pub async fn first_keys(core: &Core, callers: &Callers, call: &Call, message: Bytes) -> Result<Bytes, Status> {
     let FirstLeaseKeysRequest { lease } = decode(&message)?;
     callers.linearize(call).await?;
-    let (keys, count) = core.reader.first_lease_keys(lease, FIRST_LEASE_KEYS_MAX);
+    let (keys, count) = core.reader.first_lease_keys(LeaseId(lease), FIRST_LEASE_KEYS_MAX);
     let keys: Vec<Bytes> = keys.into_iter().map(Bytes::from).collect();
     check_may_read(callers, call, &keys)?;
     Ok(frame_of(&FirstLeaseKeysResponse { header: core.current_header(), keys, count: count as u64 }))
 }
 
 /// These leases, if the caller may read all their keys.
-fn readable(callers: &Callers, call: &Call, ids: Vec<i64>) -> Result<Vec<LeaseStatus>, EtcdError> {
+fn readable(callers: &Callers, call: &Call, ids: Vec<LeaseId>) -> Result<Vec<LeaseStatus>, EtcdError> {
     callers.check_leases(call, Access::Read, &ids)?;
-    Ok(ids.into_iter().map(|id| LeaseStatus { id }).collect())
+    Ok(ids.into_iter().map(|id| LeaseStatus { id: id.0 }).collect())
 }

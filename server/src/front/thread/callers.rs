@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use http::HeaderValue;
 use kvorum_api::etcdserverpb::TxnRequest;
-use kvorum_api::{EtcdError, GrpcMethod};
+use kvorum_api::{EtcdError, GrpcMethod, LeaseId};
 use kvorum_auth::tokens::SimpleTokens;
 use kvorum_auth::{Credentials, Identity, VerifiedToken, matrix};
 use kvorum_store::{Access, AuthState};
@@ -162,7 +162,7 @@ impl Callers {
     }
 
     /// Checks the caller's permission for all keys of these leases.
-    pub fn check_leases(&self, call: &Call, access: Access, ids: &[i64]) -> Result<(), EtcdError> {
+    pub fn check_leases(&self, call: &Call, access: Access, ids: &[LeaseId]) -> Result<(), EtcdError> {
         let Some(auth) = self.auth() else { return Ok(()) };
         ids.iter().try_for_each(|id| self.core.reader.check_lease_permission(&auth, call.caller(), access, *id))
     }

@@ -1,11 +1,11 @@
 use std::time::Duration;
 
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{
     DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
 };
 use kvorum_api::raftpb::ConfChange;
+use kvorum_api::{EtcdError, LeaseId, RenewalOutcome, WhileUndecided};
 use kvorum_cluster::reconfiguration;
 use tokio::sync::oneshot;
 
@@ -88,15 +88,17 @@ fn renewals_wait_for_applied_entries_if_the_operator_wants_that() {
         }
         let (renewed, result) = std::sync::mpsc::channel();
         std::thread::scope(|scope| {
-            scope.spawn(|| renewed.send(runtime.block_on(leases::renew_as_leader(core, &[7]))));
+            scope.spawn(|| {
+                renewed.send(runtime.block_on(leases::renew_as_leader(core, &[LeaseId(7)], WhileUndecided::Continues)))
+            });
             if is_fast {
-                assert_eq!(result.recv(), Ok(Ok(vec![Some(100)])));
+                assert_eq!(result.recv(), Ok(Ok(vec![RenewalOutcome::Renewed { ttl_seconds: 100 }])));
                 drop(applying);
             } else {
                 assert!(result.recv_timeout(Duration::from_millis(50)).is_err(), "the put is not applied yet");
                 drop(applying);
                 core.clock.apply_wanted.set();
-                assert_eq!(result.recv(), Ok(Ok(vec![Some(100)])));
+                assert_eq!(result.recv(), Ok(Ok(vec![RenewalOutcome::Renewed { ttl_seconds: 100 }])));
             }
         });
     }
@@ -123,14 +125,22 @@ fn a_member_that_does_not_ask_again_waits_until_its_leases_are_decided() {
     while core.raft().consensus().commit_index() == applied {
         std::thread::yield_now();
     }
-    assert_eq!(runtime.block_on(leases::renew_as_leader(core, &[7, 8])), Ok(vec![None, Some(100)]));
+    assert_eq!(
+        runtime.block_on(leases::renew_as_leader(core, &[LeaseId(7), LeaseId(8)], WhileUndecided::Continues)),
+        Ok(vec![RenewalOutcome::Undecided, RenewalOutcome::Renewed { ttl_seconds: 100 }])
+    );
     let apply = async {
         drop(applying);
         core.clock.apply_wanted.set();
     };
     // `join` polls the renewals first.
-    let renewed = runtime.block_on(futures_util::future::join(leases::renew_all_as_leader(core, &[7, 8]), apply)).0;
-    assert_eq!(renewed, Ok(vec![50, 100]));
+    let renewed = runtime
+        .block_on(futures_util::future::join(
+            leases::renew_as_leader(core, &[LeaseId(7), LeaseId(8)], WhileUndecided::Blocks),
+            apply,
+        ))
+        .0;
+    assert_eq!(renewed, Ok([50, 100].map(|ttl_seconds| RenewalOutcome::Renewed { ttl_seconds }).to_vec()));
 }
 
 /// A follower may apply a change of the members, and answer its client, before the leader has applied it. The client's

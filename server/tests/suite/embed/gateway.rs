@@ -209,7 +209,7 @@ fn a_caller_that_has_just_left_does_not_get_the_lock() {
         until_value("two watches run", || running_watches(&member), |count| *count == 2).await;
         drop(leaving);
         post(&member, "/v3/lock/unlock", r#"{"key":"bS8x"}"#).await;
-        until_value("the lease has no keys", || member.core().reader.lease_keys(2), Vec::is_empty).await;
+        until_value("the lease has no keys", || member.core().reader.lease_keys(LeaseId(2)), Vec::is_empty).await;
     });
 }
 
@@ -221,7 +221,7 @@ fn a_repeated_call_that_gives_up_deletes_the_key_of_the_first() {
         let leaving = stream(&member, "/v3/lock/lock", SECOND_LOCK).await;
         until_value("two watches run", || running_watches(&member), |count| *count == 2).await;
         drop(leaving);
-        until_value("the lease has no keys", || member.core().reader.lease_keys(2), Vec::is_empty).await;
+        until_value("the lease has no keys", || member.core().reader.lease_keys(LeaseId(2)), Vec::is_empty).await;
     });
 }
 
@@ -233,7 +233,7 @@ fn a_member_that_stops_deletes_the_keys_of_waiting_callers() {
         until_value("two watches run", || running_watches(&member), |count| *count == 2).await;
         member.stop();
         member.restart();
-        assert_eq!([1, 2].map(|lease| member.core().reader.lease_keys(lease).len()), [1, 0]);
+        assert_eq!([1, 2].map(|lease| member.core().reader.lease_keys(LeaseId(lease)).len()), [1, 0]);
     });
 }
 

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_api::Term;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
+use kvorum_api::{LeaseId, Term};
 use kvorum_base::random::Random;
 use kvorum_node::limits::LEASE_CREDIT_ELECTION_TIMEOUTS_MAX;
 
@@ -179,7 +179,7 @@ impl World {
     }
 
     fn running_has_lease(&self, machine: usize, id: i64) -> bool {
-        self.machines[machine].running.as_ref().is_some_and(|running| running.reader.lease(id).is_some())
+        self.machines[machine].running.as_ref().is_some_and(|running| running.reader.lease(LeaseId(id)).is_some())
     }
 
     pub(super) fn record_holder_reply(&mut self, operation: usize) {
@@ -211,7 +211,7 @@ impl World {
         let store = stores.max_by_key(|store| store.lease_ids().len()).expect("a restored member runs").clone();
         for id in store.lease_ids() {
             let ttl_milliseconds = store.lease(id).expect("it is listed").ttl_seconds.unsigned_abs() * 1_000;
-            self.leases.live.insert(id, LiveLease { ttl_milliseconds, renewed: self.now, waited: 0 });
+            self.leases.live.insert(id.0, LiveLease { ttl_milliseconds, renewed: self.now, waited: 0 });
         }
     }
 

@@ -117,7 +117,8 @@ impl World {
         let running = self.running(machine);
         let expired = running.shared.leases().take_expired(now);
         running.raft.consensus_mut().propose(expired.into_iter().map(|id| {
-            let request = InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id }), ..Default::default() };
+            let request =
+                InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id: id.0 }), ..Default::default() };
             requests::encode_with_id(&running.ids, Caller::NOBODY, request).1
         }));
     }

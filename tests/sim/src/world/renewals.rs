@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use kvorum_api::{EtcdError, LeaseId, RenewalOutcome, WhileUndecided};
 use kvorum_base::clock::MemberTime;
 use kvorum_replica::leader_call::PAUSE;
 use kvorum_replica::leases::renewer::{RenewalRequest, Renewer, RenewerOutput, Response, StreamId};
-use kvorum_replica::{Renewed, ReplicaConfig, WhileUndecided};
+use kvorum_replica::{Renewed, ReplicaConfig};
 
 use super::timing::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS};
 use super::waiters::{Asker, Purpose, Waiter, Waiting};
@@ -56,9 +57,9 @@ impl World {
         let answers_itself = self.has(Bug::RenewalByFollower) && !self.running(machine).leads();
         let running = self.running(machine);
         let mut output = RenewerOutput::default();
-        match running.reader.lease(lease).filter(|_| answers_itself) {
+        match running.reader.lease(LeaseId(lease)).filter(|_| answers_itself) {
             Some(known) => output.answers.push((waiter, Ok(known.ttl_seconds))),
-            None => running.renewals.renewer.renew(now, StreamId(operation as u64 % STREAMS), lease, waiter),
+            None => running.renewals.renewer.renew(now, StreamId(operation as u64 % STREAMS), LeaseId(lease), waiter),
         }
         if output.answers.is_empty() && self.random.chance(READ_TOGETHER_CHANCE) {
             self.wake_renewer(machine, now);
@@ -111,7 +112,7 @@ impl World {
             let waiting = self.take_waiter(machine, waiter)?.expect("the member runs");
             let revision = self.running(machine).reader.revision();
             let outcome = match renewed {
-                Ok(0) => Outcome::Refused(Refusal::LeaseNotFound),
+                Err(EtcdError::LeaseNotFound) => Outcome::Refused(Refusal::LeaseNotFound),
                 Ok(ttl_seconds) => Outcome::Done { revision, reply: Reply::LeaseKeepAlive { ttl_seconds } },
                 Err(_) => self.check_failure(machine, &waiting).map(|()| Outcome::Unknown)?,
             };
@@ -171,7 +172,7 @@ impl World {
     fn renew_as_leader(&mut self, machine: usize, asker: Asker) -> Result<(), Violation> {
         let RenewalRequest { ids, is_list, .. } = self.running(machine).renewals.asked[&asker].clone();
         let caller = self.caller_of(asker, is_list);
-        for id in &ids {
+        for LeaseId(id) in &ids {
             self.trace("renewal", machine, id.unsigned_abs());
             self.record_renewed(*id);
         }
@@ -185,7 +186,7 @@ impl World {
         let waiting = self.take_waiter(machine, waiter)?;
         let Some(Waiting { purpose: Purpose::Renewal(asker), began, .. }) = waiting else { return Ok(()) };
         let request = self.running(machine).renewals.asked.remove(&asker).expect("the question is open");
-        let is_undecided = renewed.as_ref().is_ok_and(|ttls| ttls.contains(&None));
+        let is_undecided = renewed.as_ref().is_ok_and(|outcomes| outcomes.contains(&RenewalOutcome::Undecided));
         let may_await_store =
             !self.options.fast_lease_keep_alive && self.now >= milliseconds(began) + ELECTION_MILLISECONDS / 10;
         if may_await_store || (is_undecided && self.caller_of(asker, request.is_list) == WhileUndecided::Blocks) {
@@ -194,7 +195,7 @@ impl World {
         if !request.is_list && is_undecided {
             self.step_after(PAUSE.as_millis() as u64, machine, Step::Renewal(RenewalStep::Asked(asker, request)));
         } else {
-            self.respond(machine, asker, renewed.map_or(Response::Failed, Response::Ttls));
+            self.respond(machine, asker, renewed.map_or(Response::Failed, Response::Outcomes));
         }
         Ok(())
     }

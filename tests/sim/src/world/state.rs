@@ -112,7 +112,7 @@ struct Lease {
 fn rest<'a>(reader: &Reader, conf_state: &'a ConfState, initial_members: u64) -> Rest<'a> {
     let lease = |id| {
         let ttl_seconds = reader.lease(id).map(|lease| (lease.ttl_seconds, lease.remaining_ttl_seconds));
-        Lease { id, ttl_seconds, keys: reader.lease_keys(id) }
+        Lease { id: id.0, ttl_seconds, keys: reader.lease_keys(id) }
     };
     let members = reader.members();
     Rest {

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use kvorum_api::LeaseId;
+
 use super::StreamId;
 
 /// A round-robin queue of lease ids, with one FIFO queue for each client stream.
@@ -18,9 +20,9 @@ struct Queue {
     /// This stream's key in `FairQueue::order`.
     turn: u64,
     /// The stream's queued lease ids in order of arrival, without duplicates.
-    leases: VecDeque<i64>,
+    leases: VecDeque<LeaseId>,
     /// The ids in `leases`, as a set for finding duplicates.
-    queued: BTreeSet<i64>,
+    queued: BTreeSet<LeaseId>,
 }
 
 impl FairQueue {
@@ -28,7 +30,7 @@ impl FairQueue {
         self.order.is_empty()
     }
 
-    pub(super) fn push(&mut self, stream: StreamId, id: i64) {
+    pub(super) fn push(&mut self, stream: StreamId, id: LeaseId) {
         let queue = self.queues.entry(stream).or_default();
         if queue.leases.is_empty() {
             queue.turn = take_last_turn(&mut self.order, stream);
@@ -38,7 +40,7 @@ impl FairQueue {
         }
     }
 
-    pub(super) fn pop(&mut self) -> Option<i64> {
+    pub(super) fn pop(&mut self) -> Option<LeaseId> {
         let (_, stream) = self.order.pop_first()?;
         let queue = self.queues.get_mut(&stream).expect("a stream with a turn has a queue");
         let id = queue.leases.pop_front().expect("an empty queue is removed");
@@ -52,13 +54,13 @@ impl FairQueue {
     }
 
     /// Removes a stream, and returns the lease ids that it had queued.
-    pub(super) fn remove(&mut self, stream: StreamId) -> VecDeque<i64> {
+    pub(super) fn remove(&mut self, stream: StreamId) -> VecDeque<LeaseId> {
         let Some(queue) = self.queues.remove(&stream) else { return VecDeque::new() };
         self.order.remove(&queue.turn);
         queue.leases
     }
 
-    pub(super) fn retain(&mut self, is_kept: impl Fn(&i64) -> bool) {
+    pub(super) fn retain(&mut self, is_kept: impl Fn(&LeaseId) -> bool) {
         self.queues.retain(|_, queue| {
             queue.leases.retain(&is_kept);
             queue.queued.retain(&is_kept);

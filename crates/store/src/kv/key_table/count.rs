@@ -110,6 +110,8 @@ impl KeyTable {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_api::LeaseId;
+
     use kvorum_base::random::Random;
 
     use super::*;
@@ -128,7 +130,7 @@ mod tests {
     }
 
     fn put(index: &mut Index, number: u64, revision: Revision) {
-        index.put(&key(number), revision, 0, |_| encode_key_only(&key(number)));
+        index.put(&key(number), revision, LeaseId::NONE, |_| encode_key_only(&key(number)));
     }
 
     /// The keys and the effort of all steps.
@@ -158,7 +160,13 @@ mod tests {
                         let from = key(first);
                         let end = key(last);
                         let mut deleted = DeletedKeys::default();
-                        index.delete_some(&Interval::new(&from, &end), 0, Revision::new(main, 0), 900, &mut deleted);
+                        index.delete_some(
+                            &Interval::new(&from, &end),
+                            LeaseId::NONE,
+                            Revision::new(main, 0),
+                            900,
+                            &mut deleted,
+                        );
                     }
                     1 => {
                         compacted += random.below((main - compacted) as u64) as i64;
