@@ -9,8 +9,8 @@
 //!   checkpoint or the election, if the lease had more than one interval left at that event.
 //!
 //! In addition, a lease gets *credit* for the time during which renewals were stalled at the leader, and expires at its
-//! deadline plus that credit. The module `leases` of `kvorum-replica` explains credit, and the other rules that move an
-//! expiry, with a timeline.
+//! deadline plus that credit. [`crate::lease_extensions`] explains credit, and the other rules that move an expiry,
+//! with a timeline.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,9 +19,8 @@ use kvorum_api::etcdserverpb::LeaseCheckpoint;
 use kvorum_api::{LeaseId, Term};
 use kvorum_base::clock::MemberTime;
 
-use crate::limits::{
-    LEASE_CHECKPOINTS_PER_PROPOSAL_MAX, LEASE_CREDIT_ELECTION_TIMEOUTS_MAX, LEASE_EXPIRIES_PER_CHECK_MAX,
-};
+use crate::LeaseExtensions;
+use crate::limits::{LEASE_CHECKPOINTS_PER_PROPOSAL_MAX, LEASE_EXPIRIES_PER_CHECK_MAX};
 
 /// How long a proposed revocation may take before it is proposed again.
 pub const REVOKE_RETRY: Duration = Duration::from_secs(3);
@@ -183,7 +182,7 @@ impl LeaseTimers {
             return;
         }
 
-        self.stall_time.credit_max = LEASE_CREDIT_ELECTION_TIMEOUTS_MAX * election_timeout;
+        self.stall_time.credit_max = LeaseExtensions::new(election_timeout).credit_max();
         let interval = self.checkpoint_interval;
         for timer in self.timers.values_mut() {
             let left =
@@ -202,7 +201,7 @@ impl LeaseTimers {
     }
 
     /// Records that renewals were stalled for `time`. Every lease gets that time as credit, up to
-    /// [`LEASE_CREDIT_ELECTION_TIMEOUTS_MAX`] election timeouts since its last renewal.
+    /// [`LeaseExtensions::credit_max`] since its last renewal.
     pub fn add_stall(&mut self, time: Duration) {
         self.stall_time.total += time;
     }

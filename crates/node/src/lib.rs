@@ -3,15 +3,17 @@
 //! It uses no clock (time is an argument), no disk (writes go out as values), no network, no thread, and no
 //! randomness but the seed in its configuration. The `raft` crate's types stay inside this crate.
 //!
-//! In reading order: [`consensus`] drives raft over a [`log_window`]; [`lease_timers`] decides when leases expire;
-//! [`request_ids`] generates request ids as etcd does; [`conf_state`] is raft's configuration, the voters and learners;
-//! [`restart`](mod@restart) recovers the state that a member starts from.
+//! In reading order: [`consensus`] drives raft over a [`log_window`]; [`lease_timers`] decides when leases expire, and
+//! [`lease_extensions`] by how much they may outlive their TTL; [`request_ids`] generates request ids as etcd does;
+//! [`conf_state`] is raft's configuration, the voters and learners; [`restart`](mod@restart) recovers the state that a
+//! member starts from.
 
 #![deny(clippy::disallowed_methods)]
 
 pub mod bootstrap;
 pub mod conf_state;
 pub mod consensus;
+pub mod lease_extensions;
 pub mod lease_timers;
 pub mod limits;
 mod log_window;
@@ -22,6 +24,7 @@ pub use consensus::{
     Consensus, ConsensusConfig, DataLoss, HardState, InvalidMessage, LogEntry, PeerProgress, Persist, RaftError,
     ReadIndex, ReadState, Refusal, Role, SnapshotPosition, Start, WantedEntries,
 };
+pub use lease_extensions::LeaseExtensions;
 pub use lease_timers::LeaseTimers;
 pub use request_ids::RequestIds;
 pub use restart::{RecoveredLog, RecoveryError, restart};

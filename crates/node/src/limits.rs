@@ -33,10 +33,6 @@ pub const APPLY_STEP_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Expired leases proposed for revocation in one expiry check; the rest waits for the next check.
 pub const LEASE_EXPIRIES_PER_CHECK_MAX: usize = 500;
 
-/// The most credit that a lease can have, in election timeouts. Credit delays a lease's expiry by the time for which
-/// the leader has stalled renewals since the lease's last renewal.
-pub const LEASE_CREDIT_ELECTION_TIMEOUTS_MAX: u32 = 10;
-
 /// Lease checkpoints in one proposal, as in etcd; the rest goes into the next proposal.
 pub const LEASE_CHECKPOINTS_PER_PROPOSAL_MAX: usize = 1_000;
 

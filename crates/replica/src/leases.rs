@@ -1,51 +1,32 @@
-//! The leader's side of leases: it answers renewals, and proposes revocations and checkpoints.
+//! Lease renewal and expiry. [`renewer`] is the side that sends renewals, and runs on every member. `LeaseKeeper` is the
+//! leader's side: it answers renewals, and proposes revocations and checkpoints.
 //!
 //! # How a renewal works
 //!
 //! 1. A client sends a keep-alive to any member. That member's `Renewer` batches the lease id with others and sends the
-//!    batch to the leader, which may be the same member. The leader's `LeaseKeeper` takes the batch.
+//!    batch to the leader. The leader's `LeaseKeeper` takes the batch, and takes the keep-alives of the leader's own
+//!    clients directly.
 //! 2. The leader restarts the lease's in-memory timer at once. This is harmless even if the leader has been deposed.
-//! 3. The leader decides the answer from its timers and from the [`unapplied`] entries of its log, which together cover
-//!    everything that a client can know. So the decision never waits for the leader's own disk. The answer is the TTL,
-//!    "not found", or *undecided*: the result depends on an entry that is not committed or applied yet.
-//! 4. The leader holds the answer back until a quorum has answered a round of heartbeats that began after the renewal
+//! 3. The leader decides the [`RenewalOutcome`] from its timers and from the unapplied entries of its log (`log_end`),
+//!    which together cover everything that a client can know. So the decision never waits for the leader's own disk.
+//!    The lease is renewed, not found, or *undecided*: the outcome depends on an entry that is not committed or applied.
+//! 4. The leader holds the outcome back until a quorum has answered a round of heartbeats that began after the renewal
 //!    arrived. That round proves that no newer leader can have revoked the lease before the renewal.
-//! 5. The `Renewer` answers the client. For an undecided lease, it asks the leader again after 50 ms.
+//! 5. The member answers its client. For an undecided lease, its `Renewer` asks the leader again after 50 ms.
 //!
 //! A renewal writes nothing to the log, unless the lease has a checkpoint that must be cleared. Revocations and
 //! checkpoints are never forwarded to another leader, because that leader may know of later renewals.
 //!
-//! # Three rules that extend a deadline
+//! # When a lease expires
 //!
-//! A lease should not expire because the cluster kept its holder from renewing it. Below, E is the election timeout.
-//!
-//! - **Postponement** (`LeaseKeeper::expiry_cutoff`). Renewals may not reach a leader that has heard from no quorum for
-//!   a tick plus E/2, that was paused for as long, or that has just inherited deadlines. During that time and for E
-//!   afterwards, a lease expires only if it is overdue by 3 E. The stored deadlines do not change.
-//! - **Credit** (`stall`). A renewal that waits for a log entry may block other renewals behind it. The duration of
-//!   such a stall is added to every lease, up to 10 E since the lease's last renewal. A renewal resets the credit.
-//! - **Inheritance** (`remaining_times`). A new leader restarts every timer with the TTL plus E, as in etcd. After a
-//!   leadership transfer, however, the old leader sends its deadlines and credit, and the new leader shortens its
-//!   timers to them. Inherited deadlines grow only by the message's transit time, and by any time beyond E/2 until the
-//!   new leader's first commit.
-//!
-//! Under one leader, a lease therefore outlives its deadline by at most 13 E before the leader treats it as expired.
-//!
-//! An example with E = 1 s and a TTL of 10 s:
-//!
-//! | time | event | the lease expires at |
-//! |---|---|---|
-//! | 0 s | Leader A receives the last renewal. | 10 s |
-//! | 2 s to 4 s | A renewal of another lease is stalled at A. | 12 s: deadline 10 s, credit 2 s |
-//! | 6 s | A transfers leadership to B, which restarts the timer. | 17 s: 6 s + TTL + E |
-//! | just after 6 s | B inherits A's deadline and credit. | 12 s |
-//! | 11 s | B stops hearing from its followers, and notices at 11.6 s. | postponed, at most to 15 s |
-//! | 11.8 s | B hears from a quorum again. | postponed to 12.8 s |
-//! | 12.8 s | No renewal has arrived, so B proposes the revocation. | expired |
+//! A lease expires when its timer runs out, unless the cluster itself may have kept the holder from renewing it. Three
+//! rules cover that case: `postponement`, `credit` and `inheritance`. [`kvorum_node::lease_extensions`] explains them
+//! together, with their thresholds, a timeline and the resulting bound.
 
 mod credit;
 mod inheritance;
 mod log_end;
+mod postponement;
 pub mod renewer;
 mod unapplied;
 
@@ -57,47 +38,36 @@ use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
 use kvorum_api::{EtcdError, LeaseId, LogIndex, RenewalOutcome, Term, WhileUndecided, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::lease_timers::TimerRenewal;
-use kvorum_node::{Consensus, LeaseTimers, RequestIds};
+use kvorum_node::{Consensus, LeaseExtensions, LeaseTimers, RequestIds};
 use kvorum_store::Caller;
 
 use self::credit::RenewalStall;
 use self::inheritance::Inherited;
 pub(crate) use self::inheritance::RemainingTimes;
 use self::log_end::LogEnd;
+use self::postponement::Postponement;
 use self::unapplied::Unapplied;
 use crate::shared::SharedReplica;
 use crate::{Renewed, ReplicaConfig, requests};
-
-/// The longest time by which a leader postpones an expiry while renewals may not reach it, in election timeouts.
-const POSTPONEMENT_MAX: u32 = 3;
-
-/// How long a leadership transfer may take, in election timeouts, if the successor is to inherit the lease deadlines.
-///
-/// The time without a leader counts against inherited deadlines. This limit leaves one election timeout of
-/// [`POSTPONEMENT_MAX`], in which the renewals that waited for the successor can reach it.
-const TRANSFER_MAX: u32 = POSTPONEMENT_MAX - 1;
 
 const LEADER_HAS_ITS_LOG: &str = "a leader has its unapplied entries in memory";
 
 /// The leader's lease state for one term. `W` is the caller's handle for a request, which is returned with the answer.
 pub(crate) struct LeaseKeeper<W> {
     config: ReplicaConfig,
+    extensions: LeaseExtensions,
     term: Term,
     /// The term of the entry before this leader's first entry. Deadlines are inherited only from that term: no leader
     /// in between has committed an entry, so none has acknowledged a renewal.
     previous_term: Option<Term>,
     unapplied: Unapplied,
     /// The renewal requests that arrived in this step of raft and are not decided yet.
-    arrived: Vec<(W, Vec<LeaseId>, WhileUndecided)>,
+    arrived: Vec<Arrived<W>>,
     /// The decided renewal requests whose answers are held back, in order of arrival.
     unconfirmed: VecDeque<Unconfirmed<W>>,
     /// The last round of heartbeats that was requested for renewals. At most one requested round is in flight.
     requested_round: u64,
-    /// The last contact with a quorum: the latest confirmed round of heartbeats, and the time of the first tick that
-    /// saw it confirmed.
-    contact: (u64, MemberTime),
-    /// Expiries are postponed until this time, so that renewals which could not reach this leader have time to arrive.
-    postponed_until: MemberTime,
+    postponement: Postponement,
     stall: RenewalStall,
     /// The previous leader's message with its lease deadlines, until `advance` decodes it.
     received: Option<raftpb::Message>,
@@ -108,10 +78,17 @@ pub(crate) struct LeaseKeeper<W> {
     transfer_deadline: MemberTime,
 }
 
+/// A renewal request that is not decided yet.
+struct Arrived<W> {
+    waiter: W,
+    ids: Vec<LeaseId>,
+    sender: WhileUndecided,
+}
+
 /// The answer to one renewal request, held back until a quorum has confirmed the leader.
 struct Unconfirmed<W> {
     waiter: W,
-    caller: WhileUndecided,
+    sender: WhileUndecided,
     /// One outcome for each lease of the request.
     outcomes: Vec<RenewalOutcome>,
     /// When the request fails with a timeout.
@@ -130,15 +107,15 @@ struct Unconfirmed<W> {
 impl<W> Unconfirmed<W> {
     /// How long this request may wait for a log entry before the wait counts as a stall, which puts the leases of the
     /// renewals queued behind it at risk. `None` if the request waits for no entry.
-    fn stall_threshold(&self, consensus: &Consensus, election_timeout: Duration) -> Option<Duration> {
+    fn stall_threshold(&self, consensus: &Consensus, extensions: LeaseExtensions) -> Option<Duration> {
         let is_undecided = self.outcomes.contains(&RenewalOutcome::Undecided);
-        if is_undecided && self.caller == WhileUndecided::Blocks {
-            // The caller blocks its later renewals, and pauses before it retries, however soon the entry is applied.
+        if is_undecided && self.sender == WhileUndecided::Blocks {
+            // The sender blocks its later renewals, and pauses before it retries, however soon the entry is applied.
             Some(Duration::ZERO)
         } else if self.index > consensus.applied_index() {
-            Some(election_timeout / 10)
+            Some(extensions.stall_threshold_of_store())
         } else {
-            is_undecided.then_some(election_timeout)
+            is_undecided.then_some(extensions.stall_threshold_of_undecided())
         }
     }
 }
@@ -147,16 +124,17 @@ impl<W> LeaseKeeper<W> {
     pub(crate) fn new(now: MemberTime, consensus: &Consensus, config: ReplicaConfig) -> Self {
         let term = consensus.term();
         let mut terms = (0..consensus.last_index().0).rev().map_while(|index| consensus.term_of_entry(LogIndex(index)));
+        let extensions = LeaseExtensions::new(config.election_timeout);
         Self {
             config,
+            extensions,
             term,
             previous_term: terms.find(|earlier| *earlier != term),
             unapplied: Unapplied::default(),
             arrived: Vec::new(),
             unconfirmed: VecDeque::new(),
             requested_round: 0,
-            contact: (0, now),
-            postponed_until: MemberTime::START,
+            postponement: Postponement::new(now, extensions),
             stall: RenewalStall::default(),
             received: None,
             inherited: None,
@@ -165,8 +143,8 @@ impl<W> LeaseKeeper<W> {
     }
 
     /// Queues a request to renew the leases `ids`. The next call of `advance` decides it.
-    pub(crate) fn renew(&mut self, ids: &[LeaseId], caller: WhileUndecided, waiter: W) {
-        self.arrived.push((waiter, ids.to_vec(), caller));
+    pub(crate) fn renew(&mut self, ids: &[LeaseId], sender: WhileUndecided, waiter: W) {
+        self.arrived.push(Arrived { waiter, ids: ids.to_vec(), sender });
     }
 
     /// Decides new renewal requests, and moves those that a quorum has confirmed to `answers`. Returns whether raft may
@@ -180,64 +158,90 @@ impl<W> LeaseKeeper<W> {
         answers: &mut Vec<(W, Renewed)>,
     ) -> bool {
         if consensus.transferee().is_some() {
-            self.transfer_deadline = now + TRANSFER_MAX * self.config.election_timeout;
+            self.transfer_deadline = now + self.extensions.transfer_max();
         }
+        self.inherit_deadlines(now, consensus, shared);
 
-        // Inherit the previous leader's deadlines. They are kept aside, and up to date, until the timers run.
-        if let Some(message) = self.received.take() {
-            self.inherited = Inherited::from_message(now, &message);
-        }
-        self.credit_stalls(now, || shared.leases());
-        if let Some(inherited) = &mut self.inherited {
-            self.arrived.iter().flat_map(|(_, ids, _)| ids).for_each(|id| inherited.record_renewal(*id));
-            if !consensus.has_committed_in_term() {
-                inherited.record_unanswered(now, self.config.election_timeout);
-            }
-        }
-        if let Some(inherited) = self.inherited.take_if(|_| shared.leases().run_in(self.term)) {
-            shared.leases().shorten(&inherited.into_deadlines());
-            self.postponed_until = now + self.config.election_timeout;
-        }
-
-        // Decide the new requests.
         let arrivals = self.arrived.len();
         if arrivals > 0 {
             self.decide_arrived(now, consensus, ids, shared);
         }
+        self.measure_stall(now, consensus, arrivals);
 
-        // Measure stalls: a request that waits for a log entry may block other renewals.
-        let confirmed = consensus.confirmed_round();
-        let newest = self.unconfirmed.iter().rev().take(arrivals.max(1));
-        let election_timeout = self.config.election_timeout;
-        if let Some(threshold) = newest.filter_map(|call| call.stall_threshold(consensus, election_timeout)).min() {
-            self.stall.record_waiting(now, threshold, consensus, election_timeout);
+        self.answer_confirmed(now, consensus, shared, answers);
+        let has_requested_round = self.request_round(consensus);
+        arrivals > 0 || has_requested_round
+    }
+
+    /// Applies the previous leader's deadlines to the timers. Until the timers run, keeps those deadlines up to date.
+    fn inherit_deadlines(&mut self, now: MemberTime, consensus: &Consensus, shared: &SharedReplica<W>) {
+        if let Some(message) = self.received.take() {
+            self.inherited = Inherited::from_message(now, &message);
+        }
+        self.credit_stalls(now, || shared.leases());
+
+        if let Some(inherited) = &mut self.inherited {
+            self.arrived.iter().flat_map(|request| &request.ids).for_each(|id| inherited.record_renewal(*id));
+            if !consensus.has_committed_in_term() {
+                inherited.record_unanswered(now, self.extensions);
+            }
         }
 
-        // Answer the requests that are confirmed.
-        let is_due = |call: &Unconfirmed<W>| {
-            call.round <= confirmed && call.index <= consensus.applied_index() && consensus.has_committed_in_term()
+        if let Some(inherited) = self.inherited.take_if(|_| shared.leases().run_in(self.term)) {
+            shared.leases().shorten(&inherited.into_deadlines());
+            self.postponement.await_renewals(now);
+        }
+    }
+
+    /// Records a stall if one of the newest requests waits for a log entry, and so may block other renewals. `arrivals`
+    /// is the number of requests that were just decided.
+    fn measure_stall(&mut self, now: MemberTime, consensus: &Consensus, arrivals: usize) {
+        let newest = self.unconfirmed.iter().rev().take(arrivals.max(1));
+        if let Some(threshold) = newest.filter_map(|request| request.stall_threshold(consensus, self.extensions)).min()
+        {
+            self.stall.record_waiting(now, threshold, consensus, self.extensions);
+        }
+    }
+
+    /// Moves the requests that a quorum has confirmed, and that wait for no entry, to `answers`.
+    fn answer_confirmed(
+        &mut self,
+        now: MemberTime,
+        consensus: &Consensus,
+        shared: &SharedReplica<W>,
+        answers: &mut Vec<(W, Renewed)>,
+    ) {
+        let confirmed = consensus.confirmed_round();
+        let is_due = |request: &&Unconfirmed<W>| {
+            request.round <= confirmed
+                && request.index <= consensus.applied_index()
+                && consensus.has_committed_in_term()
         };
-        let due = self.unconfirmed.iter().take_while(|call| is_due(call)).count();
-        let expiry_cutoff = self.expiry_cutoff(now, consensus);
-        for mut call in self.unconfirmed.drain(..due) {
+        let due = self.unconfirmed.iter().take_while(is_due).count();
+
+        let expiry_cutoff = self.postponement.expiry_cutoff(now, consensus);
+        for mut request in self.unconfirmed.drain(..due) {
             // A lease may have expired while the request waited for the store, so renew it again. If that fails, the
             // lease is undecided.
-            for (id, outcome) in call.renewed_again.iter().zip(&mut call.outcomes) {
+            for (id, outcome) in request.renewed_again.iter().zip(&mut request.outcomes) {
                 let renew = || shared.leases().renew(self.term, now, expiry_cutoff, *id);
                 if outcome.is_renewed() && !matches!(renew(), TimerRenewal::Renewed { .. }) {
                     *outcome = RenewalOutcome::Undecided;
                 }
             }
-            answers.push((call.waiter, Ok(call.outcomes)));
+            answers.push((request.waiter, Ok(request.outcomes)));
         }
+    }
 
-        // Request a round of heartbeats for the requests that no round covers yet.
-        let is_uncovered = self.unconfirmed.back().is_some_and(|call| call.round > consensus.current_round());
-        let needs_round = is_uncovered && self.requested_round <= confirmed;
+    /// Requests a round of heartbeats if a request needs one that has not begun, and the last requested round is
+    /// confirmed. Returns whether it did.
+    fn request_round(&mut self, consensus: &mut Consensus) -> bool {
+        let is_uncovered = self.unconfirmed.back().is_some_and(|request| request.round > consensus.current_round());
+        let needs_round = is_uncovered && self.requested_round <= consensus.confirmed_round();
         if needs_round {
             self.requested_round = consensus.request_round();
         }
-        arrivals > 0 || needs_round
+        needs_round
     }
 
     /// Restarts the timers for the newly arrived requests, computes their answers, and queues them in `unconfirmed`.
@@ -248,7 +252,7 @@ impl<W> LeaseKeeper<W> {
         ids: &RequestIds,
         shared: &SharedReplica<W>,
     ) {
-        let expiry_cutoff = self.expiry_cutoff(now, consensus);
+        let expiry_cutoff = self.postponement.expiry_cutoff(now, consensus);
         let commit_index = consensus.commit_index();
         let known_until = if consensus.has_committed_in_term() { commit_index } else { LogIndex::MAX };
         let lease_rules = *shared.lease_rules();
@@ -261,11 +265,11 @@ impl<W> LeaseKeeper<W> {
         let lease_rules = lease_rules.filter(|_| timers.run_in(self.term) && !unapplied.changes_rules());
         let mut log = LogEnd { unapplied, commit_index, known_until, lease_rules, to_clear: BTreeSet::new() };
 
-        for (waiter, leases, caller) in self.arrived.drain(..) {
+        for Arrived { waiter, ids: leases, sender } in self.arrived.drain(..) {
             let renew = |id| log.outcome(id, timers.renew(self.term, now, expiry_cutoff, id));
             self.unconfirmed.push_back(Unconfirmed {
                 waiter,
-                caller,
+                sender,
                 outcomes: leases.iter().copied().map(renew).collect(),
                 deadline: now + self.config.request_timeout,
                 round: consensus.current_round() + 1,
@@ -283,21 +287,16 @@ impl<W> LeaseKeeper<W> {
 
     /// The lowest log index that a renewal waits to see applied, if any renewal waits for the store.
     pub(crate) fn awaited_index(&self, consensus: &Consensus) -> Option<LogIndex> {
-        self.unconfirmed.front().map(|call| call.index).filter(|index| *index > consensus.applied_index())
+        self.unconfirmed.front().map(|request| request.index).filter(|index| *index > consensus.applied_index())
     }
 
     /// Called at each tick, after raft has begun the tick's round of heartbeats. Tracks the contact with a quorum, and
     /// fails the requests that have timed out.
     pub(crate) fn handle_tick(&mut self, now: MemberTime, consensus: &Consensus, answers: &mut Vec<(W, Renewed)>) {
-        if self.has_lost_contact(now, consensus) {
-            self.postponed_until = now + self.config.election_timeout;
-        }
-        if consensus.confirmed_round() > self.contact.0 {
-            self.contact = (consensus.confirmed_round(), now);
-        }
+        self.postponement.handle_tick(now, consensus);
 
-        let expired = self.unconfirmed.partition_point(|call| call.deadline <= now);
-        answers.extend(self.unconfirmed.drain(..expired).map(|call| (call.waiter, Err(EtcdError::Timeout))));
+        let expired = self.unconfirmed.partition_point(|request| request.deadline <= now);
+        answers.extend(self.unconfirmed.drain(..expired).map(|request| (request.waiter, Err(EtcdError::Timeout))));
     }
 
     /// Proposes the revocations and checkpoints that are due. Returns the number of expired leases.
@@ -314,7 +313,7 @@ impl<W> LeaseKeeper<W> {
             return 0;
         }
 
-        let mut expired = timers.take_expired(self.expiry_cutoff(now, consensus));
+        let mut expired = timers.take_expired(self.postponement.expiry_cutoff(now, consensus));
         let mut checkpoints = timers.take_checkpoints(now);
 
         // Skip leases with a revocation in the log. An entry appended after that revocation could hit a new lease with
@@ -326,14 +325,10 @@ impl<W> LeaseKeeper<W> {
         if !checkpoints.is_empty() {
             propose(consensus, ids, requests::checkpoint(checkpoints));
         }
-        consensus.propose(expired.iter().map(|&id| {
+        consensus.propose(expired.iter().map(|id| {
             let lease_revoke = Some(LeaseRevokeRequest { id: id.0 });
-            requests::encode_with_id(
-                ids,
-                revoker,
-                InternalRaftRequest { lease_revoke, ..InternalRaftRequest::default() },
-            )
-            .1
+            let request = InternalRaftRequest { lease_revoke, ..InternalRaftRequest::default() };
+            requests::encode_with_id(ids, revoker, request).1
         }));
         expired.len()
     }
@@ -346,21 +341,6 @@ impl<W> LeaseKeeper<W> {
             timers().add_stall(waited);
             self.inherited.iter_mut().for_each(|inherited| inherited.waited += waited);
         }
-    }
-
-    /// The cutoff for expiry: a lease has expired if its deadline plus credit is at or before the returned time. The
-    /// cutoff is `now`, or `POSTPONEMENT_MAX` election timeouts earlier while expiries are postponed.
-    fn expiry_cutoff(&self, now: MemberTime, consensus: &Consensus) -> MemberTime {
-        let is_postponed = now < self.postponed_until || self.has_lost_contact(now, consensus);
-        let postponement = if is_postponed { POSTPONEMENT_MAX * self.config.election_timeout } else { Duration::ZERO };
-        now - postponement
-    }
-
-    /// Whether no quorum has confirmed this leader for one tick plus half an election timeout.
-    fn has_lost_contact(&self, now: MemberTime, consensus: &Consensus) -> bool {
-        let timeout = self.config.election_timeout;
-        let tick = timeout / u32::try_from(consensus.election_ticks()).unwrap_or(u32::MAX);
-        now > self.contact.1 + tick + timeout / 2
     }
 
     /// Takes a `MsgTimeoutNow` of an earlier term. The message is kept if it carries the previous leader's lease
@@ -387,7 +367,7 @@ impl<W> LeaseKeeper<W> {
 
         // Holders could not renew since this member's last contact with a quorum. If that is too long ago, the
         // successor must restart the timers.
-        let until = self.transfer_deadline.min(self.contact.1 + TRANSFER_MAX * self.config.election_timeout);
+        let until = self.transfer_deadline.min(self.postponement.last_contact() + self.extensions.transfer_max());
         if now >= until {
             return None;
         }
@@ -402,8 +382,8 @@ impl<W> LeaseKeeper<W> {
 
     /// Fails all waiting renewals.
     pub(crate) fn fail(&mut self, error: EtcdError, answers: &mut Vec<(W, Renewed)>) {
-        answers.extend(self.unconfirmed.drain(..).map(|call| (call.waiter, Err(error))));
-        answers.extend(self.arrived.drain(..).map(|(waiter, ..)| (waiter, Err(error))));
+        answers.extend(self.unconfirmed.drain(..).map(|request| (request.waiter, Err(error))));
+        answers.extend(self.arrived.drain(..).map(|request| (request.waiter, Err(error))));
     }
 }
 

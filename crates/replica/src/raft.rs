@@ -346,9 +346,9 @@ impl<W> Raft<W> {
     /// Renews the leases `ids`, or fails with "no leader" if this member does not lead. `waiter` is returned in
     /// [`RaftOutput::renewals`]. The caller limits `ids` to
     /// [`RENEWALS_PER_STEP_MAX`](crate::limits::RENEWALS_PER_STEP_MAX).
-    pub fn renew(&mut self, ids: &[LeaseId], caller: WhileUndecided, waiter: W, output: &mut RaftOutput<W>) {
+    pub fn renew(&mut self, ids: &[LeaseId], sender: WhileUndecided, waiter: W, output: &mut RaftOutput<W>) {
         match &mut self.leases {
-            Some(leases) => leases.renew(ids, caller, waiter),
+            Some(leases) => leases.renew(ids, sender, waiter),
             None => output.renewals.push((waiter, Err(EtcdError::NoLeader))),
         }
     }

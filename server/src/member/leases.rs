@@ -10,7 +10,7 @@
 //!    sends them to the leader in batches, and retries until they are decided or time out.
 //! 4. Each answer returns to its stream with the renewal's sequence number.
 //!
-//! [`kvorum_replica::leases::renewer`] decides how renewals are batched and retried; this module sends and waits.
+//! This module only sends and waits. [`kvorum_replica::leases`] makes the decisions, and describes the whole mechanism.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

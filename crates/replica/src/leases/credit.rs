@@ -1,15 +1,16 @@
 //! Measures how long renewals are stalled at the leader, so that this time does not count against leases.
 //!
 //! For example, a client renews leases X and Y on one stream. X has expired, so its renewal waits until the revocation
-//! is committed, which takes seconds on slow disks. Members of etcd and of release 49e52aa5 read no further renewal
-//! from the stream meanwhile, and a client may also await each answer. So Y's renewal never reaches the leader, and Y
-//! would expire although its holder is alive. To prevent that, every lease gets the duration of the stall as credit.
+//! is committed, which takes seconds on slow disks. A member of etcd reads no further renewal from the stream
+//! meanwhile, and a client may also await each answer. So Y's renewal never reaches the leader, and Y would expire
+//! although its holder is alive. To prevent that, every lease gets the duration of the stall as *credit*.
+//! [`kvorum_node::lease_extensions`] has the thresholds.
 
 use std::time::Duration;
 
 use kvorum_api::LogIndex;
 use kvorum_base::clock::MemberTime;
-use kvorum_node::Consensus;
+use kvorum_node::{Consensus, LeaseExtensions};
 
 /// Measures renewal stalls: periods in which a renewal waits for a log entry and may block other renewals.
 #[derive(Default)]
@@ -32,7 +33,7 @@ impl RenewalStall {
         now: MemberTime,
         threshold: Duration,
         consensus: &Consensus,
-        election_timeout: Duration,
+        extensions: LeaseExtensions,
     ) {
         if consensus.applied_index() >= self.index {
             self.began = now;
@@ -45,8 +46,7 @@ impl RenewalStall {
                 // no renewal waited for it.
                 self.counted = self.counted.max(now - threshold);
             }
-            // A caller that still waits retries within this time, and so extends the stall.
-            self.until = now + election_timeout / 5;
+            self.until = now + extensions.stall_linger();
         }
     }
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 use kvorum_api::raftpb::{Message, MessageType};
 use kvorum_api::{LeaseId, MemberId, Term};
 use kvorum_base::clock::MemberTime;
-use kvorum_node::Consensus;
 use kvorum_node::lease_timers::Deadline;
+use kvorum_node::{Consensus, LeaseExtensions};
 use prost::Message as _;
 
 /// The lease deadlines at the end of this member's term as the leader, on this member's clock.
@@ -85,8 +85,8 @@ impl Inherited {
 
     /// Records that this leader has committed no entry yet, so it answers no renewal, and later renewals may be blocked
     /// behind the unanswered ones. Only the first half election timeout of this wait counts against the leases.
-    pub(super) fn record_unanswered(&mut self, now: MemberTime, election_timeout: Duration) {
-        self.delay = now - (self.arrived + election_timeout / 2);
+    pub(super) fn record_unanswered(&mut self, now: MemberTime, extensions: LeaseExtensions) {
+        self.delay = now - (self.arrived + extensions.first_commit_allowance());
     }
 
     /// Drops the inherited deadline of a lease that is being renewed. The lease may have no timer yet that could record

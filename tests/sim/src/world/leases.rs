@@ -5,11 +5,12 @@
 //! acknowledged.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::{LeaseId, Term};
 use kvorum_base::random::Random;
-use kvorum_node::limits::LEASE_CREDIT_ELECTION_TIMEOUTS_MAX;
+use kvorum_node::LeaseExtensions;
 
 use super::faults::Fault;
 use super::lease_lives::Lives;
@@ -239,9 +240,10 @@ impl World {
     /// wait of other renewals.
     pub(super) fn check_abandoned_leases(&self, steady_since: u64) -> Result<(), Violation> {
         let slack = self.reply_milliseconds_max();
+        let credit_max = LeaseExtensions::new(Duration::from_millis(ELECTION_MILLISECONDS)).credit_max();
         for (id, lease) in &self.leases.live {
             let due = lease.renewed.max(steady_since + ELECTION_MILLISECONDS) + lease.ttl_milliseconds;
-            let due = due + lease.waited.min(u64::from(LEASE_CREDIT_ELECTION_TIMEOUTS_MAX) * ELECTION_MILLISECONDS);
+            let due = due + lease.waited.min(credit_max.as_millis() as u64);
             if due + slack < self.now {
                 return Err(Violation::new("abandoned leases end", format!("lease {id} was due at {due}")));
             }
