@@ -4,7 +4,7 @@
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
 
-/// The id of a member. People see it in hexadecimal and JSON has it in decimal, so it has no `Display`.
+/// The id of a member. The type has no `Display`, because logs show ids in hexadecimal and JSON has them in decimal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct MemberId(pub u64);
@@ -33,7 +33,7 @@ impl fmt::LowerHex for MemberId {
 pub struct HistoryName(pub u64);
 
 impl HistoryName {
-    /// Of a cluster that was founded without data, or that ran before histories had names.
+    /// The history of a cluster that was founded without data, or by a release in which histories have no names.
     pub const ORIGINAL: Self = Self(1);
 
     /// The header in which a member of Kvorum names the history of a Watch stream.
@@ -69,6 +69,9 @@ impl fmt::Display for Term {
 }
 
 /// The place of an entry in the log. Entries are numbered from 1, so the default is the end of an empty log.
+///
+/// A subtraction that would go below 0 panics, also in release builds. So compare an index from a file or a message
+/// before you subtract it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct LogIndex(pub u64);
@@ -96,7 +99,7 @@ impl Sub<u64> for LogIndex {
     type Output = Self;
 
     fn sub(self, entries: u64) -> Self {
-        Self(self.0 - entries)
+        Self(self.0.checked_sub(entries).expect("no index lies before the start of the log"))
     }
 }
 
@@ -105,7 +108,7 @@ impl Sub for LogIndex {
     type Output = u64;
 
     fn sub(self, earlier: Self) -> u64 {
-        self.0 - earlier.0
+        self.0.checked_sub(earlier.0).expect("the subtracted index is the earlier one")
     }
 }
 

@@ -7,6 +7,7 @@ mod confirmation;
 mod convert;
 mod fences;
 mod history;
+mod invariants;
 mod pending_changes;
 mod persistence;
 mod replication;
@@ -133,6 +134,8 @@ pub struct Consensus {
     written: HardState,
     /// The last hard state that is known to be on disk.
     durable: HardState,
+    /// The hard state at the last call of [`Self::assert_invariants`].
+    asserted: HardState,
     /// Bootstrap entries that [`Self::poll_persist`] has not returned yet.
     bootstrap: Option<Persist>,
     /// Output of raft that is not yet confirmed as durable, in order.
@@ -209,6 +212,7 @@ impl Consensus {
             committed: VecDeque::new(),
             written: if parts.bootstrap { HardState::default() } else { parts.hard_state },
             durable: parts.hard_state,
+            asserted: HardState::default(),
             bootstrap,
             unpersisted: VecDeque::new(),
             unpersisted_bytes: 0,

@@ -309,6 +309,9 @@ impl LeaseTimers {
     /// Takes the expired leases whose revocation must be proposed, the longest overdue first and at most
     /// `LEASE_EXPIRIES_PER_CHECK_MAX` of them.
     pub fn take_expired(&mut self, now: MemberTime) -> Vec<LeaseId> {
+        let running = if self.term.is_some() { self.timers.len() } else { 0 };
+        assert_eq!(self.expiries.len(), running, "each running timer has one place in the queue of expiries");
+
         let mut expired = Vec::new();
         while let Some(&(due, id)) = self.expiries.first() {
             if due > now || expired.len() == LEASE_EXPIRIES_PER_CHECK_MAX {

@@ -38,7 +38,7 @@ use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
 use kvorum_api::{EtcdError, LeaseId, LogIndex, RenewalOutcome, Term, WhileUndecided, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::lease_timers::TimerRenewal;
-use kvorum_node::{Consensus, LeaseExtensions, LeaseTimers, RequestIds};
+use kvorum_node::{Consensus, LeaseExtensions, LeaseTimers, RequestIds, Role};
 use kvorum_store::Caller;
 
 use self::credit::RenewalStall;
@@ -157,6 +157,9 @@ impl<W> LeaseKeeper<W> {
         shared: &SharedReplica<W>,
         answers: &mut Vec<(W, Renewed)>,
     ) -> bool {
+        let is_own_term = consensus.role() == Role::Leader && consensus.term() == self.term;
+        assert!(is_own_term, "only the leader of term {} answers renewals with that term's timers", self.term);
+
         if consensus.transferee().is_some() {
             self.transfer_deadline = now + self.extensions.transfer_max();
         }

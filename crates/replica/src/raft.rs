@@ -173,6 +173,7 @@ impl<W> Raft<W> {
             }
         }
 
+        self.consensus.assert_invariants();
         for mut message in self.consensus.take_messages() {
             self.handover.mark_order(&mut message);
             let is_snapshot = message.r#type() == raftpb::MessageType::MsgSnap;

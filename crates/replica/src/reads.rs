@@ -49,6 +49,7 @@ impl<W> Reads<W> {
 
     /// Starts a batch for all waiting reads.
     pub(crate) fn begin(&mut self) {
+        assert!(self.batch.is_none(), "one batch of reads is in flight at a time");
         self.batch = Some(ReadBatch { first_context: self.next_context, reads: std::mem::take(&mut self.next) });
     }
 

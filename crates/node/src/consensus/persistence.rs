@@ -209,6 +209,7 @@ impl Consensus {
                 false
             }
         });
+        messages.iter().for_each(|message| self.assert_promise_is_durable(message));
         self.add_history(&mut messages);
         messages
     }

@@ -4,12 +4,12 @@ use raft::eraftpb::ConfChangeType;
 use super::*;
 use crate::bootstrap::BootstrapMember;
 
-fn single_member(start: Start) -> Consensus {
+pub(super) fn single_member(start: Start) -> Consensus {
     let config = ConsensusConfig { member_id: MemberId(7), election_ticks: 10, pre_vote: true, seed: 1 };
     Consensus::new(&config, start).expect("a valid start")
 }
 
-fn bootstrap() -> Start {
+pub(super) fn bootstrap() -> Start {
     Start::Bootstrap {
         members: vec![BootstrapMember {
             id: MemberId(7),
