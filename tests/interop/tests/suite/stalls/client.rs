@@ -5,11 +5,24 @@ use std::path::PathBuf;
 use kvorum_client::recipes::{mutex::Mutex, session::Session};
 use kvorum_client::{EventExt as _, Header as _};
 use kvorum_testkit::http;
-use kvorum_testkit::slow_disk::ALL_FILES;
+use kvorum_testkit::slow_disk::LOG_FILES;
 
 use super::*;
 
-async fn a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(etcd: Result<PathBuf, String>) {
+const ETCD_BACKEND_FILE: &str = "/member/snap/db";
+const HANDLED_RANGES: &str =
+    r#"grpc_server_handled_total{grpc_code="OK",grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#;
+
+/// Which of etcd's files stalls. That decides how the client learns the revision from which an idle watch resumes.
+#[derive(Clone, Copy, PartialEq)]
+enum Stalled {
+    /// etcd still answers the client's last progress request.
+    Log,
+    /// A commit holds the lock that etcd needs to read its revision, so the client must use that of its last probe.
+    Backend,
+}
+
+async fn a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(etcd: Result<PathBuf, String>, stalled: Stalled) {
     let Some(etcd) = tools::or_skip(etcd) else { return };
     let Some(stage) = Stage::start_with(&etcd, 3, &[QUICK_ELECTIONS]).await else { return };
     let urls = stage.cluster.urls();
@@ -37,8 +50,16 @@ async fn a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(etcd: Result<Pat
     let follower = stage.cluster.client(FOLLOWER);
     follower.compact(follower.put("unrelated", "").await, true).await.expect("a compaction succeeds");
 
-    // etcd applies an entry while it writes it, so the first one still reaches the watches.
-    stage.disks[FOLLOWER].stall(ALL_FILES);
+    if stalled == Stalled::Backend {
+        // The client is the only one who reads here, and it has one probe in flight at most. So the second of these
+        // reads began after the compaction.
+        let reads = || http::metric(&urls[FOLLOWER], HANDLED_RANGES).unwrap_or(0.0);
+        let before = reads();
+        eventually(|| reads() >= before + 2.0).await;
+    }
+
+    // The member still applies the first entry, whose write then stalls.
+    stage.disks[FOLLOWER].stall(if stalled == Stalled::Log { LOG_FILES } else { ETCD_BACKEND_FILE });
     other.put("unrelated", "").await.expect("a put succeeds");
     eventually(|| stage.disks[FOLLOWER].has_stalled_sync()).await;
     let revision = other.put("config", "new").await.expect("a put succeeds").revision();
@@ -53,20 +74,40 @@ async fn a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(etcd: Result<Pat
 
 #[tokio::test]
 async fn the_client_leaves_a_stalled_follower_of_etcd_3_4() {
-    a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(tools::etcd_34()).await;
+    a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(tools::etcd_34(), Stalled::Log).await;
+}
+
+#[tokio::test]
+async fn the_client_leaves_a_follower_with_a_stalled_backend_of_etcd_3_4() {
+    a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(tools::etcd_34(), Stalled::Backend).await;
 }
 
 #[tokio::test]
 async fn the_client_leaves_a_stalled_follower_of_etcd_3_5() {
-    a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(tools::etcd_35()).await;
+    a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(tools::etcd_35(), Stalled::Log).await;
+}
+
+#[tokio::test]
+async fn the_client_leaves_a_follower_with_a_stalled_backend_of_etcd_3_5() {
+    a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(tools::etcd_35(), Stalled::Backend).await;
 }
 
 #[tokio::test]
 async fn the_client_leaves_a_stalled_follower_of_etcd_3_6() {
-    a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(tools::previous_etcd()).await;
+    a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(tools::previous_etcd(), Stalled::Log).await;
+}
+
+#[tokio::test]
+async fn the_client_leaves_a_follower_with_a_stalled_backend_of_etcd_3_6() {
+    a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(tools::previous_etcd(), Stalled::Backend).await;
 }
 
 #[tokio::test]
 async fn the_client_leaves_a_stalled_follower_of_etcd_3_7() {
-    a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(tools::etcd()).await;
+    a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(tools::etcd(), Stalled::Log).await;
+}
+
+#[tokio::test]
+async fn the_client_leaves_a_follower_with_a_stalled_backend_of_etcd_3_7() {
+    a_watch_a_waiter_and_a_holder_leave_a_stalled_follower(tools::etcd(), Stalled::Backend).await;
 }
