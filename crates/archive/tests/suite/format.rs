@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_api::{LeaseId};
+use kvorum_api::LeaseId;
 use kvorum_api::etcdserverpb::{AuthUserAddRequest, InternalRaftRequest, LeaseGrantRequest};
 use kvorum_archive::{Archive, At, Config, Creation, Folder, ListRequest, Objects, probe};
 use kvorum_store::Bucket;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use kvorum_api::{LogIndex, LeaseId};
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest};
+use kvorum_api::{LeaseId, LogIndex};
 use kvorum_archive::{Archive, At, Beginning, Config, Doubt, Error, Event, Fault, MemoryObjects, Objects, Step};
 use kvorum_store::Operation;
 
@@ -448,7 +448,11 @@ fn a_key_from_inside_a_catch_up_has_its_lease() {
     cluster.check_latest(1);
     let point = cluster.check(At::Revision(revision), None).expect("its keys");
     let restored = cluster.check_point(&cluster.archive(), &point).expect("its keys");
-    assert!(!point.is_exact && restored.leases.contains(&LeaseId(99)), "{point:?} has the leases {:?}", restored.leases);
+    assert!(
+        !point.is_exact && restored.leases.contains(&LeaseId(99)),
+        "{point:?} has the leases {:?}",
+        restored.leases
+    );
 }
 
 #[test]

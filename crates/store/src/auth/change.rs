@@ -395,6 +395,21 @@ impl AuthState {
     }
 }
 
+impl AuthState {
+    /// Whether members could disagree about the rights after this grant, because it takes a right from a permission
+    /// that etcd replaces only if its sort happens to have put it first. All members agree if that permission is revoked
+    /// before the grant.
+    pub fn is_ambiguous(&self, grant: &AuthRoleGrantPermissionRequest) -> bool {
+        let (Some(role), Some(new)) = (self.roles.get(grant.name.as_str()), &grant.perm) else { return false };
+        let same_start: Vec<&Permission> = role.key_permission.iter().filter(|old| old.key == new.key).collect();
+        let keeps_rights = |old: &Permission| old.perm_type == new.perm_type || new.perm_type() == Type::Readwrite;
+
+        role.key_permission.len() > ORDERED_PERMISSIONS_MAX
+            && same_start.len() > 1
+            && same_start.iter().any(|old| old.range_end == new.range_end && !keeps_rights(old))
+    }
+}
+
 /// The permissions of a role that a grant with the start key `key` replaces if their range ends match the grant's.
 ///
 /// etcd considers only the first permission with that start key. If a role may write the key `a` and the prefix `a`,

@@ -5,7 +5,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{
-    AuthStatusRequest, AuthenticateRequest, InternalAuthenticateRequest, InternalRaftRequest,
+    AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthStatusRequest, AuthenticateRequest,
+    InternalAuthenticateRequest, InternalRaftRequest,
 };
 use kvorum_api::{Code, EtcdError};
 use kvorum_auth::{Authenticator, Signer, passwords};
@@ -52,8 +53,27 @@ pub async fn answer(core: &Core, method: AuthMethod, call: &Call, message: Bytes
     if matches!(method, M::UserAdd | M::UserChangePassword) {
         hash_password(core, call, &mut request).await?;
     }
+    if let Some(grant) = &request.auth_role_grant_permission {
+        revoke_if_ambiguous(core, call, grant).await?;
+    }
     let applied = core.propose_for(call.identity.as_ref(), request).await?;
     Ok(frame(core, &applied))
+}
+
+/// Revokes the permission that `grant` is meant to replace, if a member of etcd might keep it beside the new one.
+/// Members that disagree about a right to write would apply different writes.
+async fn revoke_if_ambiguous(core: &Core, call: &Call, grant: &AuthRoleGrantPermissionRequest) -> Result<(), Status> {
+    linearize(core).await?;
+    let Some(permission) = grant.perm.clone().filter(|_| core.reader.auth().is_ambiguous(grant)) else { return Ok(()) };
+
+    let revoke = AuthRoleRevokePermissionRequest {
+        role: grant.name.clone(),
+        key: permission.key,
+        range_end: permission.range_end,
+    };
+    let request = InternalRaftRequest { auth_role_revoke_permission: Some(revoke), ..InternalRaftRequest::default() };
+    core.propose_for(call.identity.as_ref(), request).await?;
+    Ok(())
 }
 
 /// Refuses names that are too long. Names become keys, and an etcd member stops if one is too long for its database.
