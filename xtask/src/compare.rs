@@ -16,9 +16,7 @@ pub fn measure(arguments: &[&str]) -> Result<(), String> {
     let mut bench = bench("page", arguments)?;
     bench.arg("--page").arg(workspace_root().join(MEASURED));
     if !arguments.contains(&"--kvorum") {
-        let git = Command::new("git").args(["rev-parse", "--short", "HEAD"]).current_dir(workspace_root()).output();
-        let commit = git.map_err(|error| format!("git: {error}"))?.stdout;
-        bench.arg("--build").arg(String::from_utf8_lossy(&commit).trim());
+        bench.args(["--build", concat!("Kvorum ", env!("CARGO_PKG_VERSION"))]);
     }
     let measured = succeed(&mut bench);
     measured.and(pictures::write().and(readme::write()))
