@@ -202,7 +202,7 @@ impl Observer {
 
     /// Records an incident while an alarm is active.
     ///
-    /// During the alarm, the incident's reason is only the alarm's name, because release 49e52aa5 compares that text.
+    /// During the alarm, the incident's reason is only the alarm's name, because the third release compares that text.
     /// The largest key prefixes are added when a NOSPACE alarm ends.
     fn record_alarm(&mut self) {
         let records = &self.files.records;

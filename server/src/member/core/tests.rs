@@ -104,7 +104,7 @@ fn renewals_wait_for_applied_entries_if_the_operator_wants_that() {
     }
 }
 
-/// Members of etcd and of release 49e52aa5 take any answer as final.
+/// Members of etcd and of the third release take any answer as final.
 #[test]
 fn a_member_that_does_not_ask_again_waits_until_its_leases_are_decided() {
     let folder = tempfile::tempdir().expect("a folder");

@@ -135,7 +135,7 @@ fn a_log_from_before_a_restore_is_not_replayed_onto_it() {
                 cluster.members[0].set_flags([QUICK_ELECTIONS, snapshot_count, &wal_dir].map(str::to_owned).into());
                 assert_stops(&mut cluster.members[0], &["is not the log with which"]);
                 export(&cluster.members[0], &[&wal_dir]).check(1, &["is not the log with which"]);
-                // As in a log of etcd or of release 49e52aa5.
+                // As in a log of etcd or of the third release.
                 std::fs::remove_file(log.join("wal/log-id")).expect("it is removed");
                 assert_stops(&mut cluster.members[0], &["is not the log with which"]);
                 restore(&cluster, 0, &etcdutl, &snapshot, &[]);
@@ -224,7 +224,7 @@ fn only_members_that_were_restored_from_the_same_point_form_a_cluster_whichever_
             start_all(&mut cluster.members[..2]);
 
             assert_stops(&mut cluster.members[2], &["data of another history"]);
-            // As in data of etcd or of release 49e52aa5.
+            // As in data of etcd or of the third release.
             std::fs::remove_file(cluster.members[2].folder().join("data/member/history")).expect("it is removed");
             assert_stops(&mut cluster.members[2], &["data of another history"]);
             restore(&cluster, 2, &kvorumutl, &early, flags);
@@ -258,7 +258,7 @@ fn data_without_a_name_do_not_undo_a_restore_after_the_leader_has_changed() {
         }
         stop_all(&mut cluster.members);
         let mut late = cluster.members.remove(2);
-        // As in data of etcd or of release 49e52aa5.
+        // As in data of etcd or of the third release.
         std::fs::remove_file(late.folder().join("data/member/history")).expect("it is removed");
 
         let founders = initial_cluster(cluster.members.iter().chain([&late]));

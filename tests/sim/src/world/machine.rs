@@ -110,7 +110,7 @@ pub struct Running {
     pub reader: Reader,
     pub wal: Wal,
     pub snap: SnapDirectory,
-    /// `None` in a process that knows nothing of histories, as those of etcd and of release 49e52aa5.
+    /// `None` in a process that knows nothing of histories, as those of etcd and of the third release.
     pub history: Option<HistoryFile>,
     /// Simulated time of the start.
     pub started: u64,
