@@ -152,7 +152,7 @@ pub const FREED_SLICE_BYTES: u64 = 1024 * 1024;
 pub const FREED_PAUSE: Duration = Duration::from_millis(2);
 
 /// How long to wait for the last readers of a removed database.
-pub const FREED_PATIENCE: Duration = Duration::from_secs(5);
+pub const FREED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Largest number of concurrent calls on one connection, even if `--max-concurrent-streams` is higher. Further calls
 /// are refused by HTTP/2, before our code handles them. etcd has no such limit by default, but each open stream costs

@@ -125,10 +125,10 @@ fn run_command() -> ExitCode {
 }
 
 /// `None`, after logging why, if that is impossible.
-fn catch_signals(patience: Duration) -> Option<StopRequests> {
+fn catch_signals(timeout: Duration) -> Option<StopRequests> {
     let report =
         |error: std::io::Error| log::emit(Level::Fatal, "cannot handle signals", &with_hint(error.to_string(), None));
-    StopRequests::catch(patience).map_err(report).ok()
+    StopRequests::catch(timeout).map_err(report).ok()
 }
 
 /// Names the first argument or variable of a setting that is not UTF-8. With its bytes replaced, a path would name

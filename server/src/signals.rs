@@ -24,8 +24,8 @@ pub struct StopRequests {
 }
 
 impl StopRequests {
-    /// A signal waits at most `patience` for [`Self::take_over`].
-    pub fn catch(patience: Duration) -> io::Result<Self> {
+    /// A signal waits at most `timeout` for [`Self::take_over`].
+    pub fn catch(timeout: Duration) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         let inside = runtime.enter();
         let mut terminate = signal(SignalKind::terminate())?;
@@ -49,7 +49,7 @@ impl StopRequests {
                 _ = interrupt.recv() => (Signal::INT, "interrupt"),
             };
             log::emit(Level::Info, "received signal; shutting down", &[("signal", Value::text(name))]);
-            if requested.send(signal).is_err() || is_taken_over.recv_timeout(patience).is_err() {
+            if requested.send(signal).is_err() || is_taken_over.recv_timeout(timeout).is_err() {
                 end_by(signal);
                 std::process::exit(EXIT_UNHANDLED);
             }

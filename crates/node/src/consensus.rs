@@ -27,7 +27,7 @@ use self::convert::{
     from_raft_conf_state, to_raft_conf_state, to_raft_entry, to_raft_hard_state, to_raft_message, translate_conf_change,
 };
 pub use self::fences::{DataLoss, InvalidMessage, Refusal};
-use self::history::History;
+use self::history::KnownHistory;
 use self::pending_changes::PendingChanges;
 pub use self::pending_changes::removed_member;
 use self::persistence::{BOOTSTRAP_NUMBER, Unpersisted};
@@ -144,7 +144,7 @@ pub struct Consensus {
     unpersisted_bytes: usize,
     pending_changes: PendingChanges,
     rounds: Rounds,
-    history: History,
+    history: KnownHistory,
     /// On the leader: the flow control of appends, by follower id.
     flows: BTreeMap<u64, Flow>,
     /// The state of database transfers, by follower id.
@@ -218,7 +218,7 @@ impl Consensus {
             unpersisted_bytes: 0,
             pending_changes: PendingChanges::default(),
             rounds: Rounds::default(),
-            history: History::new(config.seed),
+            history: KnownHistory::new(config.seed),
             flows: BTreeMap::new(),
             transfers: BTreeMap::new(),
             order: None,

@@ -62,7 +62,7 @@ const PROBE: usize = StreamKind::ALL.len();
 impl StreamHealth {
     /// Records the failure of a stream. `None` means that the stream was established, which also clears a probe
     /// failure.
-    pub(crate) fn note(&self, kind: StreamKind, error: Option<ConnectionFailure>) {
+    pub(crate) fn record(&self, kind: StreamKind, error: Option<ConnectionFailure>) {
         if error.is_none() {
             self.record_probe(None);
         }
@@ -98,7 +98,7 @@ pub struct RecentEvents(Mutex<VecDeque<Instant>>);
 const EVENTS_REMEMBERED: usize = 100;
 
 impl RecentEvents {
-    pub fn note(&self) {
+    pub fn record(&self) {
         let mut events = self.0.lock();
         events.truncate(EVENTS_REMEMBERED - 1);
         events.push_front(Instant::now());
@@ -139,13 +139,13 @@ impl Probes {
     /// Counts a successful probe, and marks it as delayed if it was slow. `total` includes the time for connecting.
     pub fn record_total(&self, total: Duration) {
         let Some(round_trip) = self.round_trip() else { return };
-        self.answered.note();
+        self.answered.record();
         if total >= RETRANSMISSION_TIME + ROUND_TRIPS_PER_PROBE * round_trip {
-            self.delayed.note();
+            self.delayed.record();
         }
     }
 
-    pub fn note(&self, round_trip: Duration, clock_behind_milliseconds: i64) {
+    pub fn record(&self, round_trip: Duration, clock_behind_milliseconds: i64) {
         if round_trip < CLOCK_ROUND_TRIP_MAX {
             self.clock_behind_milliseconds.set(clock_behind_milliseconds);
         }
@@ -270,10 +270,10 @@ mod tests {
     #[test]
     fn one_slow_probe_does_not_count() {
         let probes = Probes::default();
-        probes.note(Duration::from_secs(4), 2_000);
+        probes.record(Duration::from_secs(4), 2_000);
         assert_eq!((probes.round_trip(), probes.clock_behind_milliseconds.value()), (None, 0));
         for milliseconds in [100, 2, 90, 80, 70] {
-            probes.note(Duration::from_millis(milliseconds), 0);
+            probes.record(Duration::from_millis(milliseconds), 0);
         }
         assert_eq!(probes.round_trip(), Some(Duration::from_millis(70)));
         [300, 500, 1_300].map(Duration::from_millis).into_iter().for_each(|total| probes.record_total(total));

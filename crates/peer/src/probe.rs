@@ -58,7 +58,7 @@ pub(crate) async fn run(remote: Arc<Remote>) {
                 let now = SystemTime::now();
                 let behind = now.duration_since(their_time).unwrap_or_default();
                 let drift = behind.saturating_sub(smoothed / 2);
-                remote.status.metrics.probes.note(round_trip, behind_milliseconds(now, their_time, round_trip));
+                remote.status.metrics.probes.record(round_trip, behind_milliseconds(now, their_time, round_trip));
                 if drift > CLOCK_DRIFT_MAX {
                     drifts.report(|repeated| warn_of_drift(&remote, smoothed, drift, repeated));
                 }

@@ -175,7 +175,8 @@ pub async fn renew_lease(
 
 /// Renews several leases at the leader with one request. URLs and `deadline` work as in [`renew_lease`].
 ///
-/// Returns the outcomes in the order of `ids`. The error `NotFound` means that the leader does not support this request.
+/// Returns the outcomes in the order of `ids`. The error `NotFound` means that the leader does not support this
+/// request.
 pub async fn renew_leases(
     dialer: &Dialer,
     urls: &[Url],

@@ -238,7 +238,7 @@ impl Remote {
                 Ok(dialed) => dialed,
                 Err(error) => {
                     self.url_failed(&url);
-                    self.status.metrics.streams.note(kind, Some((&error).into()));
+                    self.status.metrics.streams.record(kind, Some((&error).into()));
                     self.status.deactivate(kind.name(), "dial", &error.to_string());
                     self.check_process_ended(&error);
                     continue;
@@ -246,7 +246,7 @@ impl Remote {
             };
 
             self.refused_dials.store(0, Ordering::Relaxed);
-            self.status.metrics.streams.note(kind, None);
+            self.status.metrics.streams.record(kind, None);
             self.status.activate();
             tracing::info!(
                 stream_reader_type = kind.name(),
@@ -262,9 +262,9 @@ impl Remote {
 
             let failure = error.as_ref().map_or_else(|| ConnectionFailure::new(FailureKind::Broken, "EOF"), Into::into);
             let reason = failure.to_string();
-            self.status.metrics.streams.note(kind, Some(failure));
+            self.status.metrics.streams.record(kind, Some(failure));
             if kind == StreamKind::Message {
-                self.status.metrics.streams.ends.note();
+                self.status.metrics.streams.ends.record();
             }
             tracing::warn!(
                 stream_reader_type = kind.name(),

@@ -1,5 +1,5 @@
-//! Lease renewal and expiry. [`renewer`] is the side that sends renewals, and runs on every member. `LeaseKeeper` is the
-//! leader's side: it answers renewals, and proposes revocations and checkpoints.
+//! Lease renewal and expiry. [`renewer`] is the side that sends renewals, and runs on every member. `LeaseKeeper` is
+//! the leader's side: it answers renewals, and proposes revocations and checkpoints.
 //!
 //! # How a renewal works
 //!
@@ -9,7 +9,8 @@
 //! 2. The leader restarts the lease's in-memory timer at once. This is harmless even if the leader has been deposed.
 //! 3. The leader decides the [`RenewalOutcome`] from its timers and from the unapplied entries of its log (`log_end`),
 //!    which together cover everything that a client can know. So the decision never waits for the leader's own disk.
-//!    The lease is renewed, not found, or *undecided*: the outcome depends on an entry that is not committed or applied.
+//!    The lease is renewed, not found, or *undecided*: the outcome depends on an entry that is not committed or
+//!    applied.
 //! 4. The leader holds the outcome back until a quorum has answered a round of heartbeats that began after the renewal
 //!    arrived. That round proves that no newer leader can have revoked the lease before the renewal.
 //! 5. The member answers its client. For an undecided lease, its `Renewer` asks the leader again after 50 ms.

@@ -54,7 +54,7 @@ pub use keyspace::membership_v2::membership_v2_json;
 pub use kv::compaction::{CompactionStep, HashJob};
 pub use kv::folder::{Folder, FolderItem, FolderQuery};
 pub use kv::hash::{FinishedHash, HASH_STEP_RECORDS, HashKv};
-pub use kv::history::History;
+pub use kv::history::PastEvents;
 pub use kv::key_entry::KeyRevision;
 pub use kv::measure::RangeMeasurement;
 pub use kv::pending::{PendingReply, ReplyPieces};

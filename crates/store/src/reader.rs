@@ -11,7 +11,7 @@ use crate::backend::BackendError;
 use crate::error::{HistoryError, ReadError};
 use crate::kv::folder::{Folder, FolderQuery, list_folder};
 use crate::kv::hash::{FinishedHash, HashKv, hash_all, hash_kv};
-use crate::kv::history::{History, check_not_compacted, history};
+use crate::kv::history::{PastEvents, check_not_compacted, history};
 use crate::kv::key_entry::KeyRevision;
 use crate::kv::overlay::Chunk;
 use crate::kv::pending::PendingReply;
@@ -141,7 +141,7 @@ impl Reader {
 
     /// The events from revision `from` on: at most `limit_revisions` complete revisions, and not much more than 4 MiB.
     /// May read the backend.
-    pub fn history(&self, from: i64, limit_revisions: usize) -> Result<History, HistoryError> {
+    pub fn history(&self, from: i64, limit_revisions: usize) -> Result<PastEvents, HistoryError> {
         history(&self.shared, self.pin.as_deref(), from, limit_revisions)
     }
 

@@ -1,8 +1,8 @@
 //! What this member did during the last minute and the last hour, for whom, and its slowest requests of the last day.
 //!
-//! Each connection thread counts its own calls ([`ThreadActivity`]) and adds them to the member's [`History`] twice a
-//! second and before each answer ([`Activity::gather`]), so that a call costs neither a lock nor a cache line that
-//! threads share. The memory is fixed, whatever the clients do. Nothing here reads a clock.
+//! Each connection thread counts its own calls ([`ThreadActivity`]) and adds them to the member's [`ActivitySeries`]
+//! twice a second and before each answer ([`Activity::gather`]), so that a call costs neither a lock nor a cache line
+//! that threads share. The memory is fixed, whatever the clients do. Nothing here reads a clock.
 
 pub mod failures;
 mod history;
@@ -11,7 +11,7 @@ mod slowest;
 mod thread;
 mod usage;
 
-pub use history::History;
+pub use history::ActivitySeries;
 pub use key_prefix::key_prefix;
 pub use slowest::SlowestRequests;
 pub use thread::ThreadActivity;
@@ -98,8 +98,8 @@ impl Drop for OpenConnection<'_> {
 
 /// The records of one member.
 pub struct Activity {
-    minute: Mutex<History>,
-    hour: Mutex<History>,
+    minute: Mutex<ActivitySeries>,
+    hour: Mutex<ActivitySeries>,
     pub slowest: Mutex<SlowestRequests>,
     pub failures: Mutex<failures::Failures>,
     /// Watchers that lag behind, by connection thread.
@@ -116,8 +116,8 @@ pub struct Activity {
 impl Activity {
     pub fn new(threads: usize) -> Self {
         Self {
-            minute: Mutex::new(History::of(Period::Minute)),
-            hour: Mutex::new(History::of(Period::Hour)),
+            minute: Mutex::new(ActivitySeries::of(Period::Minute)),
+            hour: Mutex::new(ActivitySeries::of(Period::Hour)),
             slowest: Mutex::default(),
             failures: Mutex::default(),
             lagging: Mutex::new(vec![Vec::new(); threads]),

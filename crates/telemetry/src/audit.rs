@@ -179,7 +179,7 @@ impl Audit {
     }
 
     /// Records the entry that `machine` has applied `now`. `events` may also contain those of earlier entries.
-    pub fn note<W>(&self, machine: &Machine<W>, entry: &LogEntry, events: &[EventBatch], now: Instant) {
+    pub fn record<W>(&self, machine: &Machine<W>, entry: &LogEntry, events: &[EventBatch], now: Instant) {
         let mut file = self.file.lock();
         if now > file.recent.until || entry.kind != raftpb::EntryType::EntryNormal {
             file.recent = Recent::look_up(&self.reader);
@@ -295,7 +295,7 @@ impl Audit {
         }
         output.file.reopen_if_gone();
         output.file.write_all(&lines)?;
-        output.unsynced.note(output.file.current());
+        output.unsynced.record(output.file.current());
         let unwritten = &mut self.file.lock().lines;
         unwritten.drain(..lines.len());
         unwritten.shrink_to(2 * AUDIT_WRITE_BYTES);
@@ -382,7 +382,7 @@ impl Recent {
 }
 
 impl Unsynced {
-    fn note(&mut self, written: Option<Arc<File>>) {
+    fn record(&mut self, written: Option<Arc<File>>) {
         let is_same =
             |one: Option<&Arc<File>>| one.zip(written.as_ref()).is_some_and(|(one, other)| Arc::ptr_eq(one, other));
         self.has_new_name |= !is_same(self.last.as_ref());

@@ -96,7 +96,7 @@ impl OutlookRecords {
 
     /// Notes that a thread has woken this late.
     pub fn record_pause(&self, now: i64, late: Duration, election_timeout: Duration) {
-        let is_incident = self.pauses.lock().note(now, late, election_timeout);
+        let is_incident = self.pauses.lock().record(now, late, election_timeout);
         if is_incident {
             self.incidents.lock().add_span(Kind::Pause, (before(now, late), now), "");
         }

@@ -47,12 +47,12 @@ impl Task {
     /// Adds to what is done.
     pub fn advance(&self, amount: u64, total: u64) {
         let done = self.0.lock().done;
-        self.note(done.saturating_add(amount), total);
+        self.record(done.saturating_add(amount), total);
     }
 
     /// Both numbers have any unit, and `total` may be an estimate.
-    pub fn note(&self, done: u64, total: u64) {
-        let due = self.0.lock().note(Instant::now(), done, total);
+    pub fn record(&self, done: u64, total: u64) {
+        let due = self.0.lock().record(Instant::now(), done, total);
         if let Some(progress) = due {
             let seconds_left = progress.left_milliseconds.map(|left| left / 1000);
             tracing::info!(
@@ -115,7 +115,7 @@ impl Measure {
     }
 
     /// Returns what is to be logged.
-    fn note(&mut self, now: Instant, done: u64, total: u64) -> Option<Progress> {
+    fn record(&mut self, now: Instant, done: u64, total: u64) -> Option<Progress> {
         if (done, total) != (self.done, self.total) {
             self.moved = now;
         }
@@ -153,7 +153,7 @@ mod tests {
         let began = Instant::now();
         let at = |seconds| began + Duration::from_secs(seconds);
         let mut measure = Measure::new(TaskKind::Compacting, began);
-        let mut logged = |seconds, done, total| measure.note(at(seconds), done, total).as_ref().map(describe);
+        let mut logged = |seconds, done, total| measure.record(at(seconds), done, total).as_ref().map(describe);
         assert_eq!(logged(9, 0, 50), None);
         assert_eq!(logged(10, 0, 100).as_deref(), Some("compacting for 10 s: 0 % done"));
         assert_eq!(logged(15, 10, 100), None);
@@ -167,7 +167,7 @@ mod tests {
         let tasks = Tasks::default();
         let first = tasks.begin(TaskKind::Hashing);
         let second = tasks.begin(TaskKind::Sending);
-        second.note(1, 2);
+        second.record(1, 2);
         let reported = || tasks.report().iter().map(|progress| (progress.kind(), progress.percent)).collect::<Vec<_>>();
         assert_eq!(reported(), [(TaskKind::Hashing, 0), (TaskKind::Sending, 50)]);
         drop(first);

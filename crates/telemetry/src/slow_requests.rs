@@ -29,7 +29,7 @@ impl<'a> ApplyTiming<'a> {
     }
 
     /// An entry was applied: its kind and whether it succeeded, if it was a request, and its content.
-    pub fn note(&mut self, request: Option<(RequestKind, bool)>, data: &[u8]) {
+    pub fn record(&mut self, request: Option<(RequestKind, bool)>, data: &[u8]) {
         let now = Instant::now();
         let took = now - std::mem::replace(&mut self.last, now);
         let Some((kind, has_succeeded)) = request else { return };

@@ -143,7 +143,7 @@ struct Mark {
 }
 
 impl Marks {
-    fn note(&mut self, index: LogIndex, at: ExactTime) {
+    fn record(&mut self, index: LogIndex, at: ExactTime) {
         // A new leader may replace entries that were not committed.
         while self.recent.back().is_some_and(|last| last.index > index) {
             self.recent.pop_back();
@@ -192,10 +192,10 @@ pub fn rounded_text(duration: Duration) -> String {
 impl Timeline {
     /// Notes that the entries up to these indexes have passed their stages. Called in order, under the lock that
     /// advances them.
-    pub fn note(&self, now: ExactTime, passed: &[(Stage, LogIndex)]) {
+    pub fn record(&self, now: ExactTime, passed: &[(Stage, LogIndex)]) {
         let mut stages = self.stages.lock();
         for (stage, index) in passed {
-            stages[*stage as usize].note(*index, now);
+            stages[*stage as usize].record(*index, now);
         }
     }
 
@@ -320,7 +320,7 @@ mod tests {
     /// [`Marks`] with plain numbers.
     impl Marks {
         fn mark(&mut self, index: u64, microseconds: u64) {
-            self.note(LogIndex(index), at(microseconds));
+            self.record(LogIndex(index), at(microseconds));
         }
 
         fn microseconds(&self, index: u64) -> Option<u64> {
@@ -345,9 +345,9 @@ mod tests {
     /// Entries 8 to 10 are appended at 1 s, on the disk at 1.17 s, committed 5 ms and applied 20 ms later.
     fn timeline() -> Timeline {
         let timeline = Timeline::default();
-        timeline.note(at(900_000), &ALL.map(|stage| (stage, LogIndex(7))));
+        timeline.record(at(900_000), &ALL.map(|stage| (stage, LogIndex(7))));
         for (stage, time) in ALL.into_iter().zip([1_000_000, 1_170_000, 1_175_000, 1_195_000]) {
-            timeline.note(at(time), &[(stage, LogIndex(10))]);
+            timeline.record(at(time), &[(stage, LogIndex(10))]);
         }
         timeline
     }
@@ -419,8 +419,8 @@ mod tests {
     #[test]
     fn a_majority_may_have_an_entry_before_the_leaders_disk() {
         let timeline = Timeline::default();
-        timeline.note(at(10), &[(Stage::Appended, LogIndex(1))]);
-        timeline.note(at(30), &[(Stage::Committed, LogIndex(1)), (Stage::Applied, LogIndex(1))]);
+        timeline.record(at(10), &[(Stage::Appended, LogIndex(1))]);
+        timeline.record(at(30), &[(Stage::Committed, LogIndex(1)), (Stage::Applied, LogIndex(1))]);
         assert_eq!(timeline.waits(&slow(10, 31, 1)), [(Wait::Disk, micros(20)), (Wait::Reply, micros(1))]);
     }
 

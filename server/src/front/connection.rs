@@ -239,7 +239,7 @@ fn begin_call(
         .metrics
         .client_requests
         .count(method, headers.client_api_version.map(HeaderValue::as_bytes));
-    respond.note(|record| record.trace = dispatcher.begin_trace(method, &head.headers));
+    respond.add_to_record(|record| record.trace = dispatcher.begin_trace(method, &head.headers));
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
     let require_leader = headers.requires_leader();
     let streaming = method.is_streaming();
@@ -287,7 +287,7 @@ fn begin_call(
                 };
                 // As in etcd, the time until a request has arrived does not count: any client could otherwise fill the
                 // list of the slowest requests.
-                respond.note(|record| record.began = Instant::now());
+                respond.add_to_record(|record| record.began = Instant::now());
                 if let (true, Some(Ok(message))) = (has_encoding, &message) {
                     respond.count_request(message.len());
                 }

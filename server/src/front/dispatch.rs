@@ -56,7 +56,7 @@ impl Dispatcher {
                 self.context.replies.fail(call.method, respond, Status::deadline_exceeded());
             }
             Some(Ok(message)) => {
-                respond.note(|record| record.record_request(&message));
+                respond.add_to_record(|record| record.record_request(&message));
                 self.context.core.metrics.client_received_bytes_total.add(message.len() as u64);
                 self.authorize(call, message, respond);
             }
@@ -129,7 +129,7 @@ impl Dispatcher {
         mut respond: Responder,
     ) {
         let user = identity.as_ref().ok().and_then(Option::as_ref).map(|identity| &identity.user);
-        respond.note(|record| {
+        respond.add_to_record(|record| {
             record.user = user.cloned();
             add_wait(&mut record.waited.login, waited);
         });
@@ -181,7 +181,7 @@ impl Dispatcher {
                 respond.unless_canceled(work).await.unwrap_or_else(left)
             } else {
                 let (result, waits) = task_waits::observe(work).await;
-                respond.note(|record| record.record_task(waits));
+                respond.add_to_record(|record| record.record_task(waits));
                 result
             };
             this.context.replies.finish(call.method, respond, result);
@@ -197,7 +197,7 @@ impl Dispatcher {
         tokio::task::spawn_local(Requester::work_for(requester, async move {
             let (result, waits) =
                 task_waits::observe(this.answer_in_parts(method, &call, &message, &mut respond)).await;
-            respond.note(|record| record.record_task(waits));
+            respond.add_to_record(|record| record.record_task(waits));
             this.context.replies.finish(call.method, respond, result);
         }));
     }

@@ -39,7 +39,7 @@ impl ArchiveTap {
     /// Adds the changes of applied entries to the tail. `fingerprints` has the checksum of each entry in `changes`.
     ///
     /// An installed database snapshot is not recorded: the tail notices it by the jump of the log index.
-    pub fn note(&self, changes: Vec<Change>, fingerprints: &[u32]) {
+    pub fn record(&self, changes: Vec<Change>, fingerprints: &[u32]) {
         let time = self.clock.now();
         let mut fingerprints = fingerprints.iter();
         for change in changes {

@@ -66,7 +66,7 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
             let step = machine.writer().compaction_step(batch_limit);
             let (done, total) = machine.writer().compaction_progress();
             drop(machine);
-            task.get_or_insert_with(|| core.records.tasks.begin(TaskKind::Compacting)).note(done, total);
+            task.get_or_insert_with(|| core.records.tasks.begin(TaskKind::Compacting)).record(done, total);
             if matches!(step, Ok(CompactionStep::Removed | CompactionStep::Finished)) {
                 let took = step_began.elapsed();
                 core.backend.record_applied(step_began, AppliedWork { is_urgent: true, ..AppliedWork::default() });
@@ -156,7 +156,7 @@ fn hash_for_compaction(core: &Core, batch_limit: usize, pause: Duration) -> Resu
     let mut step_began = Instant::now();
     while job.step(batch_limit)? {
         let (hashed, expected) = job.progress();
-        task.note(hashed, expected);
+        task.record(hashed, expected);
         if !sleep_unless_stopped(&core.lifecycle, step_began.elapsed().max(pause / QUICK_STEPS_PER_PAUSE)) {
             return Ok(());
         }

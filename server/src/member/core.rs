@@ -556,7 +556,7 @@ impl Core {
         if let Some(audit) = &self.audit
             && let Some(requester) = Requester::current()
         {
-            audit.requesters.note([(request_id, requester)]);
+            audit.requesters.record([(request_id, requester)]);
         }
     }
 

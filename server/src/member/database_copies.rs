@@ -118,7 +118,7 @@ impl Databases {
         copy_observed(&self.backend, DatabaseFormat::Bolt, move || {
             count.set(count.get() + 1);
             if count.get().is_multiple_of(RECORDS_PER_PROGRESS_NOTE) {
-                task.note(count.get(), 2 * records);
+                task.record(count.get(), 2 * records);
             }
         })
     }

@@ -15,7 +15,7 @@ use kvorum_store::Backend;
 use kvorum_telemetry::progress::{Task, TaskKind};
 
 use crate::limits::{
-    FREED_PATIENCE, FREED_PAUSE, FREED_SLICE_BYTES, SHRINK_PAUSE_MAX, SHRINK_PAUSE_MIN, SHRINK_SLICE_BYTES,
+    FREED_PAUSE, FREED_SLICE_BYTES, FREED_TIMEOUT, SHRINK_PAUSE_MAX, SHRINK_PAUSE_MIN, SHRINK_SLICE_BYTES,
     SHRINK_WRITE_BYTES,
 };
 use crate::member::core::Core;
@@ -119,7 +119,7 @@ fn copy(core: &Core, backend: &Arc<LmdbBackend>, task: &Task) -> Result<Option<S
         let began = Instant::now();
         let is_done = shrink.step(SHRINK_SLICE_BYTES).map_err(|error| error.to_string())?;
         let copied = shrink.copied_bytes();
-        task.note(copied, backend.size_in_use_bytes());
+        task.record(copied, backend.size_in_use_bytes());
         if copied >= unwritten_from + SHRINK_WRITE_BYTES {
             unwritten_from = copied;
             shrink.write_out().map_err(|error| error.to_string())?;
@@ -237,7 +237,7 @@ pub fn remove(retired: RetiredGeneration, is_stopping: impl Fn() -> bool) {
     while !is_stopping() {
         match removed.free(FREED_SLICE_BYTES) {
             // If a reader keeps the file open for too long, its space is freed all at once when the reader is done.
-            Ok(ReclaimStatus::HasReaders) if began.elapsed() >= FREED_PATIENCE => return,
+            Ok(ReclaimStatus::HasReaders) if began.elapsed() >= FREED_TIMEOUT => return,
             Ok(ReclaimStatus::HasReaders | ReclaimStatus::More) => std::thread::sleep(FREED_PAUSE),
             Ok(ReclaimStatus::Done) => return,
             Err(error) => {

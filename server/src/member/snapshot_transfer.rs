@@ -236,7 +236,7 @@ impl Read for CopyReader {
         let length = buffer.len().min(self.piece.len());
         buffer[..length].copy_from_slice(&self.piece.split_to(length));
         self.sent_bytes += length as u64;
-        self.task.iter().for_each(|task| task.note(self.sent_bytes, self.total_bytes));
+        self.task.iter().for_each(|task| task.record(self.sent_bytes, self.total_bytes));
         Ok(length)
     }
 }

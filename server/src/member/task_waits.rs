@@ -31,9 +31,9 @@ pub async fn observe<T>(work: impl Future<Output = T>) -> (T, TaskWaits) {
 
 /// Waits for the outcome of a proposal of the current task, and records the index of the proposal's entry.
 pub async fn outcome<T>(receiver: Receiver<(T, Option<LogIndex>)>) -> Result<T, RecvError> {
-    note(|waits| TaskWaits { has_proposed: true, entry: None, ..waits });
+    record(|waits| TaskWaits { has_proposed: true, entry: None, ..waits });
     let (outcome, entry) = receiver.await?;
-    note(|waits| TaskWaits { entry, ..waits });
+    record(|waits| TaskWaits { entry, ..waits });
     Ok(outcome)
 }
 
@@ -48,11 +48,11 @@ pub struct Confirming(pub Instant);
 
 impl Drop for Confirming {
     fn drop(&mut self) {
-        note(|waits| TaskWaits { confirmation: waits.confirmation + self.0.elapsed(), ..waits });
+        record(|waits| TaskWaits { confirmation: waits.confirmation + self.0.elapsed(), ..waits });
     }
 }
 
-fn note(change: impl FnOnce(TaskWaits) -> TaskWaits) {
+fn record(change: impl FnOnce(TaskWaits) -> TaskWaits) {
     // A task that does not run inside `observe` has no `WAITS`, and records nothing.
     let _ = WAITS.try_with(|waits| waits.update(change));
 }

@@ -72,7 +72,7 @@ pub fn examine_own(config: &Config, tasks: &Tasks) -> Result<OwnData, StartError
         OpenStep::Revision { key, value } => revisions.add(key, value),
         OpenStep::Progress { done_bytes, total_bytes } => {
             crate::huge_pages::allow_if_large(total_bytes);
-            reading.note(done_bytes, total_bytes);
+            reading.record(done_bytes, total_bytes);
         }
     });
     let backend = backend.map_err(StartError::of)?;

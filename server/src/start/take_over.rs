@@ -97,7 +97,7 @@ impl Progress {
                 tracing::info!(path = %database.display(), bytes, "taking over the data of etcd");
             }
             TakeOverStep::Copied { bytes } => {
-                self.task.note(bytes, self.total_bytes);
+                self.task.record(bytes, self.total_bytes);
                 if self.last_report.elapsed() >= PROGRESS_INTERVAL {
                     self.last_report = Instant::now();
                     service_manager::extend_timeout();

@@ -497,7 +497,7 @@ impl World {
             if consensus.term_of_entry(commit) == Some(term) {
                 self.invariants.durable_first.record_committed(id, &running.voters, commit)?;
             }
-            if !running.raft.has_writes() && self.invariants.one_leader.note(term, id, start)? {
+            if !running.raft.has_writes() && self.invariants.one_leader.record(term, id, start)? {
                 let committed = &self.invariants.committed_kept;
                 committed.check_leader(id, term, running.log_begins.index, |index| running.term_of(index))?;
             }
@@ -507,13 +507,13 @@ impl World {
         while !running.raft.has_writes() && running.checked_commit < commit.min(known) {
             running.checked_commit += 1;
             if let Some(entry) = running.log.get(&running.checked_commit) {
-                self.invariants.committed_kept.note(id, term, entry.index, entry.term, hash_of(entry))?;
+                self.invariants.committed_kept.record(id, term, entry.index, entry.term, hash_of(entry))?;
             }
         }
         if applied != running.checked_applied {
             running.checked_applied = applied;
             let revision = running.reader.revision();
-            self.invariants.revisions_rise.note(id, start, applied, revision)?;
+            self.invariants.revisions_rise.record(id, start, applied, revision)?;
             self.trace("applied", machine, applied.0);
         }
         Ok(())

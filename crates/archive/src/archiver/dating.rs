@@ -30,7 +30,7 @@ impl Timestamper {
         // archived late. The clock must also be behind `last` at this moment.
         let is_set_back = point.time + CLOCK_TOLERANCE < last && context.now() + CLOCK_TOLERANCE < last;
         if is_set_back {
-            self.note(context, segment, last, point.time);
+            self.record(context, segment, last, point.time);
         }
         let time = if is_set_back { point.time } else { point.time.max(last) };
         Point { time, stored_microseconds: to_microseconds(time).max(segment.end.stored_microseconds), ..point }
@@ -42,12 +42,12 @@ impl Timestamper {
         let expected = earlier.time + (self.uptime - earlier.uptime);
         let has_jumped = distance(expected, self.time) > CLOCK_TOLERANCE;
         if has_jumped {
-            self.note(context, segment, expected, self.time);
+            self.record(context, segment, expected, self.time);
         }
         has_jumped
     }
 
-    fn note(&mut self, context: &Context, segment: &mut Segment, from: SystemTime, to: SystemTime) {
+    fn record(&mut self, context: &Context, segment: &mut Segment, from: SystemTime, to: SystemTime) {
         *self = Self::new(context);
         let jump = Jump { index: segment.end.index, revision: segment.end.revision, from, to };
         // A backward jump is detected twice: against the monotonic clock, and at the next entry. Record it only once.

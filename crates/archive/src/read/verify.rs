@@ -35,7 +35,7 @@ pub struct Verified {
 }
 
 impl Verified {
-    fn note(&mut self, problem: ObjectError) {
+    fn record(&mut self, problem: ObjectError) {
         if !self.problems.contains(&problem) {
             self.problems.push(problem);
         }
@@ -59,7 +59,7 @@ impl Archive {
         let problems = described.timeline.problems.clone();
         let mut verified = Verified { objects, bytes, last: None, compared: None, problems };
         if described.copies.listing.copies.is_empty() {
-            verified.note(Fault::Missing.of(&names::copies_folder(timeline)));
+            verified.record(Fault::Missing.of(&names::copies_folder(timeline)));
         }
 
         let mut done_bytes = 0_u64;
@@ -81,10 +81,10 @@ impl Archive {
                         Ok(()) => equal += 1,
                         Err(fault) => {
                             different += 1;
-                            verified.note(fault.of(&name));
+                            verified.record(fault.of(&name));
                         }
                     },
-                    Err(Error::Object { error, .. }) => verified.note(error),
+                    Err(Error::Object { error, .. }) => verified.record(error),
                     Err(error) => return Err(error),
                 }
             }
@@ -97,7 +97,7 @@ impl Archive {
             match self.restore_latest(&described, scratch).await {
                 Ok(()) => {}
                 Err(Error::Object { error, last_good }) => {
-                    verified.note(error);
+                    verified.record(error);
                     verified.last = last_good;
                 }
                 Err(Error::OutOfRange { .. }) => verified.last = None,
@@ -146,7 +146,7 @@ impl Archive {
                 .err()
                 .into_iter()
                 .filter(|error| error.fault != Fault::Missing)
-                .for_each(|error| verified.note(error));
+                .for_each(|error| verified.record(error));
         }
 
         // Read each copy and the segments up to the next copy. `usable_index` is the lowest index that the intact
@@ -156,7 +156,7 @@ impl Archive {
         for (position, copy) in copies.iter().enumerate() {
             match Unreadable::split(self.open_copy(copy).await)? {
                 Ok(()) => usable_index = usable_index.or(Some(copy.usable_index)),
-                Err(error) => verified.note(error),
+                Err(error) => verified.record(error),
             }
             advance(listing.copies[&copy.copy].parts.iter().fold(0, |sum, part| part.size_bytes.saturating_add(sum)));
 
@@ -174,7 +174,7 @@ impl Archive {
                     Ok(Some(entry)) => point = entry.point,
                     Ok(None) => break,
                     Err(error) => {
-                        verified.note(error);
+                        verified.record(error);
                         usable_index = None;
                         break;
                     }

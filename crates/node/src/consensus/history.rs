@@ -53,7 +53,7 @@ use crate::limits::TERM_STARTS_MAX;
 const NO_ENTRY_STORED: LogIndex = LogIndex(0);
 
 /// What this member knows about the history of its data: the name, the confirmations and the term starts.
-pub(super) struct History {
+pub(super) struct KnownHistory {
     /// The id of the history. `None` in a member that joins, and in data of etcd or an earlier release, until a leader
     /// provides the name.
     name: Option<HistoryName>,
@@ -103,7 +103,7 @@ impl TermStart {
     }
 }
 
-impl History {
+impl KnownHistory {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             name: None,

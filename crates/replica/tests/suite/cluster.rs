@@ -274,7 +274,7 @@ impl Cluster {
         let mut output = MachineOutput::default();
         let progress = member.machine.apply(self.now, &member.shared, ApplyBudget::All, &mut output);
         let outcomes = output.replies.iter().map(|reply| (reply.waiter, reply.outcome.as_ref().err().copied()));
-        self.note(outcomes.collect(), |error| error.map_or(Answer::Applied, Answer::Refused));
+        self.record(outcomes.collect(), |error| error.map_or(Answer::Applied, Answer::Refused));
         if progress.expect("valid entries").raft_waits {
             self.step(id, false, |_, _| {});
         }
@@ -297,15 +297,15 @@ impl Cluster {
                 message.entries.iter().map(|entry| entry.data().len()).sum::<usize>();
         }
         self.databases.extend(output.snapshots);
-        self.note(output.transfers, Answer::Moved);
+        self.record(output.transfers, Answer::Moved);
         self.network.extend(output.messages.into_iter().map(|message| (id, message)));
-        self.note(output.not_executed, Answer::NotExecuted);
-        self.note(output.in_doubt, Answer::InDoubt);
-        self.note(output.reads, Answer::Read);
-        self.note(output.renewals, Answer::Renewed);
+        self.record(output.not_executed, Answer::NotExecuted);
+        self.record(output.in_doubt, Answer::InDoubt);
+        self.record(output.reads, Answer::Read);
+        self.record(output.renewals, Answer::Renewed);
     }
 
-    fn note<T>(&mut self, answers: Vec<(usize, T)>, wrap: fn(T) -> Answer) {
+    fn record<T>(&mut self, answers: Vec<(usize, T)>, wrap: fn(T) -> Answer) {
         for (waiter, answer) in answers {
             assert_eq!(self.answers[waiter].replace(wrap(answer)), None, "a waiter is answered once");
         }

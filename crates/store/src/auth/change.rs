@@ -397,8 +397,8 @@ impl AuthState {
 
 impl AuthState {
     /// Whether members could disagree about the rights after this grant, because it takes a right from a permission
-    /// that etcd replaces only if its sort happens to have put it first. All members agree if that permission is revoked
-    /// before the grant.
+    /// that etcd replaces only if its sort happens to have put it first. All members agree if that permission is
+    /// revoked before the grant.
     pub fn is_ambiguous(&self, grant: &AuthRoleGrantPermissionRequest) -> bool {
         let (Some(role), Some(new)) = (self.roles.get(grant.name.as_str()), &grant.perm) else { return false };
         let same_start: Vec<&Permission> = role.key_permission.iter().filter(|old| old.key == new.key).collect();

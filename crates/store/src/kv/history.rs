@@ -19,7 +19,7 @@ const HISTORY_BYTES_MAX: usize = 4 << 20;
 
 /// Past events: complete revisions in order.
 #[derive(Clone, Debug, Default)]
-pub struct History {
+pub struct PastEvents {
     pub batches: Vec<EventBatch>,
     /// The first revision that `batches` does not cover; the current revision plus one if everything was read.
     pub next: i64,
@@ -30,11 +30,11 @@ pub(crate) fn history(
     pin: Option<&Pin>,
     from: i64,
     limit_revisions: usize,
-) -> Result<History, HistoryError> {
+) -> Result<PastEvents, HistoryError> {
     let current = shared.revision();
     check_not_compacted(shared, pin, from)?;
 
-    let mut history = History { batches: Vec::new(), next: from.max(1) };
+    let mut history = PastEvents { batches: Vec::new(), next: from.max(1) };
     let mut bytes = 0;
     let mut full = false;
     let mut position = Some(Revision::new(history.next, 0));
@@ -98,7 +98,7 @@ fn delete_event_kv(stored: &[u8], revision: Revision) -> KvBytes {
 }
 
 /// Sets `previous` of each event to the revision that stores the key's preceding value, if the index has that revision.
-fn find_previous(shared: &SharedStore, history: &mut History) {
+fn find_previous(shared: &SharedStore, history: &mut PastEvents) {
     // Release the index lock after each chunk: one revision may have millions of events, and the writer needs the lock.
     for events in history.batches.iter_mut().flat_map(|batch| batch.events.chunks_mut(STEP_KEYS)) {
         let index = shared.index.read();

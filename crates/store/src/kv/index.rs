@@ -33,7 +33,8 @@ pub(crate) struct DeletedKeys {
     pub(crate) last_record: usize,
     /// The lease of each deleted key, or `NONE`, in key order. The list ends with the last key that had a lease.
     pub(crate) leases: Vec<LeaseId>,
-    /// Deleted keys that the same log entry had put with a lease, each with that lease. `leases` has `NONE` for these keys.
+    /// Deleted keys that the same log entry had put with a lease, each with that lease. `leases` has `NONE` for these
+    /// keys.
     pub(crate) just_attached: Vec<(Box<[u8]>, LeaseId)>,
 }
 
@@ -164,8 +165,8 @@ impl Index {
     /// Runs one step of a bulk deletion: visits the first `limit` keys of `interval` and deletes them, with sub
     /// revisions that count up from `first`.
     ///
-    /// If `revoked` is not `NONE`, only the keys of that lease are deleted. Returns the key to continue with, or `None` at
-    /// the end.
+    /// If `revoked` is not `NONE`, only the keys of that lease are deleted. Returns the key to continue with, or `None`
+    /// at the end.
     pub(crate) fn delete_some(
         &mut self,
         interval: &Interval<'_>,

@@ -139,11 +139,11 @@ impl KeyTable {
                 let was_live = entry.is_live();
                 let result = change(Some(entry)).1;
 
-                chunk.live.note(was_live, entry);
+                chunk.live.record(was_live, entry);
                 let main = entry.latest().revision.main;
                 chunk.outdated_from = chunk.outdated_from.min(main);
                 if entry.is_live() != was_live {
-                    self.spans.note(key, main, if was_live { -1 } else { 1 });
+                    self.spans.record(key, main, if was_live { -1 } else { 1 });
                 }
                 result
             }
@@ -154,7 +154,7 @@ impl KeyTable {
                     let created = entry.is_live().then(|| entry.latest().revision.main);
                     let upper = chunk.insert(position, entry);
                     if let Some(main) = created {
-                        self.spans.note(key, main, 1);
+                        self.spans.record(key, main, 1);
                     }
                     if let Some(upper) = upper {
                         let bound: Box<[u8]> = upper.entries[0].key().into();
@@ -197,7 +197,7 @@ impl KeyTable {
 
             let live = LiveKeys::of(&chunk.entries);
             if live.count != chunk.live.count {
-                self.spans.note(bound, live.changed, live.count.cast_signed() - chunk.live.count.cast_signed());
+                self.spans.record(bound, live.changed, live.count.cast_signed() - chunk.live.count.cast_signed());
                 chunk.live = live;
                 chunk.find_outdated();
             }
@@ -384,7 +384,7 @@ impl Chunk {
 
     fn place(&mut self, position: usize, mut entry: KeyEntry) {
         entry.set_head(self.shared);
-        self.live.note(false, &entry);
+        self.live.record(false, &entry);
         self.outdated_from = self.outdated_from.min(entry.outdated_from());
         let has_shared_prefix =
             self.entries.first().is_some_and(|first| entry.key().starts_with(&first.key()[..self.shared]));

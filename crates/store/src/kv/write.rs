@@ -79,7 +79,8 @@ pub(crate) struct WriteSession<'a> {
     pub(crate) operations: OperationCounts,
     events: Vec<Event>,
     omitted: Option<Box<OmittedDeletions>>,
-    /// The id of the lease that this log entry revokes, or `NONE`. The lease still lists its keys until the session ends.
+    /// The id of the lease that this log entry revokes, or `NONE`. The lease still lists its keys until the session
+    /// ends.
     revoked: LeaseId,
 }
 

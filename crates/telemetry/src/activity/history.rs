@@ -17,7 +17,7 @@ const fn intervals_of(period: Period) -> (u64, usize) {
     }
 }
 
-pub struct History {
+pub struct ActivitySeries {
     interval_milliseconds: u64,
     intervals_max: usize,
     /// When the current interval began.
@@ -29,7 +29,7 @@ pub struct History {
     usages: Option<Usages>,
 }
 
-impl History {
+impl ActivitySeries {
     pub fn of(period: Period) -> Self {
         let (interval_milliseconds, intervals_max) = intervals_of(period);
         Self {
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
     use kvorum_api::GrpcMethod;
 
-    fn put(history: &mut History, now: u64, key: &str) {
+    fn put(history: &mut ActivitySeries, now: u64, key: &str) {
         let mut thread = ThreadActivity::new(1);
         let load = Load { calls: 1, microseconds: 10, ..Load::default() };
         let names = CallNames {
@@ -110,7 +110,7 @@ mod tests {
         history.add(MemberTime::from_millis(now), &thread.take().expect("a call was counted"));
     }
 
-    fn answer(history: &mut History, now: u64) -> (Vec<(i64, u32, u64)>, Vec<String>) {
+    fn answer(history: &mut ActivitySeries, now: u64) -> (Vec<(i64, u32, u64)>, Vec<String>) {
         let mut activity = MemberActivity::default();
         history.fill(MemberTime::from_millis(now), 1_000_000 + now as i64, 10, &mut activity);
         let intervals = activity.intervals.iter();
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn intervals_follow_each_other_and_are_forgotten() {
-        let mut history = History::of(Period::Minute);
+        let mut history = ActivitySeries::of(Period::Minute);
         put(&mut history, 100, "a");
         put(&mut history, 4_999, "b");
         put(&mut history, 12_000, "c");

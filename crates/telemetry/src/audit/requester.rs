@@ -57,7 +57,7 @@ struct Generations {
 }
 
 impl Requesters {
-    pub fn note(&self, requesters: impl IntoIterator<Item = (u64, Requester)>) {
+    pub fn record(&self, requesters: impl IntoIterator<Item = (u64, Requester)>) {
         let mut generations = self.0.lock();
         if generations.newer.len() >= AUDITED_REQUESTERS_MAX {
             generations.older = std::mem::take(&mut generations.newer);
@@ -80,7 +80,7 @@ mod tests {
         let requesters = Requesters::default();
         let count = 3 * AUDITED_REQUESTERS_MAX as u64;
         for id in 0..count {
-            requesters.note([(id, Requester::default())]);
+            requesters.record([(id, Requester::default())]);
         }
         assert_eq!(requesters.take(0), None);
         assert_eq!(requesters.take(count - 1), Some(Requester::default()));

@@ -34,7 +34,7 @@ pub struct Pauses(VecDeque<(i64, Duration)>);
 
 impl Pauses {
     /// Notes a delay of the thread, if it is long enough to matter. Returns whether it is an incident of the last hour.
-    pub fn note(&mut self, now: i64, late: Duration, election_timeout: Duration) -> bool {
+    pub fn record(&mut self, now: i64, late: Duration, election_timeout: Duration) -> bool {
         if late < DELAY_MIN.max(election_timeout / 2).min(INCIDENT_MAX) {
             return false;
         }
@@ -117,7 +117,8 @@ mod tests {
         let mut pauses = Pauses::default();
         let time = Duration::from_millis;
         let noted = [(1_000, 700, 1_000), (5_000, 400, 100), (9_000, 900, 5_000), (20_000, 1_800, 1_000)];
-        let incidents = noted.map(|(now, late, election_timeout)| pauses.note(now, time(late), time(election_timeout)));
+        let incidents =
+            noted.map(|(now, late, election_timeout)| pauses.record(now, time(late), time(election_timeout)));
         assert_eq!(incidents, [false, false, false, true]);
         let at = |now_milliseconds| {
             let incidents = Vec::from_iter(pauses.of_last_minute(now_milliseconds).incident(now_milliseconds));

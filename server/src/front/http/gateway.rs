@@ -127,7 +127,7 @@ async fn begin(
     let is_stream = method.is_streaming();
     let watches = WatchStreams::default();
     let (mut respond, replies) = Responder::for_member(buffered, CallRecord::new(Some(Rc::clone(info))));
-    respond.note(|record| record.trace = dispatcher.begin_trace(method, headers));
+    respond.add_to_record(|record| record.trace = dispatcher.begin_trace(method, headers));
     match message {
         Some(message) if !is_stream => dispatcher.begin_unary(call, Some(Ok(message)), respond),
         message => {

@@ -147,7 +147,7 @@ impl Kv {
             ReadRequest::Range(range) => (RequestType::Kind(RequestKind::Range), range.serializable),
             ReadRequest::Txn(txn) => (RequestType::ReadOnlyTxn, is_serializable_txn(txn)),
         };
-        read.respond.note(|record| record.measured_as = Some(request_type));
+        read.respond.add_to_record(|record| record.measured_as = Some(request_type));
         if is_serializable || self.context.core.is_linearized() {
             return self.answer_read(read, Duration::ZERO, Ok(()));
         }
@@ -157,7 +157,7 @@ impl Kv {
     /// Answers a read that may be served, or whose confirmation has failed.
     pub fn answer_read(&self, read: PendingRead, waited: Duration, confirmed: Result<(), Status>) {
         let PendingRead { call, request, mut respond } = read;
-        respond.note(|record| add_wait(&mut record.waited.confirmation, waited));
+        respond.add_to_record(|record| add_wait(&mut record.waited.confirmation, waited));
         let CallContext { core, callers, .. } = &*self.context;
         let permitted = confirmed.and_then(|()| match &request {
             ReadRequest::Range(range) => Ok(callers.check_keys(&call, Access::Read, &range.key, &range.range_end)?),
@@ -185,7 +185,7 @@ impl Kv {
             return self.context.replies.fail(method, respond, EtcdError::RequestTooLarge);
         }
         let requester = core.audit.as_ref().and_then(|_| respond.requester());
-        respond.note(|record| record.measured_as = Some(RequestType::Kind(kind)));
+        respond.add_to_record(|record| record.measured_as = Some(RequestType::Kind(kind)));
         // A call that has not waited for its login began a moment ago, which saves reading the clock.
         let now =
             respond.record().filter(|record| record.waited.login == 0).map_or_else(Instant::now, |record| record.began);
@@ -197,7 +197,7 @@ impl Kv {
     /// Answers a write with what became of its proposal.
     pub fn answer_write(&self, write: PendingWrite, outcome: Outcome, entry_index: Option<LogIndex>) {
         let PendingWrite { mut respond, deadline, method, is_physical } = write;
-        respond.note(|record| record.entry_index = entry_index);
+        respond.add_to_record(|record| record.entry_index = entry_index);
         let applied = match outcome {
             Ok(applied) => applied,
             Err(error) => return self.context.replies.fail(method, respond, error),
@@ -206,7 +206,7 @@ impl Kv {
             let owner = ReplyOwner::AppliedEntry { method, deadline };
             return pending_reply::answer(StoreReply { context: Rc::clone(&self.context), owner, respond }, *pending);
         }
-        respond.note(|record| record.record_reply(&applied.reply));
+        respond.add_to_record(|record| record.record_reply(&applied.reply));
         let frame = frame_of_reply(&self.context.core.header(applied.revision), &applied.reply);
         if !is_physical {
             return self.context.replies.finish(method, respond, Ok(frame));

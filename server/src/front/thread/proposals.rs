@@ -49,7 +49,7 @@ impl<T> Proposals<T> {
             return;
         }
         if let Some(audit) = &self.core.audit {
-            audit.requesters.note(self.requesters.borrow_mut().drain(..));
+            audit.requesters.record(self.requesters.borrow_mut().drain(..));
         }
         self.core.propose_all(&mut self.gathered.borrow_mut());
     }

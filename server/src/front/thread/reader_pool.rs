@@ -20,7 +20,7 @@ pub async fn timed_read<T: Send + 'static>(
 ) -> Result<T, Status> {
     let began = Instant::now();
     let read = on_reader_pool(work).await;
-    respond.note(|record| add_wait(&mut record.waited.database, began.elapsed()));
+    respond.add_to_record(|record| add_wait(&mut record.waited.database, began.elapsed()));
     read
 }
 

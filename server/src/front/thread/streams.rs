@@ -130,13 +130,13 @@ async fn leader_lost(core: &Core, call: &Call) {
         return drop(refuses.wait_for(|refuses| *refuses && core.leader().is_none()).await);
     }
     let mut seen = core.status.watch_leader();
-    let patience = 3 * core.config.cluster.election_timeout;
+    let timeout = 3 * core.config.cluster.election_timeout;
     loop {
         // The sender lives as long as the member.
         if seen.wait_for(Option::is_none).await.is_err() {
             return;
         }
-        match tokio::time::timeout(patience, seen.wait_for(Option::is_some)).await {
+        match tokio::time::timeout(timeout, seen.wait_for(Option::is_some)).await {
             Ok(Ok(_)) => {}
             Ok(Err(_)) | Err(_) => return,
         }

@@ -122,7 +122,7 @@ impl Responder {
     }
 
     /// Adds to what is known of the call, unless it is a part of another.
-    pub fn note(&mut self, add: impl FnOnce(&mut CallRecord)) {
+    pub fn add_to_record(&mut self, add: impl FnOnce(&mut CallRecord)) {
         if let Some(record) = &mut self.record {
             add(record);
         }

@@ -134,7 +134,7 @@ impl Core {
         // Publish raft's new state. Messages are queued under raft's lock, which fixes their order.
         let consensus = raft.consensus();
         self.status.update(consensus, raft.leader_contact());
-        self.records.timeline.note(
+        self.records.timeline.record(
             moment,
             &[
                 (Stage::Appended, consensus.last_index()),
@@ -227,10 +227,10 @@ impl Core {
             output,
             |machine, entry, output| {
                 is_urgent |= commit_schedule::is_urgent(machine.last_request().map(|(kind, _)| kind));
-                timing.note(machine.last_request(), &entry.data);
+                timing.record(machine.last_request(), &entry.data);
                 fingerprints.extend(self.archive.as_ref().map(|_| kvorum_archive::fingerprint(&entry.data)));
                 if let Some(audit) = &self.audit {
-                    audit.note(machine, entry, &output.events, timing.last());
+                    audit.record(machine, entry, &output.events, timing.last());
                 }
             },
         );
@@ -238,10 +238,10 @@ impl Core {
 
         // Pass the effects on while the machine is still locked.
         if let Some(archive) = &self.archive {
-            archive.note(machine.writer().take_changes(), &fingerprints);
+            archive.record(machine.writer().take_changes(), &fingerprints);
         }
         let moment = self.exact_time(Instant::now());
-        self.records.timeline.note(moment, &[(Stage::Applied, self.reader.applied_index())]);
+        self.records.timeline.record(moment, &[(Stage::Applied, self.reader.applied_index())]);
         self.authenticator.record_applied(now, &self.reader, std::mem::take(&mut output.tokens));
         if output.membership_changed {
             // Update the flag before any reply is sent: a learner begins to serve clients when its publication is

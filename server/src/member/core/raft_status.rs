@@ -169,7 +169,7 @@ impl RaftStatus {
             MessageType::MsgVote if message.context() == b"CampaignTransfer" => message.term(),
             _ => return,
         };
-        self.transfers.note();
+        self.transfers.record();
         self.transfer_term.store(term, Ordering::Relaxed);
     }
 

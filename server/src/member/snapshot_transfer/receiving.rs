@@ -63,7 +63,7 @@ impl Snapshots {
         while let count @ 1.. = database.read(&mut piece)? {
             file.write(&piece[..count])?;
             bytes += count as u64;
-            task.note(bytes, database.length);
+            task.record(bytes, database.length);
         }
 
         let written = Instant::now();
@@ -139,7 +139,7 @@ impl Snapshots {
 
         let generation = self.backend.prepare(records, &mut |step| match step {
             ImportStep::Copied { bytes } => {
-                task.note(bytes, total);
+                task.record(bytes, total);
                 written = Instant::now();
             }
             ImportStep::Revision { key, value } => {
@@ -149,7 +149,7 @@ impl Snapshots {
                 }
                 revisions.add(key, value);
                 verified += record_bytes(key, value);
-                task.note(verified, total);
+                task.record(verified, total);
             }
         })?;
 

@@ -24,7 +24,7 @@ struct Committed {
 
 impl CommittedKept {
     /// Records that `member`, which is in `current_term`, holds the entry as committed.
-    pub fn note(&mut self, member: MemberId, current_term: Term, index: LogIndex, term: Term, hash: u64) -> Checked {
+    pub fn record(&mut self, member: MemberId, current_term: Term, index: LogIndex, term: Term, hash: u64) -> Checked {
         let known = self.committed.entry(index).or_insert(Committed { term, hash, committed_by_term: current_term });
         if (known.term, known.hash) != (term, hash) {
             let text = format!(
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn leaders_of_later_terms_have_what_was_committed() {
         let mut kept = CommittedKept::default();
-        kept.note(MemberId(1), Term(5), LogIndex(9), Term(3), 77).expect("the first member to commit it");
+        kept.record(MemberId(1), Term(5), LogIndex(9), Term(3), 77).expect("the first member to commit it");
         // Found by seed 1882567346225801: elected in term 4, paused, and notified of it after term 5 had committed.
         kept.check_leader(MemberId(2), Term(4), LogIndex(0), |_| None)
             .expect("an earlier leader does not need the entry");
@@ -80,6 +80,6 @@ mod tests {
         kept.check_leader(MemberId(2), Term(6), LogIndex(0), |_| Some(Term(4))).expect_err("the entry is replaced");
         kept.check_leader(MemberId(2), Term(6), LogIndex(0), |_| Some(Term(3))).expect("it has the entry");
         kept.check_leader(MemberId(2), Term(6), LogIndex(9), |_| None).expect("its log begins after the entry");
-        kept.note(MemberId(2), Term(6), LogIndex(9), Term(4), 78).expect_err("another entry with the same index");
+        kept.record(MemberId(2), Term(6), LogIndex(9), Term(4), 78).expect_err("another entry with the same index");
     }
 }

@@ -15,7 +15,7 @@ pub struct LogsMatch {
 
 impl LogsMatch {
     /// Records an entry of a member's log. `term_before` is the term of the entry before it, or 0 if that is not known.
-    pub fn note(&mut self, member: MemberId, index: LogIndex, term: Term, hash: u64, term_before: Term) -> Checked {
+    pub fn record(&mut self, member: MemberId, index: LogIndex, term: Term, hash: u64, term_before: Term) -> Checked {
         let known = self.entries.entry((index, term)).or_insert((hash, term_before));
         if known.1 == Term(0) {
             known.1 = term_before;

@@ -13,7 +13,7 @@ pub struct OneLeader {
 
 impl OneLeader {
     /// Records that `member` leads in `term`, in its process number `start`. Returns true if that is new.
-    pub fn note(&mut self, term: Term, member: MemberId, start: u64) -> Result<bool, Violation> {
+    pub fn record(&mut self, term: Term, member: MemberId, start: u64) -> Result<bool, Violation> {
         let text = match self.leaders.insert(term, (member, start)) {
             None => return Ok(true),
             Some(known) if known == (member, start) => return Ok(false),
@@ -32,10 +32,10 @@ mod tests {
     fn a_term_belongs_to_one_process() {
         for (member, start) in [(1, 2), (2, 1)] {
             let mut leaders = OneLeader::default();
-            assert_eq!(leaders.note(Term(5), MemberId(1), 1), Ok(true));
-            assert_eq!(leaders.note(Term(5), MemberId(1), 1), Ok(false));
-            assert_eq!(leaders.note(Term(6), MemberId(member), start), Ok(true));
-            leaders.note(Term(5), MemberId(member), start).expect_err("another process led this term");
+            assert_eq!(leaders.record(Term(5), MemberId(1), 1), Ok(true));
+            assert_eq!(leaders.record(Term(5), MemberId(1), 1), Ok(false));
+            assert_eq!(leaders.record(Term(6), MemberId(member), start), Ok(true));
+            leaders.record(Term(5), MemberId(member), start).expect_err("another process led this term");
         }
     }
 }

@@ -14,7 +14,7 @@ pub struct RevisionsRise {
 }
 
 impl RevisionsRise {
-    pub fn note(&mut self, member: MemberId, start: u64, applied: LogIndex, revision: i64) -> Checked {
+    pub fn record(&mut self, member: MemberId, start: u64, applied: LogIndex, revision: i64) -> Checked {
         let before = self.last.insert((member, start), (applied, revision)).unwrap_or((LogIndex(0), 0));
         if applied < before.0 || revision < before.1 {
             let text = format!("member {member:x} went from {before:?} back to {:?}", (applied, revision));

@@ -55,7 +55,7 @@ impl State {
 
 impl SameState {
     /// Records a member's state after the entry; `text` describes what the entry changed and the current keys.
-    pub fn note(&mut self, member: MemberId, index: LogIndex, state: State, text: impl Fn() -> String) -> Checked {
+    pub fn record(&mut self, member: MemberId, index: LogIndex, state: State, text: impl Fn() -> String) -> Checked {
         if Some(index) <= self.differs_until {
             return Ok(());
         }
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn the_first_difference_names_entry_and_members() {
         let mut same = SameState::default();
-        let mut note = |member, index, state| same.note(member, index, state, String::new);
+        let mut note = |member, index, state| same.record(member, index, state, String::new);
         note(MemberId(1), LogIndex(7), state(None, 5)).expect("the first state is the reference");
         note(MemberId(2), LogIndex(7), state(Some(3), 5)).expect("the same state, and now its changes are known");
         let violation =

@@ -150,7 +150,7 @@ impl World {
         let is_alone = self.running(machine).raft.consensus().is_single_voter();
         let durable_term = self.invariants.durable_first.synced(id).term;
         for entry in entries.iter().take_while(|entry| !is_alone || entry.term <= durable_term) {
-            self.invariants.logs_match.note(id, entry.index, entry.term, super::hash_of(entry), before)?;
+            self.invariants.logs_match.record(id, entry.index, entry.term, super::hash_of(entry), before)?;
             before = entry.term;
         }
         Ok(())

@@ -47,7 +47,7 @@ pub(super) fn compare(
         history: history.map(|history| history.hash),
         rest: hash(&rest),
     };
-    same_state.note(id, index, state, || {
+    same_state.record(id, index, state, || {
         let changed = events.iter().copied().flatten().flat_map(|batch| &batch.events);
         let changed: Vec<String> = changed.map(|event| convert::from_event(event).to_string()).collect();
         format!("it changed {changed:?}, and there are {:?} and {rest:?}", convert::from_kvs(&current.kvs))

@@ -25,7 +25,7 @@ impl LiveKeys {
 
     /// Updates the count after `entry` was added or got a new revision. `was_live` says whether its key existed before.
     #[inline]
-    pub(super) fn note(&mut self, was_live: bool, entry: &KeyEntry) {
+    pub(super) fn record(&mut self, was_live: bool, entry: &KeyEntry) {
         if entry.is_live() != was_live {
             self.count = if was_live { self.count - 1 } else { self.count + 1 };
             self.changed = self.changed.max(entry.latest().revision.main);

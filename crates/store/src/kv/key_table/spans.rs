@@ -51,8 +51,8 @@ impl Spans {
     }
 
     /// Records that the newest revision, `main`, has changed the number of keys in the span of `key` by `added`.
-    pub(super) fn note(&mut self, key: &[u8], main: i64, added: isize) {
-        self.span_of(key).note(main, added);
+    pub(super) fn record(&mut self, key: &[u8], main: i64, added: isize) {
+        self.span_of(key).record(main, added);
     }
 
     /// Records that the chunk with this bound was split off the preceding chunk. Splits the span if it has become too
@@ -115,11 +115,11 @@ impl Span {
         let added: isize = changes.iter().map(|(_, added)| added).sum();
         span.live = span.live.checked_add_signed(-added).expect("keys that were added and not deleted exist");
         changes.sort_unstable();
-        changes.into_iter().for_each(|(main, added)| span.note(main, added));
+        changes.into_iter().for_each(|(main, added)| span.record(main, added));
         span
     }
 
-    fn note(&mut self, main: i64, added: isize) {
+    fn record(&mut self, main: i64, added: isize) {
         if self.changes.back().is_none_or(|(last, _)| *last != main) {
             if self.changes.len() == CHANGES_MAX {
                 self.unlisted = self.changes.pop_front().map_or(0, |(oldest, _)| oldest).max(self.unlisted);

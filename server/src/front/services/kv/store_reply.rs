@@ -57,7 +57,7 @@ impl StoreReply {
         if let Err(status) = self.check_auth_revision() {
             return self.fail(status);
         }
-        self.respond.note(|record| record.record_reply(reply));
+        self.respond.add_to_record(|record| record.record_reply(reply));
         let frame = frame_of_reply(&self.context.core.header(revision), reply);
         self.context.replies.finish(self.owner.method(), self.respond, Ok(frame));
     }
@@ -70,7 +70,7 @@ impl StoreReply {
         if let Err(status) = self.check_auth_revision() {
             return self.fail(status);
         }
-        self.respond.note(|record| record.record_keys(last.count));
+        self.respond.add_to_record(|record| record.record_keys(last.count));
         let mut head = begin_frame(64);
         let header = self.context.core.header(last.revision);
         pieces.push(Bytes::from(last.split(&header, &mut head)));
