@@ -50,7 +50,7 @@ enum Policy {
 }
 
 impl AutoCompactor {
-    /// `None` if compaction is off. `revision` is the store's current revision.
+    /// Returns `None` if compaction is off, or its period is zero. `revision` is the store's current revision.
     pub fn new(mode: AutoCompaction, revision: i64) -> Option<Self> {
         let policy = match mode {
             AutoCompaction::Off => return None,

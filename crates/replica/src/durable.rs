@@ -68,7 +68,7 @@ impl Write {
 
 /// The step that installs a database which raft has accepted from the leader.
 ///
-/// The host replaces the store, and marks the database as received but not yet recorded in the log. Then
+/// The caller replaces the store, and marks the database as received but not yet recorded in the log. Then
 /// [`Machine::record_installed`](crate::Machine::record_installed) returns the next step.
 #[derive(Debug)]
 #[must_use = "raft waits until it is durable"]
@@ -150,8 +150,8 @@ impl Synced {
         self.took
     }
 
-    /// Whether this write recorded a database from the leader in the log. If so, the host can remove the database's
-    /// mark as received.
+    /// Whether this write recorded a database from the leader in the log. If so, the caller can remove the mark which
+    /// says that the database was received but is not recorded in the log yet.
     pub fn has_installed(&self) -> bool {
         self.has_installed
     }
@@ -265,7 +265,9 @@ pub struct Lagging {
 }
 
 impl Lagging {
-    /// Whether `log_bytes` of log may be kept for lagging followers. `LAGGING_LOG_BYTES_MIN` states the rule.
+    /// Whether `log_bytes` of log may be kept for lagging followers: at most twice the database's size or
+    /// `LAGGING_LOG_BYTES_MIN`, whichever is larger, and at most a quarter of the space that would be free without
+    /// these bytes.
     fn allows(self, log_bytes: u64) -> bool {
         log_bytes <= self.database_bytes.saturating_mul(2).max(LAGGING_LOG_BYTES_MIN)
             && log_bytes <= self.free_bytes.saturating_add(log_bytes) / 4
@@ -338,7 +340,8 @@ pub enum RecordReceivedError {
     Log(DiskError),
 }
 
-/// Completes an interrupted [`Install`] at startup. Called if the database is still marked as received.
+/// Completes an interrupted [`Install`] at startup. Called if the database still has the mark which says that it was
+/// received from the leader and may not be recorded in the log.
 ///
 /// The previous process may have stopped before its log recorded the database. If so, this makes the log begin after
 /// the database's position, and returns that position. In either case, the caller can then remove the mark.

@@ -20,9 +20,9 @@ pub enum LeaderContact {
     Awaited { until: MemberTime },
 }
 
-/// The state at startup. A member that has not had a leader yet has no reason to expect one soon.
 impl LeaderContact {
-    /// A member that has had no leader since its start has no reason to expect one.
+    /// The state at startup, with a deadline that has already passed: a member that has not had a leader yet has no
+    /// reason to expect one soon.
     pub const AT_START: Self = Self::Awaited { until: MemberTime::START };
 
     /// How much longer a leader is expected. `None` if the member has a leader, or has waited long enough.

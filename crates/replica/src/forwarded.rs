@@ -40,7 +40,8 @@ impl ForwardedMessages {
         self.bytes = self.messages.iter().map(|(_, message)| entry_bytes(message)).sum();
     }
 
-    /// Drops messages whose clients have timed out, and gives new messages their deadline.
+    /// Drops the messages that have been queued for `timeout`, because their clients have timed out by then. A
+    /// message's time starts at the first call after its arrival.
     pub fn drop_expired(&mut self, now: MemberTime, timeout: Duration) {
         while self.messages.front().is_some_and(|(deadline, _)| deadline.is_some_and(|deadline| deadline <= now)) {
             let (_, message) = self.messages.pop_front().expect("front() returned it");

@@ -24,7 +24,8 @@ pub(crate) struct Handover {
     trial: Option<Trial>,
     /// When this member last resigned because of a stall, or was chosen as the successor of a stalled leader.
     last: Option<MemberTime>,
-    /// The successful trial that started this leader's current transfer.
+    /// The trial in which a majority proved that it can store entries, kept while the resulting leadership transfer
+    /// runs.
     passed: Option<Trial>,
 }
 
@@ -45,7 +46,8 @@ pub(crate) struct Proof {
 }
 
 impl Handover {
-    /// Called at every tick. Returns the successor and the reason if a transfer has begun.
+    /// Called at every tick. If this member is a stalled leader and a majority can still store entries, begins a
+    /// leadership transfer, and returns the successor and the stalled stage.
     pub(crate) fn handle_tick(
         &mut self,
         now: MemberTime,
@@ -62,7 +64,7 @@ impl Handover {
         let stall_duration_min = if is_cautious { config.request_timeout } else { timeout };
         let reason = stalls.of_leader(stall_duration_min, config).filter(|_| since_last >= stall_duration_min)?;
 
-        // The leader is stalled. Start a trial, unless one is running.
+        // The leader is stalled. Unless a trial is running, start one: append an empty entry to see who can store it.
         let Some(trial) = trial else {
             if !consensus.is_single_voter() && consensus.propose(std::iter::once(Bytes::new())) {
                 let proof = Proof { index: consensus.last_index(), round: consensus.current_round() };
@@ -83,15 +85,17 @@ impl Handover {
         Some((successor, reason))
     }
 
-    /// Marks the `MsgTimeoutNow` of a handover by setting its `index` to the trial's entry, so that the successor can
-    /// tell a handover from a requested transfer. etcd ignores that field.
+    /// Marks the `MsgTimeoutNow` with which a stalled leader resigns, by setting its `index` to that of the empty entry
+    /// which tested the followers. The successor can then tell this transfer from a requested one. etcd ignores that
+    /// field.
     pub(crate) fn mark_order(&self, message: &mut Message) {
         if let Some(trial) = self.passed.filter(|_| message.r#type() == MessageType::MsgTimeoutNow) {
             message.index = Some(trial.proof.index.0);
         }
     }
 
-    /// Records the time of a handover to this member, if `mark_order` has marked the received `MsgTimeoutNow`.
+    /// Records the time if the received `MsgTimeoutNow` is marked as coming from a stalled leader. This member is then
+    /// slower to resign because of a stall of its own.
     pub(crate) fn record_order(&mut self, now: MemberTime, order: &Message) {
         if order.index() != 0 {
             self.last = Some(now);
@@ -99,7 +103,7 @@ impl Handover {
     }
 }
 
-/// Whether a majority of the voters has passed the trial.
+/// Whether a majority of the voters has passed the trial, by storing the stalled leader's test entry `proof.index`.
 ///
 /// A voter that waits for old entries or a database from this leader's disk cannot store the trial's entry, although
 /// another leader could serve it. Such a voter passes if it answers the heartbeats.
@@ -112,8 +116,9 @@ fn has_majority(consensus: &Consensus, proof: Proof) -> bool {
     voters.iter().filter(has_passed).count() > voters.len() / 2
 }
 
-/// Chooses the voter that takes over, among the other voters that meet `proof`: `wanted` if one is named, and otherwise
-/// the voter with the longest log.
+/// Chooses the voter that takes over, among the other voters that have stored the entry and answered the heartbeats
+/// that `proof` names: `wanted` if one is named, and otherwise the voter with the longest log. `None` if no such voter
+/// qualifies.
 pub(crate) fn successor(consensus: &Consensus, wanted: Option<MemberId>, proof: Proof) -> Option<MemberId> {
     let mut able = consensus.progress();
     able.retain(|peer| !peer.is_learner && peer.member_id != consensus.id());

@@ -12,10 +12,10 @@ use crate::ReplicaConfig;
 /// Pause before the same leader is asked again, as in etcd.
 pub const PAUSE: Duration = Duration::from_millis(50);
 
-/// What the host must do next for a request to the leader.
+/// What the caller must do next for a request to the leader.
 ///
-/// Unless the attempt brings the answer, the host calls [`LeaderCall::next`] again: at `until`, after a failure, or as
-/// soon as another member is known to lead.
+/// Unless the attempt brings the answer, the caller calls [`LeaderCall::next`] again: at `until`, after a failure, or
+/// as soon as another member is known to lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Attempt {
     /// Send the request to `leader`, which may be this member, and wait for the response until `until`.

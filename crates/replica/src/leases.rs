@@ -12,8 +12,12 @@
 //!    The lease is renewed, not found, or *undecided*: the outcome depends on an entry that is not committed or
 //!    applied.
 //! 4. The leader holds the outcome back until a quorum has answered a round of heartbeats that began after the renewal
-//!    arrived. That round proves that no newer leader can have revoked the lease before the renewal.
+//!    arrived. That round proves that no newer leader can have revoked the lease before the renewal. A new leader also
+//!    answers nothing before it has committed the first entry of its term.
 //! 5. The member answers its client. For an undecided lease, its `Renewer` asks the leader again after 50 ms.
+//!
+//! The feature gate `FastLeaseKeepAlive` is on by default. If it is turned off, step 4 also waits until the leader has
+//! applied all entries that were committed when the renewal arrived.
 //!
 //! A renewal writes nothing to the log, unless the lease has a checkpoint that must be cleared. Revocations and
 //! checkpoints are never forwarded to another leader, because that leader may know of later renewals.
@@ -58,8 +62,8 @@ pub(crate) struct LeaseKeeper<W> {
     config: ReplicaConfig,
     extensions: LeaseExtensions,
     term: Term,
-    /// The term of the entry before this leader's first entry. Deadlines are inherited only from that term: no leader
-    /// in between has committed an entry, so none has acknowledged a renewal.
+    /// The term of the entry before this leader's first entry. Lease deadlines are inherited only from that term: no
+    /// leader in between has committed an entry, so none has acknowledged a renewal.
     previous_term: Option<Term>,
     unapplied: Unapplied,
     /// The renewal requests that arrived in this step of raft and are not decided yet.
@@ -74,8 +78,8 @@ pub(crate) struct LeaseKeeper<W> {
     received: Option<raftpb::Message>,
     /// The previous leader's lease deadlines, kept until this leader's timers run.
     inherited: Option<Inherited>,
-    /// Set during a leadership transfer. A change of leader before this time counts as the result of that transfer, so
-    /// the successor inherits the deadlines.
+    /// Moved ahead for as long as a leadership transfer runs. A change of leader before this time counts as the result
+    /// of that transfer, so the successor inherits the lease deadlines.
     transfer_deadline: MemberTime,
 }
 
@@ -97,11 +101,11 @@ struct Unconfirmed<W> {
     /// The round of heartbeats that must be confirmed: the first that begins after the request arrived. An earlier
     /// round would not rule out that a newer leader has revoked one of the leases.
     round: u64,
-    /// The log index that must be applied before the answer is sent. It is 0 with the feature gate
-    /// `FastLeaseKeepAlive`, and otherwise the commit index at the request's arrival.
+    /// The log index that must be applied before the answer is sent. It is 0 with the feature gate `FastLeaseKeepAlive`
+    /// (the default), and otherwise the commit index at the request's arrival.
     index: LogIndex,
     /// The request's lease ids, whose timers restart again after the wait for `index`. Empty with the feature gate
-    /// `FastLeaseKeepAlive`.
+    /// `FastLeaseKeepAlive` (the default).
     renewed_again: Vec<LeaseId>,
 }
 
@@ -111,7 +115,8 @@ impl<W> Unconfirmed<W> {
     fn stall_threshold(&self, consensus: &Consensus, extensions: LeaseExtensions) -> Option<Duration> {
         let is_undecided = self.outcomes.contains(&RenewalOutcome::Undecided);
         if is_undecided && self.sender == WhileUndecided::Blocks {
-            // The sender blocks its later renewals, and pauses before it retries, however soon the entry is applied.
+            // The sender holds back its later renewals, and pauses before it retries, however soon the entry is
+            // applied. So the stall counts from the first moment.
             Some(Duration::ZERO)
         } else if self.index > consensus.applied_index() {
             Some(extensions.stall_threshold_of_store())
@@ -177,7 +182,8 @@ impl<W> LeaseKeeper<W> {
         arrivals > 0 || has_requested_round
     }
 
-    /// Applies the previous leader's deadlines to the timers. Until the timers run, keeps those deadlines up to date.
+    /// Shortens the lease timers to the previous leader's deadlines, as soon as the timers run in this term. Until
+    /// then, adjusts those deadlines for the renewals and delays that occur meanwhile.
     fn inherit_deadlines(&mut self, now: MemberTime, consensus: &Consensus, shared: &SharedReplica<W>) {
         if let Some(message) = self.received.take() {
             self.inherited = Inherited::from_message(now, &message);
@@ -207,7 +213,8 @@ impl<W> LeaseKeeper<W> {
         }
     }
 
-    /// Moves the requests that a quorum has confirmed, and that wait for no entry, to `answers`.
+    /// Moves requests to `answers`, in order of arrival, once a quorum has confirmed this leader for them and the
+    /// entries that they wait for are applied. Answers nothing before this leader has committed an entry of its term.
     fn answer_confirmed(
         &mut self,
         now: MemberTime,
@@ -226,7 +233,7 @@ impl<W> LeaseKeeper<W> {
         let expiry_cutoff = self.postponement.expiry_cutoff(now, consensus);
         for mut request in self.unconfirmed.drain(..due) {
             // A lease may have expired while the request waited for the store, so renew it again. If that fails, the
-            // lease is undecided.
+            // outcome becomes `Undecided`, so the sender asks again.
             for (id, outcome) in request.renewed_again.iter().zip(&mut request.outcomes) {
                 let renew = || shared.leases().renew(self.term, now, expiry_cutoff, *id);
                 if outcome.is_renewed() && !matches!(renew(), TimerRenewal::Renewed { .. }) {
@@ -337,8 +344,8 @@ impl<W> LeaseKeeper<W> {
         expired.len()
     }
 
-    /// Credits all leases with the time for which renewals were stalled since the last call. `timers` takes a lock, so
-    /// it is called only if there was a stall.
+    /// Extends all leases by the time for which renewals were stalled since the last call (their *credit*). `timers`
+    /// takes a lock, so it is called only if there was a stall.
     fn credit_stalls<T: DerefMut<Target = LeaseTimers>>(&mut self, now: MemberTime, timers: impl FnOnce() -> T) {
         let waited = self.stall.take_waited(now);
         if !waited.is_zero() {
@@ -358,8 +365,8 @@ impl<W> LeaseKeeper<W> {
     /// Ends this member's term as the leader, and fails all waiting renewals with "no leader".
     ///
     /// After a leadership transfer, returns the lease deadlines for the successor and the time until which they may be
-    /// sent. After an election, returns `None`, so the successor restarts all timers: lease holders may have been
-    /// without a leader for a long time.
+    /// sent. After an election, or if this member has been without a quorum for too long, returns `None`, so the
+    /// successor restarts all timers: lease holders may have been without a leader for a long time.
     pub(crate) fn end(
         mut self,
         now: MemberTime,

@@ -66,14 +66,16 @@ pub type Renewed = Result<Vec<RenewalOutcome>, EtcdError>;
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaConfig {
     pub election_timeout: Duration,
-    /// How long a request may wait for a leader, or a read for its confirmation.
+    /// How long a proposal, a linearizable read, a lease renewal or a leadership transfer may take before it times out.
     pub request_timeout: Duration,
     /// Whether clients' lease revocations are still accepted when a backlog of unapplied entries makes the member
-    /// refuse other requests.
+    /// refuse other requests (feature gate `PriorityRequest`).
     pub prioritizes_revocations: bool,
-    /// The feature gate `FastLeaseKeepAlive`: a renewal need not wait until all committed entries are applied.
+    /// The feature gate `FastLeaseKeepAlive`, which is on by default: a lease renewal need not wait until all committed
+    /// entries are applied.
     pub fast_lease_keep_alive: bool,
-    /// `--strict-reconfig-check`: the set of voters changes only while a majority of the resulting voters responds.
+    /// `--strict-reconfig-check`: the set of voters changes only while a majority of the resulting voters responds. A
+    /// cluster with a single voter is exempt.
     pub protects_quorum: bool,
     /// Proposals are refused while more entries than this wait for the disk or for a majority.
     pub unsynced_entries_max: usize,

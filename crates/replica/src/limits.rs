@@ -12,7 +12,7 @@ pub const COMMIT_APPLY_GAP_PRIORITY_MAX: u64 = 2 * COMMIT_APPLY_GAP_MAX;
 pub const UNAPPLIED_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Bytes of applied changes that may wait for the next commit of the database. Beyond this limit proposals wait, and a
-/// follower drops appends until there is room. The host must begin a commit before the limit is reached.
+/// follower drops appends until there is room. The server must begin a commit before the limit is reached.
 pub const DATABASE_BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Bytes of log that may be kept for followers that are catching up, even if the database is small.
@@ -29,13 +29,15 @@ pub const HANDOVER_CAUTION_ELECTION_TIMEOUTS: u32 = 60;
 /// member forwarded them.
 pub const CHANGES_WAITING_MAX: usize = 64;
 
-/// Forwarded proposals that are queued while leadership changes; further messages are dropped. etcd queues none.
+/// Messages with forwarded proposals that are queued while leadership changes or the leader is overloaded; further
+/// messages are dropped. etcd queues none.
 pub const FORWARDED_MESSAGES_MAX: usize = 1_000;
 
 /// Bytes of entries in the queued forwarded proposals; messages beyond this limit are dropped.
 pub const FORWARDED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Requests deferred while there is no leader; more are refused with "too many requests".
+/// Requests that may be queued while they cannot be proposed, for example for lack of a leader; more are refused with
+/// "too many requests".
 pub const PROPOSALS_DEFERRED_MAX: usize = 5_000;
 
 /// Bytes of proposals of which a member keeps a copy until they are applied, so that it can retry those that a change

@@ -92,7 +92,8 @@ pub enum ApplyBudget {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use = "raft may wait, and work may be left"]
 pub struct Progress {
-    /// Raft waits for a decision or for an applied index, so it must take a step now.
+    /// Raft must take a step now: it has to follow an applied entry, such as a membership change, or an index that it
+    /// waits for is applied.
     pub raft_waits: bool,
     /// Committed entries are left, because they exceeded the budget of this call.
     pub is_left: bool,
@@ -127,16 +128,16 @@ pub struct Machine<W> {
     waiter: PhantomData<fn(W)>,
     /// Work from raft that is not done yet.
     queue: VecDeque<Work>,
-    /// The next entry, decoded, if it exceeded the budget of an earlier call.
+    /// The next entry, already decoded, if an earlier call of `apply` left it because of its `ApplyBudget`.
     postponed: Option<(LogEntry, Command)>,
     /// The request of the entry that was taken from the queue last.
     request: Box<InternalRaftRequest>,
-    /// The term in which this member is the leader.
+    /// The term in which this member is the leader; `None` while it does not lead.
     leading_term: Option<Term>,
     /// The index of the last database received from the leader. Queued entries up to this index are skipped, because
     /// that database contains them.
     installed_index: LogIndex,
-    /// The last applied request, and whether it succeeded.
+    /// The kind of the last applied request, and whether it succeeded.
     last_request: Option<(RequestKind, bool)>,
     /// Why the last applied entry was refused.
     last_refusal: Option<EtcdError>,
@@ -165,7 +166,7 @@ impl<W> Machine<W> {
         }
     }
 
-    /// Applies committed entries, in order.
+    /// Applies committed entries in order, as many as `budget` allows.
     pub fn apply(
         &mut self,
         now: MemberTime,
@@ -301,7 +302,8 @@ impl<W> Machine<W> {
         Ok(())
     }
 
-    /// Passes on the effects of an applied request, and answers it.
+    /// Passes the effects of an applied request to `output` and to the lease timers, and answers the request if its
+    /// client waits on this member.
     fn finish_request(
         &mut self,
         clock: &impl Fn() -> MemberTime,
@@ -403,7 +405,8 @@ impl<W> Machine<W> {
         Commit::new(batch, self.writer.applied(), self.conf_state.clone())
     }
 
-    /// The kind of the last applied request and whether it succeeded; `None` if the last entry was no request.
+    /// The kind of the last applied request and whether it succeeded. `None` if the last entry was no request, or a
+    /// transaction nested deeper than this member's clients may send.
     pub fn last_request(&self) -> Option<(RequestKind, bool)> {
         self.last_request
     }

@@ -4,8 +4,8 @@
 //!    so an error in this state is [`NotExecuted`].
 //! 2. Proposed: it was appended or forwarded, once. Its waiter stays in `Waiters` until the entry is applied. An error
 //!    in this state is [`InDoubt`].
-//! 3. Lost: the proposal was bound to a term, and this member has applied an entry of a later term first. No log will
-//!    ever commit the proposal, so it returns to the first state.
+//! 3. Lost: the proposal was bound to a term (only that term's leader may append it), and this member has applied an
+//!    entry of a later term first. No log will ever commit the proposal, so it returns to the first state.
 
 use bytes::Bytes;
 use kvorum_api::{EtcdError, Term};
@@ -17,13 +17,14 @@ use crate::requests::{Proposal, RequestMap};
 /// Why a proposal was discarded. The proposal will never be applied, so its client may send it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotExecuted {
-    /// Too much waits for the disk, the store or a leader.
+    /// Too much waits for the disk, the store or a leader. Also used if a change of leader lost the proposal and no
+    /// copy was kept for a retry.
     Overloaded,
-    /// The proposal cannot wait for a leader, because this member is stopping.
+    /// This member is stopping or was removed from the cluster, or raft did not take the proposal.
     NoLeader,
-    /// The proposal waited for a leader until its deadline, or until its client left.
+    /// The proposal was still queued, for example for lack of a leader, when its deadline passed or its client left.
     Expired,
-    /// A membership change was refused with this error before it was proposed.
+    /// A membership change was refused, or timed out, with this error before it was proposed.
     Refused(EtcdError),
 }
 
@@ -124,7 +125,8 @@ impl<W> Waiters<W> {
         expired.into_iter().map(|proposed| proposed.waiter)
     }
 
-    /// Removes the proposals that are bound to a term before `applied_term`, in the order of their ids.
+    /// Removes the proposals that only the leader of a term before `applied_term` could append, in the order of their
+    /// ids. They are lost, because an entry of `applied_term` was applied before them.
     pub(crate) fn take_lost(&mut self, applied_term: Term) -> Vec<Proposed<W>> {
         self.take(|proposed| proposed.term.is_some_and(|term| term < applied_term))
     }

@@ -40,7 +40,7 @@ pub struct RaftOutput<W> {
     pub messages: Vec<raftpb::Message>,
     /// Snapshots that peers need. The caller adds the contents and their position.
     pub snapshots: Vec<raftpb::Message>,
-    /// The step has queued work for the machine, such as committed entries.
+    /// The step has queued work for the state machine, such as committed entries.
     pub machine_has_work: bool,
     /// The leader changed or was lost.
     pub leader_changed: bool,
@@ -92,19 +92,19 @@ pub struct Raft<W> {
     handover: Handover,
     reads: Reads<W>,
     writes: Vec<Write>,
-    /// Work that was not handed to the machine yet.
+    /// Committed entries and changes of leadership that were not handed to the state machine yet.
     work: Vec<Work>,
     /// The time of the current step.
     now: MemberTime,
     leader: Option<MemberId>,
     leader_contact: LeaderContact,
-    /// The term in which this member is the leader.
+    /// The term in which this member is the leader; `None` while it does not lead.
     leading_term: Option<Term>,
     ticks_as_leader: u64,
-    /// The index of the last snapshot that replaced the log. Configuration changes that the machine reports up to this
-    /// index are obsolete.
+    /// The index of the last snapshot that replaced the log. Configuration changes that the state machine reports up to
+    /// this index are obsolete.
     restored_index: LogIndex,
-    /// The machine has more than `UNAPPLIED_BYTES_MAX` of committed entries to apply.
+    /// The state machine has more than `UNAPPLIED_BYTES_MAX` of committed entries to apply.
     is_machine_full: bool,
     is_stopped: bool,
     config: ReplicaConfig,
@@ -141,7 +141,7 @@ impl<W> Raft<W> {
     }
 
     /// Runs `act`, and then all work that follows from it. Afterwards [`Self::take_writes`] returns what must be made
-    /// durable, and the newly committed entries are queued for the machine.
+    /// durable, and the newly committed entries are queued for the state machine.
     pub fn step(
         &mut self,
         now: MemberTime,
@@ -153,7 +153,8 @@ impl<W> Raft<W> {
         self.handle_apply_feedback(shared, output)?;
         act(self, output);
 
-        // Run until nothing is left to do. Repeat if the machine has meanwhile applied an index that raft waits for.
+        // Run until nothing is left to do. Repeat if the state machine has meanwhile applied an index that raft waits
+        // for.
         loop {
             while self.run_round(now, shared, output) {}
             let awaited = [
@@ -193,8 +194,8 @@ impl<W> Raft<W> {
         Ok(())
     }
 
-    /// Makes one pass over proposals, writes, renewals, reads and committed entries. Returns false if nothing was left
-    /// to do.
+    /// Makes one pass over proposals, writes, renewals, reads and committed entries. Returns whether the pass produced
+    /// anything that may need another pass.
     fn run_round(&mut self, now: MemberTime, shared: &SharedReplica<W>, output: &mut RaftOutput<W>) -> bool {
         self.track_leader(now, shared, output);
         self.take_back_lost(shared, output);
@@ -241,7 +242,8 @@ impl<W> Raft<W> {
         self.writes.extend(separate.map(Write::new));
     }
 
-    /// Takes the applied index and the decisions that the machine has reported, and passes them to consensus.
+    /// Takes what the state machine has reported (its applied index, membership changes and downgrades), and passes
+    /// that to consensus.
     fn handle_apply_feedback(
         &mut self,
         shared: &SharedReplica<W>,
@@ -281,7 +283,8 @@ impl<W> Raft<W> {
         }
 
         let is_log_full = self.consensus.unpersisted_bytes() > UNSYNCED_BYTES_MAX;
-        // A follower without room drops appends silently. A rejection would make the leader send the entries again.
+        // A follower whose disk or store is too far behind drops appends silently. A rejection would make the leader
+        // send the entries again.
         let needs_room = || !message.entries.is_empty() || LogIndex(message.index()) > self.consensus.last_index();
         match message.r#type() {
             raftpb::MessageType::MsgProp if is_log_full => {}
@@ -344,8 +347,8 @@ impl<W> Raft<W> {
         }
     }
 
-    /// Renews the leases `ids`, or fails with "no leader" if this member does not lead. `waiter` is returned in
-    /// [`RaftOutput::renewals`]. The caller limits `ids` to
+    /// Queues a renewal of the leases `ids`, or fails with "no leader" if this member does not lead. `waiter` is
+    /// returned in [`RaftOutput::renewals`]. The caller limits `ids` to
     /// [`RENEWALS_PER_STEP_MAX`](crate::limits::RENEWALS_PER_STEP_MAX).
     pub fn renew(&mut self, ids: &[LeaseId], sender: WhileUndecided, waiter: W, output: &mut RaftOutput<W>) {
         match &mut self.leases {
@@ -404,8 +407,8 @@ impl<W> Raft<W> {
     /// Called once per heartbeat interval. Advances raft's clock, times out reads and requests, and on the leader
     /// proposes revocations and checkpoints of leases.
     ///
-    /// `root` is the auth revision while authentication is on. Expired leases are revoked as the user root, because an
-    /// expiry must delete all of a lease's keys regardless of permissions.
+    /// `root` is the auth revision, or `None` while authentication is off. Expired leases are revoked as the user root,
+    /// because an expiry must delete all of a lease's keys regardless of permissions.
     pub fn handle_tick(
         &mut self,
         now: MemberTime,
@@ -496,8 +499,8 @@ impl<W> Raft<W> {
         self.consensus.take_unwritten_hard_state().map(Append::last)
     }
 
-    /// Fails every pending request at shutdown, and makes later requests fail at once. This needs no step, so it also
-    /// works after a step has failed.
+    /// Fails every pending request at shutdown, and makes later requests fail at once. This works outside of
+    /// `Raft::step`, so also after a step has failed.
     pub fn stop(&mut self, shared: &SharedReplica<W>, output: &mut RaftOutput<W>) {
         self.is_stopped = true;
         self.answer_all(shared, output);

@@ -33,7 +33,8 @@ pub(crate) struct Reads<W> {
 }
 
 impl<W> Reads<W> {
-    /// Contexts count up from `first_context`, which must be far from those of other members and of earlier runs.
+    /// The contexts, which identify requests for a read index, count up from `first_context`. That number must be far
+    /// from the contexts of other members and of earlier runs.
     pub(crate) fn new(first_context: u64) -> Self {
         Self { next: Vec::new(), batch: None, confirmed: VecDeque::new(), next_context: first_context }
     }
@@ -53,7 +54,8 @@ impl<W> Reads<W> {
         self.batch = Some(ReadBatch { first_context: self.next_context, reads: std::mem::take(&mut self.next) });
     }
 
-    /// Allocates the context for another request of the batch in flight; `None` if no batch is in flight.
+    /// Allocates the context (the id) for another read index request of the batch in flight; `None` if no batch is in
+    /// flight.
     pub(crate) fn take_context(&mut self) -> Option<u64> {
         self.batch.as_ref()?;
         let context = self.next_context;

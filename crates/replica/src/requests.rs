@@ -11,7 +11,8 @@ use kvorum_node::RequestIds;
 use kvorum_store::Caller;
 use prost::Message;
 
-/// An encoded request and its waiter. `W` is what the host needs to find the waiting client; it is returned unchanged.
+/// An encoded request and its waiter. `W` is what the caller needs to find the waiting client; it is returned
+/// unchanged.
 #[derive(Debug)]
 pub struct Proposal<W> {
     /// The id in the header of `data`, by which the applied entry finds its waiter; 0 if there is none.

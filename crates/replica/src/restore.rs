@@ -5,17 +5,29 @@
 //!
 //! Each *founder*, an initial member of the new cluster, is restored separately from the same saved database:
 //!
-//! 1. The caller copies the saved database into a temporary directory.
+//! 1. `kvorumutl` imports the records of the saved database into a new LMDB database, in a temporary directory. If the
+//!    source is the database in a stopped Kvorum member's data directory, the tool also replays the committed entries
+//!    that only that member's log has, except for membership changes.
 //! 2. `NewCluster::rewrite_database` replaces the old members by the founders, and resets the applied position to the
-//!    end of the new log. Keys, leases and users stay as they are.
+//!    end of the new log. Keys, leases, users and alarms stay as they are.
 //! 3. `NewCluster::write_log` creates that log: one committed entry of term 1 for each founder, and a snapshot at the
 //!    last of these entries. The restored keys are in no entry, so a member that joins later gets the database.
-//! 4. The caller renames the directory into place. A member therefore never starts on an incomplete restore.
+//! 4. `kvorumutl` renames the directory into place. A member therefore never starts on an incomplete restore.
 //! 5. At its first start, the member checks that log and database belong together (`restart` in `kvorum-node`), and
 //!    computes the name of its history from the data (`consensus/history.rs` there). The founders then elect a leader.
 //!
-//! The history name exposes a founder that was restored from a different database, or that still runs on its old data.
-//! A founder that starts on an empty disk instead receives the leader's database.
+//! The founders agree on their ids without talking to each other. As in a new cluster, a member id is a hash of the
+//! member's peer URLs and `--initial-cluster-token`, and the cluster id is a hash of all founders' ids. So a restore
+//! with the URLs and the token of the old cluster's founding gives the same ids again.
+//!
+//! The *history name*, an id computed from the restored data, exposes a founder that was restored from a different
+//! database, or that still runs on its old data.
+//!
+//! A founder that was not restored and starts on an empty disk receives the leader's database. With
+//! `--initial-cluster-state=new`, that works only if a restored member is already running, and runs Kvorum 0.2 or
+//! later. Otherwise the empty founder may serve an empty store under a leader that runs etcd, or a majority of empty
+//! founders may form a cluster without the data. `--wait-for-founders` makes empty founders wait for the restored
+//! member.
 
 use std::sync::Arc;
 
@@ -48,8 +60,8 @@ pub struct NewCluster<'a> {
 }
 
 impl NewCluster<'_> {
-    /// Replaces the members in the saved database by the founders, and sets its applied index and term to the position
-    /// at which [`Self::write_log`] ends the log.
+    /// Replaces the members in the saved database by the new cluster's initial members, and sets the database's applied
+    /// index and term to the position at which [`Self::write_log`] ends the log.
     pub fn rewrite_database(&self, database: &dyn Backend) -> Result<(), BackendError> {
         let mut operations = kvorum_disk::restore::database_changes(database, self.founders, self.position())?;
         let value = conf_state::to_json(&self.conf_state()).into();
@@ -57,8 +69,8 @@ impl NewCluster<'_> {
         database.commit(&CommitBatch { sequence: 1, operations })
     }
 
-    /// Writes the log of the founder `owner`: one committed entry for each founder, and a snapshot at the last of these
-    /// entries.
+    /// Writes the write-ahead log of the restored member `owner`: one committed entry for each initial member of the
+    /// new cluster, and a snapshot at the last of these entries.
     pub fn write_log(
         &self,
         file_system: Arc<dyn FileSystem>,
@@ -83,7 +95,7 @@ impl NewCluster<'_> {
         Ok(())
     }
 
-    /// The position of the last bootstrap entry. The bootstrap has one entry for each founder.
+    /// The position at which the new log ends. The log has one entry for each initial member.
     fn position(&self) -> Position {
         Position { index: LogIndex(self.founders.len() as u64), term: BOOTSTRAP_TERM }
     }

@@ -1,4 +1,4 @@
-//! The state that raft's half and the machine share: the queues between them, the waiters, and the lease timers. Each
+//! The state that raft and the state machine share: the queues between them, the waiters, and the lease timers. Each
 //! part has its own lock, which is held briefly; no other lock is taken meanwhile.
 
 use std::collections::VecDeque;
@@ -13,13 +13,13 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::limits::UNAPPLIED_BYTES_MAX;
 use crate::proposals::Waiters;
 
-/// Work that raft hands to the machine, in order.
+/// Work that raft hands to the state machine, in order.
 #[derive(Debug)]
 pub(crate) enum Work {
     /// A committed entry.
     Apply(LogEntry),
-    /// This member became the leader of `term`. The machine starts the lease timers when it applies the term's first
-    /// entry.
+    /// This member became the leader of `term`. The state machine starts the lease timers when it applies the term's
+    /// first entry.
     BecomeLeader { term: Term },
     /// This member is no longer the leader.
     StepDown,
@@ -43,14 +43,15 @@ struct Feedback {
     awaited_index: Option<LogIndex>,
 }
 
-/// The part of a member that both halves use.
+/// The part of a member that both raft and the state machine use.
 pub struct SharedReplica<W> {
     work: Mutex<VecDeque<Work>>,
     feedback: Mutex<Feedback>,
-    /// The machine has taken work from `work` that it has not finished.
+    /// The state machine has taken work from `work` that it has not finished.
     has_work_left: AtomicBool,
-    /// The requests that wait for their entries. Whichever half removes a request answers it: the machine when it
-    /// applies the entry, or raft at the deadline.
+    /// The requests that wait for their entries. Whoever removes a request answers it: the state machine when it
+    /// applies the entry, or raft when the request times out or the member stops. Raft also removes a request that a
+    /// change of leader has lost, to retry it.
     waiters: Mutex<Waiters<W>>,
     /// Bytes of committed entries that are not applied.
     unapplied_bytes: AtomicUsize,
@@ -82,7 +83,7 @@ impl<W> SharedReplica<W> {
         self.lease_rules.lock()
     }
 
-    /// Whether the machine has something to do.
+    /// Whether the state machine has committed entries or changes of leadership to process.
     pub fn has_work(&self) -> bool {
         self.has_work_left.load(Ordering::Acquire) || !self.work.lock().is_empty()
     }
@@ -98,7 +99,7 @@ impl<W> SharedReplica<W> {
         self.waiters().drop_copies(has_left);
     }
 
-    /// Hands work to the machine. The caller holds raft's lock, which keeps the order.
+    /// Hands work to the state machine. The caller holds raft's lock, which keeps the order.
     pub(crate) fn send_work(&self, work: &mut Vec<Work>) {
         if !work.is_empty() {
             let bytes = work.iter().map(|work| if let Work::Apply(entry) = work { entry.data.len() } else { 0 }).sum();
@@ -107,7 +108,7 @@ impl<W> SharedReplica<W> {
         }
     }
 
-    /// Appends all new work to `queue`. The caller holds the machine's lock.
+    /// Appends all new work to `queue`. The caller holds the state machine's lock.
     pub(crate) fn take_work(&self, queue: &mut VecDeque<Work>) {
         queue.append(&mut self.work.lock());
     }
@@ -120,7 +121,7 @@ impl<W> SharedReplica<W> {
         self.unapplied_bytes.fetch_sub(entry.data.len(), Ordering::Relaxed);
     }
 
-    /// Whether the store is so far behind that no more entries may be taken.
+    /// Whether so many bytes of committed entries wait to be applied that raft must accept no new entries.
     pub(crate) fn is_full(&self) -> bool {
         self.unapplied_bytes.load(Ordering::Relaxed) > UNAPPLIED_BYTES_MAX
     }
@@ -129,8 +130,8 @@ impl<W> SharedReplica<W> {
         self.waiters.lock()
     }
 
-    /// Reports that the machine has applied the entries up to `applied`, and hands over its decisions. Returns true if
-    /// raft waits for this report and must take a step now.
+    /// Reports that the state machine has applied the entries up to `applied`, and hands over the results that raft
+    /// must follow, such as membership changes. Returns true if raft waits for this report and must take a step now.
     pub(crate) fn report(&self, applied: LogIndex, decisions: &mut Vec<Decision>) -> bool {
         let mut feedback = self.feedback.lock();
         feedback.applied = applied;

@@ -67,8 +67,8 @@ pub(crate) struct Stalls {
     /// How long a follower's snapshot has waited for the same database commit. The leader exports its database only
     /// after the running commit.
     export: Stall<u64>,
-    /// The commit index in the leader's last append. It is recorded here because a follower without room drops the
-    /// append before raft sees it.
+    /// The commit index in the leader's last append. It is recorded here because a follower whose disk or store is too
+    /// far behind drops the append before raft sees it.
     pub(crate) leader_commit: LogIndex,
     /// How long this member has applied nothing while the cluster has committed entries that are not on its disk.
     lag: Stall<LogIndex>,
@@ -127,7 +127,7 @@ impl Stalls {
     }
 
     /// The leader's own stage that has stalled long enough to justify resigning: for `stall_duration_min`, and for
-    /// longer than that stage may normally take. `None` unless this member leads.
+    /// longer than that stage may normally take. `None` unless this member leads and takes proposals.
     pub(crate) fn of_leader(&self, stall_duration_min: Duration, config: &ReplicaConfig) -> Option<Stuck> {
         let timeout = config.request_timeout;
         let stages = [

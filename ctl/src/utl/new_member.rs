@@ -1,7 +1,8 @@
 //! Turns a restored database into the data directory of a member of a new cluster.
 //!
 //! The directory is built under a temporary name and renamed at the end, followed by the log directory if that is
-//! separate. So a member cannot start on an incomplete restore. It never removes or overwrites the operator's files.
+//! separate. So a member cannot start on an incomplete restore. A restore never removes or overwrites the operator's
+//! files.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -37,9 +38,10 @@ pub(super) const PEER_URLS: Flag =
         .or("http://localhost:2380");
 pub(super) const NAME: Flag = Flag::text("name", "name of this member, as in --initial-cluster").or("default");
 
+/// The member that a restore creates, as the flags describe it.
 pub(super) struct NewMember {
     name: String,
-    /// Sorted by id.
+    /// The members of `--initial-cluster`, this member included, sorted by id.
     initial_members: Vec<Member>,
     pub(super) cluster_id: u64,
     pub(super) data: PathBuf,
@@ -47,7 +49,8 @@ pub(super) struct NewMember {
 }
 
 impl NewMember {
-    /// Fails if its directories are in use.
+    /// Reads the member from the flags, and derives the member ids and the cluster id. Fails if the flags are invalid,
+    /// or if the data directory or the log directory is not empty.
     pub(super) fn read(parsed: &Parsed) -> Result<Self, Failure> {
         let name = parsed.value(&NAME).to_owned();
         let data = match parsed.value(&DATA_DIRECTORY) {
@@ -66,7 +69,7 @@ impl NewMember {
         MemberPaths::new(&self.data, self.wal.as_deref())
     }
 
-    /// The incomplete directories, ready for the database.
+    /// Creates the member's directories under temporary names, ready for the database to be imported.
     pub(super) fn stage(&self) -> Result<StagedMember, Failure> {
         let staged = StagedMember::begin(&self.data, self.wal.as_deref()).map_err(|error| to_failure(&error))?;
         let paths = staged.paths();
@@ -75,7 +78,8 @@ impl NewMember {
         Ok(staged)
     }
 
-    /// Adds all but the database to the incomplete directories, and makes them durable.
+    /// Completes the temporary directories around the imported database `generation`: puts the new cluster's members
+    /// into the database, and writes `origin`, the log and the snapshot file. Everything is durable afterwards.
     pub(super) fn complete(&self, generation: Generation, paths: &MemberPaths, origin: Origin) -> Result<(), Failure> {
         let cluster = NewCluster { founders: &self.initial_members };
         cluster.rewrite_database(&generation).map_err(|error| to_failure(&error))?;
@@ -110,12 +114,12 @@ impl NewMember {
         Ok(())
     }
 
-    /// One line for each member, with the fields that etcd logs when it adds one.
+    /// Logs one line for each member of the new cluster, with the fields that etcd logs when it adds one.
     pub(super) fn log_members(&self) {
         for member in &self.initial_members {
             let fields = [
                 ("cluster-id", ids::to_hex(self.cluster_id).into()),
-                // As in etcdutl, which knows no local member here.
+                // etcdutl also logs 0 as the local member's id.
                 ("local-member-id", "0".into()),
                 ("added-peer-id", ids::to_hex(member.id).into()),
                 ("added-peer-peer-urls", member.peer_urls.clone().into()),
@@ -131,13 +135,14 @@ impl NewMember {
     }
 }
 
-/// The revision that `--bump-revision` leads to.
+/// Adds the value of `--bump-revision` to `revision`. Fails if the sum overflows.
 pub(super) fn add_to_revision(revision: i64, bump: u64) -> Result<i64, Failure> {
     let sum = i64::try_from(bump).ok().and_then(|bump| revision.checked_add(bump));
     sum.ok_or_else(|| Failure::usage(format!("--bump-revision {bump}: revisions do not reach so far")))
 }
 
-/// Like etcdutl, adds an empty revision and schedules a compaction at it.
+/// The database writes that raise the revision to `main`. As in etcdutl, they add an empty record at that revision and
+/// schedule a compaction at it.
 pub(super) fn raise_revision(main: i64) -> Vec<Operation> {
     vec![
         Operation::AppendRevision { revision: Revision::new(main, 0), tombstone: false, value: Vec::new().into() },
@@ -156,7 +161,7 @@ fn initial_members(parsed: &Parsed) -> Result<Vec<Member>, Failure> {
         token: parsed.value(&CLUSTER_TOKEN).to_owned(),
         advertised_peer_urls: advertised,
         max_learners: 1,
-        // Unused: no other member is asked.
+        // The timeout is unused, because a restore contacts no other member.
         request_timeout: Duration::ZERO,
     };
     bootstrap::configured_members(&cluster, &SystemResolver)

@@ -1,5 +1,5 @@
-//! The writes that the database of a killed member lacks, because they are only in its log. They are read from there,
-//! or the user is told that they may be missing. The member's files are never changed.
+//! Recovers the writes that the database of a killed member lacks, because they are only in its write-ahead log. If the
+//! log cannot be read, the user is warned that writes may be missing. The member's files are never changed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,10 +16,12 @@ use kvorum_store::{Backend, Effects, OpenError, Position, ReplyTo, StoreConfig, 
 use super::{log_info, log_warning, to_failure};
 use crate::command::Failure;
 
-/// Enough for transactions that are nested as deeply as etcd accepts.
+/// The stack size of the thread that applies the entries. It suffices for transactions that are nested as deeply as
+/// etcd accepts.
 const STACK_BYTES: usize = 64 * 1024 * 1024;
 
-/// The committed entries that follow the database in `path`; none for a backup or a database of etcd.
+/// The committed entries in the member's log that the database in `path` has not applied. Empty for a backup or a
+/// database of etcd, and, after a warning, if the log cannot be used.
 pub(super) fn missing_entries(path: &Path, file: &DatabaseFile) -> Vec<Entry> {
     let Format::Lmdb(database) = &file.format else { return Vec::new() };
     read_log(file, database).unwrap_or_else(|reason| {
@@ -31,7 +33,8 @@ pub(super) fn missing_entries(path: &Path, file: &DatabaseFile) -> Vec<Entry> {
     })
 }
 
-/// Opens the store on `backend` and applies the entries, without committing them. Changes of members are left out.
+/// Opens the store on `backend` and applies the entries, without committing them to `backend`. Membership changes and
+/// updates of member attributes are skipped.
 pub(super) fn open_store(backend: Arc<dyn Backend>, entries: &[Entry]) -> Result<Writer, Failure> {
     let config = StoreConfig {
         member_id: MemberId(0),
@@ -54,7 +57,7 @@ pub(super) fn open_store(backend: Arc<dyn Backend>, entries: &[Entry]) -> Result
     })
 }
 
-/// Applies the entries to a database that is being restored.
+/// Applies the entries to a database that is being restored, and commits the result to that database.
 pub(super) fn commit_entries(database: Generation, entries: &[Entry]) -> Result<Generation, Failure> {
     if entries.is_empty() {
         return Ok(database);
@@ -69,7 +72,7 @@ pub(super) fn commit_entries(database: Generation, entries: &[Entry]) -> Result<
     Ok(Arc::into_inner(database).expect("the store is closed"))
 }
 
-/// Why a database has no log.
+/// Why no write-ahead log can be replayed onto a database.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NoLog {
     #[error("the file is a copy, not the database that a member would start from")]
@@ -84,7 +87,7 @@ pub(super) enum NoLog {
     Recovery(#[from] RecoveryError),
 }
 
-/// Fails if a start would not replay this log onto the database.
+/// Fails if a starting member would refuse to replay the write-ahead log in `places` onto `database`.
 pub(super) fn check_log(places: &MemberPaths, database: &Generation) -> Result<(), NoLog> {
     Ok(continued_log(places, database, false)?.1.check(places)?)
 }

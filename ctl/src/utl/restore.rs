@@ -1,5 +1,6 @@
 //! `snapshot restore`: makes a new data directory for Kvorum from a snapshot file of Kvorum or etcd, which it verifies,
-//! or from the database of a stopped member. With `--archive`, [`restore_archive`] takes over.
+//! or from the database of a stopped member. With `--archive`, [`restore_archive`] takes over. The module `restore` of
+//! `kvorum-replica` lists the steps.
 
 use std::path::Path;
 
@@ -88,8 +89,8 @@ pub(super) fn restore(parsed: &Parsed) -> Result<String, Failure> {
     Ok(String::new())
 }
 
-/// What to add to the revision of an archive's point, if the flags say so. A raised revision is always marked as
-/// compacted.
+/// The amount by which a restore from an archive raises the revision: 0 if the flags ask to keep the revisions, and
+/// `None` if they leave the choice to the restore. A raised revision is always marked as compacted.
 fn chosen_bump(parsed: &Parsed) -> Result<Option<u64>, Failure> {
     let bump = parsed.is_given(&BUMP_REVISION).then(|| parsed.count(&BUMP_REVISION));
     let marks = parsed.is_set(&MARK_COMPACTED);
@@ -101,7 +102,8 @@ fn chosen_bump(parsed: &Parsed) -> Result<Option<u64>, Failure> {
     Ok(if keeps { Some(0) } else { bump })
 }
 
-/// The first line of each error is etcdutl's.
+/// Opens the file to restore from, after verifying its checksum. With `skip_hash`, a wrong checksum only causes a
+/// warning. Where etcdutl has the same error, the first line of the message is etcdutl's.
 fn open_snapshot(file: &Path, skip_hash: bool) -> Result<DatabaseFile, Failure> {
     let path = file.display();
     let failed = |error| Failure::new(EXIT_ERROR, format!("open {path}: {}", golang::io_error_text(&error)));
@@ -132,6 +134,9 @@ fn open_snapshot(file: &Path, skip_hash: bool) -> Result<DatabaseFile, Failure> 
     })
 }
 
+/// Writes the new member's files to `paths`: imports `database` into LMDB, applies the log entries that it lacks
+/// (`entries`), and adds the new cluster's members and log.
+///
 /// `bump` is added to the revision, which is then marked as compacted; 0 keeps the revision.
 fn build(
     member: &NewMember,

@@ -17,7 +17,8 @@ use kvorum_node::{Consensus, LeaseExtensions};
 pub(super) struct RenewalStall {
     /// When the latest wait for log entries began.
     began: MemberTime,
-    /// The last index of the log at `began`. The wait lasts until this entry is applied.
+    /// The last index of the log when the latest wait for log entries began. The wait lasts until this entry is
+    /// applied.
     index: LogIndex,
     /// The time until which renewals count as stalled. Each report of a renewal that still waits extends it.
     until: MemberTime,

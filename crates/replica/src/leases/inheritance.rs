@@ -63,7 +63,8 @@ pub(super) struct Inherited {
     arrived: MemberTime,
     /// Added to every deadline: the time beyond half an election timeout that this leader needed for its first commit.
     delay: Duration,
-    /// Added to every lease's credit: how long renewals were stalled since the deadlines arrived.
+    /// How long renewals were stalled since the deadlines arrived. Added to every lease's credit, the time by which the
+    /// lease may outlive its deadline.
     pub(super) waited: Duration,
 }
 
@@ -75,8 +76,8 @@ impl Inherited {
         let times = context.remaining_milliseconds.into_iter().zip(context.credit_milliseconds);
         let deadlines = context.ids.into_iter().map(LeaseId).zip(times).map(|(id, (left, credit))| {
             let after = |time: i64| MemberTime::from_millis(now.as_millis().saturating_add_signed(time));
-            // A deadline before the start of this member's clock is raised to that start. The credit shrinks by the
-            // same amount, so that the lease gains no time.
+            // A deadline before the start of this member's clock is raised to that start. The lease's credit (its extra
+            // time after the deadline) shrinks by the same amount, so that the lease gains no time.
             let at = after(left);
             (id, Deadline { id, at, credit: after(left.saturating_add(credit.into())) - at })
         });

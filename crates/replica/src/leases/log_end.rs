@@ -25,8 +25,8 @@ pub(super) struct LogEnd<'a> {
 impl LogEnd<'_> {
     /// The outcome of a renewal of lease `id`, given what the renewal did to the lease's timer.
     pub(super) fn outcome(&mut self, id: LeaseId, renewal: TimerRenewal) -> RenewalOutcome {
-        // A revocation that no client can know of yet is ordered after this renewal, and ignored here. If an expiry
-        // caused that revocation, the timer reports `Expired` below.
+        // An uncommitted revocation, which no client can know of yet, is ordered after this renewal, and ignored here.
+        // If an expiry caused that revocation, the timer reports `Expired` below.
         if self.unapplied.first_revocation(id).is_some_and(|index| index <= self.known_until) {
             return if self.is_revoked(id) { RenewalOutcome::NotFound } else { RenewalOutcome::Undecided };
         }

@@ -40,8 +40,8 @@ impl Postponement {
         self.until = now + self.extensions.arrival_time();
     }
 
-    /// A lease has expired if its deadline plus its credit is at or before the returned time. That time is `now`, or
-    /// earlier while expiries are postponed.
+    /// A lease has expired if its deadline plus its credit (extra time for stalled renewals) is at or before the
+    /// returned time. That time is `now`, or earlier while expiries are postponed.
     pub(super) fn expiry_cutoff(&self, now: MemberTime, consensus: &Consensus) -> MemberTime {
         let is_postponed = now < self.until || self.has_lost_contact(now, consensus);
         if is_postponed { now - self.extensions.postponement_max() } else { now }

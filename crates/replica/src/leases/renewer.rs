@@ -38,7 +38,8 @@ pub struct RenewalRequest {
     /// Whether to send the request as a list of leases. If false, `ids` has one element, and the request uses etcd's
     /// protocol.
     pub is_list: bool,
-    /// The highest number of failed or undecided attempts among the request's leases.
+    /// The highest number of attempts that have failed, or that the leader could not decide yet, among the request's
+    /// leases.
     pub failures: usize,
 }
 
@@ -158,7 +159,8 @@ impl<W> Renewer<W> {
     /// Queues a client's renewal of lease `id`. `waiter` is returned with the result in [`RenewerOutput::answers`].
     pub fn renew(&mut self, now: MemberTime, stream: StreamId, id: LeaseId, waiter: W) {
         if self.leases.is_empty() {
-            // Try lists again after a while: the leader may have been upgraded.
+            // After a while, try again to send many leases in one request: a leader that refused such a list may have
+            // been upgraded.
             self.refused_list_at.take_if(|refused| *refused + self.config.request_timeout <= now);
             self.next_timeout = now + self.config.request_timeout;
         }
@@ -226,7 +228,7 @@ impl<W> Renewer<W> {
 
     /// Handles a change of leader and timeouts, and makes new requests. Returns the latest time for the next call.
     ///
-    /// The host must call this after `renew`, `withdraw` and `handle_response`, and whenever the leader changes.
+    /// The caller must call this after `renew`, `withdraw` and `handle_response`, and whenever the leader changes.
     pub fn advance(
         &mut self,
         now: MemberTime,
@@ -279,8 +281,8 @@ impl<W> Renewer<W> {
     /// When a request in flight times out and is cancelled.
     ///
     /// A first attempt gets two election timeouts, since its connection may have stalled. A retry gets four, since the
-    /// network may be slow. If new renewals wait for a slot, a first attempt is cancelled as soon as it takes much
-    /// longer than recent responses: it is lost, or the leader holds it back.
+    /// network may be slow. If new renewals wait because too many requests are in flight, a first attempt is cancelled
+    /// as soon as it takes much longer than recent responses: it is lost, or the leader holds it back.
     fn times_out_at(&self, request: &InFlightRequest) -> MemberTime {
         let timeout = self.config.election_timeout;
         let is_crowded = self.open.len() >= self.capacity().0 && !self.new_queue.is_empty();
@@ -300,7 +302,8 @@ impl<W> Renewer<W> {
         }
     }
 
-    /// Fills the free slots with requests. Retries that are due come first, but get at most half of the slots.
+    /// Makes requests until the limit on requests in flight is reached, or nothing is due. Retries that are due come
+    /// first, but may use at most half of that limit.
     fn ask(&mut self, now: MemberTime, leader: MemberId, output: &mut RenewerOutput<W>) {
         let (slots, ids_max) = self.capacity();
         let mut retries = self.open.values().filter(|request| request.is_retry).count();
@@ -323,7 +326,7 @@ impl<W> Renewer<W> {
     }
 
     /// Builds a request for the leases in `ids` that are still in the queue `state`, and marks them as in flight.
-    /// `None` if all the ids are stale.
+    /// `None` if none of the leases is still in that queue.
     fn request(&mut self, leader: MemberId, state: QueueState, mut ids: Vec<LeaseId>) -> Option<RenewalRequest> {
         let number = self.next_number;
         let mut failures = 0;

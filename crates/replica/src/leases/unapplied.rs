@@ -106,8 +106,8 @@ impl Unapplied {
             .map(|((_, index), change)| (*index, *change))
     }
 
-    /// Whether an unapplied entry revokes lease `id`. The timer with this id may then belong to a lease that has
-    /// already ended.
+    /// Whether an unapplied entry revokes lease `id`. The leader's timer for this id may then belong to a lease that
+    /// has already ended.
     pub(super) fn revokes(&self, id: LeaseId) -> bool {
         self.first_revocation(id).is_some()
     }

@@ -32,8 +32,8 @@ enum ChangeAction {
 }
 
 impl<W> Raft<W> {
-    /// Proposes a membership change under the request id `id`. The waiter's outcome says whether the store accepted the
-    /// change when it was applied.
+    /// Queues a membership change under the request id `id`; `propose_changes` later proposes or refuses it. Once the
+    /// change is applied, the waiter's outcome says whether the store accepted it.
     ///
     /// Only the leader knows whether a learner is ready, so other members refuse a promotion with "not leader".
     pub fn propose_conf_change(
@@ -130,8 +130,8 @@ impl<W> Raft<W> {
         let is_promotion = change.caller.is_some()
             && matches!(MemberChange::from_conf_change(&change.change), Ok(MemberChange::Promote { .. }));
         let leads = self.consensus.role() == Role::Leader;
-        // If the change waits for any other reason below, it needs a new round: the members that answered the old round
-        // may have died meanwhile.
+        // If the change waits for any other reason below, it needs a new round of heartbeats: the members that answered
+        // the old round may have died meanwhile.
         let earlier_round = change.round.take();
 
         if !self.can_propose() {
@@ -210,7 +210,8 @@ pub(super) fn change_in(proposal: &raftpb::Message) -> Option<raftpb::ConfChange
     decode_conf_change(entry.data.as_ref()?).ok()
 }
 
-/// Whether a learner may be promoted. As in etcd, it needs nine tenths of the leader's log.
+/// Whether a learner may be promoted. As in etcd, the learner's last index must be at least nine tenths of
+/// `leader_index`.
 fn is_ready(learner_index: LogIndex, leader_index: LogIndex) -> bool {
     u128::from(learner_index.0) * 10 >= u128::from(leader_index.0) * 9
 }

@@ -15,14 +15,15 @@ use crate::shared::SharedReplica;
 
 /// The proposals that have not been given to consensus yet, or were given to it in this step.
 pub(super) struct Admission<W> {
-    /// Requests that wait for a leader, or for the database to commit its backlog.
+    /// This member's own requests that are not proposed yet. They stay beyond the current step if the member cannot
+    /// propose, for example for lack of a leader, or if the database must first commit its backlog.
     deferred: Vec<Proposal<W>>,
     /// Messages that other members forwarded while this member could not propose.
     forwarded: ForwardedMessages,
     /// Requests that were given to consensus in this step.
     pub(super) proposed: Vec<Proposed<W>>,
-    /// A lower bound on the terms to which pending proposals are bound. Applying an entry of a later term triggers the
-    /// search for lost proposals.
+    /// No pending proposal is bound to a term before this one (a bound proposal can be appended only in its term).
+    /// Applying an entry of a later term triggers the search for lost proposals.
     oldest_term: Term,
     /// This member is stopping or was removed, so it refuses all proposals.
     pub(super) is_closed: bool,
@@ -41,8 +42,8 @@ impl<W> Default for Admission<W> {
 }
 
 impl<W> Raft<W> {
-    /// Proposes requests in order: appends them to the log, forwards them to the leader, or defers them until there is
-    /// one. Refuses them if too much is waiting already.
+    /// Queues requests in order; `propose_kept` then appends them to the log or forwards them to the leader, in the
+    /// same step if possible. Refuses the requests if too much is waiting already, or after `refuse_proposals`.
     pub fn propose(&mut self, proposals: impl Iterator<Item = Proposal<W>>, output: &mut RaftOutput<W>) {
         let consensus = &self.consensus;
         let gap = consensus.commit_index() - consensus.applied_index();
@@ -81,19 +82,19 @@ impl<W> Raft<W> {
         self.discard_changes(has_left, NotExecuted::Expired, output);
     }
 
-    /// Refuses all further proposals of this member, because it is about to stop.
+    /// Refuses all further proposals of this member, because it is about to stop or was removed.
     pub fn refuse_proposals(&mut self) {
         self.admission.is_closed = true;
     }
 
-    /// The number of requests that wait for a leader.
+    /// The number of this member's own requests that are queued and not proposed yet, for example for lack of a leader.
     pub fn held_requests(&self) -> usize {
         self.admission.deferred.len()
     }
 
     /// Whether this member may still propose a pending request later: requests are queued, or a change of leader may
-    /// have lost some. While this is true, the host should report the clients that have left to [`Self::withdraw`] and
-    /// [`SharedReplica::abandon`].
+    /// have lost some. While this is true, the caller should report the clients that have left to [`Self::withdraw`]
+    /// and [`SharedReplica::abandon`].
     pub fn may_propose_later(&self) -> bool {
         let is_changing_leader =
             !self.consensus.has_live_leader() || self.admission.oldest_term < self.consensus.term();
@@ -144,8 +145,8 @@ impl<W> Raft<W> {
         self.can_propose() && !(self.consensus.role() == Role::Leader && is_overloaded())
     }
 
-    /// Gives the queued proposals to consensus if it can take them: first the forwarded messages, then this member's
-    /// own requests.
+    /// Appends the queued proposals to the log, or forwards them to the leader, if that is possible now: first the
+    /// forwarded messages, then this member's own requests.
     pub(super) fn propose_kept(&mut self, now: MemberTime, output: &mut RaftOutput<W>) {
         if !self.admission.forwarded.is_empty() && self.takes_forwarded() {
             for message in self.admission.forwarded.take() {
@@ -170,7 +171,7 @@ impl<W> Raft<W> {
     /// Queues the proposals that a change of leader has lost, so that the next leader gets them.
     ///
     /// A proposal is lost if it is still pending although an entry of a later term is applied. This is safe to conclude
-    /// because the machine removes a proposal's waiter before it reports the entry as applied.
+    /// because the state machine removes a proposal's waiter before it reports the entry as applied.
     pub(super) fn take_back_lost(&mut self, shared: &SharedReplica<W>, output: &mut RaftOutput<W>) {
         let Some(applied_term) = self.newer_term_at(self.consensus.applied_index()) else { return };
         self.admission.oldest_term = applied_term;
@@ -188,14 +189,15 @@ impl<W> Raft<W> {
         self.admission.deferred.splice(..0, requests);
     }
 
-    /// The commit index, if its entry has a later term than pending proposals may be bound to. Once that entry is
-    /// applied, `take_back_lost` can tell which proposals are lost.
+    /// The commit index, if pending proposals may have been made for an earlier term than that of the entry there. Once
+    /// that entry is applied, `take_back_lost` can tell which proposals are lost.
     pub(super) fn index_that_reveals_losses(&self) -> Option<LogIndex> {
         let committed = self.consensus.commit_index();
         self.newer_term_at(committed).map(|_| committed)
     }
 
-    /// The term of the entry at `index`, if pending proposals may be bound to an earlier term.
+    /// The term of the entry at `index`, if pending proposals may be bound to an earlier term, which means that only
+    /// that earlier term's leader could append them.
     fn newer_term_at(&self, index: LogIndex) -> Option<Term> {
         let oldest_term = self.admission.oldest_term;
         if oldest_term == self.consensus.term() {

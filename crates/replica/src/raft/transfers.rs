@@ -19,8 +19,9 @@ pub(super) struct Transfer<W> {
 }
 
 impl<W> Raft<W> {
-    /// Transfers leadership to `target`, or to any voter. `waiter` is returned in [`RaftOutput::transfers`] once that
-    /// member leads.
+    /// Requests a leadership transfer to `target`, or to any voter if `target` is `None`. `waiter` is returned in
+    /// [`RaftOutput::transfers`] once that member leads, or with an error if this member does not lead or the transfer
+    /// fails.
     pub fn move_leader(&mut self, now: MemberTime, target: Option<MemberId>, waiter: W, output: &mut RaftOutput<W>) {
         if self.consensus.role() == Role::Leader {
             self.begin_transfer(target, now + self.config.request_timeout, Some(waiter));
@@ -47,8 +48,8 @@ impl<W> Raft<W> {
 
             let consensus = &mut self.consensus;
             if consensus.role() != Role::Leader || consensus.transferee().is_some() {
-                // An attempt is running, or this member does not lead. Before another attempt, the successor must
-                // qualify again.
+                // An attempt is running, or this member does not lead. Before another attempt, the successor must again
+                // have stored the whole log and answered a new heartbeat.
                 transfer.proof = Proof { index: consensus.last_index(), round: consensus.current_round() + 1 };
             } else if let Some(successor) = successor(consensus, transfer.target, transfer.proof) {
                 consensus.transfer_leader(successor);
