@@ -90,7 +90,7 @@ pub enum BootstrapPlan {
         /// The members that the flags name, with their ids in the cluster; sorted by id.
         members: Vec<Member>,
         /// The members as the cluster lists them, including this member. They are the peers to contact until the log
-        /// has delivered the membership. Empty if the member joins restored founders that have not served yet.
+        /// has delivered the membership. Empty if the member joins a restored cluster that has not served yet.
         remotes: Vec<Member>,
     },
 }
@@ -297,8 +297,8 @@ async fn plan_join(
 /// Checks that the version and the number of learners of a running cluster allow this member to join. If the cluster
 /// has no leader, this can take one request timeout for each member.
 ///
-/// Nothing is checked for a founding member. That includes a `Join` plan without `remotes`, with which an empty founder
-/// joins restored founders that have not served yet.
+/// Nothing is checked for an initial member of a new cluster. That includes a `Join` plan without `remotes`, with which
+/// an initial member on an empty disk joins restored members that have not served yet.
 pub async fn check_admission(
     plan: &BootstrapPlan,
     config: &InitialCluster,

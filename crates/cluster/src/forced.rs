@@ -1,9 +1,9 @@
 //! `--force-new-cluster`: turns a member's log into the log of a cluster with this member alone. This is unsafe: data
 //! that only the other members had are lost, and those members must never come back.
 //!
-//! Every entry of the member's own log is kept and counts as committed. The commit index on disk cannot be the limit,
-//! because it is written only with the next entries: the last write that was acknowledged to a client usually lies
-//! beyond it.
+//! Every entry of the member's own log is kept and counts as committed, except for an unapplied removal of the member
+//! itself. The commit index on disk cannot be the limit, because it is written only with the next entries: the last
+//! write that was acknowledged to a client usually lies beyond it.
 //!
 //! Nothing is written here; the caller must write the new entries to the log before anything else.
 

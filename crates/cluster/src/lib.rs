@@ -84,7 +84,7 @@ impl PeerMembers {
         Ok(Self { cluster_id, members, ..Self::default() })
     }
 
-    /// Whether the member has published its client URLs, as it does at its first start.
+    /// Whether this list shows that `member_id` has published its client URLs, as it does at its first start.
     pub fn has_run(&self, member_id: MemberId) -> bool {
         self.members.iter().any(|member| member.id == member_id && member.has_started())
     }

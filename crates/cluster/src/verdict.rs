@@ -27,25 +27,28 @@ pub use evidence::{
 };
 pub use explanation::REMOVED;
 
-/// How long a member listens for callers. Members retry a refused connection every 100 ms, so every member that expects
-/// a peer at this address has connected within this time.
+/// How long a starting member waits for other members to connect to its peer port. Members retry a refused connection
+/// every 100 ms, so every member that expects a peer at this address has connected within this time.
 const CALLS_TIME: Duration = Duration::from_millis(200);
 
-/// How long a member listens for callers if its machine or address may have been unreachable. TCP repeats an unanswered
-/// connection attempt only after a second.
+/// How long a starting member waits for other members to connect to its peer port if its machine or address may have
+/// been unreachable. TCP repeats an unanswered connection attempt only after a second.
 const LATE_CALLS_TIME: Duration = Duration::from_millis(1200);
 
 /// The decision whether a member serves, founds or joins a cluster, waits, or stops. [`Verdict::explain`] words it for
 /// the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The data are sound, and nobody contradicts them.
+    /// The member has data, and no evidence speaks against using them. This is also the verdict if the log was not
+    /// read.
     Serve,
-    /// The disk is empty, and nothing shows an earlier cluster: the member founds a new cluster.
+    /// The disk is empty, and the member bootstraps as its flags say: nothing shows an earlier cluster, or the other
+    /// initial members have started this cluster and this member has never run in it.
     Found,
-    /// The disk is empty, and this cluster expects a new member with this id.
+    /// The disk is empty, and the member joins `cluster` as `member_id`: that member was added and has never run, or is
+    /// an initial member of a restored cluster.
     Join { member_id: MemberId, cluster: PeerMembers },
-    /// The disk is empty, and the cluster has no member at these peer URLs. The member must be added to the cluster
+    /// The disk is empty, and the cluster exists but does not list this member. The member must be added to the cluster
     /// first.
     Add,
     /// The evidence does not suffice. The member serves nothing, and asks again.
@@ -59,9 +62,10 @@ pub enum Verdict {
 /// What a member waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pending {
-    /// Members that expect a peer at this address may not have called yet.
+    /// Members that expect a peer at this address may not have connected to the peer port yet.
     Callers,
-    /// These founders have not answered that their disks are empty.
+    /// These other members of `--initial-cluster` may have the cluster's data, or know that this member has run before.
+    /// No answer from them has ruled that out yet.
     Founders(Vec<Member>),
     /// No member of the cluster answers.
     Cluster,
@@ -82,20 +86,21 @@ pub enum Loss {
 /// Why a member must stop instead of serving.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Objection {
-    /// The files cannot be used; the text is that of [`Disk::Unusable`].
+    /// The files cannot be used. The text, from [`Disk::Unusable`], tells the operator why and what to do.
     Files(String),
     /// The member was removed from its cluster.
     Removed,
-    /// The flags say `new`, but a running cluster has added this member and expects it to join.
+    /// `--initial-cluster-state` is `new`, but a running cluster has added this member and expects it to join.
     ExpectedToJoin { member: Member, cluster_id: u64 },
-    /// The flags say `new`, but a member that they do not name connects with the same cluster id, so the cluster
-    /// already exists.
+    /// `--initial-cluster-state` is `new`, but a member that the flags do not name connects with the same cluster id,
+    /// so the cluster already exists.
     CalledByCluster(Caller),
-    /// The flags say `new`, but the archive has data.
+    /// `--initial-cluster-state` is `new`, but the backup archive has data that `--abandon-timeline` does not give up.
     Archive(Archived),
-    /// The cluster was founded while the archive did not answer, and lacks the data that the archive has.
+    /// The cluster was founded while the backup archive did not answer, and lacks the data that the archive has.
     LateArchive(Archived),
-    /// The member runs as a cluster of its own, but the cluster that answers at `url` has `member` at this address.
+    /// The member runs as a cluster of its own, but the cluster that answers at `url` still counts on it as `member`.
+    /// That entry has this member's id, or one of its peer URLs together with the same name or cluster id.
     FormerCluster { url: String, member: Member, cluster_id: u64 },
     /// The member runs as a cluster of its own, but a member that its data do not know connects with the same cluster
     /// id.
@@ -104,8 +109,8 @@ pub enum Objection {
     DataOfOtherMember(Member),
     /// The data were written by etcd, and list this member at a peer URL that does not lead to this process.
     Unreachable,
-    /// The caller's cluster expects one of its members at this address, while this member's data list it at another
-    /// address.
+    /// A member of another cluster connects here because it expects one of its peers at this address, while this
+    /// member's data list it at another address.
     AddressOfOtherCluster(Caller),
     /// Members of another cluster answer at so many of this cluster's addresses that the remaining voters are no
     /// majority.
@@ -173,8 +178,8 @@ fn before_founding(evidence: &Evidence, founding: &Founding) -> Verdict {
         return Verdict::Join { member_id: member.id, cluster: cluster.clone() };
     }
 
-    // A caller with this cluster's id that is no founder was added later, which proves that the cluster has already
-    // run.
+    // A member that connects with this cluster's id but is not in `--initial-cluster` was added later, which proves
+    // that the cluster has already run.
     let is_founder = |id| id == founding.member_id || founding.others.iter().any(|other| other.id == id);
     let mut strangers = evidence.peer_port.strangers.iter();
     if let Some(caller) =
@@ -199,7 +204,8 @@ fn before_founding(evidence: &Evidence, founding: &Founding) -> Verdict {
     Verdict::Found
 }
 
-/// The verdict for a founder that a running cluster knows, or knew. `None` if no answer shows such a cluster.
+/// The verdict for a member that would found a cluster on an empty disk, if a running cluster knows or knew that
+/// member. `None` if no answer shows such a cluster.
 fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Verdict> {
     let flags = &evidence.flags;
     let is_own = |cluster: &PeerMembers, member: &Member| {
@@ -231,8 +237,9 @@ fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Ve
         .then_some(Verdict::Add)
 }
 
-/// The founders that have not sent a member list, if they and `member` together are a majority; otherwise none. Such a
-/// majority could have run without the members that have answered knowing about it.
+/// The other members of `--initial-cluster` that vote in `cluster` and have not sent a member list, if they and
+/// `member` together are a majority; otherwise none. Such a majority could have run without the members that have
+/// answered knowing about it.
 fn missing_witnesses(evidence: &Evidence, founding: &Founding, cluster: &PeerMembers, member: &Member) -> Vec<Member> {
     let voters: Vec<&Member> = cluster.members.iter().filter(|member| !member.is_learner).collect();
     let is_missing = |other: &&Member| {
@@ -245,8 +252,11 @@ fn missing_witnesses(evidence: &Evidence, founding: &Founding, cluster: &PeerMem
     if votes > voters.len() / 2 { missing } else { Vec::new() }
 }
 
-/// Whether the founding must wait for another founder. As in etcd, a majority may begin without a founder that is down,
-/// unless `--wait-for-founders` is given.
+/// Whether this member must wait for `other`, a member of `--initial-cluster`, before it founds the cluster.
+///
+/// There is no wait if `other` has an empty disk or has just founded this cluster. Otherwise this member waits while
+/// `other` has opened its port but does not answer yet. As in etcd, it does not wait for a member that is down, unless
+/// `--wait-for-founders` is given.
 fn is_awaited(evidence: &Evidence, founding: &Founding, other: &Member) -> bool {
     let mut answers = other.peer_urls.iter().filter_map(|url| evidence.answers.get(url));
     let was_empty = |answer: &Answer| match answer {
@@ -323,7 +333,8 @@ fn while_running(evidence: &Evidence, data: &Data, running: &Running) -> Verdict
         };
     }
 
-    // The only voter elects itself without asking anybody, so only callers can reveal that its disk is an old copy.
+    // The only voter elects itself without asking anybody, so only members that connect to it can reveal that its disk
+    // is an old copy.
     if data.is_only_voter() && !has_listened(evidence, CALLS_TIME) {
         return Verdict::Wait(Pending::Callers);
     }
@@ -359,8 +370,8 @@ fn former_cluster(evidence: &Evidence, data: &Data, running: &Running) -> Option
         Some(Objection::FormerCluster { url: url.to_owned(), member: member.clone(), cluster_id: cluster.cluster_id })
     });
 
-    // An unknown caller also counts without its member list. That list cannot be fetched if the caller announces a
-    // wrong peer URL, as it may after a restart with fewer flags.
+    // An unknown member that connects here also counts without its member list. That list cannot be fetched if the
+    // member announces a wrong peer URL, as it may after a restart with fewer flags.
     listed.or_else(|| {
         let caller =
             evidence.unknown_members().next().filter(|_| running.is_original() && running.knows_all_members)?;
@@ -383,7 +394,8 @@ fn is_ahead(cluster: &PeerMembers, flags: &Flags, data: &Data, running: &Running
         return running.is_original() && (running.is_first_run || was_founded_here);
     }
 
-    // Two restores of one snapshot have the same history name, so compare their first elections too.
+    // Two restores of one snapshot have the same history name, so also compare the random numbers that their first
+    // leaders drew.
     let is_other_restore =
         running.is_first_run || cluster.first_election.zip(running.first_election).is_some_and(|(its, own)| its != own);
     let is_same_history = running.is_original() || (cluster.history == running.history && !is_other_restore);
@@ -411,7 +423,8 @@ fn without_leader(data: &Data, running: &Running) -> Verdict {
     }
 }
 
-/// Whether the member's own cluster expects it where it runs.
+/// Whether the member's own cluster expects it where it runs: a member of that cluster has connected, or the stored
+/// member list gives it one of its configured peer URLs. Also true while that list lacks the member.
 fn is_at_own_address(evidence: &Evidence, data: &Data) -> bool {
     evidence.peer_port.is_reached || data.own().is_none_or(|own| evidence.flags.has_url_of(own))
 }

@@ -79,7 +79,7 @@ pub fn warn_unanswered(member: &Member, error: &NoVersions<impl Display>) {
     tracing::warn!(remote_member_id = %format!("{:x}", member.id), member = %member, error, "failed to get version");
 }
 
-/// Asks a member whether its cluster is being downgraded.
+/// Asks a member whether its cluster is being downgraded; `None` if none of its peer URLs answers.
 pub async fn ask_downgrade_enabled(member: &Member, timeout: Duration, peers: &impl Peers) -> Option<bool> {
     for url in &member.peer_urls {
         match peers.downgrade_enabled_of(url, timeout).await {

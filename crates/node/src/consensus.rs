@@ -165,7 +165,8 @@ pub struct Consensus {
     sent_commit_index: u64,
     /// Term and index of this follower's last acknowledgement.
     acknowledged: (u64, u64),
-    /// The last term whose leader has announced that it accepts proposals bound to its term; see `binding`.
+    /// The last term whose leader has announced that it accepts proposals bound to its term; see `binding`. Only that
+    /// term's leader can append such a proposal.
     bindable_term: Option<Term>,
 }
 
@@ -322,9 +323,9 @@ impl Consensus {
     /// Whether this member leads as the only voter, and the message has a later term and an unknown sender. Such a
     /// message is ignored.
     ///
-    /// The only voter has added every member itself, so the sender was removed or belongs to another history. The two
-    /// logs may then have different entries with the same index and term, and a member of etcd sends nothing that would
-    /// reveal this.
+    /// The only voter has added every member itself, so the sender was removed, or has data from another restore or
+    /// installation. The two logs may then have different entries with the same index and term, and a member of etcd
+    /// sends nothing that would reveal this.
     fn is_from_beyond_own_cluster(&self, message: &raftpb::Message) -> bool {
         let leads_alone = self.role() == Role::Leader && self.is_single_voter() && self.pending_changes.is_empty();
         leads_alone && Term(message.term()) > self.term() && self.raw.raft.prs().get(message.from()).is_none()
@@ -434,8 +435,8 @@ impl Consensus {
         }
     }
 
-    /// Asks the leader to transfer leadership to `member_id`, which happens once that member has the whole log. The
-    /// attempt ends after an election timeout.
+    /// Makes this member, if it leads, transfer leadership to `member_id`, which happens once that member has the whole
+    /// log. The attempt ends after an election timeout.
     pub fn transfer_leader(&mut self, member_id: MemberId) {
         self.raw.transfer_leader(member_id.0);
     }

@@ -43,42 +43,42 @@ impl LeaseExtensions {
         Self { election_timeout }
     }
 
-    /// Postponement begins when no quorum has confirmed the leader for this long. The leader looks for confirmations
-    /// only at its ticks, of which an election timeout has `election_ticks`, so one tick is added.
+    /// The leader begins to postpone expiries when no quorum has confirmed the leader for this long. The leader looks
+    /// for confirmations only at its ticks, of which an election timeout has `election_ticks`, so one tick is added.
     pub fn contact_timeout(self, election_ticks: u64) -> Duration {
         let tick = self.election_timeout / u32::try_from(election_ticks).unwrap_or(u32::MAX);
         tick + self.election_timeout / 2
     }
 
-    /// How long postponement continues once renewals can reach the leader again, so that they have time to arrive.
+    /// How long expiries stay postponed once renewals can reach the leader again, so that they have time to arrive.
     pub fn arrival_time(self) -> Duration {
         self.election_timeout
     }
 
-    /// During postponement, a lease expires nevertheless once it is overdue by this long.
+    /// While expiries are postponed, a lease expires nevertheless once it is overdue by this long.
     pub fn postponement_max(self) -> Duration {
         3 * self.election_timeout
     }
 
-    /// A renewal's wait for the leader's store counts as a stall after this long. Renewals wait for the store only
-    /// without the feature gate `FastLeaseKeepAlive`, and then all of them do.
+    /// A renewal's wait for the leader's store counts as a stall, which extends all leases, after this long. Renewals
+    /// wait for the store only if the feature gate `FastLeaseKeepAlive` is turned off, and then all of them do.
     pub fn stall_threshold_of_store(self) -> Duration {
         self.election_timeout / 10
     }
 
-    /// An undecided renewal counts as a stall after this long, if its sender continues with other renewals. The client
-    /// behind that sender may still await each answer.
+    /// A renewal whose outcome depends on a pending log entry counts as a stall, which extends all leases, after this
+    /// long, if its sender continues with other renewals. The client behind that sender may still await each answer.
     pub fn stall_threshold_of_undecided(self) -> Duration {
         self.election_timeout
     }
 
-    /// A stall lasts this long after the leader last saw a stalled renewal. A sender that still waits asks again within
-    /// this time, and so continues the stall.
+    /// A stall of renewals, during which all leases are extended, lasts this long after the leader last saw a stalled
+    /// renewal. A sender that still waits asks again within this time, and so continues the stall.
     pub fn stall_linger(self) -> Duration {
         self.election_timeout / 5
     }
 
-    /// The most credit that a lease can collect between two renewals.
+    /// The most time that stalled renewals can add to a lease (its *credit*) between two renewals of that lease.
     pub fn credit_max(self) -> Duration {
         10 * self.election_timeout
     }
@@ -90,8 +90,8 @@ impl LeaseExtensions {
         self.postponement_max() - self.arrival_time()
     }
 
-    /// A successor answers no renewal before its first commit. Only this much of that wait counts against inherited
-    /// deadlines.
+    /// A new leader answers no renewal before its first commit. Only this much of that wait counts against the lease
+    /// deadlines that it has inherited; they are extended by the rest.
     pub fn first_commit_allowance(self) -> Duration {
         self.election_timeout / 2
     }

@@ -39,14 +39,15 @@ struct Timer {
     ttl_seconds: i64,
     /// The remaining time that the last checkpoint saved; 0 if the lease has no checkpoint.
     remaining_ttl_seconds: i64,
-    /// When the lease expires, not counting its credit. `None` while this member is not the leader.
+    /// When the lease expires, not counting its credit (extra time for stalled renewals). `None` while this member is
+    /// not the leader.
     deadline: Option<MemberTime>,
-    /// The value of `StallTime::total` when the deadline was set. Only later stalls give this lease credit.
+    /// The value of `StallTime::total` when the deadline was set. Only later stalls of renewals extend this lease.
     stalled_before: Duration,
-    /// The credit that the lease had at the previous leader.
+    /// The extra time that the previous leader had given the lease for stalled renewals.
     inherited_credit: Duration,
-    /// When `take_expired` next checks the lease. Later than the deadline while the lease has credit, or while its
-    /// revocation is in flight.
+    /// When `take_expired` next checks the lease. Later than the deadline while stalled renewals have extended the
+    /// lease, or while its revocation is in flight.
     due: Option<MemberTime>,
     checkpoint_due: Option<MemberTime>,
     /// The last term in which this member, as the leader, granted or renewed the lease.
@@ -68,7 +69,8 @@ impl Timer {
         (self.inherited_credit + (stall_time.total - self.stalled_before)).min(stall_time.credit_max)
     }
 
-    /// When the lease expires: its deadline plus its credit. `None` while the timers are stopped.
+    /// When the lease expires: its deadline plus its credit (extra time for stalled renewals). `None` while the timers
+    /// are stopped.
     fn end(&self, stall_time: StallTime) -> Option<MemberTime> {
         Some(self.deadline? + self.credit(stall_time))
     }
@@ -81,7 +83,8 @@ impl Timer {
     }
 }
 
-/// The deadline of one lease, as a leader passes it to its successor. The lease expires at `at` plus `credit`.
+/// The deadline of one lease, as a leader passes it to its successor. The lease expires at `at` plus `credit`, the
+/// extra time for stalled renewals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deadline {
     pub id: LeaseId,
@@ -176,7 +179,8 @@ impl LeaseTimers {
     }
 
     /// Starts the timers because this member became the leader of `term`. Every lease gets its TTL, or the time in its
-    /// checkpoint, plus an election timeout. Further calls in the same term change nothing.
+    /// checkpoint, plus an election timeout. If many leases would expire in the same second, some get more. Further
+    /// calls in the same term change nothing.
     pub fn promote(&mut self, term: Term, now: MemberTime, election_timeout: Duration) {
         if self.term.replace(term) == Some(term) {
             return;
@@ -200,14 +204,14 @@ impl LeaseTimers {
         }
     }
 
-    /// Records that renewals were stalled for `time`. Every lease gets that time as credit, up to
+    /// Records that renewals were stalled for `time`. Every lease expires that much later, by at most
     /// [`LeaseExtensions::credit_max`] since its last renewal.
     pub fn add_stall(&mut self, time: Duration) {
         self.stall_time.total += time;
     }
 
-    /// Applies the previous leader's deadlines and credit to the running timers. A deadline only moves earlier. Leases
-    /// that have expired, or were granted or renewed in this term, are left alone.
+    /// Applies the previous leader's deadlines and credit (extra time for stalled renewals) to the running timers. A
+    /// deadline only moves earlier. Leases that have expired, or were granted or renewed in this term, are left alone.
     pub fn shorten(&mut self, deadlines: &[Deadline]) {
         for Deadline { id, at, credit } in deadlines {
             if let Some(timer) = self.timers.get_mut(id)
@@ -270,8 +274,8 @@ impl LeaseTimers {
 
     /// Renews a lease as the leader of `term`, which restarts its full TTL.
     ///
-    /// A lease whose deadline plus credit is at or before `expiry_cutoff` has expired and is not renewed. If the timers
-    /// do not run in `term` yet, the full TTL starts when they do.
+    /// A lease whose deadline plus credit (extra time for stalled renewals) is at or before `expiry_cutoff` has expired
+    /// and is not renewed. If the timers do not run in `term` yet, the full TTL starts when they do.
     pub fn renew(&mut self, term: Term, now: MemberTime, expiry_cutoff: MemberTime, id: LeaseId) -> TimerRenewal {
         let Some(timer) = self.timers.get_mut(&id) else { return TimerRenewal::NotFound };
         let ttl_seconds = timer.ttl_seconds;
@@ -297,7 +301,8 @@ impl LeaseTimers {
         renewed
     }
 
-    /// The granted TTL and the seconds left, rounded down; `None` if the lease has no timer.
+    /// The granted TTL and the seconds left, rounded down; `None` if the lease has no timer. While the timers are
+    /// stopped, the whole TTL is left.
     ///
     /// The seconds left are never negative. Clients read a negative value as "the lease is gone", but an expired lease
     /// is gone only once its revocation is committed.
@@ -320,7 +325,8 @@ impl LeaseTimers {
 
             self.expiries.pop_first();
             let timer = self.timers.get_mut(&id).expect("an expiry belongs to a timer");
-            // A lease with credit left is checked again when the credit ends, an expired lease after `REVOKE_RETRY`.
+            // A lease that stalled renewals have extended is checked again at its new end, an expired lease after
+            // `REVOKE_RETRY`.
             let later_end = timer.end(self.stall_time).filter(|end| *end > now && !timer.is_expired);
             let again = later_end.unwrap_or(now + REVOKE_RETRY);
             self.expiries.insert((again, id));

@@ -46,6 +46,6 @@ pub const READ_REQUESTS_WAITING_MAX: usize = 1_024;
 /// they were lost.
 pub const UNPERSISTED_BATCHES_MAX: usize = 250_000;
 
-/// The number of recent terms whose first index and nonce a member remembers. If a peer's log diverged before these
-/// terms, only a comparison of the entries can reveal it.
+/// The number of recent terms for which a member remembers the first index and the random number that the term's leader
+/// drew. If a peer's log diverged before these terms, only a comparison of the entries can reveal it.
 pub const TERM_STARTS_MAX: usize = 128;

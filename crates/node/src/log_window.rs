@@ -11,7 +11,7 @@ use crate::limits::{LOG_WINDOW_BYTES_MAX, LOG_WINDOW_ENTRIES_MAX};
 
 pub(crate) struct LogWindow {
     initial: RaftState,
-    /// Index and term of the entry right before the window.
+    /// Index and term of the entry right before the first one in `entries`.
     before: (u64, u64),
     entries: VecDeque<Entry>,
     bytes: usize,
@@ -23,9 +23,9 @@ pub(crate) struct LogWindow {
     terms: Vec<(u64, u64)>,
     /// The applied index, at which a snapshot for a peer would be taken now.
     applied: u64,
-    /// The applied index at the start of the current period of `age`.
+    /// The applied index when `age` last dropped old entries. Its next drop goes up to this index.
     applied_earlier: u64,
-    /// The ticks since the start of the current period of `age`.
+    /// The ticks since `age` last dropped old entries.
     ticks: usize,
     conf_state: ConfState,
     /// Entries older than the window that were read from the write-ahead log: about one run of consecutive entries for
@@ -176,13 +176,13 @@ impl LogWindow {
     pub(crate) fn provide(&mut self, low: u64, entries: Vec<Entry>) {
         let known: Vec<Entry> =
             entries.into_iter().take_while(|entry| self.term_of(entry.index) == Some(entry.term)).collect();
-        // Drop the run that ends just before `low`: its follower has been sent all of that run.
+        // Drop the entries of an earlier read that end just before `low`: their follower has been sent all of them.
         self.older.retain(|run| run.last().is_some_and(|last| last.index + 1 != low));
         if known.is_empty() { self.release_before(low + 1) } else { self.older.push(known) }
     }
 
-    /// Drops the runs of older entries that no lagging follower needs next. `next` has the next index of each follower
-    /// that is catching up.
+    /// Drops each batch of entries read from the write-ahead log that no lagging follower needs next. `next` has the
+    /// next index of each follower that is catching up.
     pub(crate) fn keep_for_lagging(&mut self, next: &[u64]) {
         self.has_lagging = !next.is_empty();
         self.older.retain(|run| next.iter().any(|index| run_from(run, *index).is_some()));
@@ -218,7 +218,7 @@ impl LogWindow {
     }
 }
 
-/// The part of a run that begins with the entry `index`.
+/// The entries of `run`, which are consecutive, from `index` on. `None` if `run` lacks that entry.
 fn run_from(run: &[Entry], index: u64) -> Option<&[Entry]> {
     let skipped = usize::try_from(index.checked_sub(run.first()?.index)?).ok()?;
     run.get(skipped..).filter(|rest| !rest.is_empty())

@@ -145,7 +145,7 @@ impl RecoveredLog {
             == [owner.0]
     }
 
-    /// Whether the log has seen an election.
+    /// Whether the log has seen an election: its term is above the term of the bootstrap entries.
     pub fn has_run(&self) -> bool {
         self.hard_state.term > BOOTSTRAP_TERM
     }

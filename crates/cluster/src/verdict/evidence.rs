@@ -11,7 +11,7 @@ use kvorum_store::Member;
 
 use crate::PeerMembers;
 
-/// Everything that a verdict rests on. A caller leaves out what it cannot know.
+/// Everything that a verdict rests on. A program that asks for a verdict leaves out what it cannot know.
 #[derive(Clone, Debug)]
 pub struct Evidence {
     pub flags: Flags,
@@ -19,9 +19,9 @@ pub struct Evidence {
     /// What answered at each peer URL that was asked for its member list.
     pub answers: BTreeMap<String, Answer>,
     pub peer_port: PeerPort,
-    /// `None` if the archive is empty, does not answer, or was not asked.
+    /// What the backup archive holds. `None` if the archive is empty, does not answer, or was not asked.
     pub archived: Option<Archived>,
-    /// `None` until raft runs.
+    /// What the member has learned while running. `None` until raft runs.
     pub running: Option<Running>,
 }
 
@@ -40,8 +40,9 @@ impl Evidence {
         }
     }
 
-    /// The peer URLs of the members whose member lists could change the verdict: unknown members that have connected,
-    /// and the learners of a single-voter cluster.
+    /// The peer URLs of the members whose member lists could change the verdict. For a member that would found a
+    /// cluster, these are the unknown members that have connected. For a running member that is its cluster's only
+    /// voter, they are the unknown members that have connected and were not removed, and its learners.
     pub fn urls_to_ask(&self) -> impl Iterator<Item = &str> {
         let alone = match &self.disk {
             Disk::Data(data) if data.is_only_voter() && self.running.is_some() => Some(data),
@@ -57,8 +58,8 @@ impl Evidence {
         callers.chain(learners.flat_map(|learner| &learner.peer_urls).map(String::as_str))
     }
 
-    /// If this member is the only voter: the callers with its cluster's id that its data list neither as members nor as
-    /// removed.
+    /// The members that have connected with this cluster's id, but that this member's data list neither as members nor
+    /// as removed. Empty unless this member is the only voter.
     pub fn unknown_members(&self) -> impl Iterator<Item = &Caller> {
         self.peer_port.strangers.iter().filter(|caller| {
             let Disk::Data(data) = &self.disk else { return false };
@@ -94,7 +95,8 @@ pub struct Flags {
     pub intent: Intent,
     /// `--force-new-cluster`.
     pub is_forced: bool,
-    /// `--abandon-timeline`: timelines in the archive up to this number do not prevent a new cluster from starting.
+    /// `--abandon-timeline`: timelines (the archived histories of earlier clusters) up to this number do not prevent a
+    /// new cluster from starting.
     pub abandoned_timeline: u32,
 }
 
@@ -105,7 +107,7 @@ impl Flags {
     }
 }
 
-/// From where other members could call this member's peer port.
+/// From where other members could connect to this member's peer port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Exposure {
     /// The peer URLs are on loopback, and the flags name no cluster, as in development and tests.
@@ -151,7 +153,7 @@ pub enum Disk {
     /// The files are damaged or do not belong together, or an earlier run has left a note that forbids a start. The
     /// text tells the operator what to do.
     Unusable(String),
-    /// There is a log, which was not read.
+    /// A write-ahead log exists, but was not read: `kvorumctl member start` leaves that to the server.
     Unread,
     Data(Data),
 }
@@ -207,7 +209,7 @@ pub struct PeerPort {
     pub listened: Duration,
     /// A member with this cluster's id has connected.
     pub is_reached: bool,
-    /// The members, of any cluster, that have connected and that this member does not know.
+    /// The members, of any cluster, that have connected recently and that are not in this member's member list.
     pub strangers: Vec<Caller>,
 }
 
@@ -236,10 +238,11 @@ pub struct Running {
     pub history: Option<HistoryName>,
     /// This is the first run on these data: the member has founded its cluster, or was just restored.
     pub is_first_run: bool,
-    /// See [`PeerMembers::first_election`].
+    /// The random number that the first leader after the bootstrap or restore drew; see
+    /// [`PeerMembers::first_election`].
     pub first_election: Option<u64>,
-    /// The member has applied everything that was committed when the callers connected, so an unknown caller cannot be
-    /// a member that was added just now.
+    /// The member has applied everything that was committed when unknown members connected to its peer port, so none of
+    /// them can be a member that was added just now.
     pub knows_all_members: bool,
     /// The other members at whose addresses another cluster answers, with the id of that cluster.
     pub taken_addresses: BTreeMap<MemberId, u64>,

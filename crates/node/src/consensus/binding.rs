@@ -34,12 +34,13 @@ impl Consensus {
         }
     }
 
-    /// Whether a proposal from a peer is bound to a term in which this member does not lead.
+    /// Whether a proposal from a peer may be appended only in a given term, and this member is not that term's leader.
     pub(super) fn is_for_other_leader(&self, proposal: &Message) -> bool {
         proposal.term != 0 && (self.role() != Role::Leader || proposal.term != self.raw.raft.term)
     }
 
-    /// Learns from a heartbeat whether its sender takes bound proposals.
+    /// Learns from a heartbeat whether its sender accepts proposals that are bound to its term, so that no later leader
+    /// can append them.
     pub(super) fn record_binding_offer(&mut self, heartbeat: &Message) {
         if heartbeat.log_term == heartbeat.term && heartbeat.term >= self.raw.raft.term {
             self.bindable_term = Some(Term(heartbeat.term));
@@ -47,7 +48,8 @@ impl Consensus {
     }
 }
 
-/// Marks a heartbeat to announce that this leader accepts proposals bound to its term.
+/// Marks a heartbeat to announce that this leader accepts proposals bound to its term, which no later leader may
+/// append.
 pub(super) fn offer(heartbeat: &mut Message) {
     heartbeat.log_term = heartbeat.term;
 }

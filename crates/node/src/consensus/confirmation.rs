@@ -20,7 +20,7 @@ use crate::limits::READ_REQUESTS_WAITING_MAX;
 /// The heartbeat rounds of one term. They are numbered from 1.
 #[derive(Default)]
 pub(super) struct Rounds {
-    /// The number of the last round that has begun.
+    /// The number of the last round of heartbeats that has begun.
     current: u64,
     /// The last round that a quorum has answered.
     confirmed: u64,
@@ -35,7 +35,7 @@ pub(super) struct Rounds {
 struct ReadRequest {
     asker: MemberId,
     context: Bytes,
-    /// The round that must be confirmed before the request is answered; 0 if none is needed.
+    /// The round of heartbeats that a quorum must answer before the request is answered; 0 if none is needed.
     round: u64,
     /// The commit index when the request arrived. `None` if the leader had not committed an entry of its term yet.
     index: Option<LogIndex>,
@@ -60,8 +60,8 @@ impl Consensus {
         is_known.then_some(self.commit_index())
     }
 
-    /// Requests the index at which linearizable reads may be served. A single voter gets the index at once; otherwise
-    /// the index arrives with `context` in a [`ReadState`].
+    /// Requests the index at which linearizable reads may be served. A single voter that has committed an entry of its
+    /// term gets the index at once; otherwise the index arrives with `context` in a [`ReadState`].
     ///
     /// No context may be used twice: some versions of etcd would confirm the later reads with the responses to the
     /// context's first use.
@@ -97,7 +97,7 @@ impl Consensus {
         self.rounds.confirmed
     }
 
-    /// Lets the next round begin without waiting for a tick, and returns its number.
+    /// Lets the next round of heartbeats begin without waiting for a tick, and returns its number.
     pub fn request_round(&mut self) -> u64 {
         self.rounds.is_wanted = true;
         self.rounds.current + 1
@@ -135,8 +135,9 @@ impl Consensus {
         }
     }
 
-    /// Queues a request for a read index at the leader. A duplicate is dropped: members of etcd repeat a request until
-    /// it is answered, and the repetition needs no round of its own.
+    /// Queues a request for a read index at the leader. The request is dropped if the queue is full. A duplicate is
+    /// dropped too: members of etcd repeat a request until it is answered, and the repetition needs no round of its
+    /// own.
     pub(super) fn handle_read_request(&mut self, asker: MemberId, context: Bytes) {
         let waiting = &self.rounds.requests;
         let is_repeated = waiting.iter().any(|request| request.asker == asker && request.context == context);

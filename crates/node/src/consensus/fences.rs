@@ -29,8 +29,8 @@ pub enum DataLoss {
     /// This member has lost entries that it had acknowledged.
     #[error("this member confirmed entries up to {confirmed}, but its log ends at {last}")]
     Here { confirmed: LogIndex, last: LogIndex },
-    /// Like [`Self::Here`], but this member has committed nothing since it was restored. It can start again once the
-    /// other members are restored too.
+    /// This member lacks entries that it had acknowledged, because it was restored again, and has committed nothing
+    /// since. It can start again once the other members are restored too.
     #[error("this member was restored again after it had confirmed entries up to {confirmed}")]
     RestoredAlone { confirmed: LogIndex },
     /// The leader lacks an entry that is committed on this member.
@@ -186,7 +186,7 @@ fn check_header(message: &raftpb::Message) -> Result<MessageType, InvalidMessage
 
     let message_term = message.term.unwrap_or(0);
     // Only requests that are forwarded to the leader may lack a term; raft would panic when replying to any other
-    // message without a term. A proposal has a term only if it is bound to that term (see `binding`).
+    // message without a term. A proposal has a term only if no leader of another term may append it (see `binding`).
     let is_term_valid = match kind {
         MessageType::MsgPropose => true,
         MessageType::MsgReadIndex => message_term == 0,

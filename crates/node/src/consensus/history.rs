@@ -27,7 +27,8 @@
 //! A *blank* member is a founder that started on an empty disk and has only the bootstrap entries. If the other
 //! founders were restored, their logs begin with the same entries, so raft would apply new entries to the blank
 //! member's empty store. Instead, the blank member adopts the leader's history name, and rejects entries until it has
-//! received the leader's database.
+//! received the leader's database. That needs a leader that names its history: under etcd, the blank member serves its
+//! empty store.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +43,8 @@ use super::{Consensus, Role};
 use crate::bootstrap::BOOTSTRAP_TERM;
 use crate::limits::TERM_STARTS_MAX;
 
-/// The confirmed index that marks a founder of a restored cluster which has stored none of that cluster's entries yet.
+/// The confirmed index that marks a founder (initial member) of a restored cluster which has stored none of that
+/// cluster's entries yet.
 ///
 /// Every restored member computes a history name at startup. So if a marked member has entries but no name, it still
 /// runs on data from before the restore.
@@ -52,7 +54,8 @@ use crate::limits::TERM_STARTS_MAX;
 /// them back.
 const NO_ENTRY_STORED: LogIndex = LogIndex(0);
 
-/// What this member knows about the history of its data: the name, the confirmations and the term starts.
+/// What this member knows about the history of its data: the history's id (its *name*), how far each member has stored
+/// the log (*confirmations*), and where each recent term began.
 pub(super) struct KnownHistory {
     /// The id of the history. `None` in a member that joins, and in data of etcd or an earlier release, until a leader
     /// provides the name.
@@ -62,15 +65,18 @@ pub(super) struct KnownHistory {
     confirmed: BTreeMap<MemberId, LogIndex>,
     /// Where each of the most recent terms with a committed entry began.
     terms: BTreeMap<Term, TermStart>,
-    /// The source of nonces and of the name of a forced new cluster. It differs at every start of the process.
+    /// The source of the random numbers that identify term starts, and of the history name after `--force-new-cluster`.
+    /// It differs at every start of the process.
     seed: u64,
     /// The last term that this member has led. Ensures that the start of each own term is computed only once.
     led: Term,
     /// The start of the term that this member leads, until the term's first entry is committed.
     uncommitted: Option<TermStart>,
-    /// The members whose heartbeat responses to this leader carried no history name, or the name `ORIGINAL`.
+    /// The members whose heartbeat responses to this leader carried no history name, or the name `ORIGINAL`. These
+    /// members know of no restore.
     original: BTreeSet<MemberId>,
-    /// Set at each tick: the next heartbeats carry the confirmations and the latest term start, not just the name.
+    /// Set at each tick: the next heartbeats also carry how far each member has stored the log and where the latest
+    /// term began, not just the history's name.
     is_due: bool,
     /// Whether this member started with an empty store and only the bootstrap entries. Cleared once it has more
     /// entries.
@@ -118,7 +124,8 @@ impl KnownHistory {
         }
     }
 
-    /// Forgets which members have reported the original history. Called when this member's term or role changes.
+    /// Forgets which members have reported that they know of no restore. Called when this member's term or role
+    /// changes.
     pub(super) fn forget_answers(&mut self) {
         self.original.clear();
     }
@@ -140,7 +147,7 @@ impl KnownHistory {
         raftpb::History { name: self.name.map(|name| name.0), ..raftpb::History::default() }
     }
 
-    /// Encodes the name, all confirmations, and the starts of the last `terms` terms.
+    /// Encodes the history's name, how far each member has stored the log, and the starts of the last `terms` terms.
     fn to_message(&self, terms: usize) -> raftpb::History {
         let confirmations = self
             .confirmed
@@ -159,7 +166,8 @@ impl Consensus {
     /// name is then computed from the store, so all members that were restored from the same point get the same name.
     pub fn resume_history(&mut self, stored: &raftpb::History, store: &Reader) -> Result<(), ReadError> {
         let ends_in_bootstrap = self.last_index() > LogIndex(0) && !self.has_entries();
-        // A blank member may have saved the name of a restored history, and stopped before it received the database.
+        // A member that started on an empty disk may have saved the name of a restored history, and stopped before it
+        // received the database.
         self.history.began_blank = ends_in_bootstrap && is_empty(store);
         let is_name_premature = self.history.began_blank && stored.name != Some(HistoryName::ORIGINAL.0);
 
@@ -187,14 +195,15 @@ impl Consensus {
         self.history.name
     }
 
-    /// The nonce of the first term after the bootstrap, which identifies the cluster's first election. `None` if this
-    /// member has no record of that term, or has dropped the record.
+    /// The random number that the first leader after the bootstrap drew for its term. It identifies the cluster's first
+    /// election. `None` if this member has no record of that term, or has dropped the record.
     pub fn first_election(&self) -> Option<u64> {
         let oldest = self.history.terms.values().next()?;
         (oldest.previous == BOOTSTRAP_TERM).then_some(oldest.nonce)
     }
 
-    /// The history to save for [`Self::resume_history`] at the next start. Saving it late, or losing it, is safe.
+    /// The history to save for [`Self::resume_history`] at the next start. Saving it late, or losing it, is safe for
+    /// raft, but some data loss may then go undetected.
     pub fn history(&self) -> raftpb::History {
         let mut history = self.history.to_message(TERM_STARTS_MAX);
         // Save only the term starts that are committed here: another program may force a new cluster on this log, and
@@ -203,15 +212,15 @@ impl Consensus {
         history
     }
 
-    /// Called at each tick. Forgets the confirmations of removed members and, on the leader, records how far each
+    /// Called at each tick. Forgets how far removed members had stored the log and, on the leader, records how far each
     /// member has stored the committed log.
     pub(super) fn tick_history(&mut self) {
         self.history.is_due = true;
         self.history.began_blank = self.is_blank();
 
         let members = self.raw.raft.prs();
-        // A joining member learns the history before the member list, so it keeps all confirmations until it is in that
-        // list.
+        // A joining member learns the history before the member list, so it keeps the confirmed indexes of all members
+        // until it is in that list.
         if members.get(self.raw.raft.id).is_some() {
             self.history.confirmed.retain(|member_id, _| members.get(member_id.0).is_some());
         }
@@ -267,9 +276,9 @@ impl Consensus {
 
     /// Attaches the history to outgoing messages.
     ///
-    /// A follower that keeps up gets the confirmations and the latest term start once per tick, and otherwise only the
-    /// name. Responses to appends and heartbeats also carry only the name. Votes, and messages to a follower that is
-    /// being probed or needs a snapshot, carry the whole history.
+    /// A follower that keeps up gets the members' confirmed indexes and the start of the latest term once per tick, and
+    /// otherwise only the history's name. Responses to appends and heartbeats also carry only the name. Votes, and
+    /// messages to a follower that is being probed or needs a snapshot, carry the whole history.
     pub(super) fn add_history(&mut self, messages: &mut [raftpb::Message]) {
         self.record_own_term();
         let is_due = std::mem::take(&mut self.history.is_due);
@@ -304,8 +313,8 @@ impl Consensus {
             return Ok(());
         };
 
-        // A sender without a name may belong to the history before a restore, so its confirmations prove nothing to a
-        // restored member.
+        // A sender without a history name may still have the data from before a restore, so the confirmed indexes that
+        // it reports prove nothing to a restored member.
         let shares_history =
             sender_history.name.is_some() || self.history.name.is_none_or(|name| name == HistoryName::ORIGINAL);
         let is_proof = is_from_leader(message.r#type()) || (shares_history && matches!(loss, DataLoss::Here { .. }));
@@ -352,8 +361,8 @@ impl Consensus {
 
     /// Whether this restored cluster is known to have replicated no entry to `member_id`.
     ///
-    /// An unknown id counts too while any founder has not taken part: that founder's machine may come back on its old
-    /// data, with an id that only the old cluster knew.
+    /// An unknown id counts too while any initial member of the restored cluster has stored no entry: that member's
+    /// machine may come back on its old data, with an id that only the old cluster knew.
     fn has_never_taken_part(&self, member_id: MemberId) -> bool {
         let confirmed = &self.history.confirmed;
         let is_unknown = self.raw.raft.prs().get(member_id.0).is_none();
@@ -361,13 +370,14 @@ impl Consensus {
             || (is_unknown && confirmed.values().any(|index| *index == NO_ENTRY_STORED))
     }
 
-    /// Whether `sender_history` marks this member as a founder of a restored cluster that has stored none of that
-    /// cluster's entries.
+    /// Whether `sender_history` marks this member as an initial member of a restored cluster, and as having stored none
+    /// of that cluster's entries.
     fn is_missed_in(&self, sender_history: &raftpb::History) -> bool {
         confirmations_in(sender_history).any(|row| row == (self.id(), NO_ENTRY_STORED))
     }
 
-    /// Whether this member is blank, and the message is from the leader of the restored cluster that it belongs to.
+    /// Whether this member started with an empty store and has only the bootstrap entries, and the message is from the
+    /// leader of a restored cluster that counts this member among its initial members.
     fn is_invited(&self, message: &raftpb::Message, sender_history: &raftpb::History) -> bool {
         self.is_blank() && is_from_leader(message.r#type()) && self.is_missed_in(sender_history)
     }
@@ -411,8 +421,8 @@ impl Consensus {
         }
     }
 
-    /// Returns the data loss that the sender's term starts or confirmations reveal: a term start conflicts with what is
-    /// committed here, or this member once confirmed entries that its log lacks.
+    /// Returns the data loss that the sender's history reveals: the sender's record of where a term began conflicts
+    /// with what is committed here, or this member once confirmed entries that its log lacks.
     fn contradiction(&self, sender_history: &raftpb::History) -> Option<DataLoss> {
         let committed = self.commit_index();
         let committed_term = self.term_of_entry(committed).unwrap_or_default();
@@ -438,7 +448,8 @@ impl Consensus {
         own.map(|(_, confirmed)| DataLoss::Here { confirmed, last })
     }
 
-    /// Adopts the name, confirmations and term starts from a message that has passed all checks.
+    /// Adopts the history's name, the members' confirmed indexes and the term starts from a message that has passed all
+    /// checks, as far as its sender can be trusted with them.
     pub(super) fn learn_history(&mut self, message: &raftpb::Message) {
         let Some(sender_history) = &message.history else { return };
 
@@ -461,8 +472,8 @@ impl Consensus {
         }
 
         let name = sender_history.name.map(HistoryName);
-        // A sender without this member's history name may belong to another history, so its confirmations count only if
-        // it leads.
+        // A sender without this member's history name may belong to another history, so the confirmed indexes that it
+        // reports count only if it leads.
         if self.history.name.is_none() || self.history.name == name || is_from_leader(message.r#type()) {
             for (member_id, index) in
                 confirmations_in(sender_history).filter(|(id, _)| self.raw.raft.prs().get(id.0).is_some())
@@ -485,8 +496,8 @@ impl Consensus {
         }
     }
 
-    /// Adopts the leader's history name, if this member has no name yet or is a blank founder of the leader's restored
-    /// cluster.
+    /// Adopts the leader's history name, if this member has no name yet or is an initial member of the leader's
+    /// restored cluster that started with an empty store.
     fn take_name(&mut self, message: &raftpb::Message, sender_history: &raftpb::History) {
         let name = sender_history.name.map(HistoryName);
         let is_open = self.history.name.is_none() || self.is_invited(message, sender_history);
@@ -495,7 +506,8 @@ impl Consensus {
             return;
         }
 
-        // An unverified message may name only the data that it brings, not data that this member already has.
+        // Anybody could have sent an `unverified` message, so it may set the history name only for the data that it
+        // brings, not for data that this member already has.
         if sender_history.unverified() && self.has_entries() && !self.needs_database(message) {
             return;
         }

@@ -285,7 +285,7 @@ impl Consensus {
     /// member.
     ///
     /// One of two voters applies its own removal only after the other voter, as the leader, has announced the commit.
-    /// Otherwise the member keeps running until the other voter rejects it as removed.
+    /// If that announcement never arrives, the member keeps running until the other voter rejects it as removed.
     fn is_too_early_to_leave(&self, index: LogIndex) -> bool {
         let is_announced_by_other =
             || self.leader().is_some_and(|leader| leader != self.id()) && self.has_committed_in_term();

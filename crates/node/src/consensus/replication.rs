@@ -61,7 +61,8 @@ pub(super) struct Flow {
     was_asked: bool,
     /// A lost probe was sent again in this tick. At most one is per tick.
     was_repeated: bool,
-    /// For how many more ticks the follower counts as catching up if it stays silent.
+    /// For how many more ticks the follower counts as catching up if it stays silent. Meanwhile the log keeps the
+    /// entries that the follower needs.
     lagging_ticks: usize,
 }
 
@@ -158,8 +159,8 @@ impl Consensus {
         *transfers = SnapshotSendState { is_running: false, pause_ticks, pause_ticks_left };
     }
 
-    /// Whether this follower would replace its store by the database of this `MsgSnap`. A database of another history
-    /// is never needed.
+    /// Whether this follower would replace its store by the database of this `MsgSnap`. A database whose history
+    /// conflicts with this member's, for example after a partial restore, is never needed.
     pub fn needs_database(&self, message: &kvorum_api::raftpb::Message) -> bool {
         let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         metadata.is_some_and(|metadata| {
@@ -198,9 +199,9 @@ impl Consensus {
                     return false;
                 }
 
-                // A follower discards a database whose last entry is already in its log. A blank founder of a restored
-                // cluster (see `history`) would get such a database from a leader that has applied only the bootstrap.
-                // Probe that follower again instead.
+                // A follower discards a database whose last entry is already in its log. An initial member of a
+                // restored cluster that started on an empty disk (see `history`) would get such a database from a
+                // leader that has applied only the bootstrap. Probe that follower again instead.
                 let position = message.get_snapshot().get_metadata();
                 if (position.index, position.term) == flow.offered {
                     progress.become_probe();
@@ -252,7 +253,8 @@ impl Consensus {
             }
         }
 
-        // If the follower rejects a query for the last entry of a probe, the probe was lost and is sent again.
+        // An append without entries asks whether the follower has the last entry of a probe. If the follower rejects
+        // that append, the probe was lost and is sent again.
         let is_probe_lost = response.reject
             && progress.state == ProgressState::Probe
             && response.index >= progress.next_idx
@@ -270,8 +272,8 @@ impl Consensus {
     pub(super) fn follow_heartbeat_response(&mut self, id: u64) {
         let last = self.raw.raft.raft_log.last_index();
         let first_in_memory = self.raw.store().first_in_memory();
-        // While entries wait for this leader's disk, a query would overtake them, and its rejection would cause them to
-        // be sent twice.
+        // While entries wait for this leader's disk, an append without entries would overtake them, and its rejection
+        // would cause the entries to be sent twice.
         let are_entries_held = self.may_gain_voter() && !self.is_log_persisted();
 
         let Some(progress) = self.raw.raft.mut_prs().get_mut(id) else { return };
