@@ -83,14 +83,17 @@ pub struct Effects {
     pub alarms_lifted: Vec<AlarmMember>,
     /// The quota is exceeded and no NOSPACE alarm is raised yet: this member should propose the alarm.
     pub space_exceeded: bool,
-    /// The new cluster version, if an entry has set it. A member whose own version is older must stop.
+    /// The new cluster version, if an entry has set it. An entry that sets a version too new for this member does not
+    /// appear here, but fails with an `ApplyFailure`.
     pub cluster_version: Option<String>,
     /// The cluster version was lowered: take a snapshot now, so that the log from which a downgraded member starts
     /// contains no entry of the newer version.
     pub snapshot_forced: bool,
-    /// Members or their attributes changed.
+    /// An entry has set a member's name and client URLs. Configuration changes do not set this flag, because they go
+    /// through `Writer::apply_member_change`.
     pub membership_changed: bool,
-    /// Users, roles or permissions changed: earlier permission checks must be repeated.
+    /// Users, roles or permissions may have changed, or authentication was enabled or disabled: earlier permission
+    /// checks must be repeated.
     pub auth_changed: bool,
     pub tokens: Vec<TokenChange>,
 }
@@ -102,6 +105,7 @@ pub struct Applied {
     /// The store's revision after the request, for the reply's header.
     pub revision: i64,
     /// Set if the reply needs more reading than is allowed while an entry is applied; [`Self::reply`] is then empty.
+    /// Advancing the `PendingReply` completes the reads.
     pub pending: Option<Box<PendingReply>>,
 }
 
@@ -127,10 +131,11 @@ pub struct Writer {
     pub(crate) storage_version: Option<String>,
     pub(crate) size_in_use_bytes: u64,
     pub(crate) pauses: Pauses,
-    /// Set when a log entry has failed, perhaps after making part of its changes. Nothing is committed afterwards, so
-    /// that the partial changes never become durable.
+    /// Set when a log entry could not be applied (`ApplyFailure`), perhaps after making part of its changes. Nothing is
+    /// committed to the backend afterwards, so that the partial changes never become durable.
     pub(crate) has_failed: bool,
-    /// The writes of the applied entries, for the archive. `None` unless [`Self::record_changes`] was called.
+    /// The writes of the applied entries, for the archive (point-in-time recovery). `None` unless
+    /// [`Self::record_changes`] was called.
     pub(crate) changes: Option<Vec<Change>>,
 }
 
@@ -155,8 +160,8 @@ impl Writer {
         self.pauses.pause = pause;
     }
 
-    /// Sets the thresholds for bulk deletion, so that tests reach that path with few keys. The thresholds do not affect
-    /// replicated state, so members may use different values.
+    /// Sets the thresholds for bulk deletion, the fast path for deleting very many keys, so that tests reach that path
+    /// with few keys. The thresholds do not affect replicated state, so members may use different values.
     pub fn set_bulk_limits(&mut self, limits: BulkLimits) {
         self.pauses.bulk = BulkLimits { step_keys: limits.step_keys.max(1), ..limits };
     }
@@ -253,7 +258,8 @@ impl Writer {
     }
 
     /// Takes all changes since the last call as one batch for the backend, with the consistent index that covers them.
-    /// Returns `None` if nothing has changed, or if an entry has failed.
+    /// Returns `None` if nothing has changed, or after an `ApplyFailure`, whose partial changes must not become
+    /// durable.
     pub fn take_commit(&mut self) -> Option<CommitBatch> {
         if self.has_failed || (self.uncommitted.operations.is_empty() && self.taken == self.applied) {
             return None;
@@ -272,12 +278,13 @@ impl Writer {
         Some(batch)
     }
 
-    /// The approximate size of the keys and values that wait for the next commit.
+    /// The approximate size of the keys and values that wait for the next backend commit.
     pub fn pending_bytes(&self) -> usize {
         self.uncommitted.bytes
     }
 
-    /// The number of operations that wait for the next commit. Thousands of tombstones of a bulk deletion count as one.
+    /// The number of operations that wait for the next backend commit. A large deletion packs thousands of tombstones
+    /// into one operation.
     pub fn pending_operations(&self) -> usize {
         self.uncommitted.operations.len()
     }
@@ -332,8 +339,8 @@ impl Writer {
     /// scan.
     ///
     /// # Errors
-    /// `FutureRevision` if that compaction has not finished yet. `Compacted` if it computed no hash, or if a restart
-    /// has lost the hash.
+    /// `FutureRevision` if that compaction has not finished yet. `Compacted` if it computed no hash, or if the hash is
+    /// gone: only the latest hashes are kept, and a restart or a received snapshot loses all of them.
     pub fn check_compaction_hash(&self, revision: i64) -> Result<(), ReadError> {
         match self.shared.hashes.read().at(revision) {
             Some(_) => Ok(()),
@@ -342,7 +349,7 @@ impl Writer {
         }
     }
 
-    /// Sets the database size that is compared with the quota. Call it after each commit.
+    /// Sets the database size that is compared with the quota. Call it after each backend commit.
     pub fn set_backend_size(&mut self, in_use_bytes: u64) {
         self.size_in_use_bytes = in_use_bytes;
     }
@@ -390,7 +397,7 @@ impl Writer {
             return Ok(self.set_downgrade(downgrade));
         }
         if request.downgrade_version_test.is_some() {
-            // etcd's own tests put it into logs; it does nothing.
+            // Only etcd's own tests put this request into logs. Applying it changes nothing.
             return Ok(Reply::Empty);
         }
 
@@ -582,7 +589,7 @@ impl Writer {
     }
 
     /// Whether lease checkpoints are written to the backend: always from cluster version 3.6 on, and before that only
-    /// with the feature gate.
+    /// with the feature gate (`StoreConfig::lease_checkpoint_persist`).
     fn persists_checkpoints(&self) -> bool {
         let membership = self.shared.membership.read().clone();
         let version = membership.cluster_version.as_deref().and_then(|text| text.parse::<Version>().ok());
@@ -687,16 +694,17 @@ impl Writer {
         self.shared.alarms.read().check_corrupt()
     }
 
-    /// Fails if the CORRUPT alarm is raised, or if the NOSPACE alarm is raised and the request would store `cost`
-    /// bytes.
+    /// Fails if the CORRUPT alarm is raised, or if the NOSPACE alarm is raised and the request stores anything (its
+    /// quota `cost` is above 0).
     fn check_alarms(&self, cost: u64) -> Result<(), EtcdError> {
         let alarms = self.shared.alarms.read();
         alarms.check_corrupt()?;
         alarms.check_space(cost)
     }
 
-    /// Fails with `NoSpace` if `cost` more bytes reach the quota. As in etcd, this runs after the request was applied,
-    /// so the request takes effect although its client gets the error.
+    /// Fails with `NoSpace` if the request stores anything, and its `cost` in bytes plus the database size reaches the
+    /// quota. As in etcd, this runs after the request was applied, so the request takes effect although its client gets
+    /// the error.
     fn check_quota(&self, cost: u64, effects: &mut Effects) -> Result<(), EtcdError> {
         let Some(quota_bytes) = self.config.quota_bytes else { return Ok(()) };
         if cost == 0 || self.size_in_use_bytes.saturating_add(cost) < quota_bytes {
@@ -706,7 +714,8 @@ impl Writer {
         Err(EtcdError::NoSpace)
     }
 
-    /// Writes a record to any bucket but `Bucket::Key`, for the next commit. A `value` of `None` deletes the record.
+    /// Writes a record to any bucket but `Bucket::Key`, for the next backend commit. A `value` of `None` deletes the
+    /// record.
     pub(crate) fn set(&mut self, bucket: Bucket, key: Box<[u8]>, value: Option<Box<[u8]>>) {
         let sequence = self.uncommitted.sequence;
         self.shared.records.write().set(bucket, key.clone(), value.clone(), sequence);

@@ -125,6 +125,7 @@ impl AuthState {
     }
 
     /// The auth revision, which counts the changes of users, roles and permissions. It starts at 1 in a new cluster.
+    /// Disabling authentication increments it too; enabling does not.
     pub fn revision(&self) -> u64 {
         self.revision
     }
@@ -145,7 +146,9 @@ impl AuthState {
     /// Checks whether the caller may administer the cluster: users, members and the like.
     ///
     /// # Errors
-    /// The errors of etcd's `IsAdminPermitted`. Unlike in `check_keys`, an outdated auth revision is no error.
+    /// While authentication is enabled: `UserEmpty` without a user, `UserNotFound` for an unknown user, and
+    /// `PermissionDenied` for a user without the root role, as in etcd's `IsAdminPermitted`. Unlike in `check_keys`, an
+    /// outdated auth revision is no error.
     pub fn check_admin(&self, caller: Caller<'_>) -> Result<(), EtcdError> {
         if !self.enabled {
             return Ok(());
@@ -161,7 +164,7 @@ impl AuthState {
     }
 
     /// Checks whether the caller may read or write keys: `key` alone, up to `range_end`, or from `key` on if
-    /// `range_end` is "\0".
+    /// `range_end` is "\0". While authentication is disabled, everything is permitted.
     ///
     /// # Errors
     /// `UserEmpty` for callers that are not authenticated, `AuthOldRevision` if users, roles or permissions changed

@@ -40,8 +40,10 @@ pub fn check_delete_range(request: &DeleteRangeRequest) -> Result<(), EtcdError>
     check_key(&request.key)
 }
 
-/// Validates a transaction: each operation, the number of operations, and that no key is written twice. A nested
-/// transaction may have only as many operations as its parents have left of `max_txn_ops`.
+/// Validates a transaction: each operation, the number of operations, and that no branch puts a key twice, or both puts
+/// and deletes it.
+///
+/// A nested transaction may have only as many operations as its parents have left of `max_txn_ops`.
 pub fn check_txn(request: &TxnRequest, max_txn_ops: usize) -> Result<(), EtcdError> {
     check_ops(request, max_txn_ops)?;
     for branch in [&request.success, &request.failure] {

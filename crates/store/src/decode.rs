@@ -51,7 +51,7 @@ pub fn decode<M: Message + Default + Described>(message: &Bytes) -> Result<M, pr
 /// Decodes a transaction from a client.
 ///
 /// # Errors
-/// If it is malformed or nested too deeply.
+/// If the message is malformed, or nests more than `NESTED_TXNS_MAX` transactions.
 pub fn decode_txn(message: &Bytes) -> Result<TxnRequest, DecodeError> {
     TxnRequest::decode(message.clone()).or_else(|error| {
         let known = known_fields(message, TxnRequest::FIELDS, Rules::Strict).ok_or(error)?;
@@ -59,7 +59,8 @@ pub fn decode_txn(message: &Bytes) -> Result<TxnRequest, DecodeError> {
     })
 }
 
-/// Decodes a log entry. A request for etcd's former v2 store is converted to the v3 request that replaced it.
+/// Decodes a log entry. The two requests for etcd's former v2 store that are still applied, which set the cluster
+/// version and a member's attributes, are converted to the v3 requests that replaced them.
 ///
 /// # Errors
 /// `Malformed` if no etcd member could decode the entry either. After `NestedTooDeeply`, decode the entry with
@@ -72,7 +73,7 @@ pub fn decode_request(data: &Bytes) -> Result<InternalRaftRequest, DecodeError> 
 /// Like [`decode_request`], but overwrites `request` in place, because the struct is too large to move for every entry.
 ///
 /// # Errors
-/// As [`decode_request`].
+/// `Malformed` if no etcd member could decode the entry either, and `NestedTooDeeply` as in [`decode_request`].
 pub fn decode_request_into(data: &Bytes, request: &mut InternalRaftRequest) -> Result<(), DecodeError> {
     request.clear();
     if let Err(error) = request.merge(data.clone()) {
@@ -85,7 +86,7 @@ pub fn decode_request_into(data: &Bytes, request: &mut InternalRaftRequest) -> R
 /// accept more levels than Kvorum. Code that walks or drops the result needs enough stack for 5,000 levels.
 ///
 /// # Errors
-/// If it is malformed.
+/// If the entry is malformed.
 pub fn decode_deep_request(data: &Bytes) -> Result<InternalRaftRequest, DecodeError> {
     InternalRaftRequest::decode(data.clone()).or_else(|error| decode_like_etcd(data, error, usize::MAX))
 }
@@ -93,7 +94,7 @@ pub fn decode_deep_request(data: &Bytes) -> Result<InternalRaftRequest, DecodeEr
 /// Checks that a member can decode the entry, without keeping the result.
 ///
 /// # Errors
-/// As [`decode_deep_request`].
+/// If no etcd member could decode the entry either. Deeply nested transactions are no error.
 pub(crate) fn check_request(data: &Bytes) -> Result<(), DecodeError> {
     let Err(error) = InternalRaftRequest::decode(data.clone()) else { return Ok(()) };
     let is_read = || known_fields(data, InternalRaftRequest::FIELDS, Rules::Lenient).is_some();
@@ -206,7 +207,8 @@ impl Fields {
         Self { message: message.clone(), position: 0 }
     }
 
-    /// The length of the first field and, if it is length-delimited, its number and the offset of its content.
+    /// The length of the first field and, if it is length-delimited, its number and the offset of its content. `None`
+    /// for a group or malformed data.
     fn measure(rest: &[u8]) -> Option<(usize, Option<(u64, usize)>)> {
         let mut bytes = rest;
         let (number, content) = take_field(&mut bytes)?;

@@ -16,7 +16,8 @@ pub enum Previous {
     /// The key did not exist before.
     None,
     Known(KvBytes),
-    /// The key existed, but its value is not at hand. The overlay or the backend stores the value under this revision.
+    /// The key existed, but the event does not carry its value. `Reader::fetch` reads the value that is stored under
+    /// this revision.
     Stored(Revision),
 }
 
@@ -49,8 +50,8 @@ impl Event {
 pub struct EventBatch {
     pub revision: i64,
     pub events: Vec<Event>,
-    /// Set if the revision deleted keys in bulk, whose events are missing from `events`. Watchers of those keys must
-    /// read the revision from history, where batches are always complete.
+    /// Set if the revision deleted so many keys that `events` lacks the events for some of them (a bulk deletion).
+    /// Watchers of those keys must read the revision from history, where batches are always complete.
     pub omitted: Option<Box<OmittedDeletions>>,
 }
 

@@ -57,9 +57,9 @@ pub struct LeaseInfo {
 #[derive(Debug)]
 pub(crate) struct LeaseState {
     pub(crate) info: LeaseInfo,
-    /// The attached keys, each with the revision that attached it. Sorted, so that a revocation deletes them in the
-    /// same order on every member. A key that a later bulk deletion has covered is still listed, but does not count:
-    /// see [`Leases::cleared`].
+    /// The attached keys, each with the revision that attached it, or 0 if it was loaded from the backend. Sorted, so
+    /// that a revocation deletes them in the same order on every member. A key that a later bulk deletion has covered
+    /// is still listed, but does not count: see [`Leases::cleared`].
     keys: BTreeMap<Box<[u8]>, i64>,
 }
 
@@ -75,7 +75,8 @@ pub(crate) struct LeaseMove {
 #[derive(Debug, Default)]
 pub(crate) struct LeaseChanges {
     pub(crate) moves: Vec<LeaseMove>,
-    /// The ranges that were deleted in bulk, each as its first key and its exclusive end (`None` for no end).
+    /// The ranges with leased keys that the entry deleted in bulk, without a `LeaseMove` per key. Each range is its
+    /// first key and its exclusive end (`None` for no end).
     pub(crate) cleared: Vec<(Box<[u8]>, Option<Box<[u8]>>)>,
 }
 
@@ -91,12 +92,13 @@ pub(crate) struct Leases {
     /// Changes by a large log entry that are not in `by_id` yet: lease id → key → true if attached, false if detached.
     /// Readers see these changes at once, and the writer merges them into `by_id` in small steps.
     unmerged: BTreeMap<LeaseId, BTreeMap<Box<[u8]>, bool>>,
-    /// The ranges that bulk deletions have covered, while their keys are still listed in `by_id`. Each map key starts a
-    /// range that ends at the next map key. The value is the revision at which that range was deleted, or 0 if it was
-    /// not.
+    /// The key ranges that were deleted in bulk, a fast path that leaves the keys listed in `by_id` until after the
+    /// next backend commit. A key that was attached before its range was deleted does not count as attached. Each map
+    /// key starts a range that ends at the next map key. The value is the revision at which that range was deleted, or
+    /// 0 if it was not.
     cleared: BTreeMap<Box<[u8]>, i64>,
     /// Revoked leases with so many keys that freeing them would delay the next log entry. They are freed after a
-    /// commit.
+    /// backend commit.
     ended: Vec<LeaseState>,
 }
 
@@ -131,8 +133,8 @@ impl Leases {
         self.by_id.keys().copied()
     }
 
-    /// The number of keys of a lease. Approximate while a large entry's changes are unmerged, and until the keys of a
-    /// bulk deletion are cleaned up.
+    /// The number of keys of a lease. It may be out of date just after a log entry that attached or detached many keys,
+    /// and after a bulk deletion until the next backend commit.
     pub(crate) fn key_count(&self, id: LeaseId) -> usize {
         self.by_id.get(&id).map_or(0, |lease| lease.keys.len())
     }
@@ -147,8 +149,8 @@ impl Leases {
         known.filter(move |key| moved.is_none_or(|moved| !moved.contains_key(*key))).chain(attached_keys)
     }
 
-    /// Up to `limit` keys of a lease, in order, starting at `from`. Only the writer may call this: the method ignores
-    /// `unmerged`, which is certain to be empty only from the writer's point of view.
+    /// Up to `limit` keys of a lease, in order, starting at `from`. Only the writer may call this. Other threads could
+    /// call it while a large entry's changes are still in `unmerged`, and the method then panics.
     pub(crate) fn keys_from(&self, id: LeaseId, from: Bound<&[u8]>, limit: usize) -> Vec<Box<[u8]>> {
         assert!(self.unmerged.is_empty(), "the moves of an entry are merged before the next is applied");
         let Some(lease) = self.by_id.get(&id) else { return Vec::new() };
@@ -228,8 +230,8 @@ impl Leases {
         }
     }
 
-    /// Makes a large entry's changes to lease keys visible to readers at once. The caller must then call
-    /// [`Self::merge`] until it returns false.
+    /// Makes the many keys that one log entry has attached and detached visible to readers at once, by storing them in
+    /// `unmerged`. The caller must then call [`Self::merge`] until it returns false.
     pub(crate) fn apply_many(&mut self, moved: MovedKeys) {
         assert!(self.unmerged.is_empty(), "the moves of an entry are merged before the next is applied");
         self.unmerged = moved.by_lease;

@@ -18,7 +18,8 @@ pub const DEFAULT_LEARNERS_MAX: usize = 1;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
     pub id: MemberId,
-    /// Empty until the member has published its attributes, except for members of a static bootstrap.
+    /// Empty until the member has published its attributes, except for the members that `--initial-cluster` names when
+    /// the cluster is created.
     pub name: String,
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
@@ -92,7 +93,8 @@ impl Membership {
 /// A committed configuration change, as far as the store records it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// Adds a member. `name` is empty except for the members of a static bootstrap.
+    /// Adds a member. `name` is empty except for the members that `--initial-cluster` names when the cluster is
+    /// created.
     Add {
         id: MemberId,
         name: String,
@@ -123,7 +125,7 @@ pub enum MemberChangeError {
 }
 
 /// The fields of etcd's `membership.ConfigChangeContext` that the store needs. The names are in lower case, because the
-/// struct is read from a [`GoObject`].
+/// struct is read from a [`GoObject`], which converts all field names to lower case.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct ChangeContext {

@@ -51,7 +51,7 @@ pub struct StoreConfig {
     pub learners_max: usize,
 }
 
-/// A lease as stored in the backend.
+/// A lease as loaded from the backend. A stored TTL below the configured minimum is raised to that minimum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestoredLease {
     pub id: LeaseId,
@@ -73,7 +73,8 @@ pub struct Restored {
     pub leases: Vec<RestoredLease>,
     /// A compaction was interrupted: the caller must call [`Writer::compaction_step`] until that returns `Finished`.
     pub compaction_pending: bool,
-    /// Whether the backend has any data that clients have written: see [`has_client_data`].
+    /// Whether the backend has any data that clients have written: a revision, a lease, a user or a role
+    /// ([`has_client_data`]).
     pub has_client_data: bool,
 }
 
@@ -167,8 +168,8 @@ impl Writer {
         &self.config
     }
 
-    /// Like [`Self::restore`], for a snapshot that was already read into memory. Holds the writer only for about as
-    /// long as `switch` and freeing the old index take.
+    /// Replaces the state with a snapshot from another member that was already read into memory. The contract is that
+    /// of [`Self::restore`], but the call takes only about as long as `switch` and freeing the old index.
     pub fn install(
         &mut self,
         received: Received,
@@ -206,7 +207,8 @@ impl Received {
         Self::with(config, backend, StoredRevisions::read(backend, config.value_budget_bytes)?)
     }
 
-    /// Like [`Self::read`], for a caller that has already passed all revisions of the backend to `revisions`.
+    /// Reads a snapshot into memory like [`Self::read`], but without scanning its revisions: the caller has already
+    /// passed all of them to `revisions`.
     pub fn with(config: &StoreConfig, backend: &dyn Backend, revisions: StoredRevisions) -> Result<Self, OpenError> {
         Ok(Self(Loaded::read(config, backend, revisions.into_index()?)?))
     }
@@ -275,8 +277,8 @@ impl Loaded {
         self.install_after(shared, || Ok(())).expect("an empty `switch` cannot fail")
     }
 
-    /// Calls `switch`, and then replaces the shared state with the loaded state. Readers see all of the new state or
-    /// none of it, because the index lock is held throughout.
+    /// Calls `switch`, which makes the loaded data the content of the backend, and then replaces the shared state with
+    /// the loaded state. Readers see all of the new state or none of it, because the index lock is held throughout.
     fn install_after(
         self,
         shared: &SharedStore,
@@ -285,8 +287,8 @@ impl Loaded {
         let mut index = shared.index.write();
         let compact_revision = self.meta.compact_revision();
 
-        // Raise the purged revision before the switch. A read that then misses a record in the new backend fails as
-        // compacted, instead of reporting a damaged store.
+        // Before the switch, raise the purged revision, below which even pinned reads fail. A read that then misses a
+        // record in the new backend fails as compacted, instead of reporting a damaged store.
         let purged_revision = shared.purged_revision();
         shared.publish_purged_revision(compact_revision.max(purged_revision));
 
@@ -399,7 +401,7 @@ fn read_membership(backend: &dyn Backend) -> Result<Membership, OpenError> {
     membership.expect("a successful read ran the action")
 }
 
-/// Reads the members within one transaction.
+/// Reads the members, the ids of removed members, the cluster version and the downgrade state within one transaction.
 ///
 /// # Errors
 /// If a stored record is malformed or cannot be read.

@@ -31,7 +31,8 @@ pub(crate) struct OperationTotals {
 }
 
 impl OperationTotals {
-    /// Adds the operations of one request.
+    /// Adds the ranges, puts, put bytes and deletes of `counts`, which belong to one request. Also counts one
+    /// transaction if they are more than one operation.
     pub(crate) fn add(&self, counts: &OperationCounts) {
         let is_txn = counts.ranges + counts.puts + counts.deletes > 1;
         for (total, count) in [

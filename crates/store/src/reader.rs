@@ -65,20 +65,22 @@ impl Reader {
         Self { shared: self.shared.clone(), pin: Some(Arc::new(pin)) }
     }
 
-    /// The revision that this reader has pinned. `None` if it has no pin, or if a compaction or snapshot has cut the
-    /// pin off.
+    /// The revision that this reader has pinned. `None` if it has no pin, or if the pin has become invalid: a
+    /// compaction has stopped waiting for it, or a received snapshot is compacted further.
     pub fn pinned_revision(&self) -> Option<i64> {
         self.pin.as_ref().filter(|pin| pin.check().is_ok()).map(|pin| pin.revision)
     }
 
-    /// Restarts the idle timeout of the compactions that wait for this reader's pin.
+    /// Reports that this reader is still making progress, so that compactions keep waiting for the revision that it has
+    /// pinned: their idle timeout starts again. Does nothing if the reader has no pin.
     pub fn record_progress(&self) {
         if let Some(pin) = &self.pin {
             pin.record_progress();
         }
     }
 
-    /// Fails if revision `from` is compacted, so that [`Self::history`] cannot begin there.
+    /// Fails if revision `from` is compacted, so that [`Self::history`] cannot begin there. A compaction that still
+    /// waits for this reader's pin does not count.
     pub fn check_history(&self, from: i64) -> Result<(), HistoryError> {
         check_not_compacted(&self.shared, self.pin.as_deref(), from)
     }
@@ -105,7 +107,8 @@ impl Reader {
         RangeCursor::begin(&self.shared, request)
     }
 
-    /// The keys and folders below a prefix, at the current revision.
+    /// One page of the keys and folders directly below a prefix, at the current revision. A folder stands for all keys
+    /// that continue with a further separator.
     pub fn list_folder(&self, query: FolderQuery<'_>) -> Folder {
         let index = self.shared.index.read();
         list_folder(&index, query, self.shared.revision())
@@ -145,7 +148,7 @@ impl Reader {
         history(&self.shared, self.pin.as_deref(), from, limit_revisions)
     }
 
-    /// The value of a key just before `revision`; `None` if the key did not exist or that revision is compacted. May
+    /// The value of a key just before `revision`; `None` if the key did not exist or `revision - 1` is compacted. May
     /// read the backend.
     pub fn value_before(&self, key: &[u8], revision: i64) -> Result<Option<KvBytes>, ReadError> {
         let found = {
@@ -164,7 +167,8 @@ impl Reader {
         Ok(self.shared.fetch(found)?)
     }
 
-    /// The `KeyValue` stored under a revision. May read the backend.
+    /// The `KeyValue` that a put has stored under `revision`; `None` if the store has no such record, for example after
+    /// a compaction. May read the backend.
     pub fn fetch(&self, revision: Revision) -> Result<Option<KvBytes>, BackendError> {
         self.shared.fetch(revision)
     }
@@ -174,12 +178,14 @@ impl Reader {
         self.hash_kv_while(revision, &|| true)
     }
 
-    /// Like [`Self::hash_kv`], but fails once `is_wanted` returns false; checked between transactions.
+    /// Computes etcd's `HashKV` like [`Self::hash_kv`], but fails once `is_wanted` returns false. `is_wanted` is called
+    /// before each backend transaction.
     pub fn hash_kv_while(&self, revision: i64, is_wanted: &dyn Fn() -> bool) -> Result<HashKv, ReadError> {
         hash_kv(&self.shared, revision, is_wanted)
     }
 
-    /// The hashes that the latest compactions have saved since this member started, in ascending order of revision.
+    /// The hashes that the latest compactions have saved since this member started or last installed a snapshot, in
+    /// ascending order of revision.
     pub fn finished_hashes(&self) -> Vec<FinishedHash> {
         self.shared.hashes.read().all()
     }
@@ -189,7 +195,8 @@ impl Reader {
         self.hash_while(&|| true)
     }
 
-    /// Like [`Self::hash`], but fails once `is_wanted` returns false; checked between transactions.
+    /// Computes etcd's `Maintenance.Hash` like [`Self::hash`], but fails once `is_wanted` returns false. `is_wanted` is
+    /// called before each backend transaction that reads revisions.
     pub fn hash_while(&self, is_wanted: &dyn Fn() -> bool) -> Result<u32, ReadError> {
         hash_all(&self.shared, is_wanted)
     }
@@ -263,7 +270,7 @@ impl Reader {
     }
 
     /// Up to `limit` keys of a lease, and the total number of its keys. After a log entry that changed many keys, the
-    /// total may be out of date until the next commit.
+    /// total may be out of date until the next backend commit.
     pub fn first_lease_keys(&self, id: LeaseId, limit: usize) -> (Vec<Box<[u8]>>, usize) {
         let leases = self.shared.leases.read();
         (leases.keys(id).take(limit).cloned().collect(), leases.key_count(id))
@@ -284,8 +291,9 @@ impl Reader {
         keys
     }
 
-    /// Removes committed changes from the overlay, and frees the memory of keys that were deleted in bulk. Must be
-    /// called once the commit with this sequence number is visible in the backend.
+    /// Drops the in-memory copies (the overlay) of the changes that the backend has committed, and frees the memory of
+    /// keys that were deleted in bulk. Must be called once the backend commit with this sequence number is visible to
+    /// new read transactions.
     pub fn committed(&self, sequence: u64) {
         let mut cleaned = 0;
         loop {

@@ -60,7 +60,7 @@ pub struct TxnReply {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// A response with only a header. Used for changes of the cluster version, member attributes, downgrades, users and
-    /// roles.
+    /// roles. Also stands in for a result that no client on this member waits for, or that is still pending.
     Empty,
     Range(RangeReply),
     Put {

@@ -59,7 +59,8 @@ pub(crate) struct Pins {
 }
 
 impl Pins {
-    /// The longest idle timeout among the pins on these revisions; `None` if none of the revisions is pinned.
+    /// The longest idle timeout (how long a compaction waits without progress) among the pins on these revisions;
+    /// `None` if none of the revisions is pinned.
     pub(crate) fn idle_timeout(&self, revisions: Range<i64>) -> Option<Duration> {
         let from_start = self.held.range((revisions.start, Duration::ZERO)..).map(|(pin, _)| *pin);
         from_start.take_while(|(revision, _)| *revision < revisions.end).map(|(_, idle_timeout)| idle_timeout).max()
@@ -98,8 +99,8 @@ impl Pin {
         self.shared.check_not_purged(self.revision)
     }
 
-    /// Chooses the error for a failed backend read: `Compacted` if the pin was cut off, because a compaction may then
-    /// have removed the data, and otherwise the backend's own error.
+    /// Chooses the error for a failed backend read: `Compacted` if the pin has become invalid, because a compaction or
+    /// a received snapshot may then have removed the data, and otherwise the backend's own error.
     pub(crate) fn explain(&self, error: BackendError) -> ReadError {
         self.check().err().unwrap_or(ReadError::Backend(error))
     }
@@ -188,8 +189,8 @@ impl SharedStore {
     /// The compact revision as a reader with this pin sees it: while the pin is valid, compactions above it do not
     /// count.
     ///
-    /// The result is at least the purged revision, because installing a snapshot raises the purged revision before it
-    /// publishes the new compact revision.
+    /// The result is at least the purged revision, below which data may be gone, because installing a snapshot raises
+    /// the purged revision before it publishes the new compact revision.
     pub(crate) fn compact_revision_for(&self, pin: Option<&Pin>) -> i64 {
         let honoured = pin.filter(|pin| pin.check().is_ok());
         self.compact_revision().min(honoured.map_or(i64::MAX, |pin| pin.revision)).max(self.purged_revision())
@@ -216,7 +217,8 @@ impl SharedStore {
         self.applied_index.store(index.0, Ordering::Release);
     }
 
-    /// Reads the `KeyValue` of a put revision from the overlay, or else from the backend. Does not find tombstones.
+    /// Reads the `KeyValue` of a put from the overlay of changes that the backend has not committed yet, or else from
+    /// the backend. `revision` must not be that of a tombstone, which the backend stores under another key.
     pub(crate) fn fetch(&self, revision: Revision) -> Result<Option<KvBytes>, BackendError> {
         if let Some(value) = self.overlay.read().value(revision) {
             return Ok(Some(value));
@@ -229,8 +231,8 @@ impl SharedStore {
         Ok(found)
     }
 
-    /// Like `fetch`, for a revision that the index lists. A missing record is an error, because the store is then
-    /// damaged.
+    /// Reads the `KeyValue` of a put that the index lists. Unlike in `fetch`, a missing record is an error, because the
+    /// store is then damaged.
     pub(crate) fn fetch_known(&self, revision: Revision) -> Result<KvBytes, BackendError> {
         self.fetch(revision)?.ok_or_else(|| missing(revision))
     }

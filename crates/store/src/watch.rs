@@ -58,8 +58,9 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Whether the watcher may need one of the bulk deletions that the batch of `revision` has no events for. Such a
-    /// watcher must read that revision from history.
+    /// Whether the watcher may watch one of the keys that `revision` has deleted in bulk, without creating events. Only
+    /// the lowest and the highest of those keys are known, so true can be a false alarm. Such a watcher must read that
+    /// revision from history.
     pub fn needs(&self, revision: i64, omitted: &OmittedDeletions) -> bool {
         let ends_after_lowest = match &self.end {
             WatchEnd::Single => *self.key >= *omitted.lowest_key,
@@ -139,12 +140,12 @@ struct Slot {
 #[derive(Debug, Default)]
 pub struct Registry {
     slots: Vec<Option<Slot>>,
-    /// The indexes of empty slots. An index may be stale, if its slot was reused or `pop` removed it, and is then
-    /// skipped.
+    /// The indexes of empty slots. An index is stale if its slot was reused or `pop` removed it; `vacant_slot` skips
+    /// stale indexes.
     free: Vec<u32>,
     count: usize,
-    // The first slot of the ring for each watched single key. Never iterate: the order of a `HashMap` must not affect
-    // results.
+    // For each watched single key, the first slot in the circular list of its watchers. Never iterate: the order of a
+    // `HashMap` must not affect results.
     keys: HashMap<Arc<[u8]>, u32>,
     ranges: Intervals,
     previous_watchers: usize,

@@ -1,4 +1,5 @@
-//! What each applied entry wrote, for the archive. Nothing is recorded until [`Writer::record_changes`] is called.
+//! What each applied entry wrote, for the archive (point-in-time recovery). Nothing is recorded until
+//! [`Writer::record_changes`] is called.
 //!
 //! Every member records the same operations for a log entry. Writes that each member makes at a time of its own are
 //! left out: the removal of compacted revisions, the mark of a finished compaction, and the consistent index and term.
@@ -31,7 +32,8 @@ impl EntryChanges {
         self.operations.iter().flat_map(Operation::expand)
     }
 
-    /// The number of operations that `operations` yields: each tombstone of a bulk deletion counts as one.
+    /// The number of operations that `operations` yields: each tombstone counts, even if a large deletion has packed
+    /// many into one operation.
     pub fn len(&self) -> usize {
         let count = |operation: &Operation| match operation {
             Operation::AppendTombstones(tombstones) => tombstones.count(),
@@ -51,18 +53,19 @@ impl EntryChanges {
 }
 
 impl Writer {
-    /// Records every change from here on. The caller must fetch them with [`Self::take_changes`].
+    /// Makes the writer record what each further log entry writes, for the archive. The records accumulate until the
+    /// caller fetches them with [`Self::take_changes`].
     pub fn record_changes(&mut self) {
         self.changes.get_or_insert_default();
     }
 
-    /// The changes since the last call, oldest first.
+    /// The changes that were recorded since the last call, oldest first; none unless `record_changes` was called.
     pub fn take_changes(&mut self) -> Vec<Change> {
         self.changes.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Records the log entry that was just applied. `first` is the index of its first operation in
-    /// `uncommitted.operations`.
+    /// Records the writes of the log entry that was just applied, if `record_changes` was called. `first` is the index
+    /// of its first operation in `uncommitted.operations`.
     pub(crate) fn record_entry(&mut self, first: usize) {
         if let Some(changes) = &mut self.changes {
             let operations = self.uncommitted.operations[first..].to_vec();

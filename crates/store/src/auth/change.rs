@@ -1,5 +1,5 @@
 //! Applies entries that change users, roles and permissions. Each change is written to etcd's buckets in etcd's format
-//! and increments the auth revision.
+//! and increments the auth revision, except that enabling authentication leaves the revision as it is.
 
 use std::sync::Arc;
 
@@ -280,8 +280,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Changes the type (read, write or both) of the role's permission for the same range, or adds a permission.
-    /// [`replaceable`] says when a permission for the same range stays beside the new permission instead.
+    /// Changes the type (read, write or both) of the role's permission for the same range, or adds a permission. As in
+    /// etcd, a small role also gets an added permission if the one for the same range is not the first with its start
+    /// key ([`replaceable`]).
     fn role_grant_permission(&mut self, grant: &AuthRoleGrantPermissionRequest) -> Result<(), EtcdError> {
         let new = grant.perm.as_ref().ok_or(EtcdError::PermissionNotGiven)?;
         if !is_valid(&new.key, &new.range_end) {
@@ -396,9 +397,11 @@ impl AuthState {
 }
 
 impl AuthState {
-    /// Whether members could disagree about the rights after this grant, because it takes a right from a permission
-    /// that etcd replaces only if its sort happens to have put it first. All members agree if that permission is
-    /// revoked before the grant.
+    /// Whether Kvorum and etcd members could disagree about a role's rights after this grant.
+    ///
+    /// That can happen if the grant takes a right from an existing permission, in a large role with several permissions
+    /// for the same start key. etcd then replaces the permission only if its sort happens to have put it first among
+    /// those. All members agree if that permission is revoked before the grant.
     pub fn is_ambiguous(&self, grant: &AuthRoleGrantPermissionRequest) -> bool {
         let (Some(role), Some(new)) = (self.roles.get(grant.name.as_str()), &grant.perm) else { return false };
         let same_start: Vec<&Permission> = role.key_permission.iter().filter(|old| old.key == new.key).collect();

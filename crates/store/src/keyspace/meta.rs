@@ -14,8 +14,8 @@ pub const CONF_STATE: &[u8] = b"confState";
 pub const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 /// The key under which the revision of the latest completed compaction is stored, encoded like a revision key.
 pub const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
-/// The key under which the etcd version of the storage schema is stored, for example `3.7.0`. Written once the cluster
-/// version is known.
+/// The key under which the etcd version of the storage schema is stored, for example `3.7.0`. The record follows the
+/// cluster version, and is absent while that version is unknown or below 3.6.
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 
 pub fn number(value: u64) -> Box<[u8]> {

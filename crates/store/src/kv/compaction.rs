@@ -26,13 +26,14 @@ use crate::backend::{BackendError, Operation};
 use crate::revision::Revision;
 use crate::shared::SharedStore;
 
-/// A store with at most this many keys hashes every compaction.
+/// In a store with at most this many keys, every compaction is due to compute a hash (`is_hash_due`).
 const ALWAYS_HASHED_KEYS_MAX: u64 = 100_000;
 
 /// Compactions that were requested and are not finished, oldest first; each has a higher revision than the one before.
 pub(crate) struct Compactions {
     queue: VecDeque<Compaction>,
-    /// The backend's `scheduledCompactRev` and `finishedCompactRev`.
+    /// The revisions of the latest requested compaction (`scheduled`) and of the latest completed compaction
+    /// (`finished`), which the backend stores as `scheduledCompactRev` and `finishedCompactRev`.
     scheduled: Option<i64>,
     pub(crate) finished: Option<i64>,
     /// Incremented when a snapshot from another member replaces the state. Hash jobs of an earlier epoch are ignored.
@@ -56,8 +57,8 @@ enum Phase {
     },
     Drop {
         next_key: Box<[u8]>,
-        /// The highest number of chunks that the index has had in this phase, for the progress estimate. The current
-        /// number is misleading, because the compaction itself removes chunks.
+        /// The highest number of chunks (groups of neighbouring keys) that the index has had in this phase, for the
+        /// progress estimate. The current number is misleading, because the compaction itself removes chunks.
         chunks: usize,
         dropped: Dropped,
         hash: Option<u32>,
@@ -71,16 +72,17 @@ enum Phase {
 /// What one step of a compaction did. The caller uses this to decide how soon to run the next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompactionStep {
-    /// The step hashed revisions or dropped them from the index. It queued no work for the backend.
+    /// The step hashed stored revisions, or dropped revisions from the index. It queued no work for the backend.
     Quick,
-    /// The step queued removals of records for the next backend commit.
+    /// The step queued removals of records for the next backend commit, and more compaction work is left.
     Removed,
     /// The compaction waits for readers that have pinned revisions it would drop, or for its hash job. Report the time
     /// waited with [`crate::Writer::record_wait`].
     Blocked,
-    /// The compaction has stopped waiting for readers. Their reads will fail as compacted.
+    /// The compaction has given up waiting for readers that have pinned revisions it will drop. Their reads will fail
+    /// as compacted.
     CutOff,
-    /// No compaction is left.
+    /// No compaction is left. The step may still have queued the last removals for the next backend commit.
     Finished,
 }
 
@@ -151,7 +153,7 @@ struct Dropped {
 }
 
 /// The sorted revisions that one compaction step has dropped. Runs are ordered by `next`, their lowest revision, which
-/// differs for any two runs.
+/// no two runs share.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Run {
     next: (Revision, bool),
@@ -213,8 +215,8 @@ impl Compactions {
         self.scheduled = Some(target);
     }
 
-    /// Lets the next compaction skip its hash phase, unless the hash is due (`is_hash_due`) or its job was already
-    /// taken.
+    /// Lets the oldest queued compaction skip its hash phase. Does nothing if all members must hash that compaction
+    /// (`is_hash_due`), or if `take_hash_job` has already handed out its job.
     pub(crate) fn skip_hash_unless_due(&mut self) {
         if let Some(Compaction { is_hash_due: false, phase: phase @ Phase::Hash { job: Some(_) }, .. }) =
             self.queue.front_mut()
@@ -238,8 +240,8 @@ impl Compactions {
         }
     }
 
-    /// Takes the hash job with which the next compaction starts. `step` then returns `Blocked` until
-    /// [`Self::finish_hash`].
+    /// Takes the hash job of the oldest queued compaction; `None` if that compaction is not in its hash phase, or if
+    /// the job is already taken. After a job was taken, `step` returns `Blocked` until [`Self::finish_hash`].
     pub(crate) fn take_hash_job(&mut self) -> Option<HashJob> {
         match &mut self.queue.front_mut()?.phase {
             Phase::Hash { job } => job.take(),
@@ -258,8 +260,8 @@ impl Compactions {
         compaction.phase = Phase::drop(Some(job.hash()));
     }
 
-    /// Adds `time` to the wait of every queued compaction, not only the first. Otherwise each of them would wait its
-    /// full timeout for the same stalled reader.
+    /// Adds `time` to how long each queued compaction has waited for readers. The later compactions count the time too,
+    /// because otherwise each of them would wait its full timeout for the same stalled reader.
     pub(crate) fn record_wait(
         &mut self,
         time: Duration,
@@ -276,8 +278,8 @@ impl Compactions {
         }
     }
 
-    /// Runs one step of about `limit` revisions or keys. Also returns the revision of a compaction that this step
-    /// finished.
+    /// Runs one step of the oldest queued compaction, visiting about `limit` revisions or keys. Returns what the step
+    /// did and, if the step completed the compaction, the revision compacted to.
     pub(crate) fn step(
         &mut self,
         limit: usize,
@@ -352,17 +354,19 @@ impl Compactions {
 
 /// Whether all members hash the compaction from `previous` to `target`, given the current number of keys.
 ///
-/// A hash reads all keys, so a large store computes only about one per `keys` revisions: when the compaction crosses a
-/// multiple of `keys`, rounded up to a power of two. A store that has gained keys faster than revisions hashes whenever
-/// its revision has doubled. The rule depends only on replicated state, so the members can compare their hashes.
+/// A small store always hashes. A hash reads all keys, so a large store rounds `keys` up to a power of two, and hashes
+/// only if the compaction crosses a revision that is a multiple of that number. A store that has gained keys faster
+/// than revisions hashes whenever its revision has doubled. The rule depends only on replicated state, so the members
+/// can compare their hashes.
 fn is_hash_due(previous: i64, target: i64, keys: u64) -> bool {
     let length = keys.min(target.unsigned_abs() / 2 + 1).next_power_of_two();
     let period = |revision: i64| revision.max(0).unsigned_abs() / length;
     keys <= ALWAYS_HASHED_KEYS_MAX || period(previous) != period(target)
 }
 
-/// Creates the hasher for a compaction to `target`. Unlike for `HashKV`, etcd's set of kept revisions here also
-/// contains the tombstones exactly at `target`, which affects whether the set is empty.
+/// Creates the hasher for a compaction to `target`. The hash depends on whether etcd's "keep" set, the revisions up to
+/// `target` that a compaction keeps, is empty. Unlike for `HashKV`, that set here also contains the tombstones exactly
+/// at `target`.
 fn begin_hash(shared: &SharedStore, previous: i64, target: i64) -> KeyHasher {
     let kept = |entry: &super::index::KeyEntry| {
         entry.stamp_at(target).is_some_and(|stamp| !stamp.is_tombstone() || stamp.revision.main == target)

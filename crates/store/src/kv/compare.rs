@@ -15,13 +15,13 @@ use crate::shared::{SharedStore, missing};
 /// How many bytes of values are compared before the index lock is released; exceeded by at most one value.
 const STEP_BYTES: usize = 64 * 1024;
 
-/// The progress of a compare.
+/// The result of one step of evaluating a transaction's compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Compared {
     Decided(bool),
     /// More keys are left to compare.
     More,
-    /// A value is neither in memory nor in the overlay, and the caller does not allow reading the backend.
+    /// A value to compare is only on disk, and the caller does not allow reading the backend.
     NeedsBackend,
 }
 
@@ -36,7 +36,8 @@ pub(crate) struct CompareWalk {
 }
 
 impl CompareWalk {
-    /// Compares the next [`STEP_KEYS`] keys as of revision `at`, which must be current or pinned.
+    /// Evaluates the compare for at most [`STEP_KEYS`] further keys of its range, as of revision `at`. That revision
+    /// must be the current one, or pinned against compaction.
     pub(crate) fn step(
         &mut self,
         shared: &SharedStore,
@@ -135,7 +136,8 @@ fn holds_for_absent(
     Ok(Some(holds))
 }
 
-/// Whether the compare needs the stored `KeyValue`. For versions and revisions, the index is enough.
+/// Whether the compare needs the stored `KeyValue`, as compares of the value and of the lease do. For versions and
+/// revisions, the index is enough.
 fn compares_value(compare: &Compare) -> bool {
     compare.target == CompareTarget::Value as i32 || compare.target == CompareTarget::Lease as i32
 }

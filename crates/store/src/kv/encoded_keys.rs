@@ -16,8 +16,8 @@ pub(super) struct EncodedKeys {
     field: u8,
     bytes: Vec<u8>,
     taken_bytes: usize,
-    /// The total length of the keys so far. `Some` after `switch_to_counting`, when keys are only measured and not
-    /// copied.
+    /// The encoded length of the keys that were not taken. `None` until `switch_to_counting`, after which keys are
+    /// only measured and not copied.
     counted_bytes: Option<usize>,
 }
 

@@ -5,11 +5,11 @@ use kvorum_api::ranges::prefix_end;
 use super::index::{Index, Interval};
 use super::range::STEP_KEYS;
 
-/// How many index entries, including those of deleted keys, one call may visit. The call holds the index lock
-/// throughout.
+/// How many index entries, including those of deleted keys, one call of `list_folder` may visit. The call holds the
+/// index lock throughout.
 const VISITS_MAX: usize = 10 * STEP_KEYS;
 
-/// One call stops once the keys that it has visited add up to this many bytes.
+/// One call of `list_folder` stops once the keys that it has visited add up to this many bytes.
 const KEY_BYTES_MAX: usize = 256 * 1024;
 
 /// Selects the folder to list, and the page of its items.

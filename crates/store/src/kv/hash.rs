@@ -12,7 +12,8 @@ use crate::keyspace::meta;
 use crate::revision::Revision;
 use crate::shared::{Pin, SharedStore};
 
-/// Records read in one backend transaction.
+/// How many records a hash reads in one backend transaction, and how many keys `any_key` visits before it releases the
+/// index lock.
 pub const HASH_STEP_RECORDS: usize = 1000;
 
 /// etcd keeps the hashes of this many compactions.
@@ -27,8 +28,8 @@ pub struct HashKv {
     pub hash_revision: i64,
     /// The store's revision, for the header.
     pub revision: i64,
-    /// False if two healthy members may return different hashes. That happens if no key exists at the hashed revision:
-    /// etcd then also hashes compacted records that it has not removed yet.
+    /// False if two healthy members may return different hashes. That happens if the store was compacted and no key
+    /// exists at the hashed revision: etcd then also hashes compacted records that it has not removed yet.
     pub is_comparable: bool,
 }
 
@@ -58,7 +59,7 @@ impl FinishedHashes {
         }
     }
 
-    /// In ascending order of revisions.
+    /// All saved hashes, in ascending order of the revision compacted to.
     pub(crate) fn all(&self) -> Vec<FinishedHash> {
         self.by_revision.clone()
     }
@@ -80,7 +81,8 @@ pub(crate) struct KeyHasher {
 }
 
 impl KeyHasher {
-    /// Starts a hash up to `revision`. `anything_kept` says whether etcd's "keep" set at `revision` is non-empty.
+    /// Starts a hash up to `revision`. `anything_kept` says whether etcd's "keep" set, the records that a compaction to
+    /// `revision` would keep, is non-empty.
     pub(crate) fn new(compact_revision: i64, revision: i64, anything_kept: bool) -> Self {
         let keep_at = if anything_kept { revision } else { compact_revision };
         Self { crc: crc32c::crc32c(Bucket::Key.name().as_bytes()), compact_revision, keep_at }
@@ -189,8 +191,8 @@ pub(crate) fn hash_kv(
     })
 }
 
-/// etcd's `Maintenance.Hash`: the name and content of every bucket, except for records that differ between healthy
-/// members.
+/// Computes etcd's `Maintenance.Hash` over the name and content of every bucket. Leaves out the records that may differ
+/// between healthy members: consistent index, term, storage version, and revisions that a compaction has dropped.
 pub(crate) fn hash_all(shared: &Arc<SharedStore>, is_wanted: &dyn Fn() -> bool) -> Result<u32, ReadError> {
     let mut crc = 0;
     for bucket in Bucket::ALL {
@@ -203,8 +205,8 @@ pub(crate) fn hash_all(shared: &Arc<SharedStore>, is_wanted: &dyn Fn() -> bool) 
     Ok(crc)
 }
 
-/// Continues `crc` over all revisions that no compaction has dropped from the index. So the result does not depend on
-/// whether the removal of dropped revisions is committed yet.
+/// Continues the checksum `crc` over all stored revisions, except those that a compaction has dropped from the index.
+/// So the result does not depend on whether the backend has already removed the dropped revisions.
 fn hash_key_bucket(shared: &Arc<SharedStore>, mut crc: u32, is_wanted: &dyn Fn() -> bool) -> Result<u32, ReadError> {
     let (pin, compact_revision, current) = {
         let _index = shared.index.read();

@@ -13,7 +13,8 @@ use super::key_table::{Counted, Entries, KeyTable, Retention};
 use crate::keyspace::key_value::put_frame;
 use crate::revision::{KvBytes, Revision};
 
-/// How many spans, chunks and index entries a count reads before it releases the index lock.
+/// How many items one step of counting keys reads before it releases the index lock. An item is an index entry, or the
+/// saved count of a group of keys (a chunk or a span of the key table).
 const COUNT_STEP_EFFORT: usize = 1_000;
 
 /// The state of a key just before a put or deletion replaced it.
@@ -31,7 +32,8 @@ pub(crate) struct DeletedKeys {
     pub(crate) records: Vec<u8>,
     /// The offset of the last tombstone in `records`.
     pub(crate) last_record: usize,
-    /// The lease of each deleted key, or `NONE`, in key order. The list ends with the last key that had a lease.
+    /// The lease that each deleted key had, or `NONE`, in key order. The list ends with the last key that had a lease.
+    /// It stays empty when a lease is revoked, because that whole lease is removed.
     pub(crate) leases: Vec<LeaseId>,
     /// Deleted keys that the same log entry had put with a lease, each with that lease. `leases` has `NONE` for these
     /// keys.
@@ -91,12 +93,13 @@ impl Index {
         }
     }
 
-    /// The number of chunks in the index, as a measure of how long a walk through all keys takes.
+    /// The number of chunks (groups of neighbouring keys) in the index, as a measure of how long a walk through all
+    /// keys takes.
     pub(crate) fn chunks(&self) -> usize {
         self.keys.chunks()
     }
 
-    /// The approximate number of chunks that come after `key`.
+    /// The approximate number of chunks (groups of neighbouring keys) that come after `key` in the index.
     pub(crate) fn chunks_after(&self, key: &[u8]) -> usize {
         self.keys.chunks_after(key)
     }
@@ -141,8 +144,8 @@ impl Index {
         })
     }
 
-    /// Deletes a key, and returns the tombstone that `encode` creates with the key's previous state. Returns `None` if
-    /// the key does not exist.
+    /// Deletes a key. Returns the tombstone record that `encode` creates, and the key's previous state. Returns `None`
+    /// if the key does not exist.
     pub(crate) fn delete(
         &mut self,
         key: &[u8],
@@ -221,7 +224,7 @@ impl Index {
 
     /// Runs one step of compacting the index to revision `at`, starting at key `from`. The step ends after about
     /// `limit` keys and dropped revisions; `on_dropped` receives each dropped revision. Returns the key to continue
-    /// with.
+    /// with, or `None` at the end of the index.
     pub(crate) fn compact(
         &mut self,
         from: &[u8],

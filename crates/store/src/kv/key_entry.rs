@@ -29,7 +29,7 @@ pub struct KeyRevision {
 #[derive(Debug)]
 pub(crate) struct KeyEntry {
     /// The key, or the whole `KeyValue` of the latest put. Also holds the latest sub revision and the key's head
-    /// (`head_of`), which a search compares so that it need not follow the pointer to the key.
+    /// (`head_of`): a few bytes of the key, which a search compares so that it need not follow the pointer to the key.
     content: Content,
     main: i64,
     create_revision: i64,
@@ -43,7 +43,9 @@ const _: () = assert!(size_of::<KeyEntry>() <= 56);
 
 #[derive(Debug, Default)]
 struct ColdFields {
-    /// All revisions of the key including the latest; empty if the key has only one revision.
+    /// All revisions of the key including the latest; empty if the key has only one revision. After
+    /// `KeyEntry::delete_in_place`, the tombstone is missing here, because the `KeyEntry` itself holds it and the last
+    /// put.
     stamps: Stamps,
     lease: LeaseId,
 }
@@ -66,7 +68,8 @@ impl KeyEntry {
         self.content.key()
     }
 
-    /// The bytes of the key that a search compares first, as [`head_of`] computed them at the last [`Self::set_head`].
+    /// The key's head: a few bytes of the key as one number, which a search compares before it reads the whole key.
+    /// [`Self::set_head`] has computed it with [`head_of`].
     #[inline]
     pub(crate) fn head(&self) -> u32 {
         self.content.numbers().head()
@@ -115,7 +118,7 @@ impl KeyEntry {
         self.value().filter(|_| stamp.revision.main == self.main && stamp.revision.sub == self.sub())
     }
 
-    /// Bytes of the value in memory.
+    /// The size of the key's current encoded `KeyValue`; 0 if the key is deleted or its value is not in memory.
     pub(crate) fn value_bytes(&self) -> u64 {
         self.value().map_or(0, |value| value.len() as u64)
     }
@@ -163,7 +166,8 @@ impl KeyEntry {
         self.older_before(revision)
     }
 
-    /// Like [`Self::stamp_before`], but ignores the key's latest revision: `revision` must not be above it.
+    /// The key's last revision before `revision`, tombstone or not. Only the revisions older than the key's latest
+    /// revision are searched, so `revision` must not be above the latest.
     fn older_before(&self, revision: Revision) -> Option<Stamp> {
         self.deleted_put().filter(|put| put.revision < revision).or_else(|| self.cold.as_ref()?.stamps.before(revision))
     }
@@ -182,9 +186,9 @@ impl KeyEntry {
 
     /// Deletes an existing key without allocating or freeing memory, which keeps bulk deletions fast.
     ///
-    /// The value stays in memory until [`Self::free_deleted_value`]. The stamp of the last put is packed into
-    /// `create_revision` and `version`, which a tombstone does not need. Only if one of its numbers does not fit into
-    /// 32 bits does the put go into the list of stamps, which allocates.
+    /// The value stays in memory until [`Self::free_deleted_value`]. The last put's revision, create revision and
+    /// version (its stamp) are packed into `create_revision` and `version`, which a tombstone does not need. Only if
+    /// one of its numbers does not fit into 32 bits does the put go into the list of stamps, which allocates.
     #[inline]
     pub(crate) fn delete_in_place(&mut self, revision: Revision) {
         let pack = |high: i64, low: i64| {
@@ -204,7 +208,8 @@ impl KeyEntry {
         }
     }
 
-    /// Unpacks the stamp of the last put, if [`Self::delete_in_place`] has deleted the key.
+    /// The revision, create revision and version of the key's last put, if [`Self::delete_in_place`] has deleted the
+    /// key and packed them into the entry. `None` otherwise.
     fn deleted_put(&self) -> Option<Stamp> {
         let unpack = |packed: i64| (i64::from((packed >> 32) as u32), i64::from(packed as u32));
         self.is_deleted_in_place().then(|| {
@@ -305,7 +310,8 @@ impl KeyEntry {
         self.set_latest(stamp);
     }
 
-    /// If the key was deleted in place, moves its packed put and its tombstone into the ordinary list of stamps.
+    /// If `delete_in_place` has deleted the key, moves the packed last put and the tombstone into the key's ordinary
+    /// list of revisions.
     fn unpack_deleted_put(&mut self) {
         if let Some(put) = self.deleted_put() {
             let tombstone = self.latest();

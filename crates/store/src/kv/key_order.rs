@@ -15,7 +15,7 @@ pub(crate) fn key_order<'a, R: Ord>(
     revision: impl Fn(usize) -> R,
 ) -> Vec<usize> {
     let mut order: Vec<(u64, usize)> = (0..count).map(|position| (0, position)).collect();
-    // The runs that are still to be sorted, each with the length of a prefix that all its keys share.
+    // The slices of `order` that are still to be sorted, each with the length of a prefix that all its keys share.
     let mut unsorted: Vec<(&mut [(u64, usize)], usize)> = vec![(&mut order, 0)];
     while let Some((ties, equal)) = unsorted.pop() {
         let equal = equal + common_length(ties.iter().map(|(_, position)| &key(*position)[equal..]));

@@ -37,18 +37,19 @@ const GROUP_KEYS: usize = 8;
 /// The capacity of a chunk grows by this many entries at a time, so that sparse chunks stay small.
 const CHUNK_GROWTH_KEYS: usize = 8;
 
-/// How many chunks with nothing to compact one call of [`KeyTable::retain_from`] skips before it returns.
+/// One call of [`KeyTable::retain_from`] returns after it has skipped this many chunks that have nothing to compact.
 const SKIPPED_CHUNKS_MAX: usize = 10_000;
 
 #[derive(Debug, Default)]
 struct Chunk {
-    /// Sorted by key. The head of each entry holds the key bytes that follow the first `shared` bytes.
+    /// The chunk's index entries, sorted by key. Each entry caches the few key bytes that follow the first `shared`
+    /// bytes (its head), which a search compares first.
     entries: Vec<KeyEntry>,
     /// The length of a prefix that all keys of the chunk share; not always the longest such prefix.
     shared: usize,
     live: LiveKeys,
-    /// A compaction below this revision drops nothing from the chunk, and skips it. At most the lowest
-    /// [`KeyEntry::outdated_from`] of the entries.
+    /// A compaction to a revision below this one has nothing to drop from the chunk, and skips it. The value is at most
+    /// the lowest [`KeyEntry::outdated_from`] of the entries, and may be lower.
     outdated_from: i64,
 }
 
@@ -57,7 +58,7 @@ type Chunks = BTreeMap<Box<[u8]>, Chunk>;
 
 #[derive(Debug)]
 pub(crate) struct KeyTable {
-    /// Always contains a first chunk, whose bound is the empty key. Only that chunk may have no entries.
+    /// Always contains a first chunk, which is stored under the empty key. Only that chunk may have no entries.
     chunks: Chunks,
     spans: Spans,
 }
@@ -74,6 +75,8 @@ impl KeyTable {
         Self::from_sorted(std::iter::empty())
     }
 
+    /// Builds a table from index entries in key order.
+    ///
     /// # Panics
     /// If the keys are not ascending.
     pub(crate) fn from_sorted(entries: impl Iterator<Item = KeyEntry>) -> Self {
@@ -270,7 +273,8 @@ impl KeyTable {
         self.chunks.len()
     }
 
-    /// The approximate number of chunks after `key`: the chunks in the same span as `key` are not counted.
+    /// The approximate number of chunks after `key`. Only whole spans (runs of neighbouring chunks) are counted, so the
+    /// chunks in the span of `key` are left out.
     pub(crate) fn chunks_after(&self, key: &[u8]) -> usize {
         self.spans.chunks_after(key)
     }
@@ -287,7 +291,8 @@ impl KeyTable {
     }
 
     /// Frees the unused capacity of a chunk that has lost entries. Also merges the next chunk into it, if the two
-    /// together fill at most half a chunk.
+    /// together fill at most half a chunk. A chunk that is still empty then is removed, unless it is the first chunk of
+    /// the table.
     fn join_with_next(&mut self, bound: &[u8]) {
         let Some(Chunk { entries, .. }) = self.chunks.get(bound) else { return };
         let mut later = self.chunks.range::<[u8], _>((Bound::Excluded(bound), Bound::Unbounded));
@@ -335,7 +340,8 @@ impl Chunk {
         let Self { entries, shared, .. } = self;
         let head = head_of(key, *shared);
 
-        // Comparing heads is meaningful only if `key` has the chunk's shared prefix, which is checked below.
+        // A head is made of the few key bytes after the chunk's shared prefix. So comparing heads is meaningful only if
+        // `key` has the chunk's shared prefix, which is checked below.
         let is_below = |entry: &&KeyEntry| entry.head() < head;
         let group = GROUP_KEYS * entries.iter().skip(GROUP_KEYS - 1).step_by(GROUP_KEYS).filter(is_below).count();
         let begin = group + entries[group..].iter().take(GROUP_KEYS - 1).filter(is_below).count();
@@ -394,7 +400,8 @@ impl Chunk {
         }
     }
 
-    /// Recomputes everything that is derived from the entries: key count, `outdated_from`, shared prefix and heads.
+    /// Recomputes everything that the chunk derives from its entries: the number of existing keys, `outdated_from`, the
+    /// shared prefix, and each entry's head (the key bytes after that prefix).
     fn summarize(&mut self) {
         self.live = LiveKeys::of(&self.entries);
         self.find_outdated();
@@ -422,7 +429,7 @@ fn is_within(key: &[u8], end: Bound<&[u8]>) -> bool {
     }
 }
 
-/// The entries of a chunk that lie before `end`.
+/// The leading entries of a sorted slice whose keys are within the upper bound `end`.
 fn up_to<'a>(entries: &'a [KeyEntry], end: Bound<&[u8]>) -> &'a [KeyEntry] {
     let within = |entry: &KeyEntry| end == Bound::Unbounded || is_within(entry.key(), end);
     match entries.last() {

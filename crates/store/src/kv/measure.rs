@@ -24,8 +24,8 @@ pub(super) struct RemainingRange {
     pub(super) matched: usize,
 }
 
-/// Measures the rest of a range reply in steps. It has no pin of its own, so it is correct only while the `RangeCursor`
-/// that created it exists.
+/// Measures the rest of a range reply in steps. The measurement does not pin its revision against compaction, so it is
+/// correct only while the `RangeCursor` that created it exists.
 pub struct RangeMeasurement {
     shared: Arc<SharedStore>,
     rest: RemainingRange,
@@ -38,8 +38,8 @@ impl RangeMeasurement {
         Self { shared, rest, bytes: 0, done: false }
     }
 
-    /// Visits up to about `keys_max` more keys. Returns `Some(true)` once all keys were visited, and `None` if the
-    /// length cannot be computed because a value is not in memory.
+    /// Visits up to about `keys_max` more keys. Returns `Some(true)` once all keys were visited, `Some(false)` if more
+    /// are left, and `None` if the length cannot be computed because a value is not in memory.
     pub fn advance(&mut self, keys_max: usize) -> Option<bool> {
         for _ in 0..keys_max.div_ceil(STEP_KEYS) {
             if self.done {
@@ -50,7 +50,8 @@ impl RangeMeasurement {
         Some(self.done)
     }
 
-    /// Length of the rest of the message: the remaining keys and the fields after them.
+    /// The encoded length of the rest of the `RangeResponse`: the remaining keys, `more` and `count`. Complete only
+    /// after `advance` has returned `Some(true)`.
     pub fn bytes(&self) -> usize {
         let count = i64::try_from(self.rest.matched).unwrap_or(i64::MAX);
         self.bytes + int64_len(i64::from(self.has_more())) + int64_len(count)

@@ -20,8 +20,9 @@ pub(crate) struct OverlayItem {
     sequence: u64,
 }
 
-/// Overlay items are added and removed in chunks of at most this size. A log entry may change millions of keys, and no
-/// operation should move or drop more than one chunk while it holds the overlay's lock.
+/// Overlay items are added and removed in chunks of at most this many revisions; the tombstones of a bulk deletion form
+/// chunks of their own. A log entry may change millions of keys, and no operation should move or drop more than one
+/// chunk while it holds the overlay's lock.
 const CHUNK_ITEMS: usize = 256;
 
 /// The tombstones that one step of a bulk deletion has written.
@@ -29,11 +30,12 @@ const CHUNK_ITEMS: usize = 256;
 pub(crate) struct BulkDeletion {
     pub(crate) tombstones: Tombstones,
     /// The lease that each deleted key had, or `NONE`, in key order. The list ends with the last key that had a lease.
+    /// Keys of a revoked lease, and keys that the same log entry had put, count as `NONE`.
     pub(crate) leases: Box<[LeaseId]>,
     pub(crate) sequence: u64,
 }
 
-/// A run of consecutive uncommitted revisions. A chunk is never empty.
+/// A run of consecutive revisions that are applied, but not yet committed to the backend. A chunk is never empty.
 #[derive(Debug)]
 pub(crate) enum Chunk {
     Items(VecDeque<OverlayItem>),
@@ -41,7 +43,7 @@ pub(crate) enum Chunk {
 }
 
 impl Chunk {
-    /// The chunk's last revision, and the sequence number of the commit that contains that revision.
+    /// The chunk's last revision, and the sequence number of the backend commit that contains that revision.
     fn last(&self) -> (Revision, u64) {
         match self {
             Self::Items(items) => items.back().map(|last| (last.revision, last.sequence)).expect("no chunk is empty"),
@@ -50,7 +52,7 @@ impl Chunk {
     }
 }
 
-/// Uncommitted revisions, oldest first.
+/// The revisions that are applied, but not yet committed to the backend, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Overlay {
     chunks: VecDeque<Chunk>,
@@ -77,6 +79,8 @@ impl Overlay {
         self.chunks.push_back(Chunk::Bulk(deletion));
     }
 
+    /// Asserts that `revision`, which belongs to the backend commit `sequence`, may be appended to the overlay.
+    ///
     /// # Panics
     /// If the revision is not above all others: readers use binary search, and the backend appends.
     fn check_order(&self, revision: Revision, sequence: u64) {
@@ -120,8 +124,8 @@ impl Overlay {
         found
     }
 
-    /// Removes and returns up to one chunk of the oldest items that commit `sequence` or an earlier commit has stored.
-    /// The caller drops the chunk after releasing the lock, and repeats the call until it returns `None`.
+    /// Removes and returns up to one chunk of the oldest items that the backend commits up to number `sequence` have
+    /// stored. The caller drops the chunk after releasing the lock, and repeats the call until it returns `None`.
     pub(crate) fn evict(&mut self, sequence: u64) -> Option<Chunk> {
         let front = self.chunks.front_mut()?;
         if front.last().1 <= sequence {
@@ -145,8 +149,8 @@ impl Overlay {
     }
 }
 
-/// The uncommitted records of all buckets but `Bucket::Key`, each with the sequence number of its commit. A value of
-/// `None` marks a deleted record.
+/// The records of all buckets but `Bucket::Key` that are applied, but not yet committed to the backend. Each has the
+/// sequence number of the backend commit that will store it. A value of `None` marks a deleted record.
 #[derive(Debug, Default)]
 pub(crate) struct RecordOverlay {
     records: BTreeMap<(Bucket, Box<[u8]>), (Option<Box<[u8]>>, u64)>,

@@ -188,7 +188,8 @@ impl PendingReply {
         Self::new(shared, Pin::hold(shared, lowest), reply, reads)
     }
 
-    /// The reply of a transaction that satisfies [`crate::is_read_only`], at the current revision.
+    /// Creates the reply of a read-only transaction (see [`crate::is_read_only`]), and pins the current revision for
+    /// it. The compares and ranges run later, when the reply is advanced.
     pub(crate) fn of_txn(shared: &Arc<SharedStore>, request: TxnRequest) -> Self {
         let pin = {
             let _index = shared.index.read();
@@ -235,8 +236,8 @@ impl PendingReply {
         self.run(budget_bytes, false)
     }
 
-    /// Like [`Self::advance`], but may also read the backend and sort many keys. Only for threads that serve no
-    /// connections.
+    /// Continues the reads until about `budget_bytes` more were visited. Unlike [`Self::advance`], this may read the
+    /// backend and sort many keys, so it is only for threads that serve no connections.
     pub fn advance_with_backend(&mut self, budget_bytes: usize) -> Result<Progress, ReadError> {
         self.run(budget_bytes, true)
     }
@@ -329,8 +330,8 @@ impl PendingReply {
         Ok(Progress::Done)
     }
 
-    /// Evaluates the compares of a read-only transaction within the budget `left`, and then schedules the chosen
-    /// branch.
+    /// Evaluates the compares of a read-only transaction, and subtracts their cost in bytes from the budget `left`.
+    /// Once the compares have chosen a branch, adds the ranges of that branch to the pending reads.
     fn decide(&mut self, left: &mut usize, use_backend: bool) -> Result<Progress, ReadError> {
         let Some(undecided) = &mut self.undecided else { return Ok(Progress::Done) };
         let mut succeeded = true;
@@ -497,7 +498,8 @@ impl ReplyPieces {
                 return Ok(progress);
             }
 
-            // Copy the skeleton up to the next gap, then fill the gap with the kept result or begin to read it again.
+            // Copy the encoded reply up to the next gap, where the result of a read belongs. Then fill the gap with the
+            // result if it was kept in memory, or else begin to read the result again.
             let Some(gap) = self.gaps.next() else {
                 self.encoded.extend_from_slice(&self.skeleton[self.copied..]);
                 self.copied = self.skeleton.len();

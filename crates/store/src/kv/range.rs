@@ -38,13 +38,13 @@ pub(crate) const VISIT_COST_BYTES: usize = 32;
 /// The field number of `RangeResponse.kvs`.
 const KVS_FIELD: u8 = 2;
 
-/// The state of a cursor after an advance.
+/// How far a call that advances a range or a pending reply has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// The budget is used up; advance again.
     More,
-    /// A value is neither in memory nor in the overlay, or many keys must be sorted. Continue with
-    /// [`RangeCursor::advance_slice_with_backend`].
+    /// A value is only on disk, or many keys must be sorted. Continue on a thread that may block, with a call that may
+    /// read the backend, such as [`RangeCursor::advance_slice_with_backend`].
     NeedsBackend,
     Done,
 }
@@ -65,13 +65,13 @@ impl View {
         Self { before: Revision::after(at), revision, field: KVS_FIELD }
     }
 
-    /// The revision that must be pinned for this view.
+    /// The main revision that must be pinned against compaction while a range reads at this view.
     pub(crate) fn needed_revision(&self) -> i64 {
         self.before.main - 1
     }
 }
 
-/// A range in progress, pinned to the revision at which it started.
+/// A range request in progress. While it has keys left to read, it pins the revision that it reads against compaction.
 pub struct RangeCursor(Inner);
 
 enum Inner {
@@ -86,8 +86,8 @@ struct Walking {
 }
 
 impl RangeCursor {
-    /// Checks the revision as etcd does and starts the range. A single key whose value is in memory is answered
-    /// immediately.
+    /// Checks the requested revision as etcd does, and starts the range. A plain read of a single key is answered
+    /// immediately if the key does not exist or its value is in memory.
     #[inline]
     pub(crate) fn begin(shared: &Arc<SharedStore>, request: &RangeRequest) -> Result<Self, ReadError> {
         let index = shared.index.read();
@@ -113,7 +113,8 @@ impl RangeCursor {
         Ok(Self(Inner::Walking(Box::new(Walking { shared: shared.clone(), pin, walk }))))
     }
 
-    /// Encodes about `budget_bytes` more. Never reads the backend.
+    /// Continues the range for about `budget_bytes` of work: bytes encoded, plus a small charge for each visited key.
+    /// Never reads the backend.
     pub fn advance(&mut self, budget_bytes: usize) -> Result<Progress, ReadError> {
         self.run(budget_bytes, false)
     }
@@ -123,8 +124,8 @@ impl RangeCursor {
         self.run(usize::MAX, true).map(drop)
     }
 
-    /// Like [`Self::advance`], but may also read values from the backend and sort many keys. Only for threads that
-    /// serve no connections.
+    /// Continues the range for about `budget_bytes` of work. Unlike [`Self::advance`], this may read values from the
+    /// backend and sort many keys, so it is only for threads that serve no connections.
     pub fn advance_slice_with_backend(&mut self, budget_bytes: usize) -> Result<Progress, ReadError> {
         self.run(budget_bytes, true)
     }
@@ -153,7 +154,8 @@ impl RangeCursor {
         }
     }
 
-    /// The encoded length of all keys so far; `None` unless [`Self::switch_to_counting`] was called.
+    /// The encoded length of the keys that were not taken; `None` unless [`Self::switch_to_counting`] has made the
+    /// cursor measure keys instead of copying them.
     pub(crate) fn counted_bytes(&self) -> Option<usize> {
         match &self.0 {
             Inner::Finished(_) => None,
@@ -169,7 +171,8 @@ impl RangeCursor {
         }
     }
 
-    /// The work that the range has done so far, in the unit of `budget_bytes`.
+    /// The work that the range has done so far, in the unit of `budget_bytes`: bytes encoded, plus a charge for each
+    /// visited key.
     pub(crate) fn effort(&self) -> usize {
         match &self.0 {
             Inner::Finished(reply) => reply.kvs.len() + VISIT_COST_BYTES,
@@ -186,7 +189,8 @@ impl RangeCursor {
     }
 
     /// Starts to measure the rest of the range, for a reply whose length must be known before it is sent. Returns
-    /// `None` if the range is sorted, filtered or without values, or while a value still has to be fetched.
+    /// `None` if the range is sorted, filtered or without values, while a value still has to be fetched, and once all
+    /// keys were visited.
     pub fn measure_rest(&self) -> Option<RangeMeasurement> {
         match &self.0 {
             Inner::Walking(walking) if walking.walk.is_plain() => {
@@ -211,7 +215,8 @@ impl Walking {
         self.pin.record_progress();
 
         loop {
-            // The previous step has read correct data only if the pin is still valid afterwards.
+            // A compaction that has stopped waiting for the pin may have removed revisions. So the previous step has
+            // read correct data only if the pin is still valid afterwards.
             self.pin.check()?;
             if !self.walk.fetch_pending(&self.shared, use_backend).map_err(|error| self.pin.explain(error))? {
                 return Ok(Progress::NeedsBackend);
@@ -239,8 +244,8 @@ impl Walking {
     }
 }
 
-/// Returns the revision that a range reads, after etcd's checks in etcd's order. A `current` that is pinned may be
-/// lower than `compact_revision`.
+/// Returns the revision that a range reads, after etcd's checks in etcd's order. A `requested` of 0 or less means
+/// `current`, which is accepted even if it is below `compact_revision`.
 pub(crate) fn resolve_revision(requested: i64, current: i64, compact_revision: i64) -> Result<i64, ReadError> {
     if requested > current {
         return Err(ReadError::FutureRevision);
@@ -258,8 +263,8 @@ fn has_filters(request: &RangeRequest) -> bool {
         || request.max_create_revision != 0
 }
 
-/// The fast path for reading one key without filters. Returns `None` for other requests, and if the value is not in
-/// memory or is longer than `bytes_max`.
+/// The fast path for reading one key with its value, without filters. Returns `None` for other requests, and if the
+/// value is not in memory or is longer than `bytes_max`.
 #[inline]
 fn read_single_key(index: &Index, request: &RangeRequest, view: View, bytes_max: usize) -> Option<RangeReply> {
     if !request.range_end.is_empty() || request.keys_only || request.count_only || has_filters(request) {
@@ -278,8 +283,9 @@ fn read_single_key(index: &Index, request: &RangeRequest, view: View, bytes_max:
     Some(RangeReply { kvs, more: false, count: 1, revision })
 }
 
-/// Reads a short range in one call. Returns `None` if the range needs more than one step, needs the backend, or is
-/// larger than `bytes_max`. `view` must be the current state, or pinned.
+/// Reads a short range in one call. Returns `None` if the range needs more than one step through the index (`STEP_KEYS`
+/// keys), needs the backend, or is larger than `bytes_max`. `view` must be the current state, or pinned against
+/// compaction.
 pub(crate) fn read_short_range(
     index: &Index,
     shared: &SharedStore,
@@ -358,7 +364,8 @@ enum Phase {
     Done,
 }
 
-/// The progress of one range request through the index. The caller supplies the index lock and holds the pin.
+/// The progress of one range request through the index. The caller supplies the locked index, and keeps the revision
+/// from being compacted.
 pub(crate) struct Walk {
     key: Bytes,
     range_end: Bytes,
@@ -375,7 +382,8 @@ pub(crate) struct Walk {
     count: usize,
     /// The number of keys that passed the filters. It may stop growing once it exceeds `collect_max`.
     matched: usize,
-    /// The work done on keys and values that were not encoded, in the unit of `budget_bytes`.
+    /// The work that `kvs` does not show, in bytes: a charge for each visited key, and the values that were fetched
+    /// only to be measured.
     visited_bytes: usize,
     /// The matches of a sorted request, in key order until they are sorted.
     collected: Vec<Match>,
@@ -485,7 +493,8 @@ impl Walk {
         RangeReply { kvs: self.kvs.into_bytes(), more, count, revision }
     }
 
-    /// Visits the next [`STEP_KEYS`] keys. If the reply only lacks its `count`, runs a step of counting instead.
+    /// Visits at most [`STEP_KEYS`] further keys. If the reply only lacks its `count`, runs a step of counting keys
+    /// instead.
     fn step(&mut self, index: &Index) {
         let key = self.key.clone();
         let range_end = self.range_end.clone();

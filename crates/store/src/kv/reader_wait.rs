@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-/// The default idle timeout of a pin: how long a compaction waits for a read that makes no progress.
+/// How long a compaction waits, by default, for a read that has pinned an older revision and makes no progress.
 ///
 /// The timeout is generous because a slow client seems to read in bursts, each as large as the network buffers.
 pub const READ_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -14,8 +14,9 @@ pub const READ_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a compaction waits at most, even if its readers make progress.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
-/// How long a compaction waits at most while the database uses more than [`FULL_PERCENT`] of its quota. The limit on
-/// growth would not end this wait, because writes are refused and the database cannot grow.
+/// How long a compaction waits at most while the database uses more than [`FULL_PERCENT`] of its quota. A wait also
+/// ends when the database has grown too much, but that would not happen here: a full database refuses writes and cannot
+/// grow.
 const WAIT_WHILE_FULL_MAX: Duration = Duration::from_secs(5);
 const FULL_PERCENT: u64 = 98;
 
@@ -47,7 +48,8 @@ impl Wait {
         };
     }
 
-    /// Whether the compaction should keep waiting for a pin with this `idle_timeout`.
+    /// Whether the compaction should keep waiting for readers, if they may go without progress for `idle_timeout`.
+    /// False also once the wait as a whole has lasted too long, or the database has grown too much.
     pub(crate) fn continues(&self, idle_timeout: Duration) -> bool {
         !self.is_over && self.idle < idle_timeout
     }

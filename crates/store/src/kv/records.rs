@@ -6,7 +6,8 @@ use crate::backend::{BackendError, Bucket};
 use crate::revision::{KvBytes, Revision};
 use crate::shared::SharedStore;
 
-/// A stored `KeyValue`, either shared with the overlay or borrowed from the backend.
+/// A stored `KeyValue`, either shared with the overlay (the changes that the backend has not committed yet) or borrowed
+/// from the backend.
 pub(crate) enum Stored<'a> {
     Shared(&'a KvBytes),
     Borrowed(&'a [u8]),
@@ -31,8 +32,9 @@ impl Stored<'_> {
 /// Visits at most `limit` revisions with `from <= revision` and `main <= until`, in order and in one short transaction,
 /// until `visit` breaks. Returns the revision to continue from, or `None` at the end (or after a break).
 ///
-/// The overlay is copied before the backend is read, so a concurrent commit hides nothing. A revision that leaves the
-/// overlay later is in the copy, and a revision that left it earlier is in the backend.
+/// The overlay, which has the revisions that the backend has not committed yet, is copied before the backend is read.
+/// So a concurrent backend commit hides nothing. A revision that leaves the overlay later is in the copy, and a
+/// revision that left it earlier is in the backend.
 pub(crate) fn visit_records(
     shared: &SharedStore,
     from: Revision,

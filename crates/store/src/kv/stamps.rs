@@ -37,7 +37,7 @@ impl Stamp {
         self.version == 0
     }
 
-    /// The numbers that encode this stamp in full, preceded by `tag`.
+    /// The numbers that encode this stamp in full: `tag`, main revision, sub revision, create revision and version.
     fn full(&self, tag: u64) -> [u64; 5] {
         [tag, self.revision.main as u64, self.revision.sub as u64, self.create_revision as u64, self.version as u64]
     }
@@ -152,7 +152,7 @@ fn encoded_len(numbers: &[u64]) -> usize {
     numbers.iter().map(|number| varint_len(*number)).sum()
 }
 
-/// The stamps of a block that are not dropped.
+/// Decodes the stamps (revisions of the key) in one block, without the oldest stamps that a compaction has dropped.
 fn stamps_of(block: &[u8]) -> impl Iterator<Item = Stamp> {
     let dropped = usize::from(block[0]);
     let mut rest = &block[1..];

@@ -86,7 +86,8 @@ fn holds(shared: &SharedStore, compare: &Compare) -> Result<bool, BackendError> 
     }
 }
 
-/// Makes etcd's checks for all operations on the path, before anything is written.
+/// Makes etcd's checks of revisions, leases and existing keys for all operations in the chosen branches (`path`),
+/// before anything is written.
 fn check_txn(
     shared: &SharedStore,
     request: &TxnRequest,
@@ -202,8 +203,8 @@ impl WriteSession<'_> {
             return Reply::DeleteRange { deleted: self.delete(&interval, &mut |_| {}), previous: Vec::new() };
         }
 
-        // Collect the previous values while deleting. If one is not in memory or the budget runs out, give up and defer
-        // a read of the range as it was before the deletion.
+        // Collect the previous values while deleting. If a value is only on disk, or the entry has used up its budget
+        // for reads, give up and defer a read of the range as it was before the deletion.
         let shared = self.shared;
         let mut budget = self.reads.budget;
         let view = self.view(ReplyField::DeleteRange { deleted: 0 });
@@ -252,7 +253,7 @@ impl WriteSession<'_> {
     }
 
     /// Executes a put with `ignore_value` or `ignore_lease`. What it writes depends on the stored value, so every
-    /// member reads that value, even if no client waits there.
+    /// member reads that value, even a member on which no client waits for the reply.
     fn put_with_kept_fields(&mut self, request: &PutRequest) -> Result<Reply, BackendError> {
         // The key existed when the transaction was checked. But an earlier operation may have deleted it, with a range
         // that etcd's check for duplicate keys misses. etcd panics in that case; here the key is created again.

@@ -12,19 +12,21 @@ use crate::event::checked_key_of;
 use crate::revision::Revision;
 use crate::shared::SharedStore;
 
-/// The number of evenly spaced revisions at which the history is sampled.
+/// The number of evenly spaced revisions at which the history is sampled, to estimate which prefixes use the most
+/// space.
 const PLACES: i64 = 128;
 
 /// How many consecutive revisions are read at each of the `PLACES`.
 const REVISIONS_PER_PLACE: usize = 64;
 
-/// Only this many bytes of a key are considered.
+/// Only this many leading bytes of a sampled key are used to find its prefix.
 const KEY_BYTES_MAX: usize = 256;
 
 /// Maximum number of prefixes in the result.
 const PREFIXES_MAX: usize = 5;
 
-/// A prefix is broken down into longer prefixes if it has at least this share of the bytes at its level.
+/// A prefix is broken down into longer prefixes only if it has at least this share of the bytes that it and its sibling
+/// prefixes use together.
 const DOMINANT_PERCENT: u64 = 80;
 
 /// A prefix is not broken down if its largest parts together have less than this share of its bytes. A list of a few
@@ -92,8 +94,9 @@ fn sample(shared: &SharedStore) -> Result<Vec<Sample>, BackendError> {
     Ok(samples)
 }
 
-/// Extends a common prefix segment by segment, as long as one segment has nearly all bytes. Returns the largest
-/// prefixes at the level where that stops.
+/// Finds the key prefixes to report. Descends one path segment at a time, as long as one prefix has most of the sampled
+/// bytes (`DOMINANT_PERCENT`) and its largest parts account for enough of them (`SHOWN_PERCENT`). Returns the largest
+/// prefixes at the level where the descent stops.
 fn split(samples: &[Sample]) -> SpaceUse {
     let total_bytes = samples.iter().map(|(_, bytes)| bytes).sum();
     let mut within: Vec<&Sample> = samples.iter().collect();

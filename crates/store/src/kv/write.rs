@@ -30,12 +30,12 @@ use crate::shared::SharedStore;
 /// How many keys are collected at a time when a range or the keys of a lease are deleted.
 const SCAN_KEYS: usize = 128;
 
-/// Applied changes that wait for the next commit.
+/// Applied changes that wait for the next backend commit.
 pub(crate) struct Uncommitted {
     pub(crate) operations: Vec<Operation>,
     /// The approximate size of `operations`: the sum of [`Operation::bytes`].
     pub(crate) bytes: usize,
-    /// The sequence number of the next commit.
+    /// The sequence number of the next backend commit.
     pub(crate) sequence: u64,
     scratch: Vec<u8>,
     /// The lease changes of the log entry that is being applied. Kept here so that all entries reuse one allocation.
@@ -79,8 +79,8 @@ pub(crate) struct WriteSession<'a> {
     pub(crate) operations: OperationCounts,
     events: Vec<Event>,
     omitted: Option<Box<OmittedDeletions>>,
-    /// The id of the lease that this log entry revokes, or `NONE`. The lease still lists its keys until the session
-    /// ends.
+    /// The id of the lease that this log entry revokes, or `NONE`. The lease still lists its keys until `finish`
+    /// publishes the entry's changes.
     revoked: LeaseId,
 }
 
@@ -135,12 +135,13 @@ impl<'a> WriteSession<'a> {
         self.slice_left = keys;
     }
 
-    /// The state that the transaction's next operation sees, which includes the session's changes so far.
+    /// The point in history at which the transaction's next operation reads, which includes the log entry's changes so
+    /// far. `place` is the field of the reply that the read fills in.
     pub(crate) fn view(&self, place: ReplyField) -> View {
         View { before: Revision::new(self.begin + 1, self.changes), revision: self.revision(), field: place.field() }
     }
 
-    /// The store's revision if the session ended now.
+    /// The store's revision if the log entry made no further change: `begin`, or `begin + 1` once it has changed a key.
     pub(crate) fn revision(&self) -> i64 {
         if self.changes == 0 { self.begin } else { self.begin + 1 }
     }
@@ -191,7 +192,8 @@ impl<'a> WriteSession<'a> {
     }
 
     /// Deletes all keys of the interval and returns their number. `on_deleted` receives the previous state of each key,
-    /// in key order, but is not called for keys that are deleted in bulk.
+    /// in key order, but is not called once the log entry has made so many changes that it deletes the remaining keys
+    /// in bulk.
     pub(crate) fn delete(&mut self, interval: &Interval<'_>, on_deleted: &mut dyn FnMut(Overwritten)) -> i64 {
         if interval.is_single() {
             return i64::from(self.delete_key(interval.from).map(on_deleted).is_some());
@@ -223,7 +225,7 @@ impl<'a> WriteSession<'a> {
         self.changes - before
     }
 
-    /// Deletes the keys of a lease in key order. The lease itself is removed when the session ends.
+    /// Deletes the keys of a lease in key order. The lease itself is removed later, in `finish`.
     pub(crate) fn revoke(&mut self, id: LeaseId) {
         self.revoked = id;
         let mut last: Option<Box<[u8]>> = None;
@@ -272,8 +274,8 @@ impl<'a> WriteSession<'a> {
         Some(overwritten)
     }
 
-    /// The `prev_kv` of an event: the key's value before this session. That differs from `overwritten` if the session
-    /// has already changed the key.
+    /// The `prev_kv` of an event: the key's value before this log entry. That differs from `overwritten`, the state
+    /// that the change has just replaced, if the same entry had already changed the key.
     fn previous_of(&self, key: &[u8], overwritten: &Overwritten) -> Previous {
         if overwritten.stamp.revision.main > self.begin {
             let before = self.index.entry(key).and_then(|entry| entry.live_at(self.begin));
@@ -282,7 +284,8 @@ impl<'a> WriteSession<'a> {
         overwritten.value.clone().map_or(Previous::Stored(overwritten.stamp.revision), Previous::Known)
     }
 
-    /// The current value of a key, or `None` if it does not exist.
+    /// The current encoded `KeyValue` of a key, or `None` if the key does not exist. Releases the index lock while it
+    /// fetches a value that the index does not hold.
     pub(crate) fn current(&mut self, key: &[u8]) -> Result<Option<KvBytes>, BackendError> {
         let Some(entry) = self.index.entry(key) else { return Ok(None) };
         if !entry.is_live() {
@@ -298,7 +301,8 @@ impl<'a> WriteSession<'a> {
         }
     }
 
-    /// Ends the session: publishes its revision to readers, and appends its events to `events`.
+    /// Ends the log entry's changes: publishes the new revision to readers together with the changes to leases, and
+    /// appends one batch to `events` if any key has changed.
     pub(crate) fn finish(mut self, events: &mut Vec<EventBatch>) {
         let revision = self.revision();
         self.shared.operations.add(&self.operations);
@@ -320,8 +324,8 @@ impl<'a> WriteSession<'a> {
     }
 }
 
-/// Applies a log entry's lease changes, and publishes its revision under the same lock, so that readers see both
-/// together. Empties `changes`.
+/// Applies a log entry's lease changes, and publishes its revision under the same hold of the leases' lock, so that
+/// readers see both together. Empties `changes`.
 fn publish_with_leases(
     shared: &SharedStore,
     revision: i64,
@@ -342,7 +346,8 @@ fn publish_with_leases(
     shared.publish_revision(revision);
     drop(leases);
 
-    // Readers already see the moves of a large entry. Merging them in steps keeps each hold of the lock short.
+    // Readers already see the keys that a large entry has attached or detached, through `Leases::unmerged`. Merging
+    // those keys into their leases in steps keeps each hold of the lock short.
     while is_large && shared.leases.write().merge(pauses.slice_keys, revision) {
         (pauses.pause)();
     }

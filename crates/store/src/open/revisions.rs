@@ -17,7 +17,7 @@ use crate::revision::Revision;
 /// Revisions read in one backend transaction.
 const STEP_RECORDS: usize = 10_000;
 
-/// The size at which a [`Batch`] goes to a worker.
+/// The size at which a [`Batch`] of parsed revisions goes to a worker, which turns it into index entries.
 const BATCH_BYTES: usize = if cfg!(test) { 500 } else { 256 * 1024 };
 
 /// Collects the records of [`Bucket::Key`], in any order, and builds the index from them.

@@ -46,8 +46,8 @@ impl Default for Intervals {
 }
 
 impl Intervals {
-    /// Finds the node of a range, or inserts a node with `head` as the start of its ring. Returns the node and, if the
-    /// range already existed, the head of its ring.
+    /// Finds the node of a range, or inserts a node that stores `head`, the caller's slot of the range's first watcher.
+    /// Returns the node and, if the range already existed, the head that the node stores.
     pub(super) fn find_or_insert(
         &mut self,
         start: &Arc<[u8]>,
@@ -81,7 +81,8 @@ impl Intervals {
         self.free.push(node);
     }
 
-    /// Calls `found` with the head of every range that contains the key.
+    /// Calls `found` for every range that contains the key, with the range's head: the caller's slot of its first
+    /// watcher.
     pub(super) fn stab(&self, key: &[u8], mut found: impl FnMut(u32)) {
         self.stab_below(self.root, key, &mut found);
     }

@@ -1,7 +1,8 @@
 //! Counts the keys of an interval at a revision.
 //!
-//! Every range reply contains this count, even with a limit of 1, so counting must not visit each key. Most
-//! [spans](super::spans) know their count. So does a chunk in which no key was created or deleted since the revision.
+//! Every range reply contains this count, even with a limit of 1, so counting must not visit each key. The table saves
+//! a count for each chunk of keys, which is valid if no key of the chunk was created or deleted since the revision.
+//! [Spans](super::spans), which are runs of chunks, also know their counts at recent revisions.
 
 use std::ops::Bound;
 
@@ -37,15 +38,15 @@ impl LiveKeys {
 #[derive(Default)]
 pub(crate) struct Counted<'a> {
     pub(crate) keys: usize,
-    /// The number of spans, chunks and entries that the step has read.
+    /// The work of the step: how many index entries, and saved counts of chunks and spans, it has read.
     pub(crate) effort: usize,
     /// The key at which the next step begins; `None` if the count is complete.
     pub(crate) resume: Option<&'a [u8]>,
 }
 
 impl KeyTable {
-    /// Counts the keys of [`Self::range`] that existed just before revision `before`. Stops early after reading about
-    /// `effort_max` spans, chunks and entries.
+    /// Counts the keys from `from` up to `end` that existed just before revision `before`. Stops early, and sets
+    /// `Counted::resume`, after reading about `effort_max` index entries and saved counts of chunks and spans.
     ///
     /// # Panics
     /// If `end` precedes `from`.

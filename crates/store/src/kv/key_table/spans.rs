@@ -13,11 +13,11 @@ use crate::revision::Revision;
 /// use small spans in order to have many.
 const SPAN_CHUNKS_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
-/// How many revisions that created or deleted keys a span remembers, at 16 bytes each. A count at an older revision
-/// must visit the span's keys, which are at most eight per remembered revision.
+/// How many revisions that created or deleted keys a span remembers, at 16 bytes each. A count at a revision older than
+/// these falls back to the span's chunks and keys. The limit is an eighth of the keys that a span can hold.
 const CHANGES_MAX: usize = SPAN_CHUNKS_MAX * super::CHUNK_KEYS / 8;
 
-/// All spans of the key table, each stored under the bound of its first chunk.
+/// All spans of the key table, each stored under the lower key bound of its first chunk.
 #[derive(Debug)]
 pub(super) struct Spans(BTreeMap<Box<[u8]>, Span>);
 
@@ -39,7 +39,7 @@ impl Spans {
         spans
     }
 
-    /// Iterates over the span that contains `key` and all later spans, each with its bound.
+    /// Iterates over the span that contains `key` and all later spans, each with the lower bound of its keys.
     pub(super) fn from(&self, key: &[u8]) -> impl Iterator<Item = (&[u8], &Span)> {
         let spans = self.0.range::<[u8], _>((Bound::Included(self.bound_of(key)), Bound::Unbounded));
         spans.map(|(bound, span)| (&**bound, span))
@@ -66,7 +66,8 @@ impl Spans {
         }
     }
 
-    /// Records that the chunk with this bound was merged into the preceding chunk.
+    /// Records that the chunk with the lower key bound `bound` is gone: it was merged into the preceding chunk, or
+    /// removed because it was empty.
     pub(super) fn remove_chunk(&mut self, chunks: &Chunks, bound: &[u8]) {
         match self.0.remove(bound) {
             Some(removed) => {
@@ -77,8 +78,8 @@ impl Spans {
         }
     }
 
-    /// Replaces the span that contains `key` by as few spans as can hold its chunks. The new spans list the changes
-    /// after revision `unlisted`.
+    /// Replaces the span that contains `key` by as few spans as can hold its chunks. The new spans remember how their
+    /// number of keys has changed after revision `unlisted`.
     fn regroup(&mut self, chunks: &Chunks, key: &[u8], unlisted: i64) {
         let next = self.0.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded)).next();
         let end = next.map_or(Bound::Unbounded, |(bound, _)| Bound::Excluded(&**bound));

@@ -4,7 +4,7 @@
 //! key in place, and copies the key into packed [`Tombstones`].
 //!
 //! All other work happens later, on other threads. No events are created: watchers of these keys read them from
-//! history. Values are freed, and keys are removed from their leases, after the commit ([`clean_up`]).
+//! history. Values are freed, and keys are removed from their leases, after the backend commit ([`clean_up`]).
 
 use std::ops::Bound;
 
@@ -21,7 +21,7 @@ use crate::revision::Revision;
 use crate::shared::SharedStore;
 use crate::tombstones::Tombstones;
 
-/// The thresholds of bulk deletion.
+/// The thresholds of bulk deletion, the fast path on which a log entry deletes very many keys without creating events.
 #[derive(Clone, Copy, Debug)]
 pub struct BulkLimits {
     /// Once a log entry has made this many changes, it deletes the remaining keys of ranges and revoked leases in bulk.
@@ -68,7 +68,7 @@ impl WriteSession<'_> {
     }
 
     /// Visits the next `step_keys` keys of the interval and deletes them; during a revocation, only those of the
-    /// revoked lease. Returns the key to continue with.
+    /// revoked lease. Returns the key to continue with, or `None` at the end of the interval.
     fn delete_step(&mut self, interval: &Interval<'_>, deleted: &mut DeletedKeys) -> Option<Box<[u8]>> {
         let first = Revision::new(self.begin + 1, self.changes);
         let resume = self.index.delete_some(interval, self.revoked, first, self.pauses.bulk.step_keys, deleted);
