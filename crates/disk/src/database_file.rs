@@ -36,7 +36,8 @@ pub struct DatabaseFile {
     pub format: Format,
     /// Set if the file is the database that a Kvorum member would start from, and not a copy.
     pub member: Option<(MemberPaths, LiveDatabase)>,
-    /// The lock of the data directory. No member can start on that directory while this database file is open.
+    /// The lock of the data directory, if the file is an LMDB database inside one. No member can start on that
+    /// directory while this database file is open.
     _lock: Option<File>,
 }
 
@@ -77,7 +78,7 @@ pub enum LocateError {
 
 /// Resolves a path that an operator gave to the database file to open. Instructions written for etcd name
 /// `member/snap/db`; in Kvorum's data directory, that path resolves to the live LMDB file. Any other path is returned
-/// unchanged.
+/// unchanged. Fails if this release does not know the data's format.
 pub fn locate(path: &Path) -> Result<PathBuf, LocateError> {
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let is_as_in_etcd = absolute.ends_with("snap/db");
@@ -126,7 +127,7 @@ impl DatabaseFile {
         }
     }
 
-    /// See [`snapshot::status`].
+    /// Reads the whole database, and computes the output of `snapshot status`; see [`snapshot::status`].
     pub fn status(&self) -> Result<SnapshotStatus, ExchangeError> {
         let generation = match &self.format {
             Format::Bolt(file) => return Ok(snapshot::status(file)?),
@@ -152,7 +153,8 @@ fn read_head(path: &Path) -> Result<Vec<u8>, DatabaseFileError> {
     }
 }
 
-/// Finds the member whose live database is at `path`. Tries the path as written, and with its symbolic links resolved.
+/// Finds the member that would start from the database at `path`. Tries the path as written, and with its symbolic
+/// links resolved.
 fn member_of(path: &Path) -> Option<(MemberPaths, LiveDatabase)> {
     [std::path::absolute(path), path.canonicalize()].into_iter().flatten().find_map(|path| {
         let member = path.ancestors().nth(2)?;

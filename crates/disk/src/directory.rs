@@ -66,13 +66,14 @@ impl MemberPaths {
         self.snapshots().join("db")
     }
 
-    /// The folder of Kvorum's first LMDB environment. Its successors have this path with a number appended.
+    /// The folder of Kvorum's first LMDB environment. Later environments, such as the result of a defragmentation, have
+    /// this path with a number appended.
     pub fn backend(&self) -> PathBuf {
         self.member.join("backend")
     }
 }
 
-/// Why a data directory could not be taken over, given back or exported. The member's data is unchanged, unless the
+/// Why a data directory could not be converted from etcd's format or to it. The member's data is unchanged, unless the
 /// error came after the rename that puts the converted database in place.
 #[derive(Debug)]
 pub enum DirectoryError {
@@ -80,7 +81,7 @@ pub enum DirectoryError {
     Format(FormatError),
     Database(ExchangeError),
     Log(WalOpenError),
-    /// The data is unsuitable; `reason` says what to do.
+    /// The file or folder at `path` is unsuitable or in use. `reason` tells the operator why, and usually what to do.
     Refused {
         path: PathBuf,
         reason: String,
@@ -143,8 +144,8 @@ impl fmt::Display for DirectoryError {
 
 impl std::error::Error for DirectoryError {}
 
-/// Checks that this release can read the data format, by the version numbers in the folder `member` and in its live
-/// database. Neither the folder nor the database needs to exist.
+/// Checks that this release can read the data format, by the version numbers in the folder `member` and in the database
+/// that the member would start from. Neither the folder nor the database needs to exist.
 pub fn check_format(member: &Path) -> Result<(), FormatError> {
     format::check_file(member)?;
     // An error in listing the folder is ignored here, since opening the backend reports it.

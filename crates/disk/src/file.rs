@@ -115,10 +115,10 @@ pub fn create_durable_directories(file_system: &dyn FileSystem, path: &Path) -> 
     Ok(())
 }
 
-/// Makes the name of a folder or a backup file durable, by syncing its parent folder.
+/// Makes the name of a folder or a file durable, by syncing its parent folder.
 ///
-/// The parent belongs to the operator. So it is no error if this user may not open the parent, or if the parent is on a
-/// read-only file system without syncs, such as a container's image.
+/// The parent may belong to the operator. So it is no error if this user may not open the parent, or if the parent is
+/// on a read-only file system without syncs, such as a container's image.
 pub fn sync_name(file_system: &dyn FileSystem, directory: &Path) -> Result<(), DiskError> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
     let Some(parent) = directory.parent() else { return Ok(()) };

@@ -18,8 +18,8 @@ use crate::{DiskError, FileSystem, OpenMode};
 
 const FILE: &str = "history";
 
-/// Offset of the file's second record, which holds the confirmations. The first record, with the starts of terms, has
-/// room before it for more terms than a member keeps.
+/// Offset of the file's second record, which says how far each member has stored the committed log. The first record
+/// lists where terms began; the space before this offset holds more terms than a member keeps.
 const CONFIRMATIONS_OFFSET: usize = 8192;
 
 pub struct HistoryFile {
@@ -43,8 +43,8 @@ impl HistoryFile {
         };
 
         let synced = decode(&bytes).unwrap_or_default();
-        // The confirmations are not synced, so after a power loss they may still belong to a previous history name.
-        // They are ignored then.
+        // The second record (how far each member has stored the log) is not synced. After a power loss it may still
+        // have the history name from before a restore, and is then ignored.
         let rest = bytes.get(CONFIRMATIONS_OFFSET..).and_then(decode).filter(|rest| rest.name == synced.name);
         Ok(History { confirmations: rest.unwrap_or_default().confirmations, ..synced })
     }

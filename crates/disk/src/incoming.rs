@@ -30,7 +30,7 @@ fn is_incomplete(name: &str) -> bool {
     is_number(rest) || is_pair(rest) || is_copy || rest == "-db"
 }
 
-/// Removes the files of interrupted transfers.
+/// Removes the temporary database files that an interrupted transfer, copy or conversion has left in `folder`.
 pub fn remove_incomplete(file_system: &dyn FileSystem, folder: &Path) -> Result<(), DiskError> {
     let names = file_system.list(folder).map_err(DiskError::at("list", folder))?;
     for name in names.iter().filter(|name| is_incomplete(name)) {

@@ -26,7 +26,8 @@ pub struct Reopened {
     pub is_file_missing: bool,
 }
 
-/// The fields of [`Reopened`] that can be determined without changing any file.
+/// What reading a log yields without changing any file: its entries and hard state, and the snapshot that recovery
+/// starts from. These are the fields of the same names in [`Reopened`].
 pub struct Inspected {
     pub recovered: Recovered,
     pub snapshot: Position,
@@ -38,14 +39,14 @@ pub struct Unopened {
     wal: ExaminedWal,
     /// The snapshots that the log records.
     known: Vec<WalSnapshot>,
-    /// See [`Reopened::is_file_missing`].
+    /// Whether the newest snapshot's `.snap` file is missing or damaged; see [`Reopened::is_file_missing`].
     pub is_file_missing: bool,
 }
 
 /// What [`Unopened::open`] has changed.
 pub struct Repairs {
     pub torn_tail: Option<Repair>,
-    /// See [`Reopened::broken`].
+    /// Corrupt snapshot files that were renamed, with the reasons.
     pub broken: Vec<(PathBuf, String)>,
 }
 
@@ -97,7 +98,7 @@ pub fn examine(
     Ok((Unopened { wal, known, is_file_missing }, Inspected { recovered, snapshot, conf_state }))
 }
 
-/// Returns the state that [`examine`] would find, but takes no lock.
+/// Reads a member's log from the newest snapshot on, like [`examine`], but takes no lock. Changes nothing.
 pub fn inspect(places: &MemberPaths) -> Result<Inspected, ReopenError> {
     let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
     let (file, known) = read_snapshots(&file_system, &places.wal, &places.snapshots())?;

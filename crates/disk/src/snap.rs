@@ -47,7 +47,7 @@ impl From<DiskError> for SnapError {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Loaded {
     pub snapshot: Option<SnapshotFile>,
-    /// Corrupt files, which were renamed to `<name>.broken`, each with the reason.
+    /// Corrupt files, which were renamed to `<name>.broken`: each new path, with what is wrong with the file.
     pub broken: Vec<(PathBuf, String)>,
 }
 
@@ -121,7 +121,8 @@ impl SnapDirectory {
         Ok(loaded)
     }
 
-    /// Like [`Self::load_newest`], but does not rename corrupt files.
+    /// Reads the newest intact snapshot file that matches one of `known`, the snapshots recorded in the log. Unlike
+    /// [`Self::load_newest`], skips corrupt files without renaming them.
     pub fn read_newest(
         file_system: Arc<dyn FileSystem>,
         directory: &Path,

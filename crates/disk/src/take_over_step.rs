@@ -5,7 +5,7 @@ use std::path::PathBuf;
 /// A completed step of a take-over, the conversion of etcd's data directory to Kvorum's format.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TakeOverStep {
-    /// All checks have passed, and the copy of etcd's `database` begins.
+    /// The checks of etcd's database and log have passed, and the copy of etcd's `database` begins.
     Begun { database: PathBuf, bytes: u64 },
     /// Bytes of records copied so far.
     Copied { bytes: u64 },

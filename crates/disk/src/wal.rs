@@ -43,15 +43,18 @@ pub const SECTOR_BYTES: usize = 512;
 /// use much space.
 pub const ZERO_WINDOW_BYTES_MIN: u64 = 64 * 1024;
 
-/// Maximum size of the window of zeros that is written ahead of the last record.
+/// Maximum size of the window of zeros that is written ahead of the last record to preallocate blocks.
 pub const ZERO_WINDOW_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Default of [`WalOptions::large_batch_bytes_min`]: a few dozen requests of typical size.
+/// Default of [`WalOptions::large_batch_bytes_min`], the batch size from which no zeros are written ahead to
+/// preallocate blocks. It equals a few dozen requests of typical size.
 pub const LARGE_BATCH_BYTES_MIN: usize = 16 * 1024;
 
-/// Default of [`WalOptions::small_batches_min`]. It is more than 1 because even a busy log has occasional small
-/// batches. If each of them wrote a window of zeros, the large batches that follow would use the window up without
-/// needing it.
+/// Default of [`WalOptions::small_batches_min`]: how many small batches must come in a row before the log preallocates
+/// blocks again, by writing zeros ahead of its last record.
+///
+/// The number is more than 1 because even a busy log has occasional small batches. If each of them wrote zeros, the
+/// large batches that follow would overwrite the zeros without needing them.
 pub const SMALL_BATCHES_MIN: u32 = 8;
 
 /// The log reuses its encoding buffer between batches, unless a batch has made the buffer larger than this.

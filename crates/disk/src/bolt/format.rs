@@ -22,7 +22,8 @@ pub(super) const FREELIST: u16 = 0x10;
 /// Flag of a leaf element whose value is a bucket.
 pub(super) const BUCKET_FLAG: u32 = 0x01;
 
-/// Stored instead of the freelist's page number if there is no freelist. Free pages must then be found by a walk.
+/// Stored instead of the freelist's page number if there is no freelist. The free pages are then those that no bucket's
+/// tree reaches.
 pub(super) const NO_FREELIST: u64 = u64::MAX;
 
 /// If a freelist's header has this count, the real count is stored in front of the page numbers.
@@ -56,7 +57,7 @@ pub(super) struct Meta {
     pub root: u64,
     pub sequence: u64,
     pub freelist: u64,
-    /// The number of pages, which is also the first unused page number.
+    /// The number of pages in the file, which is also the first unused page number.
     pub page_count: u64,
     pub transaction: u64,
 }
@@ -100,7 +101,8 @@ impl Meta {
     }
 }
 
-/// The position of an element's key and value, counted from the beginning of the page. The value follows the key.
+/// A decoded entry of a page's element table: where its key and value lie, counted from the beginning of the page. The
+/// value follows the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Element {
     pub flags: u32,
@@ -140,8 +142,8 @@ impl Element {
     }
 }
 
-/// Encodes the value of a bucket's element: the root page of the bucket's tree (0 if the tree follows this header), and
-/// the bucket's sequence counter.
+/// Encodes the value of a bucket's element: the root page of the bucket's tree (0 for an inline bucket, whose only page
+/// follows this header), and the bucket's sequence counter.
 pub(super) fn bucket_header(root: u64, sequence: u64) -> [u8; BUCKET_HEADER_BYTES] {
     let mut bytes = [0; BUCKET_HEADER_BYTES];
     bytes[..8].copy_from_slice(&root.to_le_bytes());

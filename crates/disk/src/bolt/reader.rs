@@ -21,8 +21,8 @@ const NODE_BYTES_KEPT: usize = 64 << 10;
 /// Bytes of the freelist that are read at once.
 const FREELIST_STEP_BYTES: usize = 64 << 10;
 
-/// An open bbolt file. The file may be longer than its pages: bbolt grows files in advance, and a snapshot has its
-/// checksum after the last page.
+/// An open bbolt file. The file may be longer than all its pages together: bbolt grows files in advance, and a snapshot
+/// has its checksum after the last page.
 pub struct BoltFile {
     file: Box<dyn File>,
     path: PathBuf,
@@ -442,7 +442,7 @@ pub struct BoltCursor<'f> {
     bucket: BoltBucket,
     marks: Option<&'f RefCell<Marks>>,
     /// The path from the root to a leaf. Each branch is positioned at the element that leads to the next node, and the
-    /// leaf at the current entry.
+    /// leaf at the cursor's current entry.
     stack: Vec<Node>,
     /// A buffer for the current key, or key and value, if they lie beyond the part of their node that is in memory.
     item: Vec<u8>,
@@ -506,7 +506,7 @@ impl BoltCursor<'_> {
         let element = node.element(node.position);
         match node.head.get(element.key_begin..element.key_begin + element.key_bytes) {
             Some(key) => Ok(key),
-            // The key lies beyond the node's `head`, so `descend` has copied it to `item`.
+            // The key lies beyond `head`, the part of the page that is in memory, so `descend` has copied it to `item`.
             None => Ok(&self.item[..element.key_bytes]),
         }
     }
@@ -552,8 +552,8 @@ impl BoltCursor<'_> {
         Ok(())
     }
 
-    /// Moves from the node on top of the stack down to a leaf: to the leaf's first entry, or to its first entry not
-    /// below `target`. Returns false if the leaf has no such entry.
+    /// Moves from the node on top of the stack down to a leaf: to the first entry, or, with a `target`, to the leaf's
+    /// first entry not below `target`. Returns false if the leaf has no such entry.
     fn descend(&mut self, target: Option<&[u8]>) -> Result<bool, BoltError> {
         loop {
             let file = self.file;

@@ -14,18 +14,18 @@ use crate::{DiskError, File, FileSystem, OpenMode};
 
 pub const DIGEST_BYTES: usize = 32;
 
-/// Every page size is a multiple of this size. So a file ends with a digest if dividing its length by this size leaves
-/// [`DIGEST_BYTES`].
+/// Every page size is a multiple of this size. So a snapshot file ends with a digest (the SHA-256 of its pages) if
+/// dividing its length by this size leaves a remainder of [`DIGEST_BYTES`].
 const SECTOR_BYTES: u64 = 512;
 
 const STEP_BYTES: usize = 256 << 10;
 
-/// Whether a file of this length ends with a digest.
+/// Whether a snapshot file of this length ends with a digest, the SHA-256 of its pages.
 pub fn has_digest(file_bytes: u64) -> bool {
     file_bytes % SECTOR_BYTES == DIGEST_BYTES as u64
 }
 
-/// Computes the digest of bytes that arrive in pieces.
+/// Computes a snapshot's digest (SHA-256) from bytes that arrive in pieces.
 #[derive(Clone, Default)]
 pub struct RunningDigest(Sha256);
 
@@ -56,7 +56,8 @@ pub fn digest(file: &dyn File, path: &Path, count: u64) -> Result<[u8; DIGEST_BY
     Ok(hash.finalize().into())
 }
 
-/// Appends the digest to a bbolt file, which turns the file into a snapshot as `etcdctl snapshot save` writes it.
+/// Appends the SHA-256 of a bbolt file to that file, and syncs it. This turns the file into a snapshot as
+/// `etcdctl snapshot save` writes it.
 pub fn append_digest(file_system: &dyn FileSystem, path: &Path) -> Result<(), BoltError> {
     let file = file_system.open(path, OpenMode::ReadWrite).map_err(DiskError::at("open", path))?;
     let length = file.length().map_err(DiskError::at("read", path))?;
@@ -66,7 +67,7 @@ pub fn append_digest(file_system: &dyn FileSystem, path: &Path) -> Result<(), Bo
     Ok(())
 }
 
-/// Checks the digest at the end of a snapshot.
+/// Checks the SHA-256 at the end of a snapshot against the bytes before it. Also fails if the file has no digest.
 pub fn verify_digest(file_system: &dyn FileSystem, path: &Path) -> Result<(), BoltError> {
     let fail = |reason: String| BoltError::Checksum { path: path.to_owned(), reason };
     let file = file_system.open(path, OpenMode::Read).map_err(DiskError::at("open", path))?;
@@ -111,7 +112,7 @@ pub fn status(file: &BoltFile) -> Result<SnapshotStatus, BoltError> {
     Ok(counter.finish(file.size_bytes()))
 }
 
-/// Computes the status from the steps of a walk.
+/// Computes the output of `snapshot status` while a walk visits all buckets and entries of a database.
 #[derive(Default)]
 pub(crate) struct StatusCounter {
     status: SnapshotStatus,

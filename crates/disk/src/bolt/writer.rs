@@ -21,8 +21,8 @@ const WRITE_BYTES: usize = 256 << 10;
 /// corrupt.
 const CHILDREN_MIN: usize = 2;
 
-/// A leaf is closed only if at most `1 / UNUSED_DIVISOR` of its bytes stay unused; otherwise it grows into further
-/// pages. Dense leaves matter because etcd's quota counts the whole file.
+/// A leaf that has no room for the next entry is written only if at most `1 / UNUSED_DIVISOR` of its bytes stay unused;
+/// otherwise the leaf grows into overflow pages. Dense leaves matter because etcd's quota counts the whole file.
 const UNUSED_DIVISOR: usize = 8;
 
 /// An entry of at least this size gets a leaf of its own, since it fills its pages well enough alone.
@@ -107,7 +107,7 @@ impl<'s> BoltWriter<'s> {
         self.finish_with_layout(sync).map(|layout| layout.file_bytes)
     }
 
-    /// Like [`Self::finish`], but returns the whole layout.
+    /// Completes the file like [`Self::finish`], but returns its meta pages as well as its length.
     pub fn finish_with_layout(mut self, sync: bool) -> Result<Layout, BoltError> {
         while self.trees.len() > 1 {
             self.end_bucket()?;
@@ -304,8 +304,8 @@ impl Tree {
         }
     }
 
-    /// Adds the page `child` to the open branch of `level`. A full branch is written without its last two children.
-    /// They begin the next branch, so that even the last branch has `CHILDREN_MIN` children.
+    /// Adds the page `child` to the branch page that is being filled at `level`. A full branch is written without its
+    /// last two children. They begin the next branch, so that even the last branch has `CHILDREN_MIN` children.
     fn add_child(&mut self, output: &mut Output<'_>, level: usize, key: Vec<u8>, child: u64) -> Result<(), BoltError> {
         if self.branches.len() == level {
             self.branches.push(Level::default());

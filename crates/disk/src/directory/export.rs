@@ -58,8 +58,9 @@ fn write(backend: &LmdbBackend, source: &MemberPaths, target: &MemberPaths) -> R
     create_durable_directories(&RealFileSystem, &target.snapshots())?;
     create_durable_directories(&RealFileSystem, &target.wal)?;
     copy_files(&source.wal, &target.wal, |name| wal::parse_segment_name(name).is_some())?;
-    // Keep the `log-id` files of a member with `--wal-dir`. etcd may continue with that same log folder, and a later
-    // start of Kvorum checks that the data directory has the log's id.
+    // Keep the `log-id` files of a member with `--wal-dir`. The files hold an id that ties the log to its data
+    // directory. etcd may continue with that same log folder, and a later start of Kvorum checks that the data
+    // directory has the log's id.
     if source.wal != source.member.join("wal") {
         copy_files(&source.wal, &target.wal, |name| name == log_id::FILE)?;
         copy_files(&source.member, &target.member, |name| name == log_id::FILE)?;

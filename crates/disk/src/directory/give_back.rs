@@ -18,7 +18,7 @@ use crate::bolt::BoltFile;
 use crate::lmdb::{Exported, GivenBackBackend, LmdbBackend};
 use crate::{DiskError, FileSystem};
 
-/// The parameters of [`give_back`].
+/// The parameters of [`give_back`], which converts Kvorum's data directory to etcd's.
 pub struct GiveBack<'a> {
     pub file_system: &'a dyn FileSystem,
     pub places: &'a MemberPaths,
@@ -28,14 +28,15 @@ pub struct GiveBack<'a> {
     pub progress: &'a mut dyn FnMut(u8),
 }
 
-/// What [`recover_give_back`] found.
+/// What [`recover_give_back`] found and did at a start. A give-back converts Kvorum's data directory to etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settled {
-    /// No give-back was interrupted.
+    /// No conversion to etcd's format was interrupted.
     Nothing,
-    /// A give-back was interrupted before etcd's database got its final name. The directory is still Kvorum's.
+    /// A conversion to etcd's format was interrupted before etcd's database got its final name. The directory is still
+    /// Kvorum's.
     Undone,
-    /// A give-back was interrupted after etcd's database got its final name. The directory is etcd's.
+    /// A conversion to etcd's format was interrupted after etcd's database got its final name. The directory is etcd's.
     Completed,
     /// Somebody started etcd on the directory while it was Kvorum's. etcd created an empty database and stopped; that
     /// database has been removed.
@@ -81,8 +82,8 @@ pub fn give_back(request: GiveBack<'_>) -> Result<Exported, DirectoryError> {
     Ok(exported)
 }
 
-/// Whether a give-back has made the directory etcd's, but was interrupted before it removed Kvorum's backend. Changes
-/// nothing.
+/// Whether a give-back (the conversion to etcd's format) has made the directory etcd's, but was interrupted before it
+/// removed Kvorum's backend. Changes nothing.
 ///
 /// # Errors
 /// If etcd's database ends before Kvorum's backend does, so that the give-back cannot have written it.
@@ -94,8 +95,8 @@ pub fn is_given_back(file_system: &dyn FileSystem, places: &MemberPaths) -> Resu
         return Ok(false);
     }
 
-    // The database may not be the give-back's: if somebody started etcd after a crash just before the rename, etcd
-    // created a database without the member's data.
+    // Check that this database is the converted copy of Kvorum's backend. If somebody started etcd after a crash just
+    // before the rename, etcd created a database without the member's data.
     let index = consistent_index(&BoltFile::open(file_system, &database)?)?;
     if index < marked {
         let reason = format!(
@@ -108,7 +109,8 @@ pub fn is_given_back(file_system: &dyn FileSystem, places: &MemberPaths) -> Resu
     Ok(true)
 }
 
-/// Completes or undoes an interrupted [`give_back`]. The caller holds the directory's lock.
+/// Completes or undoes an interrupted [`give_back`], the conversion to etcd's format. Also removes the empty database
+/// that etcd leaves if it is started on Kvorum's data. The caller holds the directory's lock.
 pub fn recover_give_back(file_system: &dyn FileSystem, places: &MemberPaths) -> Result<Settled, DirectoryError> {
     let first = places.backend();
     let given_back = GivenBackBackend { file_system, first: &first };

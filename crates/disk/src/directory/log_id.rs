@@ -17,8 +17,8 @@ pub(super) const FILE: &str = "log-id";
 struct LogId {
     /// The time of the member's first start, in nanoseconds since the Unix epoch.
     id: u128,
-    /// How often the member has started with this log. 0 means that the first start has marked the data directory, but
-    /// perhaps not the log yet.
+    /// How often the member has started with this log. 0 means that the first start has written `log-id` in the data
+    /// directory, but perhaps not in the log's folder yet.
     starts: u64,
 }
 
@@ -35,7 +35,8 @@ pub struct OtherLog {
     member: PathBuf,
 }
 
-/// Records in both folders that the member starts with this log. At the first start, the time `start` becomes the id.
+/// Counts a start in the `log-id` files of the folder `member` and of the log's folder. If neither folder has an id
+/// yet, the time `start` becomes the id.
 ///
 /// The writes are ordered so that `check` passes after a crash between any two of them.
 pub fn write(file_system: &dyn FileSystem, places: &MemberPaths, start: SystemTime) -> Result<(), DiskError> {
@@ -54,7 +55,7 @@ pub fn write(file_system: &dyn FileSystem, places: &MemberPaths, start: SystemTi
 }
 
 /// Checks that the log has the data directory's id, and has seen at least as many starts. So the data directory may be
-/// an older copy, but the log may not.
+/// an older copy, but the log may not. The check also passes if neither has a `log-id` file.
 pub(super) fn check(places: &MemberPaths) -> Result<(), OtherLog> {
     let fits = match (read(&places.member), read(&places.wal)) {
         (Some(data), Some(log)) => data.id == log.id && data.starts <= log.starts,
@@ -71,8 +72,8 @@ pub(super) fn has_unused_log(places: &MemberPaths) -> bool {
     own.is_some() && own != places.wal.canonicalize().ok() && read(&places.member).is_none_or(|data| data.starts == 0)
 }
 
-/// Overwrites the mark in place, always with the same length, so that neither a crash nor a full disk destroys the
-/// previous mark.
+/// Writes the file `log-id` in `folder`. An existing file is overwritten in place, always with the same length, so that
+/// neither a crash nor a full disk destroys its previous contents.
 fn write_mark(file_system: &dyn FileSystem, folder: &Path, LogId { id, starts }: LogId) -> Result<(), DiskError> {
     let path = folder.join(FILE);
     let write = || {

@@ -54,7 +54,8 @@ impl OldRestore {
         Ok(is_same_cluster.then_some(Self { founders, position }))
     }
 
-    /// Returns the writes to the database that a restore by a later release would have made.
+    /// Returns the writes that `etcdctl` 3.4 left out of its restore: they give the database the new cluster's members
+    /// and term.
     pub(super) fn changes(&self, database: &dyn Backend) -> Result<Vec<Operation>, BackendError> {
         restore::database_changes(database, &self.founders, self.position)
     }
@@ -67,8 +68,8 @@ fn added_member(data: &[u8]) -> Option<Member> {
     }
 }
 
-/// A view of etcd's database as it will be after the take-over, with a restore by `etcdctl` 3.4 completed in memory.
-/// The file itself is only read.
+/// A view of etcd's database as it will be after its conversion to Kvorum's format, with a restore by `etcdctl` 3.4
+/// completed in memory. The file itself is only read.
 pub struct CompletedDatabase {
     pub(super) file: FileBackend,
     pub(super) old_restore: Option<OldRestore>,

@@ -17,8 +17,9 @@ pub struct DatabaseAndLog {
     pub applied: LogIndex,
     /// The index of the last entry in the log.
     pub last: LogIndex,
-    /// The last entry that the log itself proves to have been synced: see `commit_after_end` in [`crate::Recovered`]. 0
-    /// unless the member is the only voter, since a follower may learn of a commit before it has synced the entry.
+    /// The last entry that the log itself proves to have been synced: the highest commit index in intact records beyond
+    /// the log's readable end (`commit_after_end` in [`crate::Recovered`]). 0 unless the member is the only voter,
+    /// since a follower may learn of a commit before it has synced the entry.
     pub synced: LogIndex,
     /// Whether the log has seen an election, so that its term is above the term of a bootstrap or restore.
     pub has_run: bool,
@@ -50,7 +51,8 @@ impl DatabaseAndLog {
     /// Checks that the log may be replayed onto the database. [`UnfitLog::LostEntries`] is returned only if all other
     /// checks have passed, so a caller may choose to accept the loss.
     pub fn check(&self, places: &MemberPaths) -> Result<(), UnfitLog> {
-        // An empty database can be rebuilt from any complete log, so the log's id does not matter then.
+        // An empty database can be rebuilt from any complete log, so the `log-id` files, which tie a log to its data
+        // directory, do not matter then.
         if self.applied > LogIndex(0) {
             log_id::check(places)?;
         }

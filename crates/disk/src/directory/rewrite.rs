@@ -19,8 +19,8 @@ pub enum StorageVersion<'a> {
     Set(Option<&'a str>),
 }
 
-/// Replaces etcd's database by a copy without free pages, and returns the size of the copy. The caller must hold the
-/// lock of the database.
+/// Replaces etcd's database by a copy without free pages, changes its storage version if `version` says so, and returns
+/// the size of the copy. The caller must hold the lock of the database.
 pub fn rewrite(places: &MemberPaths, version: StorageVersion<'_>) -> Result<u64, BoltError> {
     let folder = places.snapshots();
     let database = places.database();

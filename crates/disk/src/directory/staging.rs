@@ -58,7 +58,8 @@ pub struct StagedMember {
 }
 
 impl StagedMember {
-    /// Creates the temporary folders. The data directory and the log directory must both be vacant: see [`is_vacant`].
+    /// Creates the temporary folders. The data directory and the log directory must both be absent or empty: see
+    /// [`is_vacant`].
     pub fn begin(data_directory: &Path, log_directory: Option<&Path>) -> Result<Self, DiskError> {
         let target = MemberPaths::new(data_directory, log_directory);
         // An existing folder may be a mount point, and a rename cannot cross file systems. So the data is built inside
@@ -100,8 +101,8 @@ struct Staging {
 }
 
 impl Staging {
-    /// Creates the temporary folder for `target`, which must be vacant (see [`is_vacant`]). Removes the remains of an
-    /// interrupted attempt first.
+    /// Creates the temporary folder for `target`, which must be absent or empty (see [`is_vacant`]). Removes the
+    /// remains of an interrupted attempt first.
     fn begin(target: &Path) -> Result<Self, DiskError> {
         // `components` drops a trailing slash.
         let target = target.components().as_path().to_owned();

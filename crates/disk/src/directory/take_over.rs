@@ -33,20 +33,20 @@ use crate::{DiskError, ExchangeError, FileSystem, Generation, SnapDirectory};
 /// Bytes of log entries that are read at once.
 const TAIL_BYTES: usize = 16 << 20;
 
-/// What a directory contains.
+/// Whether a data directory holds data of etcd that must be taken over, that is, converted to Kvorum's format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DirectoryContents {
     /// There is nothing to take over: the directory has Kvorum's data, or no data yet.
     Nothing,
-    /// etcd's database and no backend: call [`take_over`].
+    /// The directory has etcd's database, and no current database of Kvorum: call [`take_over`].
     Etcd,
-    /// A take-over was interrupted after Kvorum's database got its final name: call [`finish`].
+    /// The conversion from etcd's format was interrupted after Kvorum's database got its final name: call [`finish`].
     TakenOver,
 }
 
 type CheckLog<'a> = dyn Fn(&dyn Backend) -> Result<(), Box<dyn std::error::Error>> + 'a;
 
-/// The parameters of [`take_over`].
+/// The parameters of [`take_over`], which converts etcd's data directory to Kvorum's.
 pub struct TakeOver<'a> {
     pub places: &'a MemberPaths,
     pub options: LmdbOptions,
@@ -57,20 +57,23 @@ pub struct TakeOver<'a> {
     pub check_log: &'a CheckLog<'a>,
     /// Encodes raft's membership configuration as the JSON that the backend stores.
     pub conf_state_json: &'a dyn Fn(&raftpb::ConfState) -> Vec<u8>,
-    /// Checks that the store can be opened on the new environment; returns the reason if not.
+    /// Checks that the store can be opened on the converted LMDB database; returns the reason if not.
     pub check_store: &'a dyn Fn(&Generation) -> Result<(), String>,
     pub progress: &'a mut dyn FnMut(TakeOverStep),
 }
 
-/// The database of a directory that can be taken over.
+/// etcd's database in a data directory that has passed the checks for a conversion to Kvorum's format.
 pub struct Source {
     pub database: CompletedDatabase,
     /// The release of etcd that wrote the database, as text for messages, such as "3.6" or "3.5 or later".
     pub release: &'static str,
 }
 
-/// Determines what a directory contains, or will contain after [`recover_give_back`](super::recover_give_back). Changes
-/// nothing.
+/// Determines whether a data directory holds etcd's data, Kvorum's data, or an interrupted conversion to Kvorum's
+/// format. Changes nothing.
+///
+/// An interrupted conversion to etcd's format is judged as if [`recover_give_back`](super::recover_give_back) had
+/// already completed or undone it.
 ///
 /// # Errors
 /// If both etcd's and Kvorum's database exist, since either could be the current one; or if etcd's database has no log.
@@ -151,7 +154,8 @@ pub fn take_over(request: TakeOver<'_>) -> Result<(), DirectoryError> {
     Ok(())
 }
 
-/// Removes etcd's database files after a take-over, and then the take-over's marker file. Can safely be repeated.
+/// Removes etcd's database files after their conversion to Kvorum's format, and then the marker file that says that
+/// this cleanup is due. Can safely be repeated.
 pub fn finish(places: &MemberPaths) -> Result<(), DirectoryError> {
     let folder = places.snapshots();
     let names = RealFileSystem.list(&folder).map_err(DiskError::at("list", &folder))?;

@@ -90,8 +90,8 @@ pub(crate) fn write_out(file: &fs::File) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Like [`write_out`], but only starts the writes, after waiting for those of the previous call. So the disk writes
-/// while the caller produces more data.
+/// Starts writing a file's dirty pages to the disk, after waiting for the writes of the previous call. Unlike
+/// [`write_out`], does not wait for the new writes. So the disk writes while the caller produces more data.
 #[cfg(target_os = "linux")]
 pub(crate) fn begin_write_out(file: &fs::File) -> io::Result<()> {
     write_dirty_pages(file, 0)

@@ -256,7 +256,7 @@ impl DiskState {
         Ok(node)
     }
 
-    /// Splits a path into its parent folder and its last name.
+    /// Returns the node of a path's parent folder, and the path's last component.
     fn parent<'p>(&self, path: &'p Path) -> Result<(usize, &'p str)> {
         let name = names(path).last().ok_or(ErrorKind::InvalidInput)?;
         Ok((self.find(path.parent().unwrap_or(Path::new("")))?, name))

@@ -114,7 +114,8 @@ fn scan(file: &dyn File, position: &mut Position, mut is_last: impl FnMut(&[u8])
             if read < piece.len() || matches!(end, Step::End { .. }) {
                 return Ok(false);
             }
-            // The next record may be longer than the piece.
+            // No record was complete. The next record may be longer than the read buffer, so retry with a larger
+            // buffer.
             piece.resize(2 * piece.len(), 0);
         }
     }

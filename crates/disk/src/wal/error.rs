@@ -10,7 +10,7 @@ use crate::DiskError;
 /// What is wrong at the position that [`WalOpenError::Corrupt`] names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CorruptReason {
-    /// The length word before a record has a length or padding that no writer produces.
+    /// The length word (the 8-byte header before a record) has a length or padding that no writer produces.
     LengthWord,
     /// The record is not a valid `walpb.Record`.
     Record,

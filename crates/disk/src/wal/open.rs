@@ -38,7 +38,7 @@ pub struct Recovered {
     pub repair: Option<Repair>,
 }
 
-/// Describes a tail that was removed as torn.
+/// Describes the repair of a torn tail: a last write that a crash left incomplete, and that was cut off the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
     pub path: PathBuf,
@@ -299,7 +299,7 @@ struct Reader {
     entries: Vec<raftpb::Entry>,
     last_index: LogIndex,
     snapshots: Vec<WalSnapshot>,
-    /// See [`Recovered::commit_after_end`].
+    /// The highest commit index in intact records beyond the log's readable end; see [`Recovered::commit_after_end`].
     commit_after_end: LogIndex,
 }
 
@@ -418,7 +418,8 @@ impl Reader {
         }
     }
 
-    /// Decodes and collects an entry. The entry replaces earlier entries with the same or a higher index.
+    /// Decodes and collects an entry. The entry replaces earlier entries with the same or a higher index. An entry at
+    /// or below `from_index` is not collected itself.
     fn accept_entry(&mut self, data: &[u8]) -> Result<(), CorruptReason> {
         let entry = decode_entry(data).ok_or(CorruptReason::Content)?;
         self.last_index = entry.index;

@@ -16,7 +16,8 @@ pub fn purge(file_system: &dyn FileSystem, directory: &Path, segments_max: usize
     purge_before(file_system, directory, segments_max, LogIndex::MAX)
 }
 
-/// Like [`purge`], but also keeps the segments with the entries from `index` on.
+/// Removes the oldest unlocked segments like [`purge`], but keeps those with the entries from `index` on, even if more
+/// than `segments_max` then remain.
 pub fn purge_before(
     file_system: &dyn FileSystem,
     directory: &Path,

@@ -128,7 +128,7 @@ pub(super) fn push_snapshot(buffer: &mut Vec<u8>, chain: &mut u32, snapshot: &Wa
     push_record(buffer, chain, TYPE_SNAPSHOT, head.bytes(), &body);
 }
 
-/// The length word for a record of this length.
+/// The 8-byte header for a record of this length: the length, with the amount of padding in the top byte.
 pub(super) fn length_word(record_length: usize) -> u64 {
     let padding = padding_of(record_length);
     let mark = if padding == 0 { 0 } else { PADDING_MARK | padding as u8 };

@@ -14,7 +14,8 @@ use kvorum_api::{HardState, LogEntry, LogIndex};
 /// Temporary name of a new segment until its first records are durable.
 const TEMPORARY_NAME: &str = "0.tmp";
 
-/// The file system's block size. Each window of zeros ahead of the last record ends at a multiple of it.
+/// The file system's block size. The zeros that are written ahead of the last record, to preallocate blocks, end at a
+/// multiple of it.
 const BLOCK_BYTES: u64 = 4096;
 
 /// One block of zeros. Zeros are written block by block, because the kernel would cache a longer write as one unit, and
@@ -26,11 +27,12 @@ pub struct WalOptions {
     pub segment_size_bytes: u64,
     /// Never sync. A crash of the machine then loses or tears whatever the kernel had not written to the disk yet.
     pub unsafe_no_fsync: bool,
-    /// Batches of at least this size count as large, and no zeros are written ahead of them. A large batch extends the
-    /// file itself. Its sync then costs a commit of the file system's journal, but zeroing the space first would double
-    /// the bytes written.
+    /// Batches of at least this size count as large: the log does not preallocate blocks for them by writing zeros. A
+    /// large batch extends the file itself. Its sync then costs a commit of the file system's journal, but zeroing the
+    /// space first would double the bytes written.
     pub large_batch_bytes_min: usize,
-    /// After a large batch, zeros are written ahead again only once this many small batches have come in a row.
+    /// After a large batch, the log preallocates blocks again (by writing zeros ahead) only once this many small
+    /// batches have come in a row.
     pub small_batches_min: u32,
 }
 
@@ -59,7 +61,7 @@ pub struct Appended {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalStatistics {
     pub record_bytes: u64,
-    /// Bytes of zeros written ahead of the last record.
+    /// Bytes of zeros written ahead of the last record, to preallocate blocks.
     pub zeroed_bytes: u64,
     pub syncs: u64,
     /// How often a full segment was closed and a new segment started.
@@ -202,7 +204,7 @@ impl Wal {
     }
 
     /// Makes all appended records durable with one fdatasync, and returns how long that took; zero if there was nothing
-    /// to sync.
+    /// to sync, or with `unsafe_no_fsync`.
     pub fn sync(&mut self) -> Result<Duration, DiskError> {
         self.check_not_failed()?;
         self.poison_on_error(Self::sync_tail)
@@ -270,7 +272,7 @@ impl Wal {
         &self.last_segment().path
     }
 
-    /// The segments that the next start needs, oldest first.
+    /// The segments that this log still has locked, which include all that the next start needs; oldest first.
     pub fn needed_segments(&self) -> impl Iterator<Item = (&Path, &dyn File)> {
         self.segments.iter().map(|segment| (&*segment.path, &*segment.file))
     }
@@ -356,8 +358,9 @@ impl Wal {
         DiskError::new("write", &self.last_segment().path, cause)
     }
 
-    /// Truncates the last segment to `length` after a failed write or sync. An error of the truncation is ignored: the
-    /// caller reports the original failure, and the next start examines the file.
+    /// Truncates the last segment to `length` after a failed write or sync; does nothing with `unsafe_no_fsync`. An
+    /// error of the truncation is ignored: the caller reports the original failure, and the next start examines the
+    /// file.
     fn truncate_after_failure(&self, length: u64) {
         if self.options.unsafe_no_fsync {
             return;
