@@ -25,7 +25,8 @@ use super::state::HubState;
 /// The delay before a history read is repeated, if the read did not return a revision that was already published.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// Wakes the catch-up task.
+/// Wakes the catch-up task, which reads history for unsynced watchers. Also tells the task which streams have room in
+/// their outbox again.
 #[derive(Default)]
 pub(super) struct CatchUpSignal {
     wake: Notify,
@@ -43,16 +44,17 @@ impl CatchUpSignal {
     }
 }
 
-/// The previous values of a window's events, by the index of the batch and the index of the event in that batch.
+/// The previous values (`prev_kv`) of the events of one history read, by the index of the batch and the index of the
+/// event in that batch.
 type PreviousValues = HashMap<(u32, u32), Option<KvBytes>>;
 
 struct CatchUp {
     inner: Rc<Inner>,
     history: Rc<dyn HistorySource>,
-    /// The next turn goes to the first group at or above this revision. Groups take turns in ascending order, wrapping
-    /// around.
+    /// The next history read is for the first group of watchers at or above this revision. Groups take turns in
+    /// ascending order, wrapping around.
     next_position: i64,
-    /// The next window, read while the current one is being delivered.
+    /// The next history read, started while the events of the current read are being delivered.
     prefetched: Option<Prefetched>,
     deliveries: Deliveries,
 }
@@ -81,7 +83,8 @@ pub(super) async fn run(inner: Rc<Inner>, history: Rc<dyn HistorySource>) {
 }
 
 impl CatchUp {
-    /// Resumes the watchers of streams that have room again, then takes the group whose turn is next out of the queue.
+    /// Resumes the watchers of streams that have room again, then takes the next group out of the queue. A group
+    /// consists of the unsynced watchers that need the same revision next.
     fn next_group(&mut self) -> Option<usize> {
         let roomy = std::mem::take(&mut *self.inner.catch_up.roomy_streams.borrow_mut());
         let mut state = self.inner.state.borrow_mut();
@@ -101,8 +104,8 @@ impl CatchUp {
         }
     }
 
-    /// Advances one group by at most one window of history. While this runs, watchers may leave the group, but none
-    /// joins it.
+    /// Does at most one history read for a group of unsynced watchers, and delivers the events. While this runs,
+    /// watchers may leave the group, but none joins it.
     async fn advance(&mut self, group: usize) {
         let position = self.inner.state.borrow().groups[group].position;
         if position <= self.inner.state.borrow().delivered {
@@ -136,7 +139,7 @@ impl CatchUp {
 
     fn prefetch(&mut self, group: usize, next: i64) {
         let state = self.inner.state.borrow();
-        // Prefetch only if no other group waits, because the next turn would otherwise go to that group.
+        // Prefetch only if no other group of watchers waits, because the next read would otherwise be for that group.
         if next <= state.delivered && state.by_position.is_empty() {
             drop(state);
             let pin = self.pin_of(group);
@@ -160,7 +163,8 @@ impl CatchUp {
         self.inner.outbox.limits.history_revisions
     }
 
-    /// Ends a group's turn: its watchers become synced if they have caught up, and otherwise the group is queued again.
+    /// Ends the work on a group of unsynced watchers. If they have caught up, up to `moves_per_turn` of them become
+    /// synced. A group that still has watchers is queued again.
     fn release(&mut self, group: usize) {
         let mut state = self.inner.state.borrow_mut();
         let position = state.groups[group].position;
@@ -178,8 +182,8 @@ impl CatchUp {
             HistoryFailure::Backend(reason) => state.end_streams(group, reason),
             HistoryFailure::Compacted(compact_revision) => {
                 state.cancel_compacted(group, *compact_revision);
-                // Other groups below the compact revision would fail too, so cancel their unpinned watchers without a
-                // read.
+                // Other groups below the compact revision would fail too, so cancel their watchers without a read,
+                // except those whose history is pinned against compaction.
                 let late: Vec<usize> = state.by_position.range(..*compact_revision).map(|(_, late)| *late).collect();
                 for late in late {
                     state.cancel_unpinned(late, *compact_revision);
@@ -189,7 +193,8 @@ impl CatchUp {
         state.refresh_counters();
     }
 
-    /// Delivers a window of history to a group, in slices. Returns the group's index, which a merge may have changed.
+    /// Delivers the result of one history read to a group of watchers, in slices between which the thread does other
+    /// work. Returns the group's index, which changes if the group is merged into another.
     async fn deliver_window(
         &mut self,
         mut group: usize,
@@ -232,7 +237,8 @@ impl CatchUp {
         }
     }
 
-    /// Moves the group's position to revision `next`, and merges it with any group that is queued at that revision.
+    /// Records that a group of watchers needs revision `next`, and merges it with any queued group that needs the same
+    /// revision.
     fn advance_group(&self, mut group: usize, next: i64, window_next: i64) -> WindowProgress {
         let mut state = self.inner.state.borrow_mut();
         let advanced = &mut state.groups[group];
@@ -248,11 +254,11 @@ impl CatchUp {
         }
     }
 
-    /// Chooses the next slice of the window, from batch `start` on, and matches its events against the group's
-    /// watchers.
+    /// Chooses the next slice of a history read (the batches that are delivered together), from batch `start` on, and
+    /// matches its events against the group's watchers.
     ///
-    /// A slice has about one turn's worth of events. It ends earlier at the end of the window, at the last revision
-    /// that the hub has seen, or at the revision of the next group, so that the two groups can merge.
+    /// A slice has about `deliveries_per_turn` events. It ends earlier at the end of the history that was read, at the
+    /// last revision that this thread has seen, or at the revision of the next group, so that the two groups can merge.
     fn plan(&mut self, group: usize, window: &HistoryWindow, start: usize) -> Slice {
         let (next, deliveries_max) = {
             let state = self.inner.state.borrow();
@@ -273,7 +279,7 @@ impl CatchUp {
     }
 
     /// Matches the batches `start..end` against the group's watchers. Stops early after `enough` deliveries, or before
-    /// a batch with too many events for one turn. Returns the index of the first batch that was not matched.
+    /// a batch with more than `deliveries_per_turn` events. Returns the index of the first batch that was not matched.
     fn match_batches(
         &mut self,
         group: usize,
@@ -295,7 +301,8 @@ impl CatchUp {
         end
     }
 
-    /// The previous values that must be read before the matched events can be sent.
+    /// The previous values (`prev_kv`) that must be read before the matched events can be sent, each with the indexes
+    /// of its batch and event.
     fn previous_requests(&self, window: &HistoryWindow) -> Vec<((u32, u32), PreviousRequest)> {
         let state = self.inner.state.borrow();
         let mut places: Vec<(u32, u32)> = self
@@ -311,8 +318,8 @@ impl CatchUp {
         places.into_iter().map(|place| (place, request(place))).collect()
     }
 
-    /// Appends the matched events to the outboxes, watcher by watcher. A watcher whose outbox is full is parked until
-    /// it has room.
+    /// Appends the matched events to the outboxes, watcher by watcher. A watcher whose outbox is full gets nothing, and
+    /// waits (is parked) until the outbox has room.
     ///
     /// As in etcd, the response header has the store's current revision, not that of the events. So the header's
     /// revision is never below that of the watcher's "created" response.
@@ -341,19 +348,21 @@ impl CatchUp {
     }
 }
 
-/// Whether a group's turn is over, or the group continues with the next slice of its window. Holds the group's index.
+/// Whether a group of watchers is done with the current history read, or continues with the next batches of that read.
+/// Holds the group's index.
 enum WindowProgress {
     Finished(usize),
     Continues(usize),
 }
 
-/// Consecutive batches that are delivered together.
+/// Consecutive event batches of a history read that are delivered together, before the thread does other work.
 struct Slice {
     /// The index of the first batch after the slice.
     end: usize,
-    /// The revision that the group needs after the slice.
+    /// The revision that the group of watchers needs next, once the slice is delivered.
     next: i64,
-    /// True if the slice is a single batch with too many events for one turn. `large::deliver` matches and delivers it.
+    /// True if the slice is a single batch with too many events to deliver without yielding. `large::deliver` matches
+    /// and delivers it.
     is_large: bool,
 }
 

@@ -208,7 +208,8 @@ pub(super) fn append_events(outbox: &OutboxHandle, shape: ResponseShape<'_>, eve
     appended
 }
 
-/// A response that is encoded event by event, outside the outbox. The bytes equal those that [`append_events`] writes.
+/// A response for a revision with very many events. It is encoded event by event, outside the stream's outbox, so that
+/// the thread can do other work in between. The bytes equal those that [`append_events`] writes.
 pub(super) struct LargeResponse {
     /// The encoded header and watch id, with which every fragment begins.
     base: Vec<u8>,
@@ -273,8 +274,8 @@ impl LargeResponse {
         let length =
             |fragments: &[Fragment]| self.base.len() + fragments.iter().map(|fragment| fragment.length).sum::<usize>();
         let events = |fragments: &[Fragment]| fragments.iter().map(|fragment| fragment.events).sum();
-        // `add` has reserved two bytes for the fragment flag. If all events fit without that flag, send them as one
-        // message.
+        // `add` divided the events into fragments, allowing two bytes for the fragment flag. If all events stay below
+        // the size limit without that flag, send them as one message.
         let per_message = if length(&self.fragments) < self.fragment_bytes { self.fragments.len() } else { 1 };
 
         let mut messages = self.fragments.chunks(per_message).peekable();

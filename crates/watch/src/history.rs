@@ -17,8 +17,8 @@ pub struct HistoryWindow {
     /// The first revision that `batches` does not cover; the current revision plus one if everything was read. If the
     /// requested revision was already published, `next` is above it.
     pub next: i64,
-    /// The store's compact revision before the read. Only a source that holds a pin returns batches below this
-    /// revision.
+    /// The store's compact revision before the read. Only a source that holds a pin, which makes a compaction wait,
+    /// returns batches below this revision.
     pub compact_revision: i64,
 }
 
@@ -59,8 +59,8 @@ pub trait HistorySource {
     /// exists.
     ///
     /// The read must see everything that was published before the call. As in etcd, `from` may equal the compact
-    /// revision, because a compaction keeps the events of its own revision. The caller uses an event's `previous` only
-    /// if it is `Previous::Known`.
+    /// revision, because a compaction keeps the events of its own revision. Events need not contain their previous
+    /// values: unless `previous` is `Previous::Known`, the caller asks `previous_values`.
     fn history(&self, from: i64, revisions_max: usize) -> HistoryFuture<HistoryWindow>;
 
     /// Returns the previous value for each request, in order.

@@ -12,7 +12,7 @@ use super::publisher::{PublisherShared, ThreadQueue};
 use super::state::HubState;
 use super::{HeaderSource, HistorySource, PROGRESS_INTERVAL_MIN, WatchConfig, WatchPermits};
 
-/// State shared by the hub's tasks and its streams.
+/// The watch state of one connection thread, shared by the thread's streams and the tasks that deliver events.
 pub(super) struct Inner {
     pub(super) state: RefCell<HubState>,
     pub(super) catch_up: Rc<CatchUpSignal>,
@@ -35,7 +35,8 @@ impl Inner {
     }
 }
 
-/// Marks the hub as broken when dropped. `Inner::change` forgets the guard on success, so only a panic drops it.
+/// Marks the thread's watch state as inconsistent when dropped, and wakes the delivery task, which then panics.
+/// `Inner::change` forgets the guard on success, so only a panic drops it.
 struct PanicGuard<'a>(&'a Inner);
 
 impl Drop for PanicGuard<'_> {
@@ -97,7 +98,7 @@ impl WatchHub {
         std::mem::take(&mut self.inner.state.borrow_mut().compacted)
     }
 
-    /// The revision up to which this thread has seen all events.
+    /// Delivers the events published so far, and returns the revision up to which this thread has seen all events.
     pub fn revision(&self) -> i64 {
         self.inner.state.borrow_mut().current_revision()
     }
@@ -109,7 +110,8 @@ impl Drop for WatchHub {
     }
 }
 
-/// Delivers published batches, in turns, so that a burst for many watchers does not block the thread.
+/// Delivers published event batches to the synced watchers. Yields regularly, so that a burst for many watchers does
+/// not block the thread.
 async fn deliver_published(inner: Rc<Inner>) {
     loop {
         assert!(!inner.is_broken.get(), "a panic left the watch state of this thread inconsistent");

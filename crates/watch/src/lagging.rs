@@ -1,5 +1,5 @@
 //! Diagnostics for operators: which watchers lag behind, which wait for a future revision, and which client has the
-//! most.
+//! most watchers.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -8,8 +8,8 @@ use std::sync::Arc;
 use super::hub::WatchHub;
 use super::state::{HubState, StreamState, WatchEntry};
 
-/// How many groups, streams or watchers one diagnostic call such as [`WatchHub::lagging`] examines. The limit keeps the
-/// call below a millisecond.
+/// How many streams, watchers or groups of watchers one diagnostic call such as [`WatchHub::lagging`] examines. The
+/// limit keeps the call below a millisecond.
 const EXAMINED_MAX: usize = 4096;
 
 /// A watcher that has not been sent all past events, because it is catching up or its client does not read.
@@ -30,7 +30,8 @@ pub struct LaggingWatcher {
 pub struct WatchingClient {
     pub client: Option<SocketAddr>,
     pub watchers: usize,
-    /// The user of one of the connection's watchers: that with the highest id on its stream. `newest_key` is its key.
+    /// The user of a sample watcher: the watcher with the highest id on one of the connection's streams. `newest_key`
+    /// is the key of the same watcher.
     pub user: Option<Arc<str>>,
     pub newest_key: Arc<[u8]>,
 }
@@ -82,7 +83,7 @@ impl WatchHub {
     }
 
     /// Up to `limit` watchers of this thread that lag behind, the furthest behind first. With more than `EXAMINED_MAX`
-    /// streams or groups, some may be missing.
+    /// streams or groups of unsynced watchers, some may be missing.
     pub fn lagging(&self, limit: usize) -> Vec<LaggingWatcher> {
         self.inner.state.borrow().lagging(limit)
     }

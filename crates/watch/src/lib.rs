@@ -95,10 +95,12 @@ pub const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The limits of Watch, and what happens when each is reached.
 #[derive(Clone, Debug)]
 pub struct WatchLimits {
-    /// Bytes queued in one stream's outbox. At this limit, the stream's watchers become unsynced at their next event,
-    /// and its requests are not read. One response may exceed the limit.
+    /// Bytes in one stream's outbox, the queue of responses that its connection has not sent yet. At this limit, the
+    /// stream's watchers become unsynced at their next event, and its requests are not read. One response may exceed
+    /// the limit.
     pub outbox_bytes: usize,
-    /// Responses queued in one stream's outbox. Reaching this limit has the same effect as reaching `outbox_bytes`.
+    /// Responses queued in one stream's outbox. At this limit, as at `outbox_bytes`, the stream's watchers become
+    /// unsynced at their next event, and its requests are not read.
     pub outbox_messages: usize,
     /// Bytes queued in all outboxes of a thread. At this limit, each outbox that holds at least `outbox_bytes_floor`
     /// counts as full.
@@ -118,17 +120,18 @@ pub struct WatchLimits {
     /// Event batches queued for one thread. Beyond this limit the queue is dropped, and the thread's watchers read
     /// history instead.
     pub queue_batches: usize,
-    /// Bytes of events in one thread's queue. Exceeding this limit has the same effect as exceeding `queue_batches`.
+    /// Bytes of events in one thread's queue. Beyond this limit, as beyond `queue_batches`, the queue is dropped, and
+    /// the thread's watchers read history instead.
     pub queue_bytes: usize,
     /// Revisions per history read, which is also the maximum in one response. etcd's `watchBatchMaxRevs` is 1000, but
     /// encoding that many at once would delay the thread's other requests by half a millisecond.
     pub history_revisions: usize,
-    /// Events delivered to watchers before the thread does other work. A revision from history with more events takes
-    /// several turns.
+    /// Events delivered to watchers before the thread does other work. A revision from history with more events is
+    /// delivered in several steps.
     pub deliveries_per_turn: usize,
     /// Bytes appended to outboxes before the thread does other work.
     pub bytes_per_turn: usize,
-    /// Watchers that become synced before the thread does other work.
+    /// How many watchers that have caught up are moved to the synced watchers before the thread does other work.
     pub moves_per_turn: usize,
 }
 

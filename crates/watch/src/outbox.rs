@@ -20,11 +20,12 @@ use super::publisher::ThreadCounters;
 use super::{WatchLimits, catch_up::CatchUpSignal};
 use std::sync::Arc;
 
-/// Values of this size or more are passed on by reference.
+/// Encoded values of this size or more are queued by reference instead of being copied into the outbox's buffer.
 pub(super) const SHARE_BYTES_MIN: usize = 16 * 1024;
 
-/// The most bytes that a connection takes from an outbox at once. Each take counts as progress for the pin of parked
-/// watchers, so a client that slowly reads one huge response does not appear stalled.
+/// The most bytes that a connection takes from an outbox at once. If the outbox is full, a compaction waits for its
+/// watchers only while the connection keeps taking bytes. Small portions keep a client that slowly reads one huge
+/// response from appearing stalled.
 const TAKEN_BYTES_MAX: usize = 64 * 1024;
 
 struct Chunk {
@@ -51,16 +52,16 @@ struct OutboxState {
     tail_events: u64,
     bytes: usize,
     messages: usize,
-    /// See [`OutboxReceiver::last_messages`].
+    /// How many messages end in the chunk that the connection took last; see [`OutboxReceiver::last_messages`].
     last_messages: usize,
     is_inside_message: bool,
     receiver_waker: Option<Waker>,
     receiver_gone: bool,
     producer_gone: bool,
-    /// The index of this outbox's stream, set while its parked watchers wait for room in the outbox.
+    /// The index of this outbox's stream, set while some of its watchers wait for room in the outbox.
     waiting_stream: Option<usize>,
-    /// Keeps compactions from removing the history that the stream's parked watchers need. Every chunk that the
-    /// connection takes restarts the pin's idle timeout.
+    /// Keeps compactions from removing the history that the stream's watchers will need once the outbox has room again.
+    /// Every chunk that the connection takes restarts the pin's idle timeout.
     pin: Option<PinnedHistory>,
     room_wanted: bool,
     signal: Rc<Notify>,
@@ -108,8 +109,8 @@ impl OutboxState {
             || (self.bytes >= limits.outbox_bytes_floor && self.shared.thread_bytes.get() >= limits.thread_bytes)
     }
 
-    /// Whether the outbox is at most half full. Parked watchers resume only then, because resuming costs a history
-    /// read.
+    /// Whether the outbox is at most half full, and not held back by the thread's limit on queued bytes. Watchers that
+    /// found the outbox full resume only then, because resuming costs a history read.
     fn is_roomy(&self) -> bool {
         let limits = &self.shared.limits;
         self.bytes <= limits.outbox_bytes / 2
@@ -220,7 +221,7 @@ impl Drop for Outbox {
     }
 }
 
-/// The hub's handle for appending to a stream's outbox.
+/// The handle through which the thread's event delivery appends to a stream's outbox.
 pub(super) struct OutboxHandle {
     state: Rc<RefCell<OutboxState>>,
 }
@@ -239,8 +240,8 @@ impl OutboxHandle {
         self.state.borrow_mut().waiting_stream = Some(stream);
     }
 
-    /// Pins the history from revision `next` on for a parked watcher, until [`Self::take_pin`]. Does nothing if the
-    /// outbox's pin already covers `next`, or if `pin` does not.
+    /// Keeps compactions from removing the history from revision `next` on, for a watcher that waits for room in the
+    /// outbox, until [`Self::take_pin`]. Does nothing if the outbox's pin already covers `next`, or if `pin` does not.
     pub(super) fn keep_history(&self, pin: &PinnedHistory, next: i64) {
         let held = &mut self.state.borrow_mut().pin;
         if !held.as_ref().is_some_and(|held| held.covers(next)) && pin.covers(next) {

@@ -1,8 +1,8 @@
 //! Passes events from the apply path to the connection threads, through one bounded queue per thread.
 //!
-//! Publishing never waits and never fails. If a thread does not keep up, its queued batches are dropped and its hub
-//! reads history instead. A thread without watchers gets no batches; it reads the current revision when it gets its
-//! first watcher.
+//! Publishing never waits and never fails. If a thread does not keep up, its queued batches are dropped and its
+//! watchers read history instead. A thread without watchers gets no batches; it reads the current revision when it gets
+//! its first watcher.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -22,7 +22,7 @@ use super::{HeaderSource, HistorySource, WatchConfig, WatchPermits};
 pub struct WatchStatistics {
     pub streams: i64,
     pub watchers: i64,
-    /// The number of unsynced watchers, including parked watchers.
+    /// The number of unsynced watchers, including those that wait for room in their stream's outbox.
     pub slow_watchers: i64,
     /// Events queued in outboxes.
     pub pending_events: i64,
@@ -71,13 +71,14 @@ struct QueueState {
     bytes: usize,
     /// Set if batches were dropped from the queue: the last revision that the thread must read from history instead.
     dropped_up_to: Option<i64>,
-    /// The pin of the oldest dropped batch, which keeps all dropped revisions readable in history.
+    /// The pin of the oldest dropped batch. Compactions wait for it, so all dropped revisions stay readable in history.
     dropped_pin: Option<PinnedHistory>,
 }
 
 impl QueueState {
-    /// Empties the queue, and records that the revisions up to `revision` were dropped. Keeps the oldest pin; `pin`,
-    /// which belongs to the newest batches, is used only if the queue has none.
+    /// Empties the queue, and records that the revisions up to `revision` were dropped. Keeps the oldest pin, so that
+    /// no compaction removes these revisions; `pin`, which belongs to the newest batches, is used only if the queue has
+    /// none.
     fn drop_up_to(&mut self, revision: i64, pin: Option<&PinnedHistory>) {
         let first_queued = self.batches.front().and_then(|published| published.pin.as_ref());
         let dropped_pin = self.dropped_pin.take().or_else(|| first_queued.or(pin).cloned());
@@ -149,7 +150,7 @@ impl ThreadQueue {
     }
 }
 
-/// State shared by the publisher and the hubs.
+/// State shared by the publisher and the connection threads: the last published revision, and each thread's queue.
 pub(super) struct PublisherShared {
     revision: AtomicI64,
     threads: RwLock<Vec<Arc<ThreadQueue>>>,
@@ -228,7 +229,8 @@ impl WatchPublisher {
         }
     }
 
-    /// Creates the hub of the calling thread, which must run the hub's tasks ([`WatchHub::tasks`]).
+    /// Creates the hub, which holds the watchers of the calling thread. That thread must run the hub's tasks
+    /// ([`WatchHub::tasks`]).
     pub fn attach(
         &self,
         config: WatchConfig,

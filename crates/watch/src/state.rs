@@ -1,5 +1,5 @@
-//! The state of a hub: its streams, its watchers, and the progress of each. Everything here is synchronous; the hub's
-//! tasks decide when it runs.
+//! The state of a hub (the watchers of one connection thread): its streams, its watchers, and the progress of each.
+//! Everything here is synchronous; the hub's tasks decide when it runs.
 //!
 //! `delivered` is the last revision that the hub has seen, and a synced watcher has received everything up to it.
 //! Unsynced watchers are grouped by the revision that they need next, which is never above `delivered + 1`. A watcher
@@ -44,15 +44,15 @@ enum WatcherLocation {
         group: usize,
         slot: WatchSlot,
     },
-    /// In the `parked` map of its stream.
+    /// In the `parked` map of its stream, where the watcher waits for room in the outbox, or for a delayed start.
     Parked,
 }
 
 pub(super) struct Watcher {
     pub(super) stream: usize,
     watch_id: i64,
-    /// The start revision that the client requested. The watcher gets no progress notification before the hub has
-    /// reached it.
+    /// The start revision that the client requested. The watcher gets no progress notification before its thread has
+    /// seen that revision.
     pub(super) start_revision: i64,
     wants_previous: bool,
     wants_fragments: bool,
@@ -65,7 +65,8 @@ pub(super) struct Watcher {
     pub(super) key: Arc<[u8]>,
     end: WatchEnd,
     location: WatcherLocation,
-    /// Whether the watcher has ever been synced. Only then may it use a pin to read history below the compact revision.
+    /// Whether the watcher has ever been synced. Only then does a compaction wait for the watcher, which may read
+    /// history below the compact revision meanwhile.
     was_synced: bool,
 }
 
@@ -81,7 +82,7 @@ pub(super) struct StreamState {
     pub(super) outbox: OutboxHandle,
     pub(super) watches: BTreeMap<i64, WatchEntry>,
     pub(super) next_id: i64,
-    /// Watchers that wait for room in the outbox, with the revision that each needs next.
+    /// Watchers that wait for room in the outbox or for a delayed start, with the revision that each needs next.
     pub(super) parked: BTreeMap<u32, (i64, Watch)>,
     /// Why the stream must end, if the history of one of its watchers could not be read.
     pub(super) failure: Option<String>,
@@ -168,7 +169,8 @@ impl HubState {
 
     // ---- delivering published events ----
 
-    /// Delivers published events, up to the limits for one turn. Returns true if more are waiting.
+    /// Delivers published events, until `deliveries_per_turn` or `bytes_per_turn` says that the thread must do other
+    /// work. Returns true if more are waiting.
     pub(super) fn deliver_turn(&mut self) -> bool {
         self.deliver_published(self.config.limits.deliveries_per_turn, self.config.limits.bytes_per_turn)
     }
@@ -214,8 +216,8 @@ impl HubState {
         }
     }
 
-    /// Makes all synced watchers unsynced, because the hub has missed the events up to `revision`. They read those from
-    /// history.
+    /// Makes all synced watchers unsynced, because this thread has missed the published events up to `revision`. They
+    /// read those from history.
     fn unsync_all(&mut self, revision: i64, pin: Option<&PinnedHistory>) {
         if revision <= self.delivered {
             return;
@@ -347,7 +349,8 @@ impl HubState {
         self.add_unsynced(watch, position, pin);
     }
 
-    /// Parks a watcher of an unsynced group until its outbox has room. The watcher then resumes at revision `position`.
+    /// Takes an unsynced watcher out of its group until its outbox has room. The watcher then resumes at revision
+    /// `position`.
     pub(super) fn park(&mut self, watcher: u32, group: usize, position: i64) {
         let pin = self.groups[group].pin.clone();
         self.park_with(watcher, position, pin.as_ref());
@@ -365,7 +368,8 @@ impl HubState {
         self.watchers[watcher as usize].location = WatcherLocation::Parked;
     }
 
-    /// Resumes the parked watchers of a stream whose outbox has room again. They continue as unsynced watchers.
+    /// Resumes the waiting (parked) watchers of a stream whose outbox has room again. They continue as unsynced
+    /// watchers.
     pub(super) fn unpark(&mut self, stream: usize) {
         let Some(state) = self.streams.get_mut(stream) else { return };
         let pin = state.outbox.take_pin();
@@ -374,7 +378,8 @@ impl HubState {
         }
     }
 
-    /// Queues a group for its next turn, merged with any group at the same revision.
+    /// Queues a group of unsynced watchers for its next history read, merged with any group at the same revision. An
+    /// empty group is removed instead.
     pub(super) fn queue_group(&mut self, group: usize) {
         if self.groups[group].registry.is_empty() {
             self.groups.remove(group);
@@ -405,8 +410,8 @@ impl HubState {
         large
     }
 
-    /// Moves up to `moves_per_turn` watchers of a group that has caught up to the synced watchers. Returns true if the
-    /// group became empty and was removed.
+    /// Makes up to `moves_per_turn` watchers synced, from a group that has caught up. Returns true if the group became
+    /// empty and was removed.
     pub(super) fn promote(&mut self, group: usize) -> bool {
         assert_eq!(self.groups[group].position, self.delivered + 1, "only watchers that have caught up become synced");
         for _ in 0..self.config.limits.moves_per_turn {
@@ -442,15 +447,15 @@ impl HubState {
                 self.remove_watcher(watcher);
             }
         }
-        // Release the pin explicitly: the outbox lives on until its client has read everything, and would delay
-        // compactions.
+        // Release the outbox's pin on the history explicitly: the outbox lives on until its client has read everything,
+        // and compactions would wait for the pin.
         drop(self.streams.remove(stream).outbox.take_pin());
         self.deactivate_if_idle();
         self.refresh_counters();
     }
 
-    /// Starts receiving published batches, if the hub had no watchers. Returns the revision after which a new watcher
-    /// begins.
+    /// Starts receiving published batches, if this thread had no watchers. Returns the revision after which a new
+    /// watcher begins.
     pub(super) fn activate(&mut self) -> i64 {
         if !self.active {
             self.active = true;
@@ -469,8 +474,8 @@ impl HubState {
         }
     }
 
-    /// Delivers all published events, and returns the revision up to which everything has been delivered or queued in
-    /// outboxes.
+    /// Delivers all published events, and returns the latest revision that this thread has seen. Synced watchers have
+    /// all events up to that revision in their outboxes.
     pub(super) fn current_revision(&mut self) -> i64 {
         if self.active {
             self.deliver_all();
@@ -519,14 +524,15 @@ impl HubState {
         watcher
     }
 
-    /// Starts a watcher that was added with `NewWatcher::waits` set. Does nothing if the watcher was removed meanwhile.
+    /// Starts a watcher whose start was delayed (`NewWatcher::waits`). Does nothing if the watcher was removed
+    /// meanwhile.
     pub(super) fn end_wait(&mut self, stream: usize, watcher: u32) {
         if let Some((position, watch)) = self.streams[stream].parked.remove(&watcher) {
             self.add_unsynced(watch, position, None);
         }
     }
 
-    /// Makes a watcher synced or unsynced, depending on its first revision.
+    /// Makes a watcher synced if its first revision is still to come, and otherwise unsynced, so that it reads history.
     fn start(&mut self, watch: Watch, pin: Option<&PinnedHistory>) {
         let position = watch.minimum_revision;
         if position > self.delivered {
@@ -585,7 +591,8 @@ impl HubState {
         self.after_removal();
     }
 
-    /// If the group needs a revision below `compact_revision`, cancels those of its watchers that no pin protects.
+    /// If the group needs a revision below `compact_revision`, cancels its watchers as compacted. Watchers that were
+    /// once synced stay, if the group holds a pin that makes the compaction wait.
     pub(super) fn cancel_unpinned(&mut self, group: usize, compact_revision: i64) {
         let position = self.groups[group].position;
         if position >= compact_revision {
@@ -645,7 +652,8 @@ impl HubState {
             let index = self.watchers[watcher as usize].stream;
             let stream = &mut self.streams[index];
             stream.failure.get_or_insert_with(|| reason.to_owned());
-            // Park the watcher without asking to be told about room in the outbox: the stream is about to be closed.
+            // Put the watcher with those that wait for room in the outbox, but request no notification of room: the
+            // stream is about to be closed.
             stream.parked.insert(watcher, (self.groups[group].position, watch));
             stream.outbox.wake_service();
             self.watchers[watcher as usize].location = WatcherLocation::Parked;
@@ -751,15 +759,15 @@ impl HubState {
         true
     }
 
-    /// Whether a watcher is still in a group that the catch-up task is advancing. No watcher joins such a group, so a
+    /// Whether a watcher is still in a group whose history is being delivered. No watcher joins such a group, so a
     /// reused watcher number cannot be mistaken for the original watcher.
     pub(super) fn is_in_group(&self, watcher: u32, group: usize) -> bool {
         let location = self.watchers.get(watcher as usize).map(|watcher| watcher.location);
         matches!(location, Some(WatcherLocation::Group { group: current, .. }) if current == group)
     }
 
-    /// Starts a response from history that is encoded over several turns. Returns `None` if the watcher's outbox is
-    /// full.
+    /// Starts a response from history that has so many events that it is encoded in several steps. Returns `None` if
+    /// the watcher's outbox is full.
     pub(super) fn begin_large(&self, watcher: u32) -> Option<LargeResponse> {
         let watcher = &self.watchers[watcher as usize];
         let header_field = &header_field(&*self.header, self.delivered);

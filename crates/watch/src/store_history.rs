@@ -5,7 +5,8 @@ use kvorum_store::{HistoryError, KvBytes, Reader};
 
 use super::history::{HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest};
 
-/// Reads the store's history on the connection thread's pool of blocking reader threads.
+/// Reads the store's history on a pool of blocking threads, so that the connection thread does not wait for the
+/// backend.
 #[derive(Clone)]
 pub struct StoreHistory(pub Reader);
 

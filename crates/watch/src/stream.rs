@@ -1,5 +1,5 @@
-//! Serves one Watch stream: reads the client's requests and appends control responses. Events reach the stream's outbox
-//! through the hub.
+//! Serves one Watch stream: reads the client's requests and appends control responses. The thread's `WatchHub` appends
+//! the events to the stream's outbox.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -26,13 +26,14 @@ use super::state::{HubState, NewWatcher};
 /// The watch id in responses that belong to no watcher.
 const NO_WATCH_ID: i64 = -1;
 
-/// How many watchers of one stream `Retries` may delay at the same time. Further watchers start immediately.
+/// How many watchers of one stream may have their start delayed at the same time, because they repeat a recent watch
+/// (see `Retries`). Further watchers start immediately.
 const WAITING_MAX: usize = 1024;
 
 /// Why a watcher is not created. The text is etcd's `cancel_reason`.
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
-    /// The [`WatchGate`] has refused the watcher, with this reason.
+    /// The permission check ([`WatchGate`]) has refused the watcher, with this reason.
     #[error("{0}")]
     Gate(String),
     #[error(transparent)]
@@ -63,14 +64,14 @@ pub enum StreamEnd<E> {
     Interrupted(E),
 }
 
-/// A stream that is registered with the hub. Dropping it removes the stream and its watchers, even if the future of
-/// `serve_stream` is dropped before it completes.
+/// A stream that is registered with its thread's `WatchHub`. Dropping it removes the stream and its watchers, even if
+/// the future of `serve_stream` is dropped before it completes.
 struct OpenStream<'a> {
     hub: &'a WatchHub,
     index: usize,
     gate: &'a WatchGate,
     retries: &'a RefCell<Retries>,
-    /// The watchers that `Retries` has delayed, each with the time at which it starts.
+    /// The watchers whose start is delayed because they repeat a recent watch, each with the time at which it starts.
     waiting: RefCell<BTreeSet<(Instant, u32)>>,
 }
 
@@ -174,7 +175,8 @@ impl OpenStream<'_> {
         }
     }
 
-    /// When a new watcher should start, if [`Retries`] delays it; `None` if it starts immediately.
+    /// When a new watcher should start, if it repeats a recent watch of past revisions and [`Retries`] delays it;
+    /// `None` if it starts immediately.
     fn waits_until(&self, state: &HubState, request: &WatchCreateRequest) -> Option<Instant> {
         let is_past = (1..=state.delivered).contains(&request.start_revision);
         if !is_past || self.waiting.borrow().len() >= WAITING_MAX {
@@ -199,9 +201,9 @@ impl OpenStream<'_> {
     }
 
     fn create(&self, state: &mut HubState, request: WatchCreateRequest) {
-        // Deliver the published events first, because that also handles changed permissions. If that came after the
-        // permission check below, the new watcher would miss the change. And after `activate`, it could deactivate a
-        // hub that has no watcher yet.
+        // Deliver the published events first, which also cancels watchers that have lost their permission. Done after
+        // the permission check below, that step could mark a change of permissions as handled without checking the new
+        // watcher. Done after `activate`, it could stop the events for this thread, which may have no watcher yet.
         let revision = state.current_revision();
 
         let limits = &state.config.limits;

@@ -1,7 +1,9 @@
-//! Delivers a revision from history that has too many events for one turn, such as a deletion of millions of keys.
+//! Delivers a revision from history that has too many events to deliver without blocking the thread, such as a deletion
+//! of millions of keys.
 //!
-//! A watcher must receive a revision as a whole. So its response is encoded outside the outbox, over many turns, and
-//! appended once it is complete. Between turns, watchers may leave the group, but none joins it.
+//! A watcher must receive a revision as a whole. So its response is encoded outside the outbox, in many steps, and
+//! appended once it is complete. Between steps the thread does other work, so watchers may leave the group that is
+//! being served, but none joins it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -41,7 +43,7 @@ impl YieldBudget {
 }
 
 /// Appends one response for each watcher of the group that receives events of the batch. A watcher whose outbox is full
-/// is parked until it has room.
+/// gets nothing, and waits (is parked) until the outbox has room.
 pub(super) async fn deliver(
     inner: &Inner,
     history: &dyn HistorySource,
@@ -72,7 +74,7 @@ pub(super) async fn deliver(
             budget.spend(part.len()).await;
         }
 
-        // Encoding took several turns, in which the watcher may have been canceled or lost its permission.
+        // Other tasks ran during the encoding, so the watcher may have been canceled or lost its permission.
         let mut state = inner.state.borrow_mut();
         state.check_permissions();
         if state.is_in_group(watcher, group) {
@@ -82,7 +84,7 @@ pub(super) async fn deliver(
     Ok(())
 }
 
-/// Drops the batches, over several turns if they have many events: freeing millions at once would block the thread.
+/// Drops the batches, and yields in between if they have many events: freeing millions at once would block the thread.
 pub(super) async fn free(inner: &Inner, batches: Vec<EventBatch>) {
     let mut budget = YieldBudget::new(inner);
     for mut batch in batches {
