@@ -30,11 +30,11 @@ pub const PROMOTE_PREFIX: &str = "/members/promote/";
 pub const HASH_KV: &str = "/members/hashkv";
 pub const LEASES: &str = "/leases";
 pub const LEASES_INTERNAL: &str = "/leases/internal";
-/// The path that renews many leases with one request, and answers without waiting for undecided leases. etcd and the
-/// first three releases of Kvorum answer 404.
+/// The path that renews many leases with one request. The response does not wait for undecided leases, whose outcome
+/// depends on a log entry that is not applied yet. etcd and the first three releases of Kvorum answer 404.
 pub const RENEWALS: &str = "/kvorum/renewals";
-/// The path at which members of the third release renew many leases with one request. They cannot ask again, so the
-/// response waits until every lease is decided.
+/// The path at which members of Kvorum's third release renew many leases with one request. They take any answer as
+/// final, so the response waits until no outcome depends on a log entry that is not applied yet.
 pub const MANY_LEASES: &str = "/kvorum/leases";
 /// The path prefix of diagnostics requests; a method of the gRPC service Diagnostics follows it. etcd answers 404.
 pub const DIAGNOSTICS_PREFIX: &str = "/kvorum/diagnostics/";
@@ -235,7 +235,8 @@ async fn lease_page(shared: &SharedTransport, request: &mut Request<Incoming>, p
         })
     } else {
         let Ok(request) = LeaseInternalRequest::decode(body) else { return unreadable() };
-        // Refuse a request without this field. etcd's handler panics on it instead, which ends the connection.
+        // Refuse a request without its inner TTL request. etcd's handler panics on it instead, which ends the
+        // connection.
         let Some(request) = request.lease_time_to_live_request else { return unreadable() };
         let times = shared.answers.lease_times(request).await;
         times.map(|response| LeaseInternalResponse { lease_time_to_live_response: Some(response) }.encode_to_vec())

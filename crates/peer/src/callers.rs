@@ -35,8 +35,8 @@ impl Callers {
         self.is_reached.store(true, Ordering::Relaxed);
     }
 
-    /// Records a request from a member that is not in the local member list. Does nothing if the headers lack the
-    /// sender's member id or cluster id.
+    /// Records a request from a member that is not in the local member list, or that belongs to another cluster. Does
+    /// nothing if the headers lack the sender's member id or cluster id.
     pub fn record_stranger(&self, headers: &HeaderMap) {
         let id = |name| identity::text(headers, name).and_then(identity::parse_id);
         let (Some(cluster_id), Some(member_id)) = (id(&CLUSTER_ID), id(&SERVER_FROM).map(MemberId)) else { return };

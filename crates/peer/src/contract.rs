@@ -40,8 +40,8 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// snapshot's sender gets its response only then.
     fn receive_snapshot(&self, message: raftpb::Message, database: IncomingSnapshot) -> Answer<Result<(), String>>;
 
-    /// Whether the member is still importing an earlier snapshot. If so, the transport refuses a new snapshot before it
-    /// receives the database.
+    /// Whether the member is still receiving or importing an earlier snapshot. If so, the transport refuses a new
+    /// snapshot before it receives the database.
     fn is_importing(&self) -> bool {
         false
     }
@@ -97,8 +97,8 @@ pub trait PeerAnswers: Send + Sync + 'static {
     /// The member list as applied so far, ordered by id (`/members`).
     fn members(&self) -> Vec<Member>;
 
-    /// The name of this member's history, which a restore or a forced new cluster changes. Sent in a header of the
-    /// response to `/members`.
+    /// The name of this member's history: an id that changes with a restore or a forced new cluster. Sent in a header
+    /// of the response to `/members`.
     fn history_name(&self) -> Option<HistoryName> {
         None
     }
@@ -113,7 +113,7 @@ pub trait PeerAnswers: Send + Sync + 'static {
     fn versions(&self) -> Versions;
 
     /// Renews leases as the leader (`/leases`, `/kvorum/leases`, `/kvorum/renewals`), and returns one outcome for each.
-    /// If the `sender` blocks, the answer waits until no lease is undecided.
+    /// If `sender` is `Blocks`, the answer waits until no outcome depends on a log entry that is not applied yet.
     fn renew_leases(
         &self,
         ids: Vec<LeaseId>,
@@ -160,10 +160,10 @@ pub enum HashRefusal {
 pub enum LeaseRefusal {
     #[error("lease not found")]
     NotFound,
-    /// This member did not apply all committed entries in time.
+    /// The member that was asked did not apply all committed entries in time.
     #[error("waiting for node to catch up its applied index has timed out")]
     Timeout,
-    /// This member is no longer the leader.
+    /// The member that was asked is not the leader.
     #[error("not a primary lessor")]
     NotPrimary,
     #[error("{0}")]

@@ -37,8 +37,8 @@ impl SnapshotSource {
         SnapshotSource { reader: Box::new(reader), length, format: DatabaseFormat::Bolt }
     }
 
-    /// Sets the database's format. For `Records`, the transport reads until the reader ends, and `length` is the size
-    /// before compression.
+    /// Sets the database's format. For `Records`, the transport reads until the reader ends, and the `length` given to
+    /// `new` is the size before compression.
     #[must_use]
     pub fn in_format(self, format: DatabaseFormat) -> SnapshotSource {
         SnapshotSource { format, ..self }

@@ -6,9 +6,9 @@
 //! | message | length (8 bytes, big-endian), `raftpb.Message`; a message without sender and receiver is a heartbeat |
 //! | msgapp | 0: heartbeat. 1: number of entries, each as length and `raftpb.Entry`, then the commit index; the rest follows from the frame before. 2: length, `raftpb.Message` |
 //!
-//! A frame of kind 1, a *compact* frame, has no room for the sender's history. The receiver takes the history's name,
-//! like the term, from the last whole message (kind 2). An append whose history holds anything else is therefore sent
-//! as a whole message.
+//! A frame of kind 1, a *compact* frame, has no room for `history`, Kvorum's extra field that helps to detect lost data
+//! and data from before a restore. The receiver takes the history's name, like the term, from the last whole message
+//! (kind 2). An append whose history holds anything else is therefore sent as a whole message.
 //!
 //! All numbers have 8 bytes, big-endian. This module does no I/O, and returns an error for malformed input. It
 //! allocates memory only for bytes that have arrived, never for a length that a peer has merely announced.
@@ -36,7 +36,8 @@ const ENTRY_OVERHEAD_BYTES: usize = size_of::<Entry>();
 pub enum StreamKind {
     /// The stream of `MsgApp` messages. An append that continues the previous append is sent without term and index.
     Append,
-    /// The stream of all other messages, including raft's heartbeats.
+    /// The stream of all messages other than `MsgApp`, including raft's heartbeats. It also carries `MsgApp` while the
+    /// append stream is not open.
     Message,
 }
 
@@ -87,7 +88,8 @@ pub struct Encoder {
     kind: StreamKind,
     term: u64,
     index: u64,
-    /// The history that the receiver will assume for a compact frame, based on the last whole message.
+    /// The value that the receiver will assume for the field `history` of a compact frame, which carries only entries
+    /// and the commit index. The value follows from the last whole message.
     history: Option<History>,
 }
 
@@ -112,7 +114,8 @@ impl Encoder {
             return encode_message(message, buffer);
         }
 
-        // An append that continues the previous one, in the same term and history, fits into a compact frame.
+        // An append that continues the previous append, with the same term and `history` field, is sent as a compact
+        // frame: only its entries and the commit index.
         let term = message.log_term();
         let continues = self.index == message.index() && self.term == term && term == message.term();
         if continues && message.history == self.history {
@@ -133,8 +136,8 @@ impl Encoder {
     }
 }
 
-/// The history that both ends assume for the compact frames after a whole message: only the name of that message's
-/// history.
+/// The `history` field that both ends assume for the appends that follow `message` as compact frames (only entries and
+/// commit index). The field keeps the history's name from `message`, and nothing else.
 fn history_after(message: &Message) -> Option<History> {
     message.history.as_ref().map(|history| History { name: history.name, ..History::default() })
 }
@@ -153,7 +156,7 @@ pub struct Decoder {
     index: u64,
     history: Option<History>,
     buffer: BytesMut,
-    /// The compact frame that is being decoded, while some of its bytes have not arrived.
+    /// The compact frame (entries and a commit index) that is being decoded, while some of its bytes have not arrived.
     entries: Option<Entries>,
 }
 

@@ -26,7 +26,8 @@ pub const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 /// the response that opens a stream.
 pub const EXTENSIONS: HeaderName = HeaderName::from_static("x-kvorum-extensions");
 
-/// A header of the response to `/members`: the name of the responding member's history.
+/// A header of the response to `/members`: the name of the responding member's history, an id that changes with a
+/// restore or a forced new cluster.
 pub const HISTORY: HeaderName = HeaderName::from_static("x-kvorum-history");
 /// A header of the response to `/members`: the random nonce that the cluster's first leader chose for its term.
 pub const FIRST_ELECTION: HeaderName = HeaderName::from_static("x-kvorum-first-election");
@@ -55,8 +56,9 @@ const STREAMS_SINCE: Version = Version::of(2, 1);
 pub enum Dialect {
     /// The peer speaks only etcd's protocol: it runs etcd, or one of the first three releases of Kvorum.
     Etcd,
-    /// The peer sends its history with its messages, and accepts snapshots in the `Records` format. If its store is
-    /// large, it expects hashes for only some compactions.
+    /// The peer's messages have the field `history`, which helps to detect lost data and data from before a restore.
+    /// The peer accepts snapshots as compressed records. If its store is large, it expects hashes for only some
+    /// compactions.
     Kvorum,
 }
 
@@ -172,7 +174,7 @@ pub fn hex_value(id: impl std::fmt::LowerHex) -> HeaderValue {
     HeaderValue::try_from(to_hex(id)).expect("hexadecimal digits are a header value")
 }
 
-/// Parses a hexadecimal id. Accepts only digits, as Go's parser does.
+/// Parses a hexadecimal id. Like Go's parser, refuses a leading sign.
 pub fn parse_id(text: &str) -> Option<u64> {
     // Check the digits first, because `from_str_radix` would also accept a sign.
     let plain = text.bytes().all(|byte| byte.is_ascii_hexdigit());

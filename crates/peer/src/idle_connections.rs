@@ -30,7 +30,7 @@ struct IdleConnection {
     connection: RequestConnection,
     /// How long the last response on this connection took to arrive.
     took: Duration,
-    /// Closes the connection when it has been idle for too long.
+    /// The task that closes the connection when it has been idle for too long.
     _timer: AbortOnDrop,
 }
 

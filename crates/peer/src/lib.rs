@@ -94,9 +94,9 @@ pub const DIAL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct PeerConfig {
     pub member_id: MemberId,
     pub cluster_id: u64,
-    /// The advertised peer URLs, sent to other members with every request.
+    /// The advertised peer URLs, sent to other members in a header of every raft request.
     pub urls: Vec<Url>,
-    /// The member's data directory, which is only mentioned in log messages.
+    /// The member's data directory. The transport only names it in log messages.
     pub data_dir: PathBuf,
     /// The timeout for connecting to a peer. etcd uses one second plus the election timeout.
     pub dial_timeout: Duration,
@@ -131,7 +131,8 @@ pub(crate) struct SharedTransport {
     members: RwLock<Members>,
     reports: UnreachableReports,
     stream_wakers: StreamWakers,
-    /// For each peer port, the semaphore that counts how many more connections the port may accept.
+    /// The semaphore that counts how many more connections may be accepted, listed once for each peer port. All ports
+    /// share the same semaphore.
     permits: Mutex<Vec<Arc<Semaphore>>>,
     stop: tokio::sync::watch::Sender<bool>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -140,7 +141,7 @@ pub(crate) struct SharedTransport {
 /// The other members that the transport can send to.
 ///
 /// `peers` are in the local member list, and have streams. `remotes` have sent a request but are not in that list yet;
-/// messages to them go through the pipeline.
+/// each message to them is sent as an HTTP POST.
 #[derive(Default)]
 struct Members {
     peers: BTreeMap<MemberId, Arc<Remote>>,
@@ -249,8 +250,9 @@ impl PeerTransport {
         Ok(PeerTransport { shared })
     }
 
-    /// Adds a peer: opens the streams from the peer, and starts accepting messages for it. Does nothing if the peer is
-    /// already known. Returns an error if `urls` is empty or has an invalid URL.
+    /// Adds a peer: opens the streams from the peer, and starts accepting messages for it. Does nothing for a peer that
+    /// was already added, for the local member, or after `stop`. Returns an error if `urls` is empty or has an invalid
+    /// URL.
     pub fn add_peer(&self, member_id: MemberId, urls: &[String]) -> Result<(), AddMemberError> {
         let parsed = parse_urls(urls)?;
 
@@ -283,7 +285,7 @@ impl PeerTransport {
         self.shared.add_remote(member_id, urls)
     }
 
-    /// Changes a member's URLs. Does nothing if the member is not known.
+    /// Changes a peer's URLs. Does nothing if the member was not added with `add_peer`.
     pub fn update_peer(&self, member_id: MemberId, urls: &[String]) -> Result<(), AddMemberError> {
         let parsed = parse_urls(urls)?;
         let Some(peer) = self.shared.peer(member_id) else { return Ok(()) };
@@ -297,7 +299,7 @@ impl PeerTransport {
         Ok(())
     }
 
-    /// Stops all traffic with a member.
+    /// Stops all traffic with a member. Its open streams end after they have sent the messages already queued.
     pub fn remove_peer(&self, member_id: MemberId) {
         let removed = {
             let mut members = self.shared.members.write();
@@ -355,7 +357,7 @@ impl PeerTransport {
     }
 
     /// Sends a `MsgSnap` followed by the database. The result is reported through [`PeerEvents::snapshot_sent`], unless
-    /// the transport is stopped or the recipient is removed first.
+    /// the transport stops first. A recipient that is not in the member list counts as a failure.
     pub fn send_snapshot(&self, message: raftpb::Message, database: SnapshotSource) {
         let peer = self.shared.peer(message.recipient());
         let shared = Arc::clone(&self.shared);
@@ -367,8 +369,8 @@ impl PeerTransport {
         });
     }
 
-    /// The format in which a peer accepts a snapshot's database. The result is etcd's format until a stream or a
-    /// message from the peer shows that it supports Kvorum's extensions.
+    /// The format in which a peer accepts a snapshot's database. The result is etcd's format (a bbolt file) until a
+    /// stream or a message from the peer shows that it supports Kvorum's extensions.
     pub fn database_format(&self, member_id: MemberId) -> DatabaseFormat {
         let dialect = self.shared.peer(member_id).and_then(|peer| peer.status.dialect());
         if dialect == Some(Dialect::Kvorum) { DatabaseFormat::Records } else { DatabaseFormat::Bolt }
@@ -389,7 +391,8 @@ impl PeerTransport {
         self.active_since(member_id).is_some()
     }
 
-    /// Who answers at a peer's address: the peer, a member of another cluster, or nobody.
+    /// Who answers at a peer's address: the peer, a member of another cluster, or nobody. A peer also counts as
+    /// connected if only the connections that it has opened to this member work.
     pub fn contact(&self, member_id: MemberId) -> Reachability {
         self.shared.peer(member_id).map_or(Reachability::Silent, |peer| peer.contact())
     }
@@ -400,7 +403,8 @@ impl PeerTransport {
         self.shared.callers.evidence(listened)
     }
 
-    /// Waits until an unknown member connects that [`Self::peer_port`] does not list among its strangers yet.
+    /// Waits for a request from a member that is not in the local member list or belongs to another cluster, and that
+    /// [`Self::peer_port`] does not list yet.
     pub async fn new_stranger(&self) {
         self.shared.callers.new_stranger.notified().await;
     }
@@ -412,7 +416,7 @@ impl PeerTransport {
         strangers
     }
 
-    /// The number of open connections on the fullest peer port, and the limit.
+    /// The number of connections that are open on all peer ports together, and the limit.
     pub fn connections(&self) -> (usize, usize) {
         let limit = self.shared.config.connections_max;
         let free = self.shared.permits.lock().iter().map(|permits| permits.available_permits()).min();
@@ -429,7 +433,7 @@ impl PeerTransport {
         &self.shared.config.dialer
     }
 
-    /// Traffic metrics of each member.
+    /// Traffic metrics of each peer in the member list.
     pub fn metrics(&self) -> Vec<Arc<PeerMetrics>> {
         self.shared.members.read().peers.values().map(|peer| Arc::clone(&peer.status.metrics)).collect()
     }
@@ -452,8 +456,8 @@ impl PeerTransport {
 }
 
 impl SharedTransport {
-    /// Checks the version and cluster id of a request's sender, and records the sender in `callers`. The error is
-    /// etcd's text for a response with status 412.
+    /// Checks the version and cluster id of a request's sender, and records in `callers` whether a member of this
+    /// cluster or an unknown member has connected. The error is etcd's text for a response with status 412.
     fn check_sender(&self, headers: &http::HeaderMap) -> Result<(), &'static str> {
         let checked = self.identity.check(headers);
         match checked {

@@ -6,8 +6,8 @@ use std::time::Duration;
 /// the peer is unreachable.
 pub const PEER_QUEUE_MESSAGES_MAX: usize = 4096;
 
-/// The most bytes queued for one stream to a peer, or for the peer's pipeline. Further messages are dropped, and raft
-/// is told that the peer is unreachable. An empty queue accepts a message of any size.
+/// The most bytes queued for one stream to a peer, or for the peer's pipeline of HTTP POSTs. Further messages are
+/// dropped, and raft is told that the peer is unreachable. An empty queue accepts a message of any size.
 pub const PEER_QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The most messages queued for a peer's pipeline, which sends each message as an HTTP POST; as in etcd. Further
@@ -54,7 +54,7 @@ pub const PEER_IDLE_CONNECTIONS_MAX: usize = 256;
 /// The hedging delay of a lease request on a reused connection. If no response arrives within this delay plus twice the
 /// connection's previous response time, the request is also sent over a new connection.
 ///
-/// The delay is short because the shortest lease has less than a second to spare.
+/// The delay is short because a renewal of the shortest lease has less than a second to spare before the lease expires.
 pub const PEER_LEASE_HEDGE_DELAY: Duration = Duration::from_millis(300);
 
 /// The most URLs for which idle connections are kept. Connections to further URLs are closed after their request.

@@ -31,7 +31,7 @@ pub struct PeerMetrics {
     pub received_bytes: Counter,
     /// The number of messages to the peer that were dropped or could not be sent.
     pub sent_failures: Counter,
-    /// Received messages that were refused.
+    /// The number of messages on streams from the peer that were refused.
     pub received_failures: Counter,
     pub snapshots_sending: Gauge,
     pub snapshots_sent: Counter,
@@ -50,8 +50,8 @@ pub struct PeerMetrics {
 /// [`PeerMetrics::active`] differs in that it also counts connections that the peer opens.
 #[derive(Default)]
 pub struct StreamHealth {
-    /// One slot for each kind of stream, and a last slot for probes. While that connection fails, its slot holds the
-    /// time of the first failure and the latest error.
+    /// One slot for each kind of stream, and a last slot for the periodic health probes. While that connection fails,
+    /// its slot holds the time of the first failure and the latest error.
     failures: Mutex<[Option<(Instant, ConnectionFailure)>; PROBE + 1]>,
     /// The recent times at which the peer's message stream, which carries the heartbeats, ended.
     pub ends: RecentEvents,
@@ -115,7 +115,8 @@ pub struct Probes {
     round_trips: Mutex<VecDeque<Duration>>,
     /// How far the peer's clock is behind the local clock; negative if the peer's clock is ahead.
     pub clock_behind_milliseconds: Gauge,
-    /// The times of successful probes. `delayed` has the times of those among them that took much longer than usual.
+    /// The times of successful probes, once a round-trip time is known. `delayed` has the times of those among them
+    /// that took much longer than usual.
     pub answered: RecentEvents,
     pub delayed: RecentEvents,
 }
@@ -132,11 +133,13 @@ const CLOCK_ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// delayed.
 const RETRANSMISSION_TIME: Duration = Duration::from_millis(200);
 
-/// The round trips that one probe is allowed: for the TCP handshake, the TLS handshake and the request.
+/// The round trips that a probe may take without counting as delayed: for the TCP handshake, the TLS handshake and the
+/// request.
 const ROUND_TRIPS_PER_PROBE: u32 = 4;
 
 impl Probes {
     /// Counts a successful probe, and marks it as delayed if it was slow. `total` includes the time for connecting.
+    /// Does nothing until a round-trip time is known.
     pub fn record_total(&self, total: Duration) {
         let Some(round_trip) = self.round_trip() else { return };
         self.answered.record();

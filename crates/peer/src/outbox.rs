@@ -74,7 +74,8 @@ impl Queue {
         }
     }
 
-    /// Appends a message to the queue. If the queue is full, drops the message and returns false.
+    /// Appends a message to the queue. If the queue is full, drops the message and returns false. An empty queue
+    /// accepts a message of any size.
     pub fn push(&mut self, message: Message) -> bool {
         let length = message.encoded_len();
         let full = self.messages.len() >= self.messages_max || self.bytes.saturating_add(length) > PEER_QUEUE_BYTES_MAX;

@@ -73,7 +73,8 @@ pub(crate) async fn run(remote: Arc<Remote>) {
 
                 if let Some(failing_for) = failures.next_to_log() {
                     let member = remote.status.describe();
-                    // The peer may have been active between two failed probes, so take the shorter time.
+                    // Report how long the peer has been silent. Its streams may have worked while probes failed, so
+                    // take the shorter of the two times.
                     let unanswered_for = remote.status.inactive_for().map_or(failing_for, |time| time.min(failing_for));
                     let silence = match unanswered_for.as_secs() {
                         0 => "does not answer".to_owned(),

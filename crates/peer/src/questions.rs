@@ -1,8 +1,8 @@
 //! Requests to other members' peer ports, other than raft messages.
 //!
-//! The functions need no running transport, only a tokio runtime with I/O and timers. Each ends within its deadline,
-//! and interprets status codes as etcd does. Requests through the same dialer reuse idle connections, except for
-//! requests that must not be sent twice.
+//! The functions need no running transport, only a tokio runtime with I/O and timers. Each request to one URL is
+//! limited by a deadline, and status codes are interpreted as in etcd. Requests through the same dialer reuse idle
+//! connections, except for requests that must not be sent twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -129,7 +129,8 @@ pub async fn downgrade_enabled(dialer: &Dialer, url: &Url, deadline: Duration) -
     golang::parse_bool(&String::from_utf8_lossy(&answer.body)).map_err(|error| Unanswered::Unclear(error.into()))
 }
 
-/// Implements [`Peers`] over HTTP: what bootstrap and the cluster version need from other members.
+/// Implements [`Peers`] over HTTP: asks other members for their member list, their versions, and whether a downgrade is
+/// in progress.
 #[derive(Clone, Default)]
 pub struct HttpPeers(pub Dialer);
 
@@ -173,7 +174,8 @@ pub async fn renew_lease(
     Ok(response.ttl)
 }
 
-/// Renews several leases at the leader with one request. URLs and `deadline` work as in [`renew_lease`].
+/// Renews several leases at the leader with one request. Tries the URLs in order, each with the full `deadline`, like
+/// [`renew_lease`].
 ///
 /// Returns the outcomes in the order of `ids`. The error `NotFound` means that the leader does not support this
 /// request.
@@ -190,7 +192,8 @@ pub async fn renew_leases(
     Ok(renewed.numbers.into_iter().map(RenewalOutcome::from_wire).collect())
 }
 
-/// Requests the remaining TTL of a lease from the leader. URLs and `deadline` work as in [`renew_lease`].
+/// Requests the remaining TTL of a lease from the leader. Tries the URLs in order, each with the full `deadline`, like
+/// [`renew_lease`].
 pub async fn lease_times(
     dialer: &Dialer,
     urls: &[Url],

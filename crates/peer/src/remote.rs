@@ -36,8 +36,8 @@ use kvorum_base::urls::Url;
 /// concurrent requests per peer.
 const POST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A connection that was idle for longer than this is not reused for posting. The peer closes idle connections after 5
-/// s, and a message that is in flight at that moment would be lost.
+/// A connection that was idle for longer than this is not reused for posting. A peer that runs Kvorum closes idle
+/// connections after 5 s, and a message that is in flight at that moment would be lost.
 const POST_IDLE_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The text by which a peer's 403 response says that the message's sender was removed from the cluster.
@@ -132,7 +132,8 @@ impl Remote {
         *self.urls.lock() = UrlRotation { urls, current: 0 };
     }
 
-    /// Aborts this peer's tasks, and closes the streams to the peer. Messages in the pipeline's queue are lost.
+    /// Aborts this peer's tasks, and closes the streams to the peer. The streams still send what is queued, but
+    /// messages that wait to be sent as an HTTP POST are lost.
     pub fn stop(&self) {
         for task in self.tasks.lock().drain(..) {
             task.abort();
@@ -166,7 +167,8 @@ impl Remote {
     }
 
     /// Queues a message for this peer. A `MsgApp` prefers the append stream, and any message except a `MsgSnap` can use
-    /// the message stream. The pipeline takes the rest, including messages whose streams are not open.
+    /// the message stream. The pipeline (one HTTP POST for each message) takes the rest, including messages whose
+    /// streams are not open.
     ///
     /// If the message goes to an idle stream, the stream's waker is added to `wakers`, and the caller must wake it.
     pub fn send(&self, message: Message, wakers: &mut Vec<Waker>) {
@@ -419,8 +421,8 @@ impl Remote {
         Ok(())
     }
 
-    /// A pipeline worker: posts queued messages one at a time, and reuses its connection. Each peer has several
-    /// workers.
+    /// Sends the messages that no stream carries, one HTTP POST at a time, and reuses its connection. Each peer has
+    /// several of these workers.
     async fn post_messages(self: Arc<Self>) {
         let mut open_connection = None;
         loop {

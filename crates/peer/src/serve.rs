@@ -170,8 +170,8 @@ async fn serve(shared: Arc<SharedTransport>, tls: Option<Arc<IncomingTls>>, stre
 }
 
 async fn respond(shared: &Arc<SharedTransport>, mut request: Request<Incoming>) -> Reply {
-    // Refuse requests from web pages. This port serves no pages of its own, so the stricter rule for TLS connections
-    // can apply to all connections.
+    // Refuse requests from web pages. This port serves no pages of its own, so `is_secure` can be true even without
+    // TLS: a page with an `http` origin then never counts as the port's own.
     if let Some(page) = ForeignPage::of(request.method(), request.uri(), request.headers(), true) {
         let refusal = page.forbid("the peer port serves no web page, whatever --cors lists; use a client port");
         return refusal.map(Full::new).map(ResponseBody::Short);
@@ -226,8 +226,8 @@ async fn receive_body(shared: &Arc<SharedTransport>, dialect: Dialect, body: &mu
 
     if let Some(peer) = shared.peer(message.sender()) {
         peer.status.metrics.received_bytes.add(bytes.len() as u64);
-        // A `MsgProp` says nothing about the dialect of the member that it names as its sender, because a follower may
-        // have forwarded it.
+        // A `MsgProp` does not show whether the member that it names as its sender supports Kvorum's extensions,
+        // because a follower may have forwarded it.
         if message.r#type() != MessageType::MsgProp {
             peer.status.record_dialect(dialect);
         }

@@ -30,8 +30,8 @@ const DATABASE_BYTES: HeaderName = HeaderName::from_static("x-kvorum-database-by
 /// busy.
 const SEND_STALL: Duration = Duration::from_secs(60);
 
-/// How long the sender waits for the response after it has read the whole database. Meanwhile the receiver syncs and
-/// applies the database. One second is added for every [`IMPORT_BYTES_PER_SECOND_MIN`] bytes.
+/// How long the sender waits for the response after it has read the whole database for sending. Meanwhile the receiver
+/// syncs and applies the database. One second is added for every [`IMPORT_BYTES_PER_SECOND_MIN`] bytes.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(300);
 const IMPORT_BYTES_PER_SECOND_MIN: u64 = 4 * 1024 * 1024;
 

@@ -1,4 +1,5 @@
-//! Serves the peer port while a starting member has not yet decided what to do with its disk.
+//! Serves the peer port while a starting member has not yet decided whether to serve its stored data, found a cluster,
+//! or join one.
 //!
 //! The port records who connects, because a caller shows that some cluster expects a member at this address. The port
 //! also tells other starting members what this member has on its disk.

@@ -42,7 +42,7 @@ pub(crate) struct PeerStatus {
     inactive_since: Mutex<Option<Instant>>,
     /// The id of another cluster that answered at the peer's address, and the time of its last answer.
     other_cluster: Mutex<Option<(u64, Instant)>>,
-    /// The protocol dialect that the peer announced in its most recent stream or posted message.
+    /// Whether the peer announced Kvorum's protocol extensions in its most recent stream or posted message.
     dialect: Mutex<Option<Dialect>>,
     pub metrics: Arc<PeerMetrics>,
 }
