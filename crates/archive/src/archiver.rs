@@ -123,8 +123,9 @@ impl Archiver {
         let context = &self.0;
         let (mut writer, first_view) = attach::attach(context, term).await?;
         let session = writer.session();
-        // Read the link before the writer runs. The writer advances the link, and the anchor of the first full copy
-        // must not be newer than the view.
+        // The link (the last segment written) becomes the first full copy's anchor, after which a restore replays. Read
+        // the link before the writer advances it: an anchor that is newer than the copied view would make a restore
+        // skip entries.
         let first = first_view.zip(session.exchange.lock().link.clone());
         match select(pin!(writer.run()), pin!(upkeep::run(context, &session, first))).await {
             Either::Left((stop, _)) => stop,

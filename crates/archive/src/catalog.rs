@@ -22,16 +22,17 @@ pub struct Timeline {
     /// The oldest point that can be restored. `None` if the timeline has no full copy, so that nothing can be restored.
     pub first: Option<Point>,
     pub last: Option<Point>,
-    /// The first point of each full copy.
+    /// For each full copy, the earliest point that can be restored from it.
     pub copies: Vec<Point>,
-    /// The gap between an earlier timeline and this timeline, if it began with a gap.
+    /// The period that the archive lacks between an earlier timeline's end and this timeline, if there is such a gap.
     pub gap: Option<Gap>,
     /// Whether a later timeline continues this timeline after a gap.
     pub is_continued: bool,
     pub is_encrypted: bool,
     pub objects: usize,
     pub bytes: u64,
-    /// The missing, damaged or foreign objects that were found without reading every object.
+    /// The objects that are missing, are damaged or belong elsewhere, as far as that shows without reading every
+    /// object.
     pub problems: Vec<ObjectError>,
 }
 
@@ -55,8 +56,8 @@ impl Copies {
             }
             let name = names::manifest(copy);
             match Unreadable::split(Frame::<Manifest>::read(objects, &name).await)?.map(|frame| frame.header) {
-                // A restore replays only the entries after the anchor. Those between the copy's index and the anchor
-                // would be lost.
+                // A restore loads the copy, and replays only the entries after the copy's anchor segment. If the copy
+                // ends before that segment does, the entries in between would be lost.
                 Ok(manifest) if manifest.index < manifest.anchor.end.index => {
                     problems.push(Fault::damaged("its copy ends before its anchor").of(&name));
                 }

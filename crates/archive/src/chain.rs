@@ -29,7 +29,8 @@ const RELISTINGS_MAX: usize = 3;
 pub struct Entry {
     pub point: Point,
     pub operations: Vec<Operation>,
-    /// True for the last entry of a catch-up. Its puts replace the whole content of all buckets except `Key`.
+    /// True for the last entry of a catch-up, in which the leader archived revisions from its database instead of log
+    /// entries. This entry's puts replace the whole content of all buckets except `Key`.
     pub replaces_buckets: bool,
     /// True if the entry's time is only an upper bound: it may have been committed at any time since the previous
     /// entry.
@@ -85,7 +86,8 @@ impl Segments {
     }
 }
 
-/// A cursor over the entries that follow the anchor segment of a full copy.
+/// A cursor over the entries that a restore replays after a full copy. It starts after the copy's anchor, the segment
+/// that the copy's manifest names.
 pub(crate) struct Chain<'a> {
     objects: &'a dyn Objects,
     cipher: Option<&'a dyn Cipher>,
@@ -232,8 +234,8 @@ fn follows(entry: &Entry, before: &Point) -> bool {
         }
     }
 
-    // The index normally advances by one. It may jump at the end of a catch-up, and stays the same inside a catch-up or
-    // when an idle leader repeats the last point.
+    // The index normally advances by one. It stays the same when an idle leader repeats the last point, and during a
+    // catch-up (revisions archived from the database). It may jump at the end of a catch-up.
     let is_next_index = match point.index.0.checked_sub(before.index.0) {
         None => false,
         Some(_) if entry.replaces_buckets => point.is_exact,

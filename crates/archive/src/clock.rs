@@ -1,7 +1,7 @@
 //! What a segment records about the clocks that gave its entries their timestamps.
 //!
-//! Stored times never go backwards, because the first release that reads this format refuses them otherwise. When a
-//! clock was set back, the segment's header holds the times that the clock really showed.
+//! Stored times never go backwards, because the first release that reads this format refuses a segment in which they
+//! do. When a clock was set back, the segment's header holds the times that the clock really showed.
 
 use std::time::{Duration, SystemTime};
 
@@ -17,7 +17,7 @@ pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(2);
 /// longer interval means that no leader was archiving, or that a clock was wrong.
 pub const SILENCE_MAX: Duration = Duration::from_secs(11 * 60);
 
-/// The most jumps that a segment lists.
+/// The most clock jumps that a segment's header lists. The oldest are dropped first.
 pub(crate) const JUMPS_MAX: usize = 16;
 
 /// A jump in the archive's timestamps: the leader's clock was set, or a new leader's clock differs. The timestamps
@@ -60,7 +60,8 @@ impl SteadyTime {
     }
 }
 
-/// The real clock readings for those entries of a segment whose stored time is later than the clock showed.
+/// What the wall clock really showed for the entries of a segment that were archived after the clock was set back.
+/// Their stored times are too late, because stored times never go backwards.
 ///
 /// Each pair holds an entry's position in the segment, counted from 0, and a time in microseconds. The time applies to
 /// that entry and to the following entries, up to the next pair.

@@ -192,7 +192,7 @@ fn unusable(place: &str, problem: &str) -> KeyError {
     KeyError(if cfg!(feature = "encryption") { format!("{place} {problem}") } else { NOT_BUILT.to_owned() })
 }
 
-/// Reads the lines of a key file, except comments and blank lines. Each line comes after a label for error messages,
+/// Reads the lines of a key file, except comments and blank lines. Returns each line with a label for error messages,
 /// such as "line 3 of FILE".
 fn key_lines(file: &Path) -> Result<Vec<(String, String)>, KeyError> {
     let name = file.display().to_string();

@@ -75,7 +75,7 @@ impl Folder {
             let number = self.next_incoming.fetch_add(1, Ordering::Relaxed);
             let path = folder.join(format!("{}-{number}", std::process::id()));
             match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path) {
-                // A process with the same id, on another machine, has taken this name. Try the next number.
+                // The name is taken, for example by a process with the same id on another machine. Try the next number.
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
                 opened => return opened.map_err(DiskError::at("create", &path)).map(|file| (path, file)),
             }
@@ -83,7 +83,7 @@ impl Folder {
     }
 
     /// Appends the objects below `folder` that sort after `after` to `found`, until `found` has `count_max` objects.
-    /// Files and folders whose names no timeline uses are never opened.
+    /// Files and folders whose names do not fit the archive's naming scheme are never opened.
     fn list_below(
         &self,
         folder: &str,

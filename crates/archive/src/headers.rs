@@ -11,8 +11,8 @@ use crate::point::{Beginning, Point};
 /// Identifies a timeline. Every segment and manifest repeats the identity, so the loss of a single object cannot lose
 /// it.
 ///
-/// Older releases drop unknown fields when they repeat an identity. Its points are therefore in the form of
-/// [`Point::as_stored`], which survives that unchanged.
+/// Older releases drop unknown fields when they repeat an identity. So the points in an identity have the form of
+/// [`Point::as_stored`], without a separate clock reading, and stay equal when an older release repeats them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     /// A random number that distinguishes this timeline from a timeline with the same number in another archive.
@@ -61,8 +61,9 @@ pub(crate) struct Witness {
     pub(crate) entry: Option<(LogIndex, u32)>,
 }
 
-/// Refers to a segment at which reading can start or resume. As the anchor of a full copy, the segment must end with a
-/// complete entry, so that the next segment can be decoded without it.
+/// Refers to a segment at which reading can start or resume. If a restore of a full copy starts to replay after this
+/// segment (the copy's anchor), the segment must end with a complete entry, so that the next segment can be decoded
+/// without it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Link {
     pub(crate) sequence: u64,
@@ -107,7 +108,8 @@ pub(crate) struct Manifest {
 }
 
 impl Manifest {
-    /// The steady time at which the copy was complete. Falls back to the time of `first` if the manifest has none.
+    /// When the copy was complete, on the timeline's own clock, which ignores jumps of the wall clock. If the manifest
+    /// does not record that time, the time of the copy's first restorable point stands in.
     pub(crate) fn steady_time(&self) -> SteadyTime {
         self.steady_time.unwrap_or_else(|| SteadyTime::of(&self.first))
     }

@@ -76,8 +76,8 @@ impl Listing {
         Ok(listing)
     }
 
-    /// Lists the merged objects, and then the single segments. The singles are listed from the start of the last merged
-    /// object, from the first hole between merged objects, or from `from`, whichever comes first.
+    /// Lists the merged objects, and then the single (unmerged) segments. The single segments are listed from the start
+    /// of the last merged object, from the first hole between merged objects, or from `from`, whichever comes first.
     pub(crate) async fn add_segments(&mut self, objects: &dyn Objects, from: u64) -> Result<(), StoreError> {
         self.add_merged(objects).await?;
         let hole = self.merged.windows(2).find(|pair| pair[1].first > pair[0].last + 1).map(|pair| pair[0].last);

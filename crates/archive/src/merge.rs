@@ -21,7 +21,8 @@ const MERGED_BYTES_MAX: u64 = 16 << 20;
 /// with a slow object store.
 const REQUESTS_MAX: usize = 8;
 
-/// A segment that could not be merged because it is missing, damaged or foreign. The merger leaves its object alone.
+/// A segment that could not be merged because it is missing, is damaged or belongs elsewhere. The merger leaves its
+/// object alone.
 pub(crate) struct UnmergeableSegment {
     pub(crate) sequence: u64,
     pub(crate) error: ObjectError,

@@ -18,7 +18,7 @@ pub(crate) fn timeline_folder(timeline: u32) -> String {
     format!("{timeline:0TIMELINE_DIGITS$}")
 }
 
-/// Sorts after the objects of this timeline, and before those of the next.
+/// A name that sorts after all objects of `timeline`, and before the objects of the next timeline.
 pub(crate) fn after_timeline(timeline: u32) -> String {
     format!("{}/z", timeline_folder(timeline))
 }
@@ -43,7 +43,8 @@ pub(crate) fn merged(timeline: u32, first: u64, last: u64) -> String {
     format!("{}/{first:0SEQUENCE_DIGITS$}-{last:0SEQUENCE_DIGITS$}", merged_folder(timeline))
 }
 
-/// The folder of a full copy. The random number separates the parts of two attempts with the same anchor.
+/// The folder of a full copy. `anchor` is the number of the segment after which a restore of the copy replays. The
+/// random number separates the parts of two attempts with the same anchor.
 pub(crate) fn copy_folder(timeline: u32, anchor: u64, random: u64) -> String {
     format!("{}/{anchor:0SEQUENCE_DIGITS$}-{random:016x}", copies_folder(timeline))
 }
@@ -78,7 +79,8 @@ pub(crate) enum Name<'a> {
 }
 
 impl<'a> Name<'a> {
-    /// Parses an object's name into its timeline number and its kind. Returns `None` if no timeline uses such a name.
+    /// Parses an object's name into its timeline number and its kind. Returns `None` if the name does not fit the
+    /// archive's naming scheme.
     pub(crate) fn parse(name: &'a str) -> Option<(u32, Self)> {
         let path: Vec<&str> = name.split('/').collect();
         let timeline = number(path[0], TIMELINE_DIGITS)? as u32;

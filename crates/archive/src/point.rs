@@ -29,13 +29,14 @@ pub struct Point {
 }
 
 impl Point {
-    /// The sort key of the points in a timeline. The index alone does not suffice: points inside a catch-up share it.
+    /// The sort key of the points in a timeline. The index alone does not suffice: revisions that the leader archived
+    /// from its database (a catch-up) share one index.
     pub(crate) fn rank(&self) -> (LogIndex, i64) {
         (self.index, self.revision)
     }
 
-    /// This point with `time` replaced by the stored time. An older release that knows only stored times makes the same
-    /// change when it copies a point.
+    /// This point with `time` replaced by the stored time, which never goes backwards when a clock is set back. An
+    /// older release that knows only stored times makes the same change when it copies a point.
     pub(crate) fn as_stored(&self) -> Self {
         Self { time: from_microseconds(self.stored_microseconds), ..*self }
     }
@@ -93,7 +94,8 @@ impl At {
             Self::Latest => true,
             Self::Time(time) => point.time <= time,
             Self::Revision(revision) => point.revision <= revision,
-            // The points inside a catch-up have the index of the entry before them.
+            // An equal index is not enough: inexact points (revisions archived from the database) have the index of the
+            // entry before them.
             Self::Entry(index) => point.index < index || self.is_met_by(point),
         }
     }

@@ -21,7 +21,8 @@ pub struct Pruned {
     pub first: Option<Point>,
 }
 
-/// Keeps the newest old copy whose parts are intact, and removes the copies and segments before that copy.
+/// Finds the newest full copy that is old according to `is_old` and whose parts are intact. Keeps that copy, and
+/// removes the copies and segments before it.
 ///
 /// A copy counts as old only if `is_old` also holds for all earlier copies, because a copy's time may come from a clock
 /// that was behind.

@@ -27,7 +27,8 @@ pub(crate) struct End {
     /// True if the entry's time is only an upper bound: it may have been committed at any time since the previous
     /// entry.
     pub(crate) is_late: bool,
-    /// True for the last entry of a catch-up. Its puts replace the whole content of all buckets except `Key`.
+    /// True for the last entry of a catch-up, in which the leader archived revisions from its database instead of log
+    /// entries. This entry's puts replace the whole content of all buckets except `Key`.
     pub(crate) replaces_buckets: bool,
 }
 

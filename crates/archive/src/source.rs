@@ -14,7 +14,8 @@ const LOCAL: [&[u8]; 3] = [meta::CONSISTENT_INDEX, meta::TERM, meta::FINISHED_CO
 /// transaction even if the values are tiny.
 const RECORD_BYTES: usize = 16;
 
-/// A consistent view of a backend, read in one transaction: its position and everything except its revisions.
+/// A consistent view of a backend, read in one transaction: its applied index, term and revision, and all buckets
+/// except `Key`.
 pub(crate) struct View {
     pub(crate) index: LogIndex,
     pub(crate) term: Term,

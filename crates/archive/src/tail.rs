@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 
 pub const TAIL_BYTES_DEFAULT: usize = 64 << 20;
 
-/// Trimming leaves this much in the tail, however old the entries are. A new leader of an idle cluster needs their
-/// fingerprints to prove that a timeline is its own history.
+/// Trimming leaves this many bytes of entries in memory, however old the entries are. A new leader of an idle cluster
+/// needs their fingerprints (checksums) to prove that a timeline is its own history.
 const KEPT_BYTES_MIN: usize = 1 << 20;
 
 /// The most entries that are copied or removed each time the tail's lock is taken.

@@ -23,8 +23,8 @@ use crate::source::View;
 /// How a timeline's end relates to this member's history.
 enum Verdict {
     Same,
-    /// The timeline may hold this member's history, but cannot be continued. The member lacks the entry that would
-    /// prove it, or lacks the revisions after the timeline's end.
+    /// The timeline may hold this member's history, but cannot be continued. The member cannot prove that the
+    /// timeline's end is its own, or has compacted revisions that follow that end.
     Gap,
     Different,
 }
@@ -109,8 +109,10 @@ fn announce(context: &Context, identity: &Identity, end: Point) {
     });
 }
 
-/// What history names and origin marks say about a segment and this member. Names and marks can only rule a segment
-/// out; proving that it is the member's history takes a log entry.
+/// Whether a segment may belong to this member's history, judged by history names and origin marks.
+///
+/// An origin mark is a file that a restore or a forced new cluster leaves in the data directory. Names and marks can
+/// only rule a segment out; proving that it is the member's history takes a log entry.
 #[derive(PartialEq, Eq)]
 pub(super) enum Relation {
     MayBeSame,
@@ -119,8 +121,8 @@ pub(super) enum Relation {
     Other,
 }
 
-/// Compares the history names of the member and the segment. Origin marks decide only if a name is missing, because a
-/// member that joined after the restore has no mark.
+/// Compares the history names of the member and the segment. Origin marks, which a restore or a forced new cluster
+/// leaves in the data directory, decide only if a name is missing: a member that joined later has no mark.
 pub(super) fn relation(context: &Context, head: &Segment) -> Relation {
     match context.member.history_name().zip(head.history) {
         Some((own, archived)) if own == archived => Relation::MayBeSame,
@@ -153,15 +155,16 @@ async fn judge(context: &Context, head: &Segment, index: LogIndex) -> Result<Ver
         return Ok(Verdict::Different);
     }
 
-    // A timeline that ends inside a catch-up cannot be proven: its revisions are ahead of its index.
+    // An inexact end cannot be proven. Its writer stopped while it archived revisions from its database (a catch-up),
+    // so the end's revision is ahead of the end's log index.
     let is_proven = is_same.is_some() && end.is_exact;
     let next = context.tail.slice(end.index + 1);
     if is_proven && next.first().is_some_and(|applied| applied.changes.is_some()) {
         return Ok(Verdict::Same);
     }
 
-    // The tail cannot supply the next entry. A catch-up from the backend works unless a compaction has passed the
-    // timeline's end.
+    // The end is unproven, or the next entry's changes are not in memory. A proven timeline can still be continued with
+    // revisions from the backend, unless a compaction has passed the timeline's end.
     let view = context.view(index).await?;
     Ok(match is_proven {
         _ if view.term < end.term || view.revision < end.revision => Verdict::Different,

@@ -29,8 +29,8 @@ use crate::tail::Tail;
 /// A short sleep between two pieces of work, which lets the archiver's other tasks run on the same thread.
 pub(super) const PAUSE: Duration = Duration::from_millis(1);
 
-/// How long a follower keeps entries in its tail. The time covers an election, plus the entries that the previous
-/// leader had not yet archived.
+/// How long a follower keeps applied entries in memory (its tail), to archive them if it becomes the leader. The time
+/// covers an election, plus the entries that the previous leader had not yet archived.
 const FOLLOWER_KEEPS: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
@@ -56,8 +56,8 @@ pub struct Config {
     /// How often a follower checks that its changes reach the archive, and how often the leader checks that no other
     /// writer is ahead of it.
     pub look_interval: Duration,
-    /// If the last check is older than this, the leader reads back its last segment before it writes. The check detects
-    /// that the location leads to a different object store, as after a mount.
+    /// Before it writes, the leader reads back its last segment, unless it has made that check within this interval.
+    /// The check detects that the location leads to a different object store, as after a mount.
     pub check_interval: Duration,
     /// The timeout of a request to the object store, or of one page of a listing. Time for the transferred bytes is
     /// added.
@@ -102,7 +102,7 @@ pub struct Status {
     /// The time of the newest usable full copy. If this is `None` on the leader, its timeline cannot be restored yet.
     pub last_copy: Option<SystemTime>,
     pub failure: Option<String>,
-    /// The gap with which the timeline began.
+    /// The period that the archive lacks just before the timeline that this member writes, if there is such a gap.
     pub gap: Option<Gap>,
     pub tail_bytes: u64,
     pub written_objects: u64,
@@ -163,7 +163,8 @@ struct Observed {
     failures: [Option<String>; 6],
     /// For each timeline, the sequence number of the last segment that this member has written or listed.
     sequences: BTreeMap<u32, u64>,
-    /// Set while a follower's check has failed to find a change in the archive. The change was applied by this time.
+    /// Set when a follower's check does not find an applied change in the archive, until a check or a write succeeds.
+    /// The change was applied at or before this time.
     missed_since: Option<SystemTime>,
 }
 
@@ -241,8 +242,9 @@ impl Context {
         observed.failures = Default::default();
     }
 
-    /// Frees tail entries. A leader keeps the entries from the end of the archive on. A follower keeps the last
-    /// `FOLLOWER_KEEPS`, and trims nothing while it misses a change in the archive.
+    /// Frees old entries of the tail, the in-memory buffer of applied changes. A leader keeps the entries from the end
+    /// of the archive on. A follower keeps the entries that are younger than `FOLLOWER_KEEPS`, and frees nothing after
+    /// its check has found that the archive lacks a change.
     pub(super) fn trim_tail(&self, is_leading: bool) {
         let observed = self.observed.lock();
         let archived = observed.status.archived;
@@ -327,7 +329,8 @@ impl Context {
         Ok(())
     }
 
-    /// Lists the last segments of a timeline. One short request suffices if this member has seen the timeline before.
+    /// Lists the last segments of a timeline. The listing starts at the last segment that this member has seen, so one
+    /// short request usually suffices.
     pub(super) async fn list_end(&self, timeline: u32) -> Result<Listing, StoreError> {
         let known = self.observed.lock().sequences.get(&timeline).copied();
         let listing = Listing::of_end(self, timeline, known).await?;

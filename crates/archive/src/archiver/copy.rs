@@ -22,7 +22,8 @@ use crate::names;
 use crate::records::{put_operation, put_revision};
 use crate::source::{self, Position, View};
 
-/// Writes the parts and the manifest of a full copy of `view`. The view must not be older than `anchor`.
+/// Writes the parts and the manifest of a full copy of `view`. A restore of the copy replays the segments after
+/// `anchor`, so the view must include every entry up to the end of that segment.
 pub(super) async fn write_copy(
     context: &Context,
     session: &Session,
@@ -34,7 +35,7 @@ pub(super) async fn write_copy(
     let copy = names::copy_folder(anchor.end.timeline, anchor.sequence, context.member.random());
     let mut parts = Parts { context, session, copy, body_bytes: 0, stored_bytes: 0 };
 
-    // The first parts hold the small buckets.
+    // The first parts hold all buckets except `Key`: leases, users, members and so on.
     let mut hashes = Vec::new();
     let mut body = Vec::new();
     for (position, record) in view.records.iter().enumerate() {
@@ -52,7 +53,8 @@ pub(super) async fn write_copy(
         context.member.sleep(PAUSE).await;
     }
 
-    // Read and write these parts from the newest revisions to the oldest; the module's comment explains why.
+    // Read and write these parts from the newest revisions to the oldest. In the other order, a concurrent compaction
+    // could leave the copy with a deleted key's value but without its tombstone.
     let first_number = hashes.len();
     hashes.resize(first_number + bounds.len() - 1, String::new());
     for position in (0..bounds.len() - 1).rev() {
@@ -64,7 +66,7 @@ pub(super) async fn write_copy(
 
     let after = Position::read(backend)?;
     // Give up if the member lost its leadership meanwhile. As a follower, it may have received a snapshot in which the
-    // compaction is less advanced, which defeats the descending order.
+    // compaction is less advanced. The copy could then hold a deleted key's value without its tombstone.
     if context.member.leading_term() != Some(session.term) {
         return Err(Stop::Outdated);
     }

@@ -22,8 +22,8 @@ impl Timestamper {
         Self { time: context.now(), uptime: context.member.uptime() }
     }
 
-    /// Returns `point` with the timestamps that it gets as the next entry of `segment`. The time goes backwards only if
-    /// the clock was set back; the stored time never does.
+    /// Returns `point` with the timestamps that it gets as the next entry of `segment`. The point's `time` goes
+    /// backwards only if the clock was set back; its `stored_microseconds` never do.
     pub(super) fn date(&mut self, context: &Context, segment: &mut Segment, point: Point) -> Point {
         let last = segment.end.time;
         // An entry time before `last` does not prove a jump, because the previous entry may have been applied or

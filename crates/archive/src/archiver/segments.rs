@@ -29,9 +29,11 @@ pub(super) struct SegmentWriter<'a> {
     /// The number of entries that end in `body`.
     entries: usize,
     timestamper: Timestamper,
-    /// The witness including the entry that is being added. It is copied to `next` when that entry is complete.
+    /// The index and fingerprint of the last log entry with data, including the entry that is being added. The value is
+    /// copied to `next` when that entry is complete.
     witness: Witness,
-    /// From this index on, the chain has each entry individually. A catch-up skips indexes, and so raises this value.
+    /// From this index on, the timeline has each log entry individually. A catch-up (archiving revisions from the
+    /// backend) skips indexes, and so raises this value.
     exact_index: LogIndex,
     written_at: MemberTime,
 }
@@ -104,8 +106,8 @@ impl<'a> SegmentWriter<'a> {
                 if exchange.is_outdated {
                     return Err(Stop::Outdated);
                 }
-                // A session without a link writes a segment at once. That takes the next sequence number, so a previous
-                // writer collides and stops.
+                // A session that has not written yet (it has no link) writes a segment at once. That takes the next
+                // sequence number, so a previous writer collides and stops.
                 exchange.link.is_none() || exchange.hashes.is_some() || exchange.wanted_index > self.next.end.index
             };
 
@@ -152,15 +154,16 @@ impl<'a> SegmentWriter<'a> {
                 }
                 let time = from_microseconds(to_microseconds(applied.time));
                 let point = Point { index, term, revision: applied.revision, time, ..self.next.end };
-                // An entry of another term is marked as late: this member may have applied it long after its commit.
+                // An entry of another term is marked as late, so that its time counts only as an upper bound: this
+                // member may have applied the entry long after its commit.
                 self.end_entry(point, term != self.session.term, false).await?;
             }
         }
         Ok(())
     }
 
-    /// Archives from the backend what the tail lacks, up to at least `index`. Each revision becomes one archived entry.
-    /// The last entry also carries the full content of the small buckets (leases, users and so on).
+    /// Archives from the backend the changes that are not in memory, up to at least `index`. Each revision becomes one
+    /// archived entry. The last entry also carries the full content of the small buckets (leases, users and so on).
     async fn catch_up(&mut self, index: LogIndex) -> Result<(), Stop> {
         let context = self.context;
         let view = context.view(index).await?;
@@ -193,7 +196,8 @@ impl<'a> SegmentWriter<'a> {
             context.member.sleep(PAUSE).await;
         }
 
-        // The last revision is still open. Complete its entry with the small buckets, which makes the point exact.
+        // The last revision's entry has not been ended yet. Add all other buckets (leases, users and so on) to it, so
+        // that a restore of this point gets them right too, and not only the keys.
         for record in &view.records {
             self.add(record).await?;
         }
@@ -205,8 +209,8 @@ impl<'a> SegmentWriter<'a> {
         Ok(())
     }
 
-    /// Stops a catch-up that a compaction has overtaken, after writing the entries collected so far. The next session
-    /// finds that the timeline cannot be continued, and begins a new timeline that records the gap.
+    /// Writes the entries collected so far and stops, because a compaction has passed revisions that are not archived.
+    /// The next session finds that the timeline cannot be continued, and begins a new timeline that records the gap.
     async fn stop_at_gap(&mut self) -> Stop {
         if self.body.is_empty() { Stop::Outdated } else { self.write(false).await.err().unwrap_or(Stop::Outdated) }
     }
@@ -227,7 +231,8 @@ impl<'a> SegmentWriter<'a> {
         self.next.end = point;
         self.next.witness = self.witness;
         // Cut the segment at this entry boundary before it is full, or if it continues a split entry. Then most
-        // segments end with a whole entry, which the anchor of a full copy must do.
+        // segments end with a whole entry. A full copy needs such a segment, because a restore of the copy starts to
+        // replay at a segment boundary.
         if self.next.resumes || self.body.len() >= self.context.config.object_bytes / 4 * 3 {
             self.write(true).await?;
         }
@@ -239,8 +244,9 @@ impl<'a> SegmentWriter<'a> {
         let context = self.context;
         let next = &mut self.next;
 
-        // Pending hashes are due once the chain reaches their index. They are dropped if a catch-up skipped that index,
-        // because no restore could reproduce the hashed state.
+        // Pending hashes of the member's state go into the header once the timeline reaches their index. They are
+        // dropped if a catch-up from the backend skipped that index, because no restore could reproduce the hashed
+        // state.
         let (is_first, is_due) = {
             let exchange = self.session.exchange.lock();
             let is_reached = |index| is_whole && index <= next.end.index;

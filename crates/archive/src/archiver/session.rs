@@ -17,7 +17,8 @@ use crate::objects::{Creation, Objects};
 pub(super) struct Session {
     pub(super) identity: Identity,
     pub(super) term: Term,
-    /// The timeline's steady time and the member's uptime at the start of the session.
+    /// The timeline's steady time (its own clock, which ignores jumps of the wall clock) and the member's uptime, both
+    /// at the start of the session.
     began: (SteadyTime, MemberTime),
     pub(super) exchange: Mutex<Exchange>,
 }
@@ -30,9 +31,10 @@ pub(super) struct Exchange {
     /// The sequence number and hash of the last stored segment. `None` if no segment is stored yet, or if the last
     /// segment is inside a merged object.
     pub(super) head: Option<(u64, String)>,
-    /// The steady time at which the last segment was written.
+    /// When the last segment was written, on the timeline's own clock, which ignores jumps of the wall clock.
     pub(super) steady_time: SteadyTime,
-    /// When the session last verified that the object store holds `head`. `None` forces a check before the next write.
+    /// When the session last verified that the object store holds the last stored segment (`head`). `None` forces a
+    /// check before the next write.
     checked_at: Option<MemberTime>,
     /// Asks the segment writer to archive the entries up to this index, even if they changed nothing.
     pub(super) wanted_index: LogIndex,
@@ -41,7 +43,8 @@ pub(super) struct Exchange {
     /// Set when another writer is ahead, or when the location leads to a different object store. The segment writer
     /// then ends the session.
     pub(super) is_outdated: bool,
-    /// Hashes that the upkeep has computed, waiting for the segment writer to put them into a segment's header.
+    /// Hashes of the member's keys, leases and users, waiting for the segment writer to put them into a segment's
+    /// header.
     pub(super) hashes: Option<Hashes>,
 }
 
@@ -100,7 +103,8 @@ impl Session {
             if found.is_some_and(|mut bytes| frame::split(&mut bytes).is_ok_and(|(found, _)| found == hash)) {
                 break;
             }
-            // If the head moved during the read, this member may have merged the segment itself: check the new head.
+            // If this session stored another segment during the read, this member may have merged the earlier segment
+            // itself. Check the new last segment in that case.
             if head() == Some((sequence, hash)) {
                 return Err(self.end(context));
             }

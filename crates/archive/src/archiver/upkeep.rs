@@ -21,8 +21,8 @@ use crate::names::Listing;
 use crate::prune::prune;
 use crate::source::View;
 
-/// Runs all upkeep tasks of a session. For a new timeline, `first` holds the backend view and the anchor segment from
-/// which the first full copy is written.
+/// Runs the leader's background tasks on a timeline. For a new timeline, `first` holds the backend view for the first
+/// full copy, and the segment after which a restore of that copy replays.
 pub(super) async fn run(context: &Context, session: &Session, first: Option<(View, Link)>) -> Infallible {
     let upkeep = Upkeep { context, session, findings: &Mutex::default() };
     let copying = upkeep.keep_copying(first);
@@ -120,8 +120,8 @@ impl Upkeep<'_> {
         }
     }
 
-    /// Lists the segments since the previous look. Ends the session if another writer is ahead, and requests an
-    /// inspection if a segment is missing.
+    /// Lists the segments after `looked`, where the previous check ended. Ends the session if another writer is ahead.
+    /// If a segment up to `sequence` is missing, asks for a check that the newest full copy can still be restored.
     ///
     /// Merging and pruning free the names of old segments, so a writer that was paused can create an old segment again
     /// without a collision. Readers ignore that segment, and only a listing tells the writer that it was overtaken.
@@ -131,7 +131,7 @@ impl Upkeep<'_> {
         let mut listing = Listing::new(session.timeline());
         listing.add_singles(context, from..u64::MAX).await?;
 
-        // Allow one segment beyond the head: this session may be writing that segment at the moment.
+        // Allow one segment beyond the last stored segment: this session may be writing that segment at the moment.
         let own = session.exchange.lock().head.as_ref().map(|(sequence, _)| sequence + 1);
         if listing.last_sequence() > own {
             return Err(session.end(context));
@@ -176,7 +176,7 @@ impl Upkeep<'_> {
     /// or the encryption keys have changed.
     ///
     /// The age is the larger of two measures. The wall clock includes periods in which no leader wrote, and the steady
-    /// time keeps advancing when the wall clock is set back.
+    /// time (the timeline's own monotonic clock) keeps advancing when the wall clock is set back.
     fn is_copy_due(self, link: &Link) -> bool {
         let config = &self.context.config;
         let steady_time = self.session.exchange.lock().steady_time;

@@ -18,7 +18,8 @@ use crate::point::{At, Point};
 pub struct Chosen {
     pub point: Point,
     pub doubts: Vec<Doubt>,
-    /// The first point with a higher revision. Set only if the point was chosen by time and there are doubts.
+    /// The first point with a higher revision than the chosen point. Set only if the point was chosen by time, and
+    /// `doubts` lists a reason why it may not be the state at that time.
     pub next: Option<Point>,
     /// The other points that match the wanted time. There can be several if a clock was set back.
     pub others: Vec<Point>,
@@ -26,8 +27,8 @@ pub struct Chosen {
     pub last: Option<Point>,
 }
 
-/// A part of a timeline in which timestamps ascend. It reaches from one backward clock jump to the next, and the bounds
-/// are ranks of points.
+/// A part of a timeline in which timestamps ascend. It reaches from one backward clock jump to the next, and each bound
+/// is a pair of log index and revision.
 #[derive(Clone, Copy, Default)]
 struct Stretch {
     after: Option<(LogIndex, i64)>,
@@ -109,8 +110,8 @@ impl Archive {
             return Err(Error::Object { error: Fault::Missing.of(&folder), last_good: None });
         }
 
-        // Try the copies from newest to oldest. The point found may precede a copy's `usable_index`, and then needs an
-        // older copy.
+        // Try the copies from newest to oldest. The point found may precede the lowest index that a copy can restore
+        // (`usable_index`), and then needs an older copy.
         for copy in copies.manifests.iter().rev().filter(|copy| stretch.includes(at, &copy.anchor.end)) {
             let mut chain = self.chain(&copies.listing, copy);
             let mut point = copy.anchor.end;
@@ -120,8 +121,9 @@ impl Archive {
                 }
                 match Unreadable::split(chain.next().await)? {
                     Ok(Some(entry)) if stretch.includes(at, &entry.point) => point = entry.point,
-                    // Even the copy's anchor segment is missing. Pruning never removes the newest segment, so segments
-                    // were lost, and later points may have been lost with them.
+                    // The listing ends before the copy's anchor, the segment after which a restore replays. Pruning
+                    // never removes the newest segment, so segments were lost, and later points may have been lost with
+                    // them.
                     Ok(None)
                         if !at.is_met_by(&point) && copies.listing.last_sequence() < Some(copy.anchor.sequence) =>
                     {

@@ -1,5 +1,5 @@
 //! Restores the database at a point as a stream of operations: first a full copy, then the entries after the copy.
-//! Memory holds only the small buckets, one object and one entry at a time.
+//! Memory holds only the buckets other than `Key` (leases, users and so on), and one object and one entry at a time.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +22,8 @@ use crate::records::{Record, take_record};
 /// A restore passes operations to its receiver in batches of about this size.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// The TTL that a restore gives to a lease whose grant was not archived. Keys inside a catch-up can refer to such
-/// leases.
+/// The TTL that a restore gives to a lease whose grant was not archived. That happens at a point in the middle of a
+/// catch-up, in which the leader archives revisions from its database first and the leases last.
 const UNKNOWN_TTL_SECONDS: i64 = 600;
 
 pub enum Step {
@@ -52,7 +52,8 @@ impl Archive {
     pub async fn restore(&self, point: &Point, receive: Receive<'_>) -> Result<(), Error> {
         let described = self.describe(point.timeline).await?;
 
-        // Try the copies from newest to oldest, until a copy reaches the point or leads to a last good point.
+        // Try the copies from newest to oldest. Go on to an older copy only if a faulty object keeps this copy from
+        // restoring any point at all.
         let mut failed: Option<ObjectError> = None;
         let mut first_failed = None;
         for copy in described.copies.manifests.iter().rev().filter(|copy| copy.usable_index <= point.index) {
@@ -127,8 +128,8 @@ impl Archive {
             database.advance(parts.get(number).map_or(0, |part| part.size_bytes))?;
         }
 
-        // Replay the entries after the anchor. The copy may be newer than its anchor, so skip what the copy already
-        // holds.
+        // Replay the entries after the anchor, the segment that the copy's manifest names. The copy may be newer than
+        // that segment, so skip what the copy already holds.
         let mut chain = self.chain(listing, copy);
         let mut reached = copy.anchor.end;
         while reached.rank() < point.rank() {
@@ -193,8 +194,8 @@ fn stopped(error: ObjectError, copy: &Manifest, reached: Point) -> Error {
     Error::Object { error, last_good: (reached.index >= copy.usable_index).then_some(reached) }
 }
 
-/// The database that a restore is building. Revisions go to the receiver in batches. The small buckets stay in memory
-/// until the end, because a catch-up may replace them.
+/// The database that a restore is building. Revisions go to the receiver in batches. The other buckets (leases, users
+/// and so on) stay in memory until the end, because a later entry may replace their whole content.
 struct Database<'a> {
     receive: Receive<'a>,
     records: BTreeMap<(Bucket, Box<[u8]>), Box<[u8]>>,

@@ -134,8 +134,9 @@ impl Archive {
         let copies = &described.copies.manifests;
         let Some(oldest) = copies.first() else { return Ok(None) };
 
-        // Check the segments up to the oldest anchor, which the loop below does not read. Skip singles that are also in
-        // a merged object: a former leader's late write may have used the name again, and no restore reads that object.
+        // Check the segments up to the oldest copy's anchor, because a replay, as in the loop below, begins only after
+        // that segment. Skip single segments that are also in a merged object: a former leader's late write may have
+        // used the name again, and no restore reads that object.
         let unmerged = listing.singles.iter().filter(|span| listing.merged_of(span.first).is_none());
         let early: Vec<_> =
             listing.merged.iter().chain(unmerged).filter(|span| span.first <= oldest.anchor.sequence).collect();
