@@ -1,17 +1,21 @@
 //! Starts a member. `launch` has the steps, and `docs/reference/start.md` the rules.
 //!
-//! 1. Bind the client, peer and metrics ports. Client connections wait until step 7.
+//! 1. Bind the client, peer and metrics ports. Client connections wait until step 8.
 //! 2. Read the data directory without changing it (`stored_data`). If the files cannot show whether it is safe to
 //!    start, ask the other members and the archive (`inquiry`).
 //! 3. Decide from this evidence whether to restart, found a cluster, join one, wait, or refuse to start. The decision
 //!    is called the *verdict*. Before it, no file changes except the certificates of `--auto-tls` and
 //!    `--peer-auto-tls`.
 //! 4. Open or create the database and the write-ahead log, and rebuild the store and raft from them (`recovery`).
+//!    With the feature gate `InitialCorruptCheck`, a restarting member then compares its database with the others'.
 //! 5. Apply the committed entries of the log, and connect to the other members. The only voter of a cluster elects
-//!    itself.
+//!    itself, and publishes its name and client URLs through the log.
 //! 6. Start the member's threads (`running`).
-//! 7. Serve clients, once the member has published its name and URLs through the log, and a second verdict has found
-//!    that no other member contradicts its data (`member::housekeeping`).
+//! 7. Wait until the member has caught up with the cluster (`member::housekeeping`). If the member list already has
+//!    its name and client URLs, as after most restarts, a linearizable read shows that. Otherwise the member publishes
+//!    them through the log, and waits until that entry is applied.
+//! 8. Serve clients, once a second verdict has found that no other member contradicts this member's data
+//!    (`member::misplaced_data`).
 //!
 //! The verdict exists because files and flags can mislead. With kubeadm, the flags of the first member keep saying
 //! "found a cluster of one" after two more members have joined. If that member loses its disk, its next start looks
@@ -153,7 +157,8 @@ pub fn begin(config: &crate::config::Config) -> Result<Running, StartError> {
     launch(&config.grouped().with_absolute_folders())
 }
 
-/// Starts a member like [`begin`], but takes the server's internal form of the configuration.
+/// Starts a member without waiting for a leader. Unlike [`begin`], takes the server's internal form of the
+/// configuration.
 ///
 /// Blocks while the data are read, and while the member waits for other members before it founds or joins a cluster.
 /// Returns when all threads run; the member may not serve clients yet.
@@ -222,6 +227,9 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     }
 
     let resources = resources(config, &core, &opened.backend, &dialer)?;
+
+    // With the feature gate `InitialCorruptCheck`, a restarting member compares the hash of its database with the other
+    // members' hashes, and refuses to start if they differ. This happens before the log is applied, as in etcd.
     if opened.is_restart && config.feature_gates.initial_corrupt_check {
         compare_with_others(&core, &dialer)?;
     }
@@ -292,9 +300,10 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         bridge,
     };
 
-    // The only voter serves clients at once, unless it must first listen for members that its data do not know. In
-    // every other case the housekeeping thread opens the client ports, after the member is published through raft and
-    // the check for misplaced data has passed.
+    // The only voter serves clients at once, unless it must first listen on its peer port for members that are missing
+    // from its member list, which would show that its data are outdated. In every other case the housekeeping thread
+    // opens the client ports, after the member has caught up with the cluster, the member list has its name and URLs,
+    // and no other member contradicts its data.
     let pending_port = if is_alone && housekeeping.misplaced_data.may_serve_at_once() {
         client_port.start_serving();
         None

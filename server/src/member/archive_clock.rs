@@ -21,14 +21,17 @@ impl ArchiveClock {
         if ahead > 0 { now.checked_sub(correction) } else { now.checked_add(correction) }.unwrap_or(now)
     }
 
-    /// Updates the correction. The argument has, for each other member, how far its clock is behind this machine's, or
-    /// 0 if that is unknown.
+    /// Updates the correction that `now` applies to this machine's time: the amount by which a majority of the members
+    /// finds this machine ahead or behind. An amount below 1 s is not corrected.
+    ///
+    /// The argument has, for each other member, how far its clock is behind this machine's, or 0 if that is unknown.
     pub fn compare(&self, behind_milliseconds: Vec<i64>) {
         self.ahead_milliseconds.store(agreed_difference(behind_milliseconds), Ordering::Relaxed);
     }
 }
 
-/// The largest clock difference that a majority of all members, this one included, reaches in the same direction.
+/// The largest clock difference that a majority of all members, this one included, reaches in the same direction. The
+/// result is 0 if that difference is below 1 s.
 ///
 /// For example, if the other two members of three are 5 s and 7 s behind, the result is 5 s. If only one is, it is 0.
 fn agreed_difference(mut differences: Vec<i64>) -> i64 {

@@ -36,7 +36,8 @@ impl Default for ArchiveTap {
 }
 
 impl ArchiveTap {
-    /// Adds the changes of applied entries to the tail. `fingerprints` has the checksum of each entry in `changes`.
+    /// Adds the changes of applied entries to the tail, the in-memory buffer from which the archive is written.
+    /// `fingerprints` has the checksum of each entry in `changes`.
     ///
     /// An installed database snapshot is not recorded: the tail notices it by the jump of the log index.
     pub fn record(&self, changes: Vec<Change>, fingerprints: &[u32]) {
@@ -49,8 +50,8 @@ impl ArchiveTap {
         }
     }
 
-    /// The archiver's status, corrected so that only restorable data count: while the leader's first full copy is
-    /// missing, nothing is archived, and the lag grows.
+    /// The archiver's status, corrected so that only restorable data count: while this member leads and its timeline
+    /// has no usable full copy of the database, nothing counts as archived, and the lag grows.
     pub fn status(&self) -> Status {
         let mut status = self.archiver.get().map(|archiver| archiver.status()).unwrap_or_default();
         let mut since = self.copy_missing_since.lock();
@@ -62,7 +63,8 @@ impl ArchiveTap {
         status
     }
 
-    /// The archive's lag and its likely cause, in the form in which the outlook reports resources that run out.
+    /// The archive's lag and its likely cause, as a `Reserve`: the form in which `kvorumctl why` reports a resource
+    /// that may run out.
     pub fn reserve(&self) -> Reserve {
         let status = self.status();
         let (kind, reason) = match (status.is_leading, status.timeline, status.last_copy) {

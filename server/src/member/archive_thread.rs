@@ -30,7 +30,7 @@ use kvorum_telemetry::unix_now;
 /// How long a stop waits for the archive to catch up. A stop flushes twice: before it transfers leadership, and after
 /// the last entry is applied.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(5);
-/// Replaces `FLUSH_TIME_MAX` if the archive is already failing or lagging.
+/// How long a stop waits for the archive to catch up if the archive is already failing or lagging.
 const TROUBLED_FLUSH_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// How long a stop waits for the archive thread to end. A thread that is still blocked then ends when its call returns.

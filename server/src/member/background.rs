@@ -91,7 +91,8 @@ impl BackendThread {
         self.core.backend.plan_snapshot(LogIndex(policy.newest.0.saturating_add(policy.count)), policy.log_bytes_max);
     }
 
-    /// Commits for the last time, and gives the data directory back to etcd if the cluster is being downgraded.
+    /// Commits for the last time, and converts the data directory to etcd's format if a downgrade has lowered the
+    /// cluster version and the member has not failed.
     fn finish(&mut self) -> Result<(), Fatal> {
         match self.downgrade_at_stop() {
             Downgrade::None => self.commit(),
@@ -122,7 +123,8 @@ impl BackendThread {
         let gate = core.locks.commits.lock();
         let is_forced = self.core.backend.take_snapshot_forced();
 
-        // Members change under the machine's lock. Read them while it is held, so that they match the committed index.
+        // The membership changes only under the state machine's lock. Read the membership while that lock is held, so
+        // that it matches the index of this commit.
         let operations;
         let has_ended_backlog;
         let (commit, members) = {
@@ -131,7 +133,8 @@ impl BackendThread {
             operations = machine.writer().pending_operations();
             (machine.take_commit(), self.core.reader.members())
         };
-        // Raft holds back writes while too many changes wait for a commit. An empty step lets it continue.
+        // Raft holds back writes while too many changes wait for a commit. This commit has taken those changes, so run
+        // a step of raft to let the writes continue.
         if has_ended_backlog {
             core.with_raft(|_, _, _| {});
         }

@@ -16,8 +16,8 @@ use crate::member::core::{Core, Waiter};
 /// A compaction pauses while more operations than this wait for a backend commit.
 const COMPACTION_BACKLOG_OPERATIONS_MAX: usize = 20_000;
 
-/// After a step that leaves no work for the backend, the pause is divided by this number. Such a step takes only a
-/// fraction of a millisecond.
+/// After a compaction step that leaves no work for the backend, the pause before the next step is divided by this
+/// number. Such a step takes only a fraction of a millisecond.
 const QUICK_STEPS_PER_PAUSE: u32 = 4;
 
 /// A batch of `--compaction-batch-limit` revisions is split into this many steps, because each step holds the store's
@@ -84,8 +84,9 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                     }
                     continue;
                 }
-                // The target is done, and only a later compaction is blocked. Leave that to the next round, so that the
-                // callers who wait for the target get their answer.
+                // The compaction to `target` is done, and only a later compaction is blocked by readers. Leave the
+                // later compaction to the next pass of the outer loop, so that the callers who wait for `target` get
+                // their answer.
                 Ok(CompactionStep::Blocked) if core.machine().writer().finished_compaction() >= Some(target) => break,
                 Ok(CompactionStep::Blocked) => {
                     // Begin the task anew, so that the wait for readers is not reported as a stalled compaction.

@@ -313,7 +313,7 @@ impl Core {
         }
     }
 
-    /// The header of every response to a client.
+    /// The header of a response to a client, with `revision` and this member's ids and term. Never `None`.
     pub fn response_header(&self, revision: i64) -> Option<ResponseHeader> {
         Some(ResponseHeader {
             cluster_id: self.config.cluster_id,
@@ -379,8 +379,9 @@ impl Core {
         self.is_stopping().then_some(EtcdError::Stopped).or(self.files.are_lost().then_some(EtcdError::NoLeader))
     }
 
-    /// Like [`Self::refusal`], for a client's request to change keys, leases or users. A failing audit file can refuse
-    /// these requests too.
+    /// The error with which a client's request to change keys, leases or users is refused, if any.
+    ///
+    /// A failing audit file can cause a refusal, and so does a member that is stopping or has lost its files.
     pub fn write_refusal(&self) -> Option<EtcdError> {
         self.audit.as_ref().and_then(Audit::refusal).or_else(|| self.refusal())
     }
@@ -433,7 +434,8 @@ impl Core {
         self.outgoing.peers().map(|peers| peers.metrics()).unwrap_or_default()
     }
 
-    /// Whether any peer last identified itself as etcd or as an old release of Kvorum. See [`Peers::has_etcd_peer`].
+    /// Whether any peer last identified itself as etcd or as an old release of Kvorum. Such a peer expects this member
+    /// to compute a hash of every compaction.
     pub fn has_etcd_peer(&self) -> bool {
         self.outgoing.peers().is_some_and(|peers| peers.has_etcd_peer())
     }

@@ -108,8 +108,9 @@ fn describe<V: View>(view: &V, member_id: MemberId) -> String {
     }
 }
 
-/// Compares a starting member's data with those of all members that answer. Returns an error if the data differ at the
-/// same compact revision; hashes that cannot be compared are only logged.
+/// Compares a starting member's data with those of all members that answer. Returns an error if the hashes differ at
+/// the same compact revision. A difference at another compact revision is only logged, and nothing is compared if this
+/// member's hash may differ between healthy members.
 pub async fn check_at_start<V: View>(view: &V) -> Result<(), String> {
     let own_id = to_hex(view.member_id());
     tracing::info!(local_member_id = %own_id, "starting initial corruption check");
@@ -171,7 +172,7 @@ impl<V: View> Checks<V> {
         Self { view, latest_checked: Mutex::new(0), pause: CONFIRMATION_PAUSE }
     }
 
-    /// Compares all data at every `interval`, until the task is dropped.
+    /// Compares the hashes of all members' data at every `interval` while this member leads, until the task is dropped.
     pub async fn compare_all_data(&self, interval: Duration) {
         tracing::info!(
             local_member_id = %to_hex(self.view.member_id()),
@@ -188,7 +189,7 @@ impl<V: View> Checks<V> {
         }
     }
 
-    /// Compares compaction hashes at every `interval`, until the task is dropped.
+    /// Compares the members' compaction hashes at every `interval` while this member leads, until the task is dropped.
     pub async fn compare_compactions(&self, interval: Duration) {
         loop {
             tokio::time::sleep(interval).await;

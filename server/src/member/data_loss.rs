@@ -20,7 +20,8 @@ use crate::member::core::Core;
 /// The name of the file in the member's folder that refuses later starts, and holds the reason.
 const NOTE: &str = "data-loss";
 
-/// The evidence for a verdict that a running member has from its own state, without anything from the peer transport.
+/// Collects from a running member's own state the evidence for a verdict: the decision whether the member may keep
+/// serving on its data. Nothing from the peer transport is included.
 pub fn evidence_of(core: &Core, flags: Flags) -> Evidence {
     let membership = core.reader.members();
     let data = Data {
@@ -41,7 +42,8 @@ pub fn evidence_of(core: &Core, flags: Flags) -> Evidence {
     Evidence { running: Some(running), ..Evidence::of_files(flags, Disk::Data(data)) }
 }
 
-/// The evidence for a verdict after a raft message from `sender` has contradicted this member's log.
+/// The evidence for deciding whether this member may keep running, after a raft message from `sender` has contradicted
+/// this member's log.
 pub fn evidence_of_loss(core: &Core, flags: Flags, sender: MemberId, loss: DataLoss) -> Evidence {
     let evidence = evidence_of(core, flags);
     Evidence {
@@ -50,8 +52,8 @@ pub fn evidence_of_loss(core: &Core, flags: Flags, sender: MemberId, loss: DataL
     }
 }
 
-/// Stops the member with the verdict's explanation, and writes the file `data-loss` if the verdict must outlast a
-/// restart.
+/// Stops the member with the verdict's explanation, which says why its data are wrong. If a restart could serve wrong
+/// data before it notices the problem again, also writes the file `data-loss`, which refuses later starts.
 pub fn stop(core: &Core, verdict: &Verdict, evidence: &Evidence) {
     let description = verdict.explain(evidence);
     // Stop first, because writing the file waits for the disk. The file still gets written: the member's shutdown waits

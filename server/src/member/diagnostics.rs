@@ -71,7 +71,8 @@ pub async fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity 
     answer
 }
 
-/// Samples the counters for [`condition`] periodically, and passes them to the outlook, until the task is dropped.
+/// Periodically samples the counters from which the member's statistics of the last minute are computed, until the task
+/// is dropped. Also passes each result to the outlook, which records incidents for `kvorumctl why`.
 pub async fn watch_condition(core: &Core) {
     loop {
         let reading = read_counters(core);

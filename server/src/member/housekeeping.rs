@@ -24,9 +24,11 @@ use kvorum_cluster::monitor::{CLUSTER_VERSION_INTERVAL, Monitor, Observer};
 use kvorum_peer::Dialer;
 use kvorum_peer::questions::HttpPeers;
 
-/// How often a newly started member checks whether other members have connected; as in etcd.
+/// How often a newly started member checks whether other members have connected; as in etcd. Also the pause between two
+/// attempts, or two checks, while the member publishes its name and URLs.
 const CONNECTED_CHECK: Duration = Duration::from_millis(50);
-/// How long a newly started member waits for other members to connect before it gives up on skipping ticks; as in etcd.
+/// How long a newly started member waits for other members to connect before it gives up on shortening its first
+/// election timeout; as in etcd.
 const CONNECTED_WAIT_MAX: Duration = Duration::from_secs(5);
 
 pub struct Housekeeping {
@@ -44,8 +46,8 @@ pub struct Housekeeping {
 impl Housekeeping {
     /// Runs all tasks until the member stops.
     ///
-    /// `serve` opens the client ports. It is called once the member has applied its own publication, and the check for
-    /// misplaced data has passed. It is `None` if the member serves already.
+    /// `serve` opens the client ports. It is called once the member has caught up with the cluster, the member list has
+    /// its name and URLs, and no other member contradicts its data. It is `None` if the member serves already.
     pub fn run(self, serve: Option<Box<dyn FnOnce() + Send>>) {
         let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
@@ -85,7 +87,8 @@ impl Housekeeping {
         );
     }
 
-    /// Shortens the first election timeout once other members are connected.
+    /// Shortens the first election timeout, unless a leader appears first. With `--initial-election-tick-advance`, that
+    /// happens once more than one peer is connected; in a cluster of one it happens at once.
     async fn advance_ticks(&self) {
         let (allowed, election_ticks) = self.initial_ticks;
         let members = self.core.reader.members().members.len();

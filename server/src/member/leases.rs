@@ -145,7 +145,8 @@ async fn forward(core: Arc<Core>, dialer: Dialer, mut forwarded: UnboundedReceiv
     let mut closing = FuturesUnordered::new();
 
     loop {
-        // Let the renewer decide what to do, and carry that out: answer streams, send requests, cancel requests.
+        // Let the renewer, which batches and retries renewals without doing I/O, decide what to do. Then carry that
+        // out: answer streams, send requests, cancel requests.
         let now = core.now();
         let leader = core.leader();
         let wake_at = renewer.advance(now, leader, &mut output);
@@ -211,8 +212,10 @@ fn take_arrived(first: Forwarded, forwarded: &mut UnboundedReceiver<Forwarded>) 
     arrived
 }
 
-/// Sends one request of the renewer to the leader, which may be this member. A leader that answers a list of leases
-/// with "not found" does not know the request for lists. etcd is such a leader.
+/// Sends one request to renew leases to the leader, which may be this member.
+///
+/// If the leader answers a batch request with "not found", it does not support batches, as is the case with etcd. The
+/// result is then `TakesNoLists`.
 async fn ask(core: &Core, dialer: &Dialer, request: RenewalRequest) -> Response {
     const NOT_FOUND: LeaseUnanswered = LeaseUnanswered::Refused(LeaseRefusal::NotFound);
     let RenewalRequest { leader, ids, is_list, failures, .. } = request;
@@ -236,8 +239,9 @@ async fn ask(core: &Core, dialer: &Dialer, request: RenewalRequest) -> Response 
 
 /// Renews leases with this member's own timers, and returns one outcome for each. Fails with "no leader" on a follower.
 ///
-/// A `sender` that blocks, such as a member of etcd, cannot ask again. For it, this function retries the undecided
-/// leases, for at most one request timeout.
+/// A renewal is undecided while its answer depends on a log entry that is not committed or applied yet. A `sender` that
+/// blocks, such as a member of etcd, cannot ask again, so this function retries its undecided renewals, for at most one
+/// request timeout.
 pub async fn renew_as_leader(core: &Core, ids: &[LeaseId], sender: WhileUndecided) -> Renewed {
     let began = tokio::time::Instant::now();
     let mut outcomes = renew_once(core, ids, sender).await?;
@@ -307,7 +311,9 @@ pub async fn times(
     .await
 }
 
-/// Like [`times`], with this member's own timers; fails with "no leader" on a follower.
+/// Returns the granted and remaining time of a lease from this member's own timers, and its keys if requested.
+///
+/// Returns `None` if the lease does not exist. Fails with "no leader" on a follower.
 pub async fn times_as_leader(
     core: &Core,
     request: &LeaseTimeToLiveRequest,

@@ -92,7 +92,7 @@ pub async fn promote(
     }
 }
 
-/// Like [`promote`], but never asks another member: fails with "not leader" on a follower.
+/// Makes a learner a voting member if this member leads. Fails with "not leader" on a follower.
 pub async fn promote_here(core: &Core, id: MemberId) -> Result<Vec<Member>, EtcdError> {
     if core.leader() != Some(core.config.member_id) {
         return Err(EtcdError::NotLeader);
@@ -203,8 +203,10 @@ fn cluster_version(reader: &Reader) -> Result<Version, EtcdError> {
     version.ok_or(EtcdError::ClusterVersionUnavailable)
 }
 
-/// During shutdown, transfers leadership to a voter that has caught up, so that the cluster need not wait for an
-/// election timeout.
+/// Transfers leadership to a voter that has caught up, so that the cluster need not wait for an election timeout.
+///
+/// Called before the member stops, or pauses because its files are lost. Does nothing unless this member leads, has not
+/// failed, and is connected to another voter.
 pub fn transfer_leadership_before_stop(core: &Core) {
     let own = core.config.member_id;
     if core.leader() != Some(own) || core.lifecycle.failure().is_some() {

@@ -23,20 +23,22 @@ use crate::member::core::Core;
 use crate::member::data_loss;
 use crate::member::peer_bridge::PeerBridge;
 
-/// Time between two checks.
+/// Time between two checks that a running member has the right data directory.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time between two checks while the member listens for callers before it serves.
+/// Time between two checks before the member serves, while it waits whether members that it does not know connect to
+/// its peer port.
 const LISTENING_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long an unknown caller may take to return its member list.
+/// How long another member may take to return its member list, which could contradict this member's data.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// What the start has learned, and passes on to the checks of the running member.
 pub struct Inquiry {
     pub flags: Flags,
-    /// When the peer ports were bound. The time since then counts as listening for callers, because their connections
-    /// have queued in the kernel. `None` with peer TLS, where a queued connection has not identified its sender.
+    /// When the peer ports were bound. The time since then counts as listening for other members, because their
+    /// connections have queued in the kernel. `None` with peer TLS, where a queued connection has not identified its
+    /// sender.
     pub calls_queued_since: Option<Instant>,
     /// How long the peer port listened for other members' connections before the transport started.
     pub listened: Duration,
@@ -57,7 +59,7 @@ pub struct MisplacedDataCheck {
 }
 
 impl MisplacedDataCheck {
-    /// For `is_first_run`, see [`Running::is_first_run`].
+    /// `is_first_run` says that this is the first run on these data: the member is new, or was just restored.
     pub fn new(core: &Arc<Core>, bridge: &Arc<PeerBridge>, inquiry: Inquiry, is_first_run: bool) -> Self {
         let Inquiry { flags, calls_queued_since, listened, archive } = inquiry;
         Self {
@@ -72,13 +74,14 @@ impl MisplacedDataCheck {
         }
     }
 
-    /// Whether the member may serve clients right now, without listening for callers any longer.
+    /// Whether the member may serve clients right now, without waiting any longer whether members that it does not know
+    /// connect to its peer port.
     pub fn may_serve_at_once(&self) -> bool {
         verdict::decide(&as_if_led(self.local_evidence(self.listened))) == Verdict::Serve
     }
 
-    /// Listens for callers until the verdict is clear. Returns true if the member may serve clients. Otherwise stops
-    /// the member, and returns false.
+    /// Watches which members connect to the peer port, until it is clear whether this member has the right data.
+    /// Returns true if the member may serve clients. Otherwise stops the member, and returns false.
     pub async fn wait_until_expected_here(&self) -> bool {
         if self.may_serve_at_once() {
             return true;
@@ -100,13 +103,14 @@ impl MisplacedDataCheck {
         }
     }
 
-    /// Runs the periodic check and the check of new callers, until the member stops.
+    /// Checks that the member has the right data directory, every second and whenever an unknown member connects, until
+    /// the member stops.
     pub async fn watch(&self) {
         tokio::join!(self.check_periodically(), self.check_new_callers());
     }
 
-    /// Obtains a verdict every second. The member stops or refuses clients only if two checks in a row find a problem,
-    /// because a problem may be temporary, for example while other members start.
+    /// Checks every second that the member has the right data directory. The member stops or refuses clients only if
+    /// two checks in a row find a problem, because a problem may be temporary, for example while other members start.
     async fn check_periodically(&self) {
         let mut warned = BTreeMap::new();
         let mut is_suspected = false;
@@ -143,8 +147,8 @@ impl MisplacedDataCheck {
         }
     }
 
-    /// Obtains a verdict whenever an unknown member connects. This stops a member that serves as a cluster of its own
-    /// as soon as its real cluster reaches it.
+    /// Checks the member's data against the evidence whenever an unknown member connects. This stops a member that
+    /// serves as a cluster of its own as soon as its real cluster reaches it.
     async fn check_new_callers(&self) {
         while let Some(transport) = self.bridge.transport() {
             transport.new_stranger().await;
@@ -168,14 +172,15 @@ impl MisplacedDataCheck {
         }
     }
 
-    /// Gathers the evidence for a verdict, including the member lists of the peers that could contradict this member.
+    /// Gathers the evidence on whether this member has the right data, including the member lists of the peers that
+    /// could contradict this member.
     async fn gather(&self) -> Evidence {
         let evidence = self.local_evidence(self.listening_since.elapsed().max(self.listened));
         let Some(transport) = self.bridge.transport() else { return evidence };
         let answers = questions::ask_for_evidence(transport.dialer(), evidence.urls_to_ask(), ANSWER_TIME_MAX).await;
 
         // Catch up before the comparison: this member's own list must be at least as recent as the answers and the
-        // callers, or a member that was just added would look unknown.
+        // connections from unknown members, or a member that was just added would look unknown.
         let has_list = answers.values().any(|answer| matches!(answer, Answer::Cluster(_)));
         let is_contradicted = has_list || evidence.unknown_members().next().is_some();
         if !is_contradicted || self.core.linearize().await.is_err() {
@@ -187,7 +192,8 @@ impl MisplacedDataCheck {
         Evidence { answers, running, peer_port: evidence.peer_port, ..current }
     }
 
-    /// The evidence that needs no request to another member. `listened` is how long the peer port has recorded callers.
+    /// The evidence that needs no request to another member. `listened` is how long the peer port has recorded which
+    /// members connect.
     fn local_evidence(&self, listened: Duration) -> Evidence {
         let mut evidence = data_loss::evidence_of(&self.core, self.flags.clone());
         evidence.archived = *self.archived.borrow();

@@ -38,7 +38,7 @@ use kvorum_telemetry::unix_now;
 
 /// How often the observer looks for incidents.
 const TICK: Duration = Duration::from_secs(1);
-/// How often the reserves are measured.
+/// How often the resources that may run out, such as disk space, are measured.
 pub const MEASURING_INTERVAL: Duration = Duration::from_secs(2);
 
 /// If the last measurement of disks, memory and certificates is older than this, they are reported as unchecked.
@@ -57,11 +57,11 @@ const STARTING_TIME_MAX: Duration = Duration::from_secs(60);
 
 const SIZE_ERRORS: &[&str] = &[EtcdError::RequestTooLarge.text(), EtcdError::TooManyOps.text(), MESSAGE_TOO_LARGE];
 
-/// The name under which the disk of the database appears in the reserves.
+/// The name under which the disk of the database appears among the resources that may run out.
 pub const DATA_DISK: &str = "--data-dir";
 
-/// The part of the outlook that uses the file system: it measures disks, memory and certificates, and saves the
-/// incidents.
+/// The part of the member's self-monitoring that uses the file system: it measures disks, memory and certificates, and
+/// saves the incidents of the last hour.
 pub struct Files {
     pub system: System,
     pub ports: SecurePorts,
@@ -100,7 +100,8 @@ pub struct Limits {
     pub thread_buffer_bytes: usize,
 }
 
-/// The part of the outlook that reads only memory: it records incidents, and evaluates all reserves.
+/// The part of the member's self-monitoring that reads only memory: it records incidents, and evaluates all resources
+/// that may run out (reserves).
 pub struct Observer {
     pub core: Arc<Core>,
     pub backend: Arc<LmdbBackend>,
@@ -202,8 +203,8 @@ impl Observer {
 
     /// Records an incident while an alarm is active.
     ///
-    /// During the alarm, the incident's reason is only the alarm's name, because the third release compares that text.
-    /// The largest key prefixes are added when a NOSPACE alarm ends.
+    /// During the alarm, the incident's reason is only the alarm's name, because Kvorum's third release (see
+    /// `VERSIONS.md`) compares that text. The largest key prefixes are added when a NOSPACE alarm ends.
     fn record_alarm(&mut self) {
         let records = &self.files.records;
         let now = unix_now();
@@ -277,8 +278,9 @@ impl Observer {
         }
     }
 
-    /// Adds the reserves that are known in memory to those that [`Files`] measured last. Publishes all reserves, each
-    /// with a forecast of when it runs out.
+    /// Publishes the use of all resources that may run out (reserves), each with a forecast of when it runs out.
+    ///
+    /// Disks, memory and certificates come from the last measurement of [`Files`]; the rest is known in memory.
     pub fn judge_reserves(&mut self) {
         let (mut measured, at) = self.files.measured.lock().clone();
         if at.elapsed() > MEASUREMENT_AGE_MAX {
@@ -291,9 +293,9 @@ impl Observer {
         measured.reserves.extend(self.core.archive.iter().map(|archive| archive.reserve()));
         self.seen.forecast.update((self.core.now().as_millis() / 1000).cast_signed(), &mut measured.reserves);
 
-        // Record a shortage if a reserve is used up, except for the quota, which has its own alarm. A small rest counts
-        // as used up: each port sets aside a slot for its next connection, so the connection limit is never quite
-        // reached.
+        // Record a shortage if a resource is used up, except for the quota, which has its own alarm. A small rest
+        // counts as used up: each port sets aside a slot for its next connection, so the connection limit is never
+        // quite reached.
         let is_used_up = |one: &&Reserve| {
             let rest = (one.margin / 50).max(2).min(one.margin);
             reserves::is_consumed(one) && one.kind() != Kind::Quota && reserves::left(one) <= rest

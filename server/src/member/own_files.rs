@@ -73,7 +73,8 @@ impl OwnFiles {
         }
     }
 
-    /// Like [`Self::check`], for the segments of the log. The caller holds the log's lock, so none is purged meanwhile.
+    /// Checks that the needed segments of the log are still at their paths, and records a loss. The caller holds the
+    /// log's lock, so none is purged meanwhile.
     pub fn check_log(&self, log: &Wal) -> Result<Paths, LostPath> {
         self.check_each(log.needed_segments().map(|(path, file)| (path, file.id().ok())))
     }

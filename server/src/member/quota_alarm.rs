@@ -20,8 +20,8 @@ const HASHED_ID_MIN: u64 = 1 << 32;
 /// The state of this member's own alarm.
 #[derive(Default)]
 pub struct QuotaAlarm {
-    /// Whether this member raised the alarm itself, in this run or an earlier one. An alarm that an operator activated
-    /// is never disarmed automatically.
+    /// Whether this member may disarm its NOSPACE alarm automatically: it has raised the alarm itself, or the alarm
+    /// dates from an earlier run. An alarm that an operator activated during this run is not disarmed.
     is_requested: AtomicBool,
     /// Whether the member serves clients. Alarms applied from the log before that are from an earlier run.
     is_serving: AtomicBool,
@@ -93,7 +93,8 @@ impl QuotaAlarm {
         *self.largest.lock() = text;
     }
 
-    /// Whether this member raised the alarm itself, and so may disarm it.
+    /// Whether this member may disarm its NOSPACE alarm: it has raised the alarm itself, or the alarm dates from an
+    /// earlier run.
     pub fn is_requested(&self) -> bool {
         self.is_requested.load(Ordering::Acquire)
     }

@@ -43,8 +43,8 @@ pub async fn run(core: &Arc<Core>) {
     }
 }
 
-/// Disarms this member's own NOSPACE alarm if there is room again. Otherwise keeps the list of the largest prefixes
-/// current.
+/// Disarms this member's own NOSPACE alarm if there is room again. Without room, keeps the list of the largest key
+/// prefixes current. An alarm that an operator activated during this run is left alone.
 async fn check(core: &Arc<Core>, checks: u32) {
     let alarm = &core.quota_alarm;
     if !core.reader.alarms().contains(&own_alarm(core.config.member_id)) {
@@ -110,8 +110,8 @@ fn has_room(in_use_bytes: u64, refused_bytes: u64, quota_bytes: Option<u64>) -> 
     })
 }
 
-/// Keeps the largest key prefixes current for `kvorumctl why`, while a quarter of the quota is used or the outlook
-/// warns of the quota.
+/// Keeps the largest key prefixes current for `kvorumctl why`, while at least a quarter of the quota is used or the
+/// member warns that the quota may run out.
 ///
 /// `sampled_bytes` is the size of the data at the last sample. A new sample is taken when the size has changed by a
 /// tenth, and every `CHECKS_PER_SAMPLE` checks during a warning.

@@ -44,7 +44,8 @@ pub struct Snapshots {
     pub backend: Arc<LmdbBackend>,
     pub file_system: Arc<dyn FileSystem>,
     pub directory: SnapDirectory,
-    /// The path of `directory`.
+    /// The path of the folder `member/snap`, in which a database that arrives as a bbolt file is saved until it is
+    /// imported.
     pub folder: PathBuf,
     pub lease_checkpoint_interval: Option<Duration>,
     pub history: HistoryKeeper,
@@ -162,7 +163,8 @@ impl Snapshots {
             file
         };
 
-        // Record the snapshot in the log. The caller syncs the log, and then removes the database's mark.
+        // Record the snapshot in the log. The caller syncs the log, and then removes the mark that tells a start after
+        // a crash that the database came from the leader.
         let members = membership_v2_json(&core.reader.members()).into();
         let record = file.save(&self.directory, members)?;
         let append = record.record(log).map_err(Fatal::Log)?;
@@ -178,8 +180,8 @@ impl Snapshots {
         Ok(append)
     }
 
-    /// Removes the mark of a received database. Called once the log's record of the snapshot is durable, so that the
-    /// next start need not write that record.
+    /// Removes the mark which says that the database came from the leader, and that the log may not record it yet.
+    /// Called once the log's record of the snapshot is durable, so that the next start need not write that record.
     pub fn forget_mark(&self) -> Result<(), Fatal> {
         Ok(self.backend.clear_received_mark()?)
     }
@@ -200,7 +202,7 @@ fn metadata(exported: &Exported) -> Result<raftpb::SnapshotMetadata, String> {
     })
 }
 
-/// Reads the pieces of a copy, on a thread that may wait for them.
+/// Reads a copy of the database piece by piece, for sending to a follower. A read blocks until the next piece is there.
 struct CopyReader {
     core: Weak<Core>,
     /// The term in which the transfer began. The transfer is aborted when the term changes: the follower would ignore

@@ -21,8 +21,8 @@ pub fn ask_for_data(config: &Config) -> Result<Option<ArchiveLookup>, StartError
 
 /// With `--force-new-cluster`, records in the member's folder at which log entry the new cluster begins.
 ///
-/// This mark keeps the archiver from continuing a timeline of the old cluster, even if that timeline has no history
-/// name to tell the two clusters apart. The mark is also written without `--archive`, which may be added later.
+/// This record keeps the archiver from continuing a timeline of the old cluster, even if that timeline has no history
+/// name to tell the two clusters apart. The record is also written without `--archive`, which may be added later.
 pub fn mark_if_forced(config: &Config, core: &Core) -> Result<(), StartError> {
     if config.cluster.force_new_cluster {
         let (index, term) = {

@@ -40,12 +40,14 @@ const STARTING_PEER_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long a founder waits for the archive to say whether it holds data. After that, it decides without the archive.
 const ARCHIVE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The pause between two rounds of `ask` while the member only listens for callers.
+/// The pause between two checks of the evidence while a starting member only waits whether other members connect to its
+/// peer port.
 const LISTENING_INTERVAL: Duration = Duration::from_millis(10);
-/// The pause between two rounds of `ask` while the member waits for other members to answer or to act.
+/// The pause between two checks of the evidence while a starting member waits for other members to answer or to act.
 const WAITING_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The most peer URLs that are asked in one round. The limit is needed because every caller can announce more URLs.
+/// The most peer URLs that are asked in one round. The limit is needed because everybody who connects to the peer port
+/// can announce more URLs.
 const URLS_MAX: usize = 64;
 
 /// The revision of an empty store.
@@ -92,8 +94,8 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
         ClusterState::Existing => None,
     };
 
-    // Make a plan from the flags, and test it against the evidence. Meanwhile the peer port records callers, and tells
-    // other founders that this disk is empty.
+    // Make a plan from the flags, and test it against the evidence. Meanwhile the peer port records which members
+    // connect, and tells other founders that this disk is empty.
     let port = StartupPort::new(None);
     let decide = async || {
         let plan = bootstrap::plan(&cluster, &peers, &SystemResolver).await.map_err(StartError::bootstrap)?;
@@ -107,15 +109,16 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
             archive.take_if(|_| is_answered);
         }
 
-        // The verdict may turn a founder into a joining member, for example beside founders that were restored.
+        // The other members' answers may turn a founder into a joining member, for example if the other founders were
+        // restored from a backup.
         let plan = match (ask(&mut evidence, &others, &port, network).await, plan) {
             (Verdict::Found, plan) | (Verdict::Join { .. }, plan @ BootstrapPlan::Join { .. }) => plan,
             (
                 Verdict::Join { member_id, cluster: PeerMembers { cluster_id, members, .. } },
                 BootstrapPlan::New { .. },
             ) => {
-                // Leave `remotes` empty beside restored founders, which skips the version check of `check_admission`:
-                // they may not have decided their cluster version yet.
+                // Leave `remotes` empty if the other members have not had a leader yet, as after a restore. That skips
+                // the version check of `check_admission`: they may not have decided their cluster version yet.
                 let remotes = if evidence.shows_running_cluster() { members.clone() } else { Vec::new() };
                 BootstrapPlan::Join { cluster_id, member_id, members, remotes }
             }
@@ -172,8 +175,8 @@ pub fn find_cluster(config: &Config) -> Result<InitialCluster, StartError> {
     Ok(InitialCluster { members, ..alone })
 }
 
-/// Turns the plan of a member with an empty disk into the first evidence for its verdict. Also returns the plan's other
-/// members, which are to be asked.
+/// Turns the plan of a member with an empty disk into the first evidence for the decision whether it may found or join
+/// a cluster. Also returns the plan's other members, which are to be asked.
 pub fn evidence_of_plan(config: &Config, plan: &BootstrapPlan) -> (Evidence, Vec<Member>) {
     let (BootstrapPlan::New { cluster_id, member_id, members }
     | BootstrapPlan::Join { cluster_id, member_id, members, .. }) = plan;
@@ -220,14 +223,15 @@ fn while_serving<T: Send>(
     decided.and_then(|decided| decided).map_err(|error| StartError::new("cannot start the peer port", error))
 }
 
-/// Asks `others` and unknown callers for their member lists, round after round, until the verdict is not to wait.
+/// Asks `others`, and unknown members that connect to the peer port, for their member lists. Repeats that until the
+/// evidence decides what this member does, and returns the decision.
 async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, network: &Network<'_>) -> Verdict {
     let began = Instant::now();
     let mut urls: BTreeSet<String> = others.iter().flat_map(|member| member.peer_urls.clone()).collect();
     let lines = RepeatLimit::per_minute(2);
 
     loop {
-        // Record who has connected to the peer port, and add the URLs that unknown callers announce.
+        // Record who has connected to the peer port, and add the peer URLs that unknown members among them announce.
         call_own_address(evidence, network.dialer).await;
         evidence.peer_port = port.evidence(began.elapsed());
         let room = URLS_MAX.saturating_sub(urls.len());
@@ -252,7 +256,8 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
             }
         };
 
-        // Listening for callers is a normal part of a start, so only other waits are reported to the operator.
+        // Waiting whether other members connect is a normal part of a start, so only other waits are reported to the
+        // operator.
         if let Some(reason) = &reason {
             lines.report(|_| tracing::warn!(reason, "this member waits, and serves nothing"));
         }

@@ -60,7 +60,8 @@ pub struct Opened {
     pub inquiry: Inquiry,
 }
 
-/// A start that the verdict has allowed, with what was read from the files. No file has changed yet.
+/// The result of the checks that have allowed this member to start, with what they read from the files. No file has
+/// changed yet.
 struct Allowed {
     /// The lock of the data directory; `None` if the directory does not exist yet.
     lock: Option<FolderLock>,
@@ -215,7 +216,7 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
 }
 
 /// Locks the data directory, examines its files, and asks other members if the files cannot decide the start. Fails
-/// unless the verdict lets the member start.
+/// unless the evidence shows that the member may start.
 fn obtain_verdict(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Result<Allowed, StartError> {
     let data_dir = &config.files.data_dir;
     let lock = match std::fs::metadata(data_dir) {
@@ -237,7 +238,8 @@ fn obtain_verdict(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Resu
         );
     }
 
-    // Files that cannot be used are evidence too: the verdict refuses the start with the text of their error.
+    // Pass an error in the files on as evidence instead of returning it here. The decision about the start then refuses
+    // with the text of that error.
     let stored = stored_data::examine(config, tasks);
     let disk = stored.as_ref().map_or_else(|error| Disk::Unusable(error.to_string()), StoredData::evidence);
     let (plan, inquiry) = if matches!(disk, Disk::Empty) {
@@ -341,7 +343,7 @@ struct Log {
     wal: Wal,
     /// The entries and the hard state that were read from the log; `None` if the log was just created.
     judged: Option<JudgedLog>,
-    /// The initial members of a new cluster; empty if this member joins an existing one.
+    /// The initial members of a new cluster; empty if this member joins an existing cluster, or restarts.
     bootstrap_members: Vec<BootstrapMember>,
     initial_peers: Vec<Member>,
 }
@@ -419,7 +421,7 @@ impl Log {
         };
 
         // The database came from the leader, and a crash may have kept the log from recording that. Write the missing
-        // snapshot record before the database loses its mark.
+        // snapshot record first, and only then remove the mark that says that the database was received.
         if let Some(mut stored) = before_received {
             let received = durable::record_received(&mut self.wal, &mut stored, restored).map_err(StartError::of)?;
             if let Some(position) = received {

@@ -155,7 +155,7 @@ impl Running {
         Ok(open)
     }
 
-    /// Starts the housekeeping thread, which opens `client_port` once the member is published and may serve.
+    /// Starts the housekeeping thread, which opens `client_port` once the member has caught up and may serve.
     /// `client_port` is `None` if the member serves already.
     pub(super) fn start_housekeeping(
         &mut self,
@@ -186,7 +186,8 @@ impl Running {
         self.urls.metrics.iter().map(Url::to_string).collect()
     }
 
-    /// Why the member stopped by itself, for example because its disk failed. `None` while it runs.
+    /// Why the member stopped by itself, for example because its disk failed. `None` while it runs, and after a stop
+    /// without a failure.
     pub fn failure(&self) -> Option<&str> {
         self.core.lifecycle.failure()
     }

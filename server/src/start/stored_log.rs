@@ -17,13 +17,15 @@ pub struct JudgedLog {
     pub before_received: Option<RecoveredLog>,
     /// The index of the newest snapshot that the log records.
     pub newest_snapshot: LogIndex,
-    /// The ids and the members that the verdict is based on.
+    /// The cluster id, this member's id and the member list, from which the start decides whether it may use these
+    /// data.
     pub data: Data,
     pub warnings: Vec<Warning>,
 }
 
 impl JudgedLog {
-    /// The evidence for the verdict, if the database beside this log is etcd's and must be converted.
+    /// Describes these data for the decision whether the member may start, for the case that the database beside this
+    /// log is etcd's and must be converted.
     pub fn evidence_of_etcd(&self) -> Disk {
         Disk::Data(Data { needs_conversion: true, ..self.data.clone() })
     }

@@ -1,8 +1,10 @@
-//! Keep-alive streams. Go's client sends the renewals of all its leases on one stream, so a stream reads on while
-//! renewals wait.
+//! Serves the streams of `LeaseKeepAlive`. Go's client sends the renewals of all its leases on one stream, so a stream
+//! keeps reading requests while earlier renewals wait for their answers.
 //!
-//! Answers keep the order of the requests, as in etcd, unless one would hold up later ones for long. etcd's clients
-//! find the lease of an answer by its id.
+//! Responses keep the order of the requests, as in etcd, with one exception. Suppose that the renewal of lease A waits
+//! for a log entry to be applied, and the next renewal, of lease B, is already answered. If B's response waited for
+//! long, the client could consider B expired. So after `RENEWAL_ORDER_TIMEOUT`, B's response overtakes A's. That is
+//! safe, because etcd's clients match a response to its lease by the lease id.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -25,23 +27,30 @@ use crate::front::transport::{Call, MessageReader, Responder, Status, StreamResp
 use crate::limits::{RENEWAL_ORDER_TIMEOUT, RENEWALS_PER_GROUP, STREAM_RENEWALS_MAX};
 use crate::member::leases::RenewalForwarder;
 
-/// Serves keep-alive streams.
+/// Serves the keep-alive streams of one connection thread.
 pub struct KeepAlive {
     pub context: Rc<CallContext>,
     pub renewal_forwarder: Arc<RenewalForwarder>,
-    /// Limits the renewals that the streams of this thread hold.
+    /// Limits the renewals that all streams of this thread have read and not yet responded to. Each stream may hold
+    /// `RENEWALS_PER_GROUP` renewals for free, and needs one permit for each further group of that size.
     pub groups: Semaphore,
 }
 
 impl KeepAlive {
-    /// Answers renewals until the client closes the stream.
+    /// Serves one keep-alive stream, until the client has closed it and all its renewals have their responses.
+    ///
+    /// The stream also ends, with an error, after an invalid or unauthorized request, when a renewal fails, or when the
+    /// call is interrupted, for example because the member stops. A missing lease does not end the stream.
     pub async fn serve(&self, call: &Call, mut messages: MessageReader, respond: Responder) {
         let Some(mut responder) = respond.stream_of(self.context.core.history_name()) else { return };
         let mut interrupted = pin!(interruption(&self.context.core, call));
         let mut stream = Stream { service: self, call, identity: None, groups: Vec::new(), open: Order::default() };
         let (answers, mut answered) = self.renewal_forwarder.open_stream();
         let mut end = None;
+
         loop {
+            // Wait for an answer, for the time at which delayed responses must be sent, for an interruption, or for
+            // more requests. No request is read after the last one, or while the stream holds too many renewals.
             let reads = end.is_none() && stream.make_room();
             let overtake_at = stream.open.overtake_at;
             let mut failure = None;
@@ -58,6 +67,8 @@ impl KeepAlive {
                     self.renewal_forwarder.renew(first, ids, &answers);
                 }
             }
+
+            // Record every answer that has arrived.
             for (number, renewed) in first_answer.into_iter().chain(std::iter::from_fn(|| answered.try_recv().ok())) {
                 match renewed {
                     Ok(ttl) => stream.open.answer(number, ttl),
@@ -66,6 +77,9 @@ impl KeepAlive {
                     Err(error) => failure = Some(error.into()),
                 }
             }
+
+            // Send the responses that are due. A failure ends the stream at once, but the end of the requests does so
+            // only after every renewal has its response.
             let ready = stream.open.take_ready(Instant::now(), failure.is_some());
             if !stream.send(&ready, &mut responder).await {
                 return;
@@ -77,17 +91,23 @@ impl KeepAlive {
     }
 }
 
+/// The state of one keep-alive stream.
 struct Stream<'a> {
     service: &'a KeepAlive,
     call: &'a Call,
+    /// The user who sent the latest renewal, for the statistics of clients.
     identity: Option<Identity>,
+    /// The permits with which this stream may hold more than `RENEWALS_PER_GROUP` renewals, one for each further group.
     groups: Vec<SemaphorePermit<'a>>,
     open: Order,
 }
 
 impl Stream<'_> {
-    /// Adds `next` and the messages that have arrived after it, which are renewed together. Returns how the stream ends
-    /// after them, if it does.
+    /// Queues the request `next`, and the requests that have already arrived behind it, as far as the stream has room.
+    /// Appends their lease ids to `ids`, so that the caller can renew them in one batch.
+    ///
+    /// Returns `None` if more requests may follow. Otherwise returns the stream's final status: `Ok` if the client has
+    /// closed its side, or the error of a refused request.
     async fn read(
         &mut self,
         mut next: Option<Result<Bytes, Status>>,
@@ -100,6 +120,7 @@ impl Stream<'_> {
                 Ok(id) => ids.push(id),
                 Err(status) => return Some(Err(status)),
             }
+
             if !self.make_room() {
                 return None;
             }
@@ -113,7 +134,8 @@ impl Stream<'_> {
         }
     }
 
-    /// Returns whether the stream may hold one more renewal.
+    /// Returns whether the stream may read one more renewal. Acquires the permit that this needs from the limit that
+    /// the thread's streams share, without waiting, and releases the permits that the stream does not need.
     fn make_room(&mut self) -> bool {
         let needed = self.open.count() / RENEWALS_PER_GROUP;
         self.groups.truncate(needed);
@@ -123,12 +145,15 @@ impl Stream<'_> {
         self.groups.len() == needed && self.open.count() < STREAM_RENEWALS_MAX
     }
 
-    /// The caller must be permitted to write all keys of the lease. That is checked at every renewal, because a stream
-    /// can outlive a permission.
+    /// Decodes and authorizes one renewal request, queues its unanswered response, and returns its lease id.
+    ///
+    /// With authentication, the client must be permitted to write all keys of the lease. That is checked at every
+    /// renewal, because a stream can outlive a permission.
     async fn add(&mut self, message: Result<Bytes, Status>) -> Result<LeaseId, Status> {
         let CallContext { core, callers, .. } = &*self.service.context;
         let message = message?;
         let received_bytes = message.len() as u64;
+
         let mut admitted = callers.is_checked(&self.call.credentials).then(|| self.call.clone());
         if let Some(call) = &mut admitted {
             callers.admit_stream(call).await?;
@@ -138,19 +163,22 @@ impl Stream<'_> {
             callers.check_leases(call, Access::Write, &[LeaseId(id)])?;
         }
         self.identity = admitted.and_then(|call| call.identity);
-        // The header has the revision from before the renewal. A watch that starts there misses no delete that the
-        // lease's expiry would have caused.
+
+        // Take the header's revision before the renewal. If the renewal succeeds, the lease had not expired at that
+        // revision, so a watch that starts there sees the deletes of any later expiry.
         let response = LeaseKeepAliveResponse { header: core.current_header(), id, ttl: 0 };
         self.open.push(Renewal { response, received_bytes, is_answered: false });
         Ok(LeaseId(id))
     }
 
-    /// Returns false if the client has disconnected.
+    /// Sends the responses of `renewals`, and counts them in the statistics of clients. Returns false if the client has
+    /// disconnected.
     async fn send(&self, renewals: &[Renewal], responder: &mut StreamResponder) -> bool {
         let replies = &self.service.context.replies;
         if let unknown @ 1.. = renewals.iter().filter(|renewal| renewal.response.ttl <= 0).count() {
             replies.count_unknown_renewals(self.call, self.identity.as_ref(), unknown as u64);
         }
+
         for group in renewals.chunks(RENEWALS_PER_GROUP) {
             let mut frames = Vec::new();
             for renewal in group {
@@ -167,24 +195,31 @@ impl Stream<'_> {
     }
 }
 
+/// A renewal that was read from the stream, and whose response is not sent yet.
 #[derive(Default)]
 struct Renewal {
     response: LeaseKeepAliveResponse,
     received_bytes: u64,
+    /// Whether the result of the renewal has arrived, and is stored as the TTL in `response`.
     is_answered: bool,
 }
 
-/// The renewals of a stream that are not sent yet, by their numbers.
+/// Puts the responses of one keep-alive stream into the order of their requests. Holds each renewal, under its sequence
+/// number in the stream, from its request until its response is taken for sending.
 #[derive(Default)]
 struct Order {
     next_number: u64,
-    /// The newest ones, without gaps, and how many of them are answered.
+    /// The renewals whose responses are still in request order, oldest first. Their sequence numbers are consecutive,
+    /// and end just before `next_number`.
     queue: VecDeque<Renewal>,
+    /// How many renewals in `queue` have their result.
     answered: usize,
-    /// Older ones, which hold up no more answers; and those of them that are answered now.
+    /// The unanswered renewals that the response to a later request has overtaken. They delay no further response.
     overtaken: BTreeMap<u64, Renewal>,
+    /// The renewals whose result arrived after a later response had overtaken them. They are sent next.
     late: BTreeMap<u64, Renewal>,
-    /// When the answers that are held up leave.
+    /// When the answered renewals in `queue` stop waiting for earlier, unanswered renewals, and are sent out of order.
+    /// `None` if no answered renewal waits.
     overtake_at: Option<Instant>,
 }
 
@@ -214,6 +249,10 @@ impl Order {
         renewal.response.ttl = ttl;
     }
 
+    /// Removes and returns the answered renewals whose responses may be sent.
+    ///
+    /// An answered renewal waits behind an earlier renewal that is still unanswered in `queue`. It overtakes that
+    /// renewal when `overtake_at` is reached, or if `is_last` says that the stream is about to end with an error.
     fn take_ready(&mut self, now: Instant, is_last: bool) -> Vec<Renewal> {
         let overtakes = is_last || self.overtake_at.is_some_and(|time| time <= now);
         let mut ready: Vec<Renewal> = std::mem::take(&mut self.late).into_values().collect();
@@ -227,7 +266,8 @@ impl Order {
                 self.overtaken.insert(number, renewal);
             }
         }
-        // A burst must not keep its memory, which no limit counts any longer.
+
+        // Shrink the queue after a burst: the limits count renewals, so they would not cover the unused capacity.
         if self.queue.capacity() > 4 * self.queue.len() + RENEWALS_PER_GROUP {
             self.queue.shrink_to(2 * self.queue.len());
         }

@@ -43,7 +43,7 @@ pub struct BackendProgress {
     log_bytes: AtomicU64,
     /// A snapshot follows the first commit that reaches this applied index.
     snapshot_index: AtomicU64,
-    /// A snapshot also follows a commit once `log_bytes` has reached this value.
+    /// A snapshot follows a commit once this many bytes were written to the log since the last snapshot.
     snapshot_log_bytes: AtomicU64,
     /// The next commit must be followed by a snapshot.
     snapshot_forced: AtomicBool,
@@ -64,7 +64,7 @@ impl BackendProgress {
         self.file_bytes.load(Ordering::Relaxed)
     }
 
-    /// See [`Sizes::total_bytes`].
+    /// The database size that is reported as etcd's `dbSize`, which includes free pages. See [`Sizes::total_bytes`].
     pub fn total_bytes(&self) -> u64 {
         self.total_bytes.load(Ordering::Relaxed)
     }
@@ -108,7 +108,8 @@ impl BackendProgress {
         self.reschedule(|schedule| schedule.record_applied(now, work));
     }
 
-    /// See [`CommitSchedule::hurry`].
+    /// Makes uncommitted changes due for a commit within 100 ms, unless the operator has changed
+    /// `--backend-batch-interval`.
     pub fn hurry_commit(&self) {
         self.reschedule(|schedule| schedule.hurry(Instant::now()));
     }
@@ -194,7 +195,8 @@ impl BackendProgress {
         Ok(())
     }
 
-    /// Like [`Self::wait_for_commit`], for threads that may sleep. Returns false if the member stops first.
+    /// Blocks the thread until the backend has committed everything applied so far. Returns false if the member stops
+    /// first.
     #[must_use]
     pub fn wait_for_commit_blocking(&self, is_stopping: impl Fn() -> bool) -> bool {
         let wanted = self.awaited_commit();

@@ -41,7 +41,8 @@ pub struct CommitSchedule {
     due: Option<Instant>,
     /// The size of the changes applied since the last commit was due.
     bytes: u64,
-    /// The time that it took to apply these changes, which a start after a crash would need again.
+    /// The time that it took to apply the changes since the last commit was due, which a start after a crash would need
+    /// again.
     time: Duration,
 }
 

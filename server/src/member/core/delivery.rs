@@ -178,7 +178,8 @@ impl Core {
         }
     }
 
-    /// Sends raft's queued messages and snapshots to the peers. An isolated member drops the messages.
+    /// Sends raft's queued messages and snapshots to the peers. A member that is isolated, because its files were
+    /// deleted or moved, drops the messages.
     pub(super) fn send(&self, output: &mut RaftOutput<Waiter>) {
         let Some(peers) = self.outgoing.peers() else { return };
         self.outgoing.flush(|messages| {

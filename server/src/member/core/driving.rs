@@ -66,7 +66,8 @@ impl Core {
         if self.is_stopping() {
             return None;
         }
-        // An isolated member drops all messages. It counts heartbeats, to learn whether the others still have a leader.
+        // A member that is isolated, because its files were deleted or moved, drops all messages. It counts heartbeats,
+        // to learn whether the others still have a leader.
         if self.status.is_isolated() {
             if messages.iter().any(|message| message.r#type() == raftpb::MessageType::MsgHeartbeat) {
                 self.files.count_leader_message();
@@ -244,8 +245,8 @@ impl Core {
         self.records.timeline.record(moment, &[(Stage::Applied, self.reader.applied_index())]);
         self.authenticator.record_applied(now, &self.reader, std::mem::take(&mut output.tokens));
         if output.membership_changed {
-            // Update the flag before any reply is sent: a learner begins to serve clients when its publication is
-            // answered.
+            // Update the cached learner flag before any reply is sent. A starting learner begins to serve clients when
+            // its request to publish its name and URLs is answered, and must know by then that it is a learner.
             self.update_learner_status(&machine);
         }
         if output.auth_changed {
@@ -384,8 +385,8 @@ impl Core {
         }
     }
 
-    /// Sleeps towards `until`, for at most `BEAT`, and records a pause of the process if the thread wakes much too
-    /// late. Only the sleep is timed, because a tick may also be late from waiting for a lock.
+    /// Sleeps towards `until`, for at most `BEAT` (200 ms). If the thread wakes at least that much too late, records
+    /// that the process was paused. Only the sleep is timed, because a tick may also be late from waiting for a lock.
     fn sleep_and_note_pause(&self, until: Instant) {
         let asleep = Instant::now();
         let time = until.saturating_duration_since(asleep).min(BEAT);

@@ -26,7 +26,8 @@ pub struct RaftStatus {
     /// The leader as last announced, for tasks that wait for a change of leader.
     leader_seen: watch::Sender<Option<MemberId>>,
     leader_contact: watch::Sender<LeaderContact>,
-    /// Whether `leader_contact` is `Present`. Calls and raft steps read this copy, which needs no lock.
+    /// Whether this member leads or hears from its leader. Calls and raft steps read this copy of `leader_contact`,
+    /// which needs no lock.
     has_live_leader: AtomicBool,
     /// When the current leader was first seen.
     leader_elected_milliseconds: AtomicU64,
@@ -113,7 +114,8 @@ impl RaftStatus {
         self.is_isolated.store(is_isolated, Ordering::Relaxed);
     }
 
-    /// Sets whether the cluster has left this member behind. Returns whether the value has changed.
+    /// Sets whether this member's disk is stalled while the cluster goes on without it. Returns whether the value has
+    /// changed.
     pub fn set_left_behind(&self, is_left_behind: bool) -> bool {
         self.is_left_behind.send_if_modified(|known| std::mem::replace(known, is_left_behind) != is_left_behind)
     }

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A thread whose turns are counted.
+/// A thread that counts the rounds of its periodic work, so that systemd's watchdog notices if the thread hangs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CountedThread {
     /// The raft thread, which counts its ticks: one in each heartbeat interval.
@@ -39,7 +39,7 @@ impl std::fmt::Display for CountedThread {
 
 pub struct LivenessCounters(Vec<AtomicU64>);
 
-/// The turn counts of all threads at one moment.
+/// How many rounds of periodic work the raft thread and each connection thread had completed at one moment.
 pub struct LivenessSample(Vec<u64>);
 
 impl LivenessCounters {
@@ -55,8 +55,8 @@ impl LivenessCounters {
         LivenessSample(self.0.iter().map(|count| count.load(Ordering::Relaxed)).collect())
     }
 
-    /// Returns the first thread that has not completed a turn since `seen`. If all threads have, updates `seen`
-    /// instead.
+    /// Returns the first thread that has not completed a round of its periodic work since the sample `seen`. If all
+    /// threads have, updates `seen` instead.
     pub fn idle_since(&self, seen: &mut LivenessSample) -> Option<CountedThread> {
         let now = self.seen();
         let idle = now.0.iter().zip(&seen.0).position(|(now, before)| now == before);
