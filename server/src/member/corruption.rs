@@ -108,9 +108,10 @@ fn describe<V: View>(view: &V, member_id: MemberId) -> String {
     }
 }
 
-/// Compares a starting member's data with those of all members that answer. Returns an error if the hashes differ at
-/// the same compact revision. A difference at another compact revision is only logged, and nothing is compared if this
-/// member's hash may differ between healthy members.
+/// Compares a starting member's data with those of all members that answer.
+///
+/// Returns an error if the hashes differ at the same compact revision. A difference at another compact revision is only
+/// logged, and nothing is compared if this member's hash may differ between healthy members.
 pub async fn check_at_start<V: View>(view: &V) -> Result<(), String> {
     let own_id = to_hex(view.member_id());
     tracing::info!(local_member_id = %own_id, "starting initial corruption check");

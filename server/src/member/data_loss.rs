@@ -52,8 +52,10 @@ pub fn evidence_of_loss(core: &Core, flags: Flags, sender: MemberId, loss: DataL
     }
 }
 
-/// Stops the member with the verdict's explanation, which says why its data are wrong. If a restart could serve wrong
-/// data before it notices the problem again, also writes the file `data-loss`, which refuses later starts.
+/// Stops the member with the verdict's explanation, which says why its data are wrong.
+///
+/// If a restart could serve wrong data before it notices the problem again, also writes the file `data-loss`, which
+/// refuses later starts.
 pub fn stop(core: &Core, verdict: &Verdict, evidence: &Evidence) {
     let description = verdict.explain(evidence);
     // Stop first, because writing the file waits for the disk. The file still gets written: the member's shutdown waits

@@ -72,7 +72,9 @@ pub async fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity 
 }
 
 /// Periodically samples the counters from which the member's statistics of the last minute are computed, until the task
-/// is dropped. Also passes each result to the outlook, which records incidents for `kvorumctl why`.
+/// is dropped.
+///
+/// Also passes each result to the outlook, which records incidents for `kvorumctl why`.
 pub async fn watch_condition(core: &Core) {
     loop {
         let reading = read_counters(core);
