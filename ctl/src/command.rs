@@ -12,8 +12,6 @@ mod help;
 mod manual;
 mod read;
 #[cfg(test)]
-mod reference;
-#[cfg(test)]
 mod tests;
 
 use std::io::Write as _;

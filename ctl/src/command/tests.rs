@@ -1,3 +1,5 @@
+mod reference;
+
 use kvorum_base::flags::parse as parse_words;
 
 use super::read::find_command;

@@ -2,7 +2,7 @@
 
 use kvorum_testkit::reference::{compare, row};
 
-use super::{Action, Command, Flag};
+use crate::command::{Action, Command, Flag};
 
 const INTRODUCTION: &str = "\
 # All commands of the tools
