@@ -15,7 +15,7 @@
 //!    its name and client URLs, as after most restarts, a linearizable read shows that. Otherwise the member publishes
 //!    them through the log, and waits until that entry is applied.
 //! 8. Serve clients, once a second verdict has found that no other member contradicts this member's data
-//!    (`member::misplaced_data`).
+//!    (`member::misplaced_data`). If the second verdict finds that the data are wrong, the member stops.
 //!
 //! The verdict exists because files and flags can mislead. With kubeadm, the flags of the first member keep saying
 //! "found a cluster of one" after two more members have joined. If that member loses its disk, its next start looks
@@ -180,8 +180,9 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     // certificates into that directory.
     stored_versions::check_format(config)?;
 
-    // Bind all ports. Until the connection threads run, the startup listener answers health probes and `kvorumctl why`
-    // on the client and metrics ports, and keeps all other connections waiting.
+    // Bind all ports. Until the connection threads run, the startup listener answers `kvorumctl why` on client ports,
+    // `/livez` on metrics ports without TLS, and `/readyz` on ports without TLS while the member waits for other
+    // members. The listener keeps all other connections to the client and metrics ports waiting.
     let Ports { urls, clients, metrics, peers, dialer, secure } = Ports::open(config)?;
     let ports_opened = tokio::time::Instant::now();
     let tasks = Arc::new(Tasks::default());

@@ -174,7 +174,8 @@ impl LoginAttempts {
         self.requests.budget.draw(Priority::Lease).await;
     }
 
-    /// Waits until a member is connected. Until then no server is slow, so drawing on the retry budget would waste it.
+    /// Waits until a member is connected. Until then no server is slow, so a hedge would waste the client's retry
+    /// budget. Does not wait if the login is for one fixed endpoint.
     async fn wait_for_connection(&self) {
         if self.endpoint.is_none() {
             drop(self.requests.transport.ready().await);

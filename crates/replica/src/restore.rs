@@ -12,7 +12,9 @@
 //!    end of the new log. Keys, leases, users and alarms stay as they are.
 //! 3. `NewCluster::write_log` creates that log: one committed entry of term 1 for each founder, and a snapshot at the
 //!    last of these entries. The restored keys are in no entry, so a member that joins later gets the database.
-//! 4. `kvorumutl` renames the directory into place. A member therefore never starts on an incomplete restore.
+//! 4. `kvorumutl` renames the directory into place. If the target directory exists, the tool instead moves the files
+//!    and folders into it one by one, the log last. A member refuses a database without a log, so it never starts on
+//!    an incomplete restore.
 //! 5. At its first start, the member checks that log and database belong together (`restart` in `kvorum-node`), and
 //!    computes the name of its history from the data (`consensus/history.rs` there). The founders then elect a leader.
 //!

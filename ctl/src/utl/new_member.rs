@@ -1,8 +1,12 @@
 //! Turns a restored database into the data directory of a member of a new cluster.
 //!
 //! The directory is built under a temporary name and renamed at the end, followed by the log directory if that is
-//! separate. So a member cannot start on an incomplete restore. A restore never removes or overwrites the operator's
-//! files.
+//! separate. If a target directory exists, the files and folders are instead moved into it one by one, the log last. A
+//! member refuses a database without a log, so it cannot start on an incomplete restore. A restore never removes or
+//! overwrites the operator's files.
+//!
+//! The data directory also gets an *origin* ([`Origin`]): a file that records the restored revision, and the timeline
+//! if the source was an archive. The archiver uses the origin to tell the restored history from earlier ones.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -2,9 +2,9 @@
 //!
 //! It answers three kinds of request:
 //!
-//! - `kvorumctl why` learns how far the start has come.
-//! - `/livez` on a metrics port succeeds, so that a liveness probe does not restart the member.
-//! - `/readyz` fails with the reason, if the member waits for other members.
+//! - `kvorumctl why` learns how far the start has come, on a client port.
+//! - `/livez` on a metrics port without TLS succeeds, so that a liveness probe does not restart the member.
+//! - `/readyz` on a port without TLS fails with the reason, if the member waits for other members.
 //!
 //! Every other connection waits, as it would in the kernel's accept queue, and is later handed to the connection
 //! threads.
@@ -52,11 +52,12 @@ impl WaitReason {
 
 /// A kind of request that the listener answers during a start.
 enum StartupRequest {
-    /// A liveness probe of `/livez`.
+    /// A liveness probe of `/livez`. Answered only on a metrics port without TLS.
     Liveness,
-    /// A readiness probe of `/readyz`, with the reason why the member waits.
+    /// A readiness probe of `/readyz`, with the reason why the member waits. Answered only on a port without TLS, and
+    /// only while the member waits for other members.
     Readiness(String),
-    /// A gRPC connection of `kvorumctl why`.
+    /// A gRPC connection of `kvorumctl why`. Answered only on a client port.
     Diagnosis,
 }
 

@@ -22,6 +22,7 @@ pub struct AppliedWork {
     /// Operations that wait for a commit, including those of earlier entries.
     pub operations: usize,
     /// Whether the changes should be committed within `PROMPT_INTERVAL`, and not only after the batch interval.
+    /// Ignored if the operator has changed `--backend-batch-interval`.
     pub is_urgent: bool,
 }
 

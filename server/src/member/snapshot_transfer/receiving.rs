@@ -26,6 +26,7 @@ use crate::member::core::Core;
 
 impl Snapshots {
     /// Imports a database and passes its `MsgSnap` to raft. Blocks until raft has installed or refused the database.
+    /// Skips the import if raft does not need the database.
     pub fn receive(&self, core: &Core, message: raftpb::Message, mut database: IncomingSnapshot) -> anyhow::Result<()> {
         let bytes = database.length;
         let began = Instant::now();
