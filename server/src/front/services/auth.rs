@@ -104,10 +104,12 @@ async fn hash_password(core: &Core, call: &Call, request: &mut InternalRaftReque
         let hashed = core.authenticator.passwords.run(move || passwords::hash(&password, cost)).await?;
         hashed.map(|hash| STANDARD.encode(hash)).map_err(|error| Status::new(Code::Unknown, error.to_string()))
     };
-    if let Some(add) = &mut request.auth_user_add
-        && !add.options.is_some_and(|options| options.no_password)
-    {
-        add.hashed_password = hashed(std::mem::take(&mut add.password)).await?;
+    if let Some(add) = &mut request.auth_user_add {
+        // Take the password out even if the user is to have none, or it would reach the log as plain text.
+        let password = std::mem::take(&mut add.password);
+        if !add.options.is_some_and(|options| options.no_password) {
+            add.hashed_password = hashed(password).await?;
+        }
     }
     if let Some(change) = &mut request.auth_user_change_password {
         // As in etcd, which allows an empty password.

@@ -599,3 +599,24 @@ fn a_flood_of_logins_is_refused_in_part() {
         assert!(accepted >= 64 && refused > 0, "{accepted} logins, {refused} refused");
     });
 }
+
+#[test]
+fn a_password_for_a_user_without_one_does_not_reach_the_log() {
+    run(async {
+        let member = Member::start();
+        let options = Some(UserAddOptions { no_password: true });
+        let user = pb::AuthUserAddRequest {
+            name: "marked name".into(),
+            password: "open sesame".into(),
+            options,
+            ..Default::default()
+        };
+        member.client().auth().user_add(user).await.expect("a user");
+
+        let segments = std::fs::read_dir(member.data_dir().join("member/wal")).expect("the log's folder").flatten();
+        let log: Vec<u8> =
+            segments.flat_map(|file| std::fs::read(file.path()).expect("a file").into_iter().take(1 << 16)).collect();
+        let has = |text: &str| log.windows(text.len()).any(|window| window == text.as_bytes());
+        assert!(has("marked name") && !has("open sesame"));
+    });
+}
