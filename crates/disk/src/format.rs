@@ -11,8 +11,30 @@ use std::path::{Path, PathBuf};
 
 use crate::{DiskError, FileSystem, OpenMode, RealFileSystem};
 
-/// The format that this release writes, and the highest that it reads. `docs/formats.md` says when to raise it.
-pub const FORMAT: u32 = 1;
+/// The highest format that this release reads and writes. `docs/formats.md` says when to raise it.
+pub const FORMAT: u32 = DataFormat::Checksums.number();
+
+/// The format of one database. A data directory has the format of its live database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DataFormat {
+    /// Format 1, which the releases before 0.2 write and read.
+    Plain,
+    /// Format 2, in which every record has a checksum.
+    Checksums,
+}
+
+impl DataFormat {
+    pub const fn number(self) -> u32 {
+        match self {
+            Self::Plain => 1,
+            Self::Checksums => 2,
+        }
+    }
+
+    pub fn has_checksums(self) -> bool {
+        self == Self::Checksums
+    }
+}
 
 /// The name of the file with the format number, in the folder `member`.
 pub(crate) const FILE: &str = "data-format";
@@ -52,14 +74,18 @@ pub(crate) fn check_file(member: &Path) -> Result<(), FormatError> {
 }
 
 pub(crate) fn check(path: &Path, text: &[u8]) -> Result<(), FormatError> {
-    let digits = text.trim_ascii();
-    let is_number = text.len() < TEXT_BYTES_MAX && digits.iter().all(u8::is_ascii_digit);
-    let format = String::from_utf8_lossy(digits).parse().ok().filter(|format| is_number && *format > 0);
-    match format {
+    match parse(text) {
         Some(format) if format <= u64::from(FORMAT) => Ok(()),
         Some(format) => Err(FormatError::Newer { path: path.to_owned(), format }),
         None => Err(FormatError::NoNumber { path: path.to_owned(), text: text.to_owned() }),
     }
+}
+
+/// Reads a stored format number; `None` if the text is no such number.
+pub(crate) fn parse(text: &[u8]) -> Option<u64> {
+    let digits = text.trim_ascii();
+    let is_number = text.len() < TEXT_BYTES_MAX && digits.iter().all(u8::is_ascii_digit);
+    String::from_utf8_lossy(digits).parse().ok().filter(|format| is_number && *format > 0)
 }
 
 fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
@@ -78,17 +104,22 @@ fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(text[..length].to_vec()))
 }
 
-/// Writes the file with the format number into the folder `member`, unless the file exists. A crash leaves either the
-/// whole file or no file.
-pub fn write_if_missing(file_system: &dyn FileSystem, member: &Path) -> Result<(), DiskError> {
+/// Writes the file with the format number into the folder `member`, unless the file has this number or a higher one. A
+/// crash leaves either the whole new file, or the previous state.
+pub fn record(file_system: &dyn FileSystem, member: &Path, format: DataFormat) -> Result<(), DiskError> {
     let path = member.join(FILE);
     let incomplete = member.join(INCOMPLETE_FILE);
     if file_system.exists(&path).map_err(DiskError::at("look for", &path))? {
-        return Ok(());
+        let mut text = [0; TEXT_BYTES_MAX];
+        let read = file_system.open(&path, OpenMode::Read).and_then(|file| file.read_at(0, &mut text));
+        let length = read.map_err(DiskError::at("read", &path))?;
+        if parse(&text[..length]).is_none_or(|stored| stored >= format.number().into()) {
+            return Ok(());
+        }
     }
 
     let file = file_system.open(&incomplete, OpenMode::CreateEmpty).map_err(DiskError::at("create", &incomplete))?;
-    file.write_at(0, format!("{FORMAT}\n").as_bytes()).map_err(DiskError::at("write", &incomplete))?;
+    file.write_at(0, format!("{}\n", format.number()).as_bytes()).map_err(DiskError::at("write", &incomplete))?;
     file.sync_all().map_err(DiskError::at("sync", &incomplete))?;
     file_system.rename(&incomplete, &path).map_err(DiskError::at("rename", &incomplete))?;
     file_system.sync_directory(member).map_err(DiskError::at("sync", member))

@@ -1,8 +1,11 @@
 //! The store's backend on LMDB. Each of etcd's buckets is one LMDB database, with etcd's keys and values. One more
-//! database holds all buckets that etcd does not define.
+//! database holds all buckets that etcd does not define. No record is returned before its checksum is verified, unless
+//! the file has data format 1, which has none.
 //!
 //! The backend's LMDB environment is replaced as a whole by a defragmentation, or by a snapshot from the leader. Each
 //! such environment is a generation, and the generation in use is called live.
+//! - [`checksums`] defines the checksums, [`trees`] writes them, and [`reading`] verifies them at each read.
+//! - [`verify`] checks a whole file, with [`damage`] for its pages. [`scrub`] does that while commits continue.
 //! - [`generations`] determines which generation is live, and replaces it.
 //! - [`exchange`] imports and exports bbolt files.
 //! - [`record_stream`] is the format in which Kvorum members send each other a database.
@@ -16,8 +19,10 @@
 //! means.
 
 mod blocks;
+mod checksums;
 mod damage;
 mod exchange;
+mod finding;
 pub(crate) mod format_record;
 mod generations;
 mod long_keys;
@@ -25,47 +30,53 @@ mod map_size;
 mod mapped_pages;
 mod open_reads;
 mod read_only;
+mod reading;
 mod record_stream;
+mod scrub;
 mod shrink;
 mod sizes;
 mod sweep;
+mod trees;
 mod truncation;
+mod verify;
 
 use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write};
-use std::ops::{Bound, ControlFlow};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use heed::types::Bytes;
-use heed::{Database, DatabaseFlags, Env, EnvFlags, EnvOpenOptions, MdbError, PutFlags, RwTxn, WithoutTls};
+use heed::{Env, EnvFlags, EnvOpenOptions, MdbError, WithoutTls};
 use kvorum_base::instruments::Gauge;
-use kvorum_store::backend::{Backend, BackendError, Bucket, CommitBatch, Operation, ReadTransaction};
+use kvorum_store::backend::{Backend, BackendError, Bucket, CommitBatch, ReadTransaction};
 use parking_lot::{Mutex, RwLock};
 
 use crate::file::{FileId, RealFileSystem, available_bytes, create_durable_directories};
+use crate::format::DataFormat;
 use crate::{DiskError, FileSystem};
 
-pub use damage::{Damage, find_damage};
 pub use exchange::{ExchangeError, Exported, ImportStep, Records, import};
+pub use finding::{Damage, Flaw};
 pub(crate) use generations::GivenBackBackend;
 pub use generations::{LiveDatabase, PreparedGeneration, ReclaimStatus, RemovedGeneration, RetiredGeneration};
 pub use map_size::ADDRESS_SPACE_SHARES;
 pub use record_stream::RecordStream;
+pub use scrub::Scrubbed;
 pub use shrink::{SHRINK_SPARE_BYTES, Shrink};
 pub use sizes::{Sizes, record_bytes};
 pub use truncation::{Truncation, find_truncation};
 pub(crate) use truncation::{is_lmdb, live_file};
+pub use verify::find_damage;
 
-use damage::{Found, damage_of};
-use long_keys::{InKeyOrder, original_record, stored_key, stored_value};
+use checksums::{TREES, Tree};
 use mapped_pages::ScannedPages;
-use open_reads::OpenRead;
+use reading::Reader;
 use shrink::Mirror;
-use sizes::{page_bytes, stored_bytes};
+use sizes::page_bytes;
+use trees::{BucketDatabase, Trees};
+use verify::{Found, damage_of};
 
 /// Maximum number of concurrent read transactions, in all processes that have the file open.
 pub const READERS_MAX: u32 = 1024;
@@ -75,9 +86,6 @@ const PAGE_BYTES_MAX: usize = 64 * 1024;
 
 /// LMDB's name for the data file in an environment's folder.
 const DATA_FILE: &str = "data.mdb";
-
-/// The name of the LMDB database that holds all buckets that etcd does not define.
-const OTHER: &str = "other";
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LmdbOptions {
@@ -213,6 +221,10 @@ impl Backend for LmdbBackend {
         Ok(())
     }
 
+    fn suspect_loss(&self) -> bool {
+        self.generation().suspect_loss()
+    }
+
     fn size_bytes(&self) -> u64 {
         self.generation().size_bytes()
     }
@@ -243,15 +255,11 @@ impl Backend for Generation {
     }
 }
 
-type BucketDatabase = Database<Bytes, Bytes>;
-
 /// One LMDB environment with the member's whole store. A defragmentation or a snapshot from the leader creates a new
 /// generation.
 pub struct Generation {
     environment: Env<WithoutTls>,
-    /// One LMDB database for each bucket, in the order of [`Bucket::ALL`].
-    databases: Vec<BucketDatabase>,
-    other: BucketDatabase,
+    trees: Trees,
     /// The folder in which the environment was opened, which may be a temporary one.
     directory: PathBuf,
     /// The folder's new name, if it was renamed when this generation became live. LMDB does not need the path after
@@ -270,6 +278,15 @@ pub struct Generation {
     scanned: Mutex<ScannedPages>,
     /// The backend's gauge of open read transactions. Set when this generation becomes live.
     open_reads: OnceLock<Arc<Gauge>>,
+    /// The first damage that a read or a scrub has found.
+    damage: OnceLock<Damage>,
+    /// Whether reads omit damaged records instead of failing. Only a salvage sets this.
+    omits_damage: bool,
+    /// Whether the store has missed a record since the last scrub began.
+    is_loss_suspected: AtomicBool,
+    /// Whether a scrub found the file intact although the store had missed a record. The history then has gaps that no
+    /// disk caused, for example from a bug in the etcd that wrote it, and further gaps are no sign of damage.
+    has_known_gaps: AtomicBool,
 }
 
 impl Generation {
@@ -294,41 +311,33 @@ impl Generation {
         // Readers of a killed process stay registered, and would prevent freed pages from ever being reused.
         environment.clear_stale_readers().map_err(fail)?;
 
-        let mut transaction = environment.write_txn().map_err(fail)?;
-        let (databases, other) = open_databases(&environment, &mut transaction).map_err(fail)?;
-        transaction.commit().map_err(fail)?;
+        let trees = Trees::open(&environment).map_err(fail)?;
         if !options.unsafe_no_fsync {
             RealFileSystem
                 .sync_directory(directory)
                 .map_err(|cause| disk_error(DiskError::new("sync", directory, cause)))?;
         }
 
-        let generation = Self::from_parts(environment, databases, other, directory);
+        let generation = Self::from_parts(environment, trees, directory);
         generation.update_sizes(record_bytes)?;
         Ok(generation)
     }
 
     /// Creates an environment in a new folder, with syncs turned off. The environment is not durable until it is synced
     /// explicitly.
-    fn create_unsynced(directory: &Path) -> Result<Self, BackendError> {
+    fn create_unsynced(directory: &Path, format: DataFormat) -> Result<Self, BackendError> {
         create_durable_directories(&RealFileSystem, directory).map_err(|error| BackendError(error.to_string()))?;
         let fail = |error| backend_error("create", directory, error);
         let environment = open_environment(directory, LmdbOptions { unsafe_no_fsync: true }).map_err(fail)?;
-        let (databases, other) = initialize(&environment).map_err(fail)?;
-        Ok(Self::from_parts(environment, databases, other, directory))
+        let trees = Trees::create(&environment, format).map_err(fail)?;
+        Ok(Self::from_parts(environment, trees, directory))
     }
 
-    fn from_parts(
-        environment: Env<WithoutTls>,
-        databases: Vec<BucketDatabase>,
-        other: BucketDatabase,
-        directory: &Path,
-    ) -> Self {
+    fn from_parts(environment: Env<WithoutTls>, trees: Trees, directory: &Path) -> Self {
         let generation = Self {
             map_bytes: environment.info().map_size as u64,
             environment,
-            databases,
-            other,
+            trees,
             directory: directory.to_owned(),
             moved_to: OnceLock::new(),
             file_id: OnceLock::new(),
@@ -338,6 +347,10 @@ impl Generation {
             failure: Mutex::new(None),
             scanned: Mutex::default(),
             open_reads: OnceLock::new(),
+            damage: OnceLock::new(),
+            omits_damage: false,
+            is_loss_suspected: AtomicBool::new(false),
+            has_known_gaps: AtomicBool::new(false),
         };
         generation.refresh_size();
         generation
@@ -365,6 +378,33 @@ impl Generation {
         }
         let id = FileId::of(&self.environment.try_clone_inner_file().ok()?).ok()?;
         Some(*self.file_id.get_or_init(|| id))
+    }
+
+    pub fn format(&self) -> DataFormat {
+        self.trees.format
+    }
+
+    pub fn has_checksums(&self) -> bool {
+        self.format().has_checksums()
+    }
+
+    /// The first damage that a read or a scrub has found. Intact records can still be read afterwards, but the database
+    /// can no longer be copied.
+    pub fn damage(&self) -> Option<&Damage> {
+        self.damage.get()
+    }
+
+    /// Records damage, and returns the error for the operation that met it.
+    fn damaged(&self, flaw: Flaw) -> BackendError {
+        let damage = Damage { path: self.path(), flaw };
+        let error = BackendError(damage.to_string());
+        self.damage.get_or_init(|| damage);
+        error
+    }
+
+    /// Fails if damage has been found.
+    fn check_undamaged(&self) -> Result<(), BackendError> {
+        self.damage().map_or(Ok(()), |damage| Err(BackendError(damage.to_string())))
     }
 
     /// See [`Backend::read`].
@@ -407,47 +447,17 @@ impl Generation {
 
     /// Commits `batch`. Returns the total size of the used pages, and the total size of the records, after the commit.
     fn write(&self, batch: &CommitBatch) -> Result<(u64, u64), heed::Error> {
-        let mut transaction = self.environment.write_txn()?;
-        let mut record_bytes = self.record_bytes.load(Ordering::Relaxed);
-        for operation in &batch.operations {
-            let (added, removed) = self.apply(&mut transaction, operation)?;
-            record_bytes = (record_bytes + added).saturating_sub(removed);
-        }
-        let page_bytes = page_bytes(self, &transaction)?;
-        transaction.commit()?;
+        let mut writing = self.trees.write(&self.environment)?;
+        batch.operations.iter().try_for_each(|operation| writing.apply(operation))?;
+
+        let record_bytes = self.record_bytes.load(Ordering::Relaxed).saturating_add_signed(writing.record_bytes_change);
+        let page_bytes = page_bytes(self, &writing.transaction)?;
+        writing.commit()?;
         Ok((page_bytes, record_bytes))
     }
 
-    /// Applies one operation. Returns the size of the records that it added, and the size of those that it removed or
-    /// replaced.
-    fn apply(&self, transaction: &mut RwTxn<'_>, operation: &Operation) -> Result<(u64, u64), heed::Error> {
-        let revisions = self.database(Bucket::Key);
-        match operation {
-            Operation::AppendRevision { revision, tombstone: false, value } => {
-                append(revisions, transaction, &revision.to_key(), value)
-            }
-            Operation::AppendRevision { revision, tombstone: true, value } => {
-                append(revisions, transaction, &revision.to_tombstone_key(), value)
-            }
-            Operation::AppendTombstones(tombstones) => tombstones.iter().try_fold((0, 0), |sum, (revision, value)| {
-                let (added, removed) = append(revisions, transaction, &revision.to_tombstone_key(), value)?;
-                Ok((sum.0 + added, sum.1 + removed))
-            }),
-            Operation::RemoveRevision { revision, tombstone: false } => {
-                delete(revisions, transaction, &revision.to_key())
-            }
-            Operation::RemoveRevision { revision, tombstone: true } => {
-                delete(revisions, transaction, &revision.to_tombstone_key())
-            }
-            Operation::Put { bucket, key, value } => {
-                put(self.database(*bucket), transaction, &stored_key(key), &stored_value(key, value))
-            }
-            Operation::Delete { bucket, key } => delete(self.database(*bucket), transaction, &stored_key(key)),
-        }
-    }
-
     fn database(&self, bucket: Bucket) -> BucketDatabase {
-        self.databases[bucket as usize]
+        self.trees.database(Tree::Bucket(bucket))
     }
 
     fn add_scanned(&self, scan: &ScannedPages) {
@@ -465,8 +475,14 @@ impl Generation {
         }
     }
 
+    /// Converts an error of LMDB. If LMDB has met an invalid page, that counts as damage.
     fn error(&self, operation: &str, error: heed::Error) -> BackendError {
-        backend_error(operation, self.directory(), error)
+        match error {
+            heed::Error::Mdb(MdbError::Corrupted | MdbError::PageNotFound) => {
+                self.damaged(Flaw::Unreadable(error.to_string()))
+            }
+            _ => backend_error(operation, self.directory(), error),
+        }
     }
 }
 
@@ -476,13 +492,20 @@ fn check_and_count(file: PathBuf, report: &mut dyn FnMut(OpenStep<'_>)) -> Resul
     let damage = damage_of(file, &mut |found| match found {
         Found::Record { tree, key, value } => {
             bytes += record_bytes(key, value);
-            if tree == Bucket::Key.name().as_bytes() {
+            if tree == Tree::Bucket(Bucket::Key) {
                 report(OpenStep::Revision { key, value });
             }
         }
+        Found::Flaw(_) => {}
         Found::Progress { done_bytes, total_bytes } => report(OpenStep::Progress { done_bytes, total_bytes }),
     })?;
-    damage.map_or(Ok(bytes), |damage| Err(BackendError(damage.to_string())))
+
+    let Some(damage) = damage else { return Ok(bytes) };
+    let salvage = match damage.flaw {
+        Flaw::Page { .. } => "",
+        _ => ". Without a backup, `kvorumutl verify --salvage` saves all records that are intact",
+    };
+    Err(BackendError(format!("{damage}. Nothing was changed. {}{salvage}", crate::REPLACE)))
 }
 
 /// Creates an empty environment in a temporary folder, and moves its file into `directory` when it is complete and
@@ -497,7 +520,7 @@ fn create(directory: &Path, options: LmdbOptions) -> Result<(), BackendError> {
 
     let fail = |error| backend_error("create", &temporary, error);
     let environment = open_environment(&temporary, options).map_err(fail)?;
-    initialize(&environment).map_err(fail)?;
+    Trees::create(&environment, DataFormat::Checksums).map_err(fail)?;
     environment.prepare_for_closing().wait();
 
     let source = temporary.join(DATA_FILE);
@@ -518,35 +541,6 @@ fn open_error(directory: &Path, error: heed::Error) -> BackendError {
 fn backend_error(operation: &str, directory: &Path, error: heed::Error) -> BackendError {
     let advice = map_size::advice(&error);
     BackendError(format!("cannot {operation} {}: {error}{advice}", directory.join(DATA_FILE).display()))
-}
-
-/// Puts a record whose key is normally the highest, so that LMDB can append it without a search. Any other key, as in a
-/// replay, is put at its proper place. Returns the sizes of the added and of the replaced record.
-fn append(
-    database: BucketDatabase,
-    transaction: &mut RwTxn<'_>,
-    key: &[u8],
-    value: &[u8],
-) -> Result<(u64, u64), heed::Error> {
-    match database.put_with_flags(transaction, PutFlags::APPEND, key, value) {
-        Err(heed::Error::Mdb(MdbError::KeyExist)) => put(database, transaction, key, value),
-        result => result.map(|()| (record_bytes(key, value), 0)),
-    }
-}
-
-fn put(
-    database: BucketDatabase,
-    transaction: &mut RwTxn<'_>,
-    key: &[u8],
-    value: &[u8],
-) -> Result<(u64, u64), heed::Error> {
-    let replaced = stored_bytes(database, transaction, key)?;
-    database.put(transaction, key, value).map(|()| (record_bytes(key, value), replaced))
-}
-
-fn delete(database: BucketDatabase, transaction: &mut RwTxn<'_>, key: &[u8]) -> Result<(u64, u64), heed::Error> {
-    let removed = stored_bytes(database, transaction, key)?;
-    database.delete(transaction, key).map(|_| (0, removed))
 }
 
 /// How long a member that restarts within one process waits for its predecessor to close the database. This is longer
@@ -584,7 +578,7 @@ fn create_lock_file(path: &Path) -> std::io::Result<()> {
 #[allow(unsafe_code)]
 fn open_with_map_size(directory: &Path, options: LmdbOptions, map_size: usize) -> Result<Env<WithoutTls>, heed::Error> {
     let mut builder = EnvOpenOptions::new().read_txn_without_tls();
-    builder.map_size(map_size).max_readers(READERS_MAX).max_dbs(Bucket::ALL.len() as u32 + 1);
+    builder.map_size(map_size).max_readers(READERS_MAX).max_dbs(TREES as u32);
     if options.unsafe_no_fsync {
         // SAFETY: the flag only disables durability, as the operator requested.
         unsafe { builder.flags(EnvFlags::NO_SYNC) };
@@ -592,86 +586,6 @@ fn open_with_map_size(directory: &Path, options: LmdbOptions, map_size: usize) -
     // SAFETY: the folder is private to the member (mode 0700), which holds the lock of its log while it runs, and only
     // LMDB writes to the file.
     unsafe { builder.open(directory) }
-}
-
-/// Creates the databases of a new environment, and the record with the version number of its format.
-fn initialize(environment: &Env<WithoutTls>) -> Result<(Vec<BucketDatabase>, BucketDatabase), heed::Error> {
-    let mut transaction = environment.write_txn()?;
-    let databases = open_databases(environment, &mut transaction)?;
-    format_record::write(environment, &mut transaction)?;
-    transaction.commit().map(|()| databases)
-}
-
-/// Opens the databases of all buckets, in the order of [`Bucket::ALL`], and the database for buckets that etcd does not
-/// define. Creates the databases that are missing.
-fn open_databases(
-    environment: &Env<WithoutTls>,
-    transaction: &mut RwTxn<'_>,
-) -> Result<(Vec<BucketDatabase>, BucketDatabase), heed::Error> {
-    let mut open = |name| {
-        let mut options = environment.database_options().types::<Bytes, Bytes>();
-        options.name(name).flags(DatabaseFlags::empty()).create(transaction)
-    };
-    let mut databases = Vec::with_capacity(Bucket::ALL.len());
-    for bucket in Bucket::ALL {
-        databases.push(open(bucket.name())?);
-    }
-    Ok((databases, open(OTHER)?))
-}
-
-struct Reader<'g> {
-    generation: &'g Generation,
-    transaction: OpenRead<'g>,
-}
-
-impl Reader<'_> {
-    fn error(&self, error: heed::Error) -> BackendError {
-        self.generation.error("read", error)
-    }
-}
-
-impl ReadTransaction for Reader<'_> {
-    fn fetch(&self, bucket: Bucket, key: &[u8], receive: &mut dyn FnMut(&[u8])) -> Result<bool, BackendError> {
-        // LMDB rejects empty keys; to callers such a key is merely absent.
-        if key.is_empty() {
-            return Ok(false);
-        }
-        let key = stored_key(key);
-        let value = self.generation.database(bucket).get(&self.transaction, &key).map_err(|error| self.error(error))?;
-        if let Some(value) = value {
-            mapped_pages::prefetch(value);
-            receive(original_record(&key, value).1);
-        }
-        Ok(value.is_some())
-    }
-
-    fn scan(
-        &self,
-        bucket: Bucket,
-        from: &[u8],
-        until: Option<&[u8]>,
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) -> Result<(), BackendError> {
-        if until.is_some_and(|until| from >= until) {
-            return Ok(());
-        }
-
-        let from = if from.is_empty() { Bound::Unbounded } else { Bound::Included(from) };
-        let until = until.map_or(Bound::Unbounded, Bound::Excluded);
-        let database = self.generation.database(bucket);
-        let records = database.range(&self.transaction, &(from, until)).map_err(|error| self.error(error))?;
-
-        let mut scanned = ScannedPages::default();
-        for record in InKeyOrder::of(records) {
-            let (key, value) = record.map_err(|error| self.error(error))?;
-            scanned.add(value);
-            if visit(key, value).is_break() {
-                break;
-            }
-        }
-        self.generation.add_scanned(&scanned);
-        Ok(())
-    }
 }
 
 #[cfg(test)]

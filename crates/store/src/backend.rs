@@ -121,9 +121,15 @@ pub struct CommitBatch {
 
 /// A consistent view of the backend, held for a bounded time.
 pub trait ReadTransaction {
-    /// Passes the value to `receive` if the key exists, and returns whether the key exists. The value may not be loaded
-    /// from disk yet: `receive` blocks only if it reads the bytes, not if it only takes their length.
+    /// Passes the value to `receive` if the key exists, and returns whether the key exists.
     fn fetch(&self, bucket: Bucket, key: &[u8], receive: &mut dyn FnMut(&[u8])) -> Result<bool, BackendError>;
+
+    /// Begins to load a value from the disk, and does not wait for it. Returns the value's approximate length, or 0 if
+    /// the key does not exist.
+    fn prefetch(&self, bucket: Bucket, key: &[u8]) -> Result<usize, BackendError> {
+        let mut length = 0;
+        self.fetch(bucket, key, &mut |value| length = value.len()).map(|_| length)
+    }
 
     /// Visits records with `from <= key < until` in key order until `visit` breaks. Without `until`, the scan runs to
     /// the end of the bucket.
@@ -168,6 +174,15 @@ pub trait Backend: Send + Sync {
     /// Writes the batch in one transaction and returns when it is durable and visible to new read transactions.
     /// Called by one thread at a time.
     fn commit(&self, batch: &CommitBatch) -> Result<(), BackendError>;
+
+    /// Tells the backend that a read has missed a record that the store expects. A disk that returns an outdated block
+    /// has that effect, although all records that were read are valid.
+    ///
+    /// Returns whether the record may be lost, so that the read must fail. A backend that can verify itself does so
+    /// soon. If it turns out intact, the gap is part of the stored history, and later calls return false.
+    fn suspect_loss(&self) -> bool {
+        false
+    }
 
     /// Size of the database file on disk.
     fn size_bytes(&self) -> u64;

@@ -88,6 +88,11 @@ impl Backend for MemoryBackend {
         Ok(())
     }
 
+    /// Memory returns no outdated records, so a gap is a bug that must not go unnoticed.
+    fn suspect_loss(&self) -> bool {
+        true
+    }
+
     fn size_bytes(&self) -> u64 {
         self.size_in_use_bytes()
     }

@@ -234,7 +234,13 @@ impl SharedStore {
     /// Reads the `KeyValue` of a put that the index lists. Unlike in `fetch`, a missing record is an error, because the
     /// store is then damaged.
     pub(crate) fn fetch_known(&self, revision: Revision) -> Result<KvBytes, BackendError> {
-        self.fetch(revision)?.ok_or_else(|| missing(revision))
+        self.fetch(revision)?.ok_or_else(|| self.missing(revision))
+    }
+
+    /// The error if the index lists a revision that the backend lacks: the store is damaged.
+    pub(crate) fn missing(&self, revision: Revision) -> BackendError {
+        self.backend.suspect_loss();
+        BackendError(format!("revision {}_{} is in the index but not stored", revision.main, revision.sub))
     }
 }
 
@@ -243,11 +249,6 @@ impl SharedStore {
 fn next_generation() -> u64 {
     static LAST: AtomicU64 = AtomicU64::new(0);
     LAST.fetch_add(1, Ordering::Relaxed) + 1
-}
-
-/// The error if the index and the stored records disagree: the store is damaged.
-pub(crate) fn missing(revision: Revision) -> BackendError {
-    BackendError(format!("revision {}_{} is in the index but not stored", revision.main, revision.sub))
 }
 
 pub(crate) fn fetch_in(transaction: &dyn ReadTransaction, revision: Revision) -> Result<Option<KvBytes>, BackendError> {

@@ -19,6 +19,7 @@ use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, ClusterState, InitialCluster};
 use kvorum_disk::directory::{MemberPaths, StagedMember, is_vacant};
 use kvorum_disk::file::sync_name;
+use kvorum_disk::format::DataFormat;
 use kvorum_disk::{
     DiskError, FileSystem, Generation, OpenMode, RealFileSystem, WalMetadata, create_durable_directories,
 };
@@ -78,7 +79,8 @@ impl NewMember {
         let staged = StagedMember::begin(&self.data, self.wal.as_deref()).map_err(|error| to_failure(&error))?;
         let paths = staged.paths();
         create_durable_directories(&RealFileSystem, &paths.snapshots()).map_err(|error| to_failure(&error))?;
-        kvorum_disk::format::write_if_missing(&RealFileSystem, &paths.member).map_err(|error| to_failure(&error))?;
+        kvorum_disk::format::record(&RealFileSystem, &paths.member, DataFormat::Checksums)
+            .map_err(|error| to_failure(&error))?;
         Ok(staged)
     }
 

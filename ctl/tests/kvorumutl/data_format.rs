@@ -95,13 +95,13 @@ async fn killed_member() -> Member {
 async fn a_directory_of_a_later_or_unreadable_format_is_refused_unchanged() {
     let mut member = killed_member().await;
     let folder = member.folder().join("data/member");
-    for (contents, cause) in [("", "no format number"), ("2\n", "data-format: the data format is 2, but")] {
+    for (contents, cause) in [("", "no format number"), ("3\n", "data-format: the data format is 3, but")] {
         fs::write(folder.join("data-format"), contents).expect("the folder is writable");
         assert_all_refuse(&mut member, cause);
     }
     // A later format may have other files.
     fs::rename(folder.join("backend"), folder.join("store")).expect("the folder is writable");
-    assert_all_refuse(&mut member, "the data format is 2, but");
+    assert_all_refuse(&mut member, "the data format is 3, but");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -109,7 +109,7 @@ async fn a_database_of_a_later_or_unreadable_format_is_refused_wherever_it_is() 
     let mut member = killed_member().await;
     let database = member.folder().join("data/member/backend/data.mdb");
     let copy = member.folder().join("copy.db");
-    for (format, cause) in [(b'?', "no format number"), (b'2', "the data format is 2, but")] {
+    for (format, cause) in [(b'?', "no format number"), (b'3', "the data format is 3, but")] {
         set_format(&database, format);
         assert_all_refuse(&mut member, cause);
         fs::copy(&database, &copy).expect("the folder is writable");
@@ -120,8 +120,8 @@ async fn a_database_of_a_later_or_unreadable_format_is_refused_wherever_it_is() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_number_is_in_all_new_data_of_kvorum_and_in_none_of_etcds_formats() {
     let assert_numbered = |data: &Path, backend: &str| {
-        assert_eq!(fs::read_to_string(data.join("member/data-format")).ok().as_deref(), Some("1\n"));
-        assert_eq!(format_of(&data.join("member").join(backend).join("data.mdb")), Some('1'));
+        assert_eq!(fs::read_to_string(data.join("member/data-format")).ok().as_deref(), Some("2\n"));
+        assert_eq!(format_of(&data.join("member").join(backend).join("data.mdb")), Some('2'));
     };
     let mut member = Member::start(&tools::kvorum(), &[]).expect("the server must start");
     let [data, snapshot, restored] = ["data", "snapshot.db", "restored"].map(|name| member.folder().join(name));

@@ -157,7 +157,8 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
 
     // Record the format of the data directory. Then write the file `log-id`, which ties the log to this directory, so
     // that a later start refuses another log, or an older copy of this log.
-    if let Err(error) = kvorum_disk::format::write_if_missing(&*file_system, &config.member_dir()) {
+    if let Err(error) = kvorum_disk::format::record(&*file_system, &config.member_dir(), backend.generation().format())
+    {
         // A member on a full disk must start, so that data can be deleted.
         tracing::warn!(error = %error, "cannot write the number of the data format; the next start tries again");
     }

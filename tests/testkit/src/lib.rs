@@ -29,6 +29,7 @@
 pub mod certificates;
 pub mod client;
 pub mod command;
+pub mod damage;
 #[cfg(feature = "embed")]
 pub mod embed;
 pub mod folder;

@@ -384,7 +384,7 @@ fn simulated_member(disk: &SimulatedFileSystem, backend: &LmdbBackend) -> Member
     file.write_at(0, b"the store").unwrap();
     file.sync_all().unwrap();
     disk.sync_directory(&live).unwrap();
-    crate::format::write_if_missing(disk, &places.member).unwrap();
+    crate::format::record(disk, &places.member, crate::format::DataFormat::Checksums).unwrap();
     places
 }
 

@@ -1,9 +1,9 @@
-//! Detects damaged databases. LMDB has no checksums and trusts its pages: one flipped bit in the wrong place can kill
-//! the process, or make LMDB overwrite a page that is in use. So before a database is opened, every page that belongs
-//! to a tree is checked, without mapping the file and without changing it. Values are not checked.
+//! Checks LMDB's structure. LMDB has no checksums and trusts its pages: one flipped bit in the wrong place can kill the
+//! process, or make LMDB overwrite a page that is in use. So before a database is opened, every page that belongs to a
+//! tree is checked, without mapping the file and without changing it.
 //!
 //! The check reads each level of a tree, and then the tree's long values, in the order of their offsets in the file. It
-//! passes the records that it finds to the caller, so that a start reads the file only once.
+//! passes the records that it meets to `verify`, which checks their contents, so that a start reads the file only once.
 //!
 //! An intact file has these properties (see `lmdb.h` and `mdb.c`):
 //! - Each page contains its own number and type, and its nodes lie within the page.
@@ -12,24 +12,17 @@
 //! - No page is used twice, or is both used and free.
 
 use std::cmp::Ordering;
-use std::fmt;
-use std::fs::File;
 use std::io;
 use std::num::NonZero;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 
-use super::sweep::{READ_BYTES_MAX, sweep};
+use super::sweep::{READ_BYTES_MAX, ReadAt, sweep};
 use super::truncation::{
     HAS_OVERFLOW_VALUE, IS_BRANCH, IS_LEAF, LAST_PAGE_AT, META_BYTES, META_PAGES, NO_PAGE, NODE_FLAGS_AT,
     NODE_HEADER_BYTES, NODE_KEY_LENGTH_AT, NODES_END_AT, PAGE_BYTES_MAX, PAGE_BYTES_MIN, PAGE_FLAGS_AT,
-    PAGE_HEADER_BYTES, PAGE_NUMBER_BYTES, PAGE_SIZE_AT, TRANSACTION_AT, TREE_DEPTH_MAX, last_committed_meta, live_file,
-    u16_at, u32_at, u64_at,
+    PAGE_HEADER_BYTES, PAGE_NUMBER_BYTES, PAGE_SIZE_AT, TRANSACTION_AT, TREE_DEPTH_MAX, last_committed_meta, u16_at,
+    u32_at, u64_at,
 };
-use crate::DiskError;
-use crate::error::REPLACE;
-use kvorum_store::backend::BackendError;
 
 /// Mask of the page type flags: branch, leaf, overflow, meta, and two types for keys with several values, which Kvorum
 /// does not use.
@@ -62,51 +55,19 @@ pub(super) const TREE_ROOT_AT: usize = 40;
 const TREE_FLAGS: u16 = 0x7f;
 const HAS_NUMBERS_AS_KEYS: u16 = 0x08;
 
-/// A database file that LMDB must not read. The `Display` text says what to do about it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
-    pub path: PathBuf,
-    pub page: u64,
-    pub what: &'static str,
-}
-
-impl fmt::Display for Damage {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { path, page, what } = self;
-        let path = path.display();
-        write!(formatter, "{path} is damaged: page {page} {what}. Nothing was changed. {REPLACE}")
-    }
-}
-
-/// Checks the live environment's file for damage. Nobody may write to the file meanwhile. Call
-/// [`super::find_truncation`] first: this function assumes an LMDB file with all its pages.
-///
-/// # Errors
-/// If the file cannot be read.
-pub fn find_damage(directory: &Path) -> Result<Option<Damage>, BackendError> {
-    live_file(directory)?.map_or(Ok(None), |path| damage_of(path, &mut |_| {}))
-}
-
-/// What the check for damage reports while it reads. The check may still find damage after any of these reports.
-pub(super) enum Found<'f> {
-    /// A record as LMDB stores it, with the name of its tree. Records are reported in no particular order.
-    Record { tree: &'f [u8], key: &'f [u8], value: &'f [u8] },
+/// What the check meets in the file. The check may still find damage after any of these.
+pub(super) enum Met<'f> {
+    /// A record of LMDB's unnamed database. All of these come before the first tree.
+    Name { key: &'f [u8], value: &'f [u8] },
+    /// The following records belong to the tree with this name.
+    Tree { name: &'f [u8] },
+    /// A record as LMDB stores it. The records of a tree come in no particular order.
+    Record { key: &'f [u8], value: &'f [u8] },
     /// How many bytes of the used pages have been checked, and how many there are in total.
     Progress { done_bytes: u64, total_bytes: u64 },
 }
 
-/// Like [`find_damage`], for any data file.
-pub(super) fn damage_of(path: PathBuf, found: &mut dyn FnMut(Found<'_>)) -> Result<Option<Damage>, BackendError> {
-    let failed = |cause| BackendError(DiskError::new("read", &path, cause).to_string());
-    let file = File::open(&path).map_err(failed)?;
-    match check_file(&file, found) {
-        Ok(()) => Ok(None),
-        Err(CheckError::Io(error)) => Err(failed(error)),
-        Err(CheckError::Damaged { page, what }) => Ok(Some(Damage { path, page, what })),
-    }
-}
-
-enum CheckError {
+pub(super) enum CheckError {
     Io(io::Error),
     Damaged { page: u64, what: &'static str },
 }
@@ -123,31 +84,47 @@ fn damaged<T>(page: u64, what: &'static str) -> CheckResult<T> {
     Err(CheckError::Damaged { page, what })
 }
 
-fn check_file(file: &File, found: &mut dyn FnMut(Found<'_>)) -> CheckResult {
-    let mut metas = [vec![0; META_BYTES], vec![0; META_BYTES]];
-    file.read_exact_at(&mut metas[0], 0)?;
-    let page_bytes = u32_at(&metas[0], PAGE_SIZE_AT).unwrap_or_default();
-    if !page_bytes.is_power_of_two() || !(PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&u64::from(page_bytes)) {
-        return damaged(0, "does not state the page size");
-    }
-    let page_bytes = page_bytes as usize;
-    file.read_exact_at(&mut metas[1], page_bytes as u64)?;
-    let [first, second] = metas;
-    if first[PAGE_HEADER_BYTES..VERSION_END_AT] != second[PAGE_HEADER_BYTES..VERSION_END_AT]
-        || u32_at(&second, PAGE_SIZE_AT) != u32_at(&first, PAGE_SIZE_AT)
-    {
-        return damaged(1, "differs from page 0");
-    }
+/// What the two meta pages of a file say.
+pub(super) struct Metas {
+    page_bytes: usize,
+    /// The number and the contents of the meta page that describes the last commit.
+    number: u64,
+    meta: Vec<u8>,
+}
 
-    // LMDB uses the meta page with the higher commit number. Commits alternate between the two pages.
-    let commits = [u64_at(&first, TRANSACTION_AT), u64_at(&second, TRANSACTION_AT)].map(Option::unwrap_or_default);
-    let number = u64::from(commits[0] < commits[1]);
-    if commits[0].abs_diff(commits[1]) > 1 {
-        return damaged(number, "has a commit number that does not follow the other meta page's");
-    }
+impl Metas {
+    /// Reads both meta pages, and checks that they agree.
+    pub(super) fn read(file: &dyn ReadAt) -> CheckResult<Self> {
+        let mut metas = [vec![0; META_BYTES], vec![0; META_BYTES]];
+        file.fill(&mut metas[0], 0)?;
+        let page_bytes = u32_at(&metas[0], PAGE_SIZE_AT).unwrap_or_default();
+        if !page_bytes.is_power_of_two() || !(PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&u64::from(page_bytes)) {
+            return damaged(0, "does not state the page size");
+        }
+        let page_bytes = page_bytes as usize;
+        file.fill(&mut metas[1], page_bytes as u64)?;
+        let [first, second] = metas;
+        if first[PAGE_HEADER_BYTES..VERSION_END_AT] != second[PAGE_HEADER_BYTES..VERSION_END_AT]
+            || u32_at(&second, PAGE_SIZE_AT) != u32_at(&first, PAGE_SIZE_AT)
+        {
+            return damaged(1, "differs from page 0");
+        }
 
-    let meta = last_committed_meta(first, second);
-    let pages = u64_at(&meta, LAST_PAGE_AT).unwrap_or_default().saturating_add(1);
+        // LMDB uses the meta page with the higher commit number. Commits alternate between the two pages.
+        let commits = [u64_at(&first, TRANSACTION_AT), u64_at(&second, TRANSACTION_AT)].map(Option::unwrap_or_default);
+        let number = u64::from(commits[0] < commits[1]);
+        if commits[0].abs_diff(commits[1]) > 1 {
+            return damaged(number, "has a commit number that does not follow the other meta page's");
+        }
+
+        Ok(Self { page_bytes, number, meta: last_committed_meta(first, second) })
+    }
+}
+
+/// Checks all pages of the commit that `metas` describes.
+pub(super) fn check_trees(file: &dyn ReadAt, metas: &Metas, found: &mut dyn FnMut(Met<'_>)) -> CheckResult {
+    let Metas { page_bytes, number, ref meta } = *metas;
+    let pages = u64_at(meta, LAST_PAGE_AT).unwrap_or_default().saturating_add(1);
     let words = usize::try_from(pages / 64 + 1).ok().filter(|words| *words <= WORDS_MAX);
     let Some(words) = words.filter(|_| pages >= META_PAGES) else {
         return damaged(number, "has an invalid number of pages");
@@ -159,7 +136,8 @@ fn check_file(file: &File, found: &mut dyn FnMut(Found<'_>)) -> CheckResult {
     checker.check_tree(number, &meta[FREE_TREE_AT..FREE_TREE_AT + TREE_BYTES], TreeKind::Free)?;
     checker.check_tree(number, &meta[NAMES_TREE_AT..NAMES_TREE_AT + TREE_BYTES], TreeKind::Names)?;
     for NamedTree { referrer, name, record } in std::mem::take(&mut checker.named) {
-        checker.check_tree(referrer, &record, TreeKind::Records(&name))?;
+        (checker.found)(Met::Tree { name: &name });
+        checker.check_tree(referrer, &record, TreeKind::Records)?;
     }
     Ok(())
 }
@@ -172,18 +150,18 @@ const PROGRESS_PAGES: u64 = 1024;
 const WORDS_MAX: usize = super::map_size::MAP_SIZE_BYTES_MAX / 512 / 64;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum TreeKind<'n> {
+enum TreeKind {
     Free,
     Names,
-    /// The tree of one named database, such as a bucket, with that name.
-    Records(&'n [u8]),
+    /// The tree of one named database, such as a bucket.
+    Records,
 }
 
-impl TreeKind<'_> {
+impl TreeKind {
     fn compare(self, left: &[u8], right: &[u8]) -> Ordering {
         match self {
             TreeKind::Free => u64_at(left, 0).cmp(&u64_at(right, 0)),
-            TreeKind::Names | TreeKind::Records(_) => left.cmp(right),
+            TreeKind::Names | TreeKind::Records => left.cmp(right),
         }
     }
 }
@@ -235,8 +213,8 @@ struct NamedTree {
 }
 
 /// What is known of a tree while it is checked.
-struct Tree<'n> {
-    kind: TreeKind<'n>,
+struct Tree {
+    kind: TreeKind,
     /// The height of the level that is being read. Leaves have height 1.
     depth: u16,
     keys: Keys,
@@ -263,7 +241,7 @@ impl Node<'_> {
 }
 
 struct FileChecker<'f> {
-    file: &'f File,
+    file: &'f dyn ReadAt,
     page_bytes: usize,
     pages: u64,
     /// One bit for each page, set once the page was found in a tree or in a free list. `used` and `free` count the
@@ -273,12 +251,12 @@ struct FileChecker<'f> {
     free: u64,
     /// The named databases that were found in the tree of names, and are still to be checked.
     named: Vec<NamedTree>,
-    found: &'f mut dyn FnMut(Found<'_>),
+    found: &'f mut dyn FnMut(Met<'_>),
 }
 
 impl FileChecker<'_> {
     /// Checks a tree. `record` is its tree record, found on the page `referrer`.
-    fn check_tree(&mut self, referrer: u64, record: &[u8], kind: TreeKind<'_>) -> CheckResult {
+    fn check_tree(&mut self, referrer: u64, record: &[u8], kind: TreeKind) -> CheckResult {
         let fields = u16_at(record, TREE_FLAGS_AT).zip(u16_at(record, TREE_DEPTH_AT)).zip(u64_at(record, TREE_ROOT_AT));
         let Some(((flags, depth), root)) = fields else { return damaged(referrer, "has an incomplete tree record") };
         let expected = if kind == TreeKind::Free { HAS_NUMBERS_AS_KEYS } else { 0 };
@@ -313,7 +291,7 @@ impl FileChecker<'_> {
         Ok(())
     }
 
-    fn check_page(&mut self, tree: &mut Tree<'_>, child: &Child, page: &[u8]) -> CheckResult {
+    fn check_page(&mut self, tree: &mut Tree, child: &Child, page: &[u8]) -> CheckResult {
         let number = child.number;
         self.mark_used(number, 1, number)?;
         if page.len() < self.page_bytes {
@@ -358,7 +336,7 @@ impl FileChecker<'_> {
         Ok(())
     }
 
-    fn check_leaf_node(&mut self, tree: &mut Tree<'_>, number: u64, node: &Node<'_>) -> CheckResult {
+    fn check_leaf_node(&mut self, tree: &mut Tree, number: u64, node: &Node<'_>) -> CheckResult {
         let is_tree = tree.kind == TreeKind::Names && node.flags == IS_TREE;
         if node.flags == HAS_OVERFLOW_VALUE {
             let Some(first) = u64_at(node.rest, 0) else { return damaged(number, "has a node outside the page") };
@@ -389,7 +367,7 @@ impl FileChecker<'_> {
     ///
     /// The value may have more pages than it needs: a value that was written twice within a commit keeps the pages of
     /// the longer version.
-    fn check_long_value(&mut self, tree: &mut Tree<'_>, value: &LongValue, bytes: &[u8]) -> CheckResult {
+    fn check_long_value(&mut self, tree: &mut Tree, value: &LongValue, bytes: &[u8]) -> CheckResult {
         let LongValue { first, referrer, .. } = *value;
         let is_overflow_page = u64_at(bytes, 0) == Some(first)
             && u16_at(bytes, PAGE_FLAGS_AT).is_some_and(|flags| flags & PAGE_KINDS == IS_OVERFLOW);
@@ -404,22 +382,19 @@ impl FileChecker<'_> {
         let mut whole = Vec::new();
         if (bytes.len() as u64) < value.bytes() {
             whole.resize(value.bytes() as usize, 0);
-            match self.file.read_exact_at(&mut whole, first * self.page_bytes as u64) {
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                    return damaged(first, "is missing from the file");
-                }
-                read => read?,
+            if self.file.fill(&mut whole, first * self.page_bytes as u64)? < whole.len() {
+                return damaged(first, "is missing from the file");
             }
         }
         let bytes = if whole.is_empty() { bytes } else { &whole };
         self.check_record(tree.kind, referrer, tree.keys.key(value.key), &bytes[PAGE_HEADER_BYTES..])
     }
 
-    fn check_record(&mut self, kind: TreeKind<'_>, leaf: u64, key: &[u8], value: &[u8]) -> CheckResult {
+    fn check_record(&mut self, kind: TreeKind, leaf: u64, key: &[u8], value: &[u8]) -> CheckResult {
         match kind {
             TreeKind::Free => return self.check_free_list(leaf, value),
-            TreeKind::Names => {}
-            TreeKind::Records(tree) => (self.found)(Found::Record { tree, key, value }),
+            TreeKind::Names => (self.found)(Met::Name { key, value }),
+            TreeKind::Records => (self.found)(Met::Record { key, value }),
         }
         Ok(())
     }
@@ -455,7 +430,7 @@ impl FileChecker<'_> {
             self.used += 1;
             if self.used.is_multiple_of(PROGRESS_PAGES) {
                 let bytes = |pages| pages * self.page_bytes as u64;
-                (self.found)(Found::Progress {
+                (self.found)(Met::Progress {
                     done_bytes: bytes(self.used),
                     total_bytes: bytes(self.pages - self.free),
                 });
@@ -482,7 +457,7 @@ impl FileChecker<'_> {
     }
 }
 
-impl Tree<'_> {
+impl Tree {
     /// Whether `key` is greater than the previous key of its page, and lies within the bounds that the parent sets for
     /// `page`.
     fn is_in_place(&self, key: &[u8], previous: Option<&[u8]>, page: &Child) -> bool {

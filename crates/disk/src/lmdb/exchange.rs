@@ -7,17 +7,21 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use heed::{Env, RoTxn, RwTxn, WithoutTls};
+use heed::{Env, RoTxn, WithoutTls};
 use kvorum_api::{LogIndex, Term};
-use kvorum_store::backend::{BackendError, Bucket};
+use kvorum_store::backend::{BackendError, Bucket, ReadTransaction};
 use kvorum_store::keyspace::meta;
 use kvorum_store::{Membership, membership_of};
 
+use super::checksums::{Totals, Tree};
 use super::long_keys::{InKeyOrder, stored_key, stored_value};
 use super::mapped_pages::{MappedRange, release_appended};
-use super::{BucketDatabase, Generation, LmdbOptions, Reader, append, backend_error, initialize, open_environment};
+use super::reading::{ALL_KEYS, Reader};
+use super::trees::{Trees, Writing};
+use super::{Generation, LmdbOptions, backend_error, open_environment};
 use crate::bolt::{BoltError, BoltFile, BoltWriter, Layout, Walk};
 use crate::file::{RealFileSystem, begin_write_out, create_durable_directories};
+use crate::format::DataFormat;
 use crate::{DiskError, FileSystem};
 
 /// Bytes of keys and values per transaction during an import.
@@ -164,8 +168,8 @@ impl Generation {
 
     pub(super) fn log_position(&self, reader: &Reader<'_>) -> Result<Exported, ExchangeError> {
         let fetch = |key: &[u8]| {
-            let found = self.database(Bucket::Meta).get(&reader.transaction, key);
-            found.map(|value| value.map(<[u8]>::to_vec)).map_err(|error| self.error("read", error))
+            let mut found = None;
+            reader.fetch(Bucket::Meta, key, &mut |value| found = Some(value.to_vec())).map(|_| found)
         };
         let number = |key: &[u8]| -> Result<u64, ExchangeError> {
             let Some(value) = fetch(key)? else { return Ok(0) };
@@ -185,16 +189,19 @@ impl Generation {
     }
 
     /// Visits all records in the order of a bbolt file: buckets sorted by name, including those that etcd does not
-    /// define.
+    /// define. The totals are checked after the last record, so the caller must not complete a copy before this
+    /// returns.
     pub(super) fn visit_all(
         &self,
         transaction: &RoTxn<'_, WithoutTls>,
         visit: &mut dyn FnMut(Walk<'_>) -> Result<(), ExchangeError>,
     ) -> Result<(), ExchangeError> {
-        let fail = |error| ExchangeError::from(self.error("read", error));
+        self.check_undamaged()?;
         let mut mapped = MappedRange::default();
-        let mut others = self.other.iter(transaction).map_err(fail)?;
-        let mut next_other = others.next().transpose().map_err(fail)?;
+        let mut seen = Totals::default();
+        let mut seen_in_other = Totals::default();
+        let mut others = self.records(transaction, Tree::Other, &ALL_KEYS, Some(&mut seen_in_other))?;
+        let mut next_other = others.next().transpose()?;
         let mut depth = 0_usize;
 
         for bucket in Bucket::ALL.into_iter().map(Some).chain([None]) {
@@ -214,26 +221,29 @@ impl Generation {
                 }
                 visit(step)?;
                 mapped.add(record);
-                next_other = others.next().transpose().map_err(fail)?;
+                next_other = others.next().transpose()?;
             }
 
             let Some(bucket) = bucket else { break };
             visit(Walk::Begin { name: bucket.name().as_bytes(), sequence: 0 })?;
-            for record in InKeyOrder::of(self.database(bucket).iter(transaction).map_err(fail)?) {
-                let (key, value) = record.map_err(fail)?;
+            for record in InKeyOrder::of(self.records(transaction, Tree::Bucket(bucket), &ALL_KEYS, Some(&mut seen))?) {
+                let (key, value) = record?;
                 visit(Walk::Entry { key, value })?;
                 mapped.add(key);
                 mapped.add(value);
             }
             visit(Walk::End)?;
         }
-        Ok(())
+
+        drop(others);
+        seen.take_over(&seen_in_other, Tree::Other);
+        Ok(self.check_totals(transaction, &seen)?)
     }
 
     fn parse_other_record<'r>(&self, record: &'r [u8]) -> Result<Walk<'r>, ExchangeError> {
         decode_other_record(record).ok_or_else(|| {
             let path = self.directory().display();
-            BackendError(format!("{path}: a record of the database {OTHER} is malformed", OTHER = super::OTHER)).into()
+            BackendError(format!("{path}: a record of the database {} is malformed", Tree::Other.name())).into()
         })
     }
 }
@@ -314,14 +324,13 @@ pub(super) fn import_with_progress(
     let fail = |error| ExchangeError::from(backend_error("write", directory, error));
     // The import's commits are not synced, since an incomplete environment is never used.
     let environment = open_environment(directory, LmdbOptions { unsafe_no_fsync: true }).map_err(fail)?;
-    let (databases, other) = initialize(&environment).map_err(fail)?;
+    let trees = Trees::create(&environment, DataFormat::Checksums).map_err(fail)?;
     let copy = environment.try_clone_inner_file().map_err(fail)?;
 
     let mut import = Import {
         environment: &environment,
         directory,
-        databases: &databases,
-        other,
+        trees: &trees,
         transaction: None,
         transaction_bytes: 0,
         transactions_mapped: 0,
@@ -375,9 +384,8 @@ pub(super) fn import_with_progress(
 struct Import<'e> {
     environment: &'e Env<WithoutTls>,
     directory: &'e Path,
-    databases: &'e [BucketDatabase],
-    other: BucketDatabase,
-    transaction: Option<RwTxn<'e>>,
+    trees: &'e Trees,
+    transaction: Option<Writing<'e>>,
     transaction_bytes: usize,
     transactions_mapped: usize,
     /// The bucket that is being imported, if it is one of the buckets that etcd defines.
@@ -404,7 +412,7 @@ impl Import<'_> {
                 if self.bucket.is_none() { self.put_other_record(step) } else { Ok(()) }
             }
             Walk::Entry { key, value } => match self.bucket {
-                Some(bucket) => self.put(self.databases[bucket as usize], &stored_key(key), &stored_value(key, value)),
+                Some(bucket) => self.put(Tree::Bucket(bucket), &stored_key(key), &stored_value(key, value)),
                 None if self.depth == 0 => {
                     Err(ExchangeError::Unstorable("an entry is outside of all buckets".to_owned()))
                 }
@@ -435,19 +443,20 @@ impl Import<'_> {
         }
         let number = self.other_records_written;
         self.other_records_written += 1;
-        self.put(self.other, &number.to_be_bytes(), &record)
+        self.put(Tree::Other, &number.to_be_bytes(), &record)
     }
 
-    fn put(&mut self, database: BucketDatabase, key: &[u8], value: &[u8]) -> Result<(), ExchangeError> {
+    fn put(&mut self, tree: Tree, key: &[u8], value: &[u8]) -> Result<(), ExchangeError> {
         let directory = self.directory;
         let fail = |error| ExchangeError::from(backend_error("write", directory, error));
         let transaction = match &mut self.transaction {
             Some(transaction) => transaction,
-            none => none.insert(self.environment.write_txn().map_err(fail)?),
+            none => none.insert(self.trees.write(self.environment).map_err(fail)?),
         };
 
-        let (added, replaced) = append(database, transaction, key, value).map_err(fail)?;
-        self.record_bytes = self.record_bytes + added - replaced;
+        transaction.append(tree, key, value).map_err(fail)?;
+        self.record_bytes =
+            self.record_bytes.saturating_add_signed(std::mem::take(&mut transaction.record_bytes_change));
         self.transaction_bytes += key.len() + value.len();
         if self.transaction_bytes < IMPORT_TRANSACTION_BYTES {
             return Ok(());
@@ -459,7 +468,7 @@ impl Import<'_> {
             return Ok(());
         }
         self.transactions_mapped = 0;
-        release_appended(self.environment, database).map_err(fail)
+        release_appended(self.environment, self.trees.database(tree)).map_err(fail)
     }
 
     fn commit(&mut self) -> Result<(), ExchangeError> {

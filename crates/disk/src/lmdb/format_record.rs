@@ -4,21 +4,20 @@
 use std::fs::File;
 use std::path::Path;
 
-use heed::types::Bytes;
-use heed::{Database, Env, RwTxn, WithoutTls};
-
 use super::damage::{NAMES_TREE_AT, TREE_ROOT_AT, node_at};
 use super::truncation::{
     self, IS_LEAF, META_BYTES, NODES_END_AT, PAGE_BYTES_MAX, PAGE_FLAGS_AT, PAGE_HEADER_BYTES, PAGE_SIZE_AT,
     TREE_DEPTH_MAX, is_lmdb, last_committed_meta, u16_at, u32_at, u64_at,
 };
-use crate::format::{self, FORMAT, FormatError, TEXT_BYTES_MAX};
+use crate::format::{self, DataFormat, FormatError, TEXT_BYTES_MAX};
 
-const KEY: &[u8] = b"kvorum-data-format";
+pub(super) const KEY: &[u8] = b"kvorum-data-format";
 
-pub(super) fn write(environment: &Env<WithoutTls>, transaction: &mut RwTxn<'_>) -> Result<(), heed::Error> {
-    let names: Database<Bytes, Bytes> = environment.create_database(transaction, None)?;
-    names.put(transaction, KEY, FORMAT.to_string().as_bytes())
+/// The format of a database, from the value of its format record, and from whether it has totals. Either of the two
+/// marks format 2. Otherwise one flipped bit could make a database pass for format 1, whose records nobody verifies.
+pub(super) fn format_of(number: Option<&[u8]>, has_totals: bool) -> DataFormat {
+    let is_second = number.and_then(format::parse) == Some(DataFormat::Checksums.number().into());
+    if is_second || has_totals { DataFormat::Checksums } else { DataFormat::Plain }
 }
 
 /// Checks that this release can read the format of the database `file`. Call this before the check for damage, because
@@ -66,10 +65,10 @@ mod tests {
             let folder = tempfile::tempdir().expect("a folder");
             let directory = folder.path().join("backend");
             let generation = LmdbBackend::open(&directory, LmdbOptions::default()).expect("it opens").generation();
-            assert_eq!(read(&generation.path()).as_deref(), Some(&b"1"[..]));
+            assert_eq!(read(&generation.path()).as_deref(), Some(&b"2"[..]));
             let environment = &generation.environment;
             let mut transaction = environment.write_txn().expect("a transaction");
-            let names: Database<Bytes, Bytes> = environment.create_database(&mut transaction, None).expect("it exists");
+            let names = generation.trees.names;
             for name in (0..names_around).flat_map(|number| [format!("a{number}"), format!("z{number}")]) {
                 names.put(&mut transaction, name.as_bytes(), b"7").expect("a put");
             }

@@ -25,6 +25,7 @@ use super::exchange::{ExchangeError, ImportStep, Records, import_with_progress};
 use super::{DATA_FILE, Generation, LmdbBackend, LmdbOptions};
 use crate::bolt::BoltFile;
 use crate::file::{RealFileSystem, read_whole};
+use crate::format::DataFormat;
 use crate::take_over_step::TakeOverStep;
 use crate::{DiskError, File, FileSystem, OpenMode};
 
@@ -210,6 +211,7 @@ impl LmdbBackend {
         // whichever becomes live last must get the highest number.
         let number = number_of(&self.directory, self.generation().directory()).unwrap_or_default() + 1;
         let target = generation_directory(&self.directory, number);
+        self.raise_format(prepared.received().format())?;
         RealFileSystem
             .rename(&prepared.temporary, &target)
             .map_err(|cause| failed("rename", &prepared.temporary, cause))?;
@@ -217,6 +219,14 @@ impl LmdbBackend {
         generation.moved_to.set(target.clone()).expect("an environment becomes live only once");
         sync_parent(&target, self.options)?;
         Ok(move || RetiredGeneration { generation: self.replace_shared(generation), options: self.options })
+    }
+
+    /// Raises the format number of the data directory before a database of a newer format becomes live in it.
+    fn raise_format(&self, format: DataFormat) -> Result<(), BackendError> {
+        let Some(member) = self.directory.parent().filter(|_| format > self.generation().format()) else {
+            return Ok(());
+        };
+        crate::format::record(&RealFileSystem, member, format).map_err(|error| BackendError(error.to_string()))
     }
 }
 

@@ -75,8 +75,8 @@ impl<I> InKeyOrder<'_, I> {
     }
 }
 
-impl<'a, I: Iterator<Item = Result<Record<'a>, heed::Error>>> InKeyOrder<'a, I> {
-    fn read(&mut self) -> Result<Option<Record<'a>>, heed::Error> {
+impl<'a, E, I: Iterator<Item = Result<Record<'a>, E>>> InKeyOrder<'a, I> {
+    fn read(&mut self) -> Result<Option<Record<'a>>, E> {
         match self.next.take() {
             Some(record) => Ok(Some(record)),
             None => self.records.next().transpose(),
@@ -86,7 +86,7 @@ impl<'a, I: Iterator<Item = Result<Record<'a>, heed::Error>>> InKeyOrder<'a, I> 
     /// Reads all records whose keys share the prefix of `first`, sorts them by their original keys, and returns the
     /// lowest.
     #[cold]
-    fn sort_same_prefix(&mut self, first: Record<'a>) -> Result<Option<Record<'a>>, heed::Error> {
+    fn sort_same_prefix(&mut self, first: Record<'a>) -> Result<Option<Record<'a>>, E> {
         let prefix = &first.0[..PREFIX_BYTES];
         let mut same_prefix = vec![original_record(first.0, first.1)];
         while let Some((key, value)) = self.read()? {
@@ -102,8 +102,8 @@ impl<'a, I: Iterator<Item = Result<Record<'a>, heed::Error>>> InKeyOrder<'a, I> 
     }
 }
 
-impl<'a, I: Iterator<Item = Result<Record<'a>, heed::Error>>> Iterator for InKeyOrder<'a, I> {
-    type Item = Result<Record<'a>, heed::Error>;
+impl<'a, E, I: Iterator<Item = Result<Record<'a>, E>>> Iterator for InKeyOrder<'a, I> {
+    type Item = Result<Record<'a>, E>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if let Some(record) = self.same_prefix.next() {
@@ -134,7 +134,7 @@ mod tests {
         assert!(stored.iter().all(|(key, _)| key.len() <= PLAIN_KEY_BYTES_MAX));
         stored.sort();
         keys.sort();
-        let records = stored.iter().map(|(key, value)| Ok((&key[..], &value[..])));
+        let records = stored.iter().map(|(key, value)| Ok::<_, ()>((&key[..], &value[..])));
         let read: Vec<Record<'_>> = InKeyOrder::of(records).map(|record| record.expect("no error")).collect();
         let expected: Vec<Record<'_>> = keys.iter().map(|key| (&key[..], &key[key.len() - 1..])).collect();
         assert_eq!(read.len(), expected.len());

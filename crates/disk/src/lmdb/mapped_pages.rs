@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use heed::{Env, WithoutTls};
 
-use super::BucketDatabase;
+use super::trees::BucketDatabase;
 
 /// Scans release the mapped pages each time they have read this many bytes of values.
 const RELEASED_BYTES_MIN: usize = 16 * 1024 * 1024;

@@ -19,15 +19,18 @@ use std::ops::Bound;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use heed::{EnvFlags, FlagSetMode, PutFlags, RwTxn};
+use heed::{EnvFlags, FlagSetMode};
 use kvorum_store::backend::{BackendError, Bucket, CommitBatch, Operation};
 use parking_lot::Mutex;
 
+use super::checksums::{TREES, Tree};
 use super::generations::PreparedGeneration;
 use super::long_keys::stored_key;
 use super::mapped_pages::{MappedRange, release_appended};
-use super::{BucketDatabase, DATA_FILE, Generation, LmdbBackend, LmdbOptions};
+use super::trees::Writing;
+use super::{DATA_FILE, Generation, LmdbBackend, LmdbOptions};
 use crate::file::{RealFileSystem, available_bytes, write_out};
+use crate::format::DataFormat;
 use crate::{DiskError, FileSystem};
 
 /// Disk space that a defragmentation must leave free, so that the write-ahead log can always continue.
@@ -101,13 +104,13 @@ fn copy_order(bucket: Bucket) -> usize {
 }
 
 impl Mirror {
-    /// All databases, in the copy order.
-    fn databases(generation: &Generation) -> Vec<BucketDatabase> {
-        let mut databases = vec![generation.other; Bucket::ALL.len() + 1];
+    /// All trees, in the copy order.
+    fn trees() -> [Tree; TREES] {
+        let mut trees = [Tree::Other; TREES];
         for bucket in Bucket::ALL {
-            databases[copy_order(bucket)] = generation.database(bucket);
+            trees[copy_order(bucket)] = Tree::Bucket(bucket);
         }
-        databases
+        trees
     }
 
     /// Applies a commit's changes to the copy, as far as they affect records that were already copied. A failure is
@@ -139,15 +142,15 @@ impl Mirror {
             }
         };
 
-        let mut transaction: Option<RwTxn<'_>> = None;
+        let mut transaction: Option<Writing<'_>> = None;
         for operation in batch.operations.iter().flat_map(Operation::expand).filter(is_copied) {
             let transaction = match &mut transaction {
                 Some(transaction) => transaction,
-                none => none.insert(self.target.environment.write_txn()?),
+                none => none.insert(self.target.trees.write(&self.target.environment)?),
             };
-            self.target.apply(transaction, &operation)?;
+            transaction.apply(&operation)?;
         }
-        transaction.map_or(Ok(()), RwTxn::commit)
+        transaction.map_or(Ok(()), Writing::commit)
     }
 
     /// Copies about `bytes` of records. Returns true once everything is copied.
@@ -157,28 +160,24 @@ impl Mirror {
             return Err(failure.clone());
         }
         let done = self.copy_slice(&mut progress, bytes);
-        done.map_err(|error| {
-            let error = self.target.error("shrink into", error);
-            progress.failure = Some(error.clone());
-            error
-        })
+        done.inspect_err(|error| progress.failure = Some(error.clone()))
     }
 
-    fn copy_slice(&self, progress: &mut Progress, bytes: usize) -> Result<bool, heed::Error> {
-        let sources = Self::databases(&self.source);
-        let targets = Self::databases(&self.target);
-        let reading = self.source.begin_read()?;
-        let mut writing = self.target.environment.write_txn()?;
+    fn copy_slice(&self, progress: &mut Progress, bytes: usize) -> Result<bool, BackendError> {
+        let failed_write = |error| self.target.error("shrink into", error);
+        let trees = Self::trees();
+        let reading = self.source.begin_read().map_err(|error| self.source.error("read", error))?;
+        let mut writing = self.target.trees.write(&self.target.environment).map_err(failed_write)?;
 
         let mut copied = 0;
         let CopyPosition { mut database, mut last } = std::mem::take(&mut progress.position);
-        while database < sources.len() && copied < bytes {
+        while database < TREES && copied < bytes {
             let from = last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-            let records = sources[database].range(&reading, &(from, Bound::Unbounded))?;
+            let records = self.source.records(&reading, trees[database], &(from, Bound::Unbounded), None)?;
             let mut newest: Option<&[u8]> = None;
             for record in records {
                 let (key, value) = record?;
-                targets[database].put_with_flags(&mut writing, PutFlags::APPEND, key, value)?;
+                writing.append(trees[database], key, value).map_err(failed_write)?;
                 newest = Some(key);
                 copied += key.len() + value.len();
                 if copied >= bytes {
@@ -196,21 +195,23 @@ impl Mirror {
             }
         }
 
-        writing.commit()?;
+        writing.commit().map_err(failed_write)?;
         progress.position = CopyPosition { database, last };
         progress.copied_bytes += copied as u64;
-        Ok(database == sources.len())
+        Ok(database == TREES)
     }
 
-    /// Checks that source and copy have the same number of records in each database, and the same consistent index.
+    /// Checks that source and copy have the same number of records in each database, the same totals if the source has
+    /// any, and the same consistent index.
     fn compare(&self) -> Result<(), BackendError> {
         let fail = |error| self.target.error("compare", error);
         let reading = self.source.begin_read().map_err(fail)?;
         let copied = self.target.environment.read_txn().map_err(fail)?;
-        let pairs = Self::databases(&self.source).into_iter().zip(Self::databases(&self.target));
-        for (source, target) in pairs {
+        for tree in Tree::all() {
+            let (source, target) = (self.source.trees.database(tree), self.target.trees.database(tree));
             let counts = (source.len(&reading).map_err(fail)?, target.len(&copied).map_err(fail)?);
             if counts.0 != counts.1 {
+                self.source.suspect_loss();
                 let path = self.target.directory().display();
                 let (source, target) = counts;
                 return Err(BackendError(format!(
@@ -219,9 +220,16 @@ impl Mirror {
             }
         }
 
-        let meta = (self.source.database(Bucket::Meta), self.target.database(Bucket::Meta));
-        let key = kvorum_store::keyspace::meta::CONSISTENT_INDEX;
-        if meta.0.get(&reading, key).map_err(fail)? != meta.1.get(&copied, key).map_err(fail)? {
+        // The copy's totals are those of the records that it was given. If they differ, the source may have returned an
+        // outdated page, which a scrub can confirm.
+        let totals = self.source.trees.totals(&reading).map_err(|error| self.source.error("read", error))?;
+        if totals.is_some() && totals != self.target.trees.totals(&copied).map_err(fail)? {
+            self.source.suspect_loss();
+            let path = self.target.directory().display();
+            return Err(BackendError(format!("the checksums of the copy {path} differ from those of the database")));
+        }
+
+        if self.source.consistent_index()? != self.target.consistent_index()? {
             return Err(BackendError(format!(
                 "the copy {} does not end at the same log entry as the database",
                 self.target.directory().display()
@@ -232,12 +240,20 @@ impl Mirror {
 }
 
 impl Shrink {
-    /// Starts a copy of the live environment of `backend`. Only one can run at a time.
+    /// Starts a copy of the live environment of `backend`. Only one can run at a time. The copy has the data format
+    /// of its source.
     ///
     /// # Errors
-    /// If another defragmentation is running, or the disk lacks space for the copy.
+    /// If another defragmentation is running, the source is damaged, or the disk lacks space for the copy.
     pub fn begin(backend: &Arc<LmdbBackend>) -> Result<Self, BackendError> {
+        Self::begin_at_least(backend, DataFormat::Plain)
+    }
+
+    /// Like [`Self::begin`], but converts a source with an older format than `format`. Checksums that a conversion adds
+    /// are valid also for a record that was damaged before, so the caller should first compare the data with a peer's.
+    pub fn begin_at_least(backend: &Arc<LmdbBackend>, format: DataFormat) -> Result<Self, BackendError> {
         let source = backend.generation();
+        source.check_undamaged()?;
         let needed = source.page_bytes() + SHRINK_SPARE_BYTES;
         check_available_space(&source, needed)?;
 
@@ -249,7 +265,7 @@ impl Shrink {
         let (temporary, target) = backend.build_generation(|directory| {
             // The copy's commits are not synced before it is complete. The folder is synced here, because a later sync
             // of the file does not make its name durable.
-            let created = Generation::create_unsynced(directory)?;
+            let created = Generation::create_unsynced(directory, format.max(source.format()))?;
             if !backend.options.unsafe_no_fsync {
                 let synced = RealFileSystem.sync_directory(directory).map_err(DiskError::at("sync", directory));
                 synced.map_err(|error| BackendError(error.to_string()))?;
@@ -324,7 +340,7 @@ impl Shrink {
             if let Some(failure) = &progress.failure {
                 return Err(failure.clone());
             }
-            assert_eq!(progress.position.database, Bucket::ALL.len() + 1, "only a complete copy can be sealed");
+            assert_eq!(progress.position.database, TREES, "only a complete copy can be sealed");
         }
         if self.is_source_replaced() {
             return Err(BackendError("the database was replaced while it was copied".to_owned()));

@@ -7,12 +7,12 @@
 
 use std::sync::atomic::Ordering;
 
-use heed::types::{Bytes, DecodeIgnore};
-use heed::{Database, DatabaseStat, RoTxn};
+use heed::{DatabaseStat, RoTxn};
 use kvorum_store::backend::{Backend, BackendError};
 
+use super::Generation;
+use super::checksums::Tree;
 use super::long_keys::original_record;
-use super::{BucketDatabase, Generation};
 
 /// What bbolt stores for each record besides its key and value.
 const ELEMENT_BYTES: usize = 16;
@@ -81,33 +81,25 @@ pub(super) fn in_use(record_bytes: u64, page_bytes: u64) -> u64 {
 }
 
 /// How much a record adds to the size in use. For a record with a long key, both the original and the stored form give
-/// the same result.
+/// the same result. A checksum does not count, so the size in use is the same in both data formats.
 pub fn record_bytes(key: &[u8], value: &[u8]) -> u64 {
     let (key, value) = original_record(key, value);
     (ELEMENT_BYTES + key.len() + value.len()) as u64
-}
-
-/// The size of the record with this key; 0 if there is none.
-pub(super) fn stored_bytes(database: BucketDatabase, transaction: &RoTxn<'_>, key: &[u8]) -> Result<u64, heed::Error> {
-    Ok(database.get(transaction, key)?.map_or(0, |value| record_bytes(key, value)))
 }
 
 /// The total size of all trees' pages and the two meta pages. LMDB stores page counts with each tree, so nothing is
 /// traversed.
 pub(super) fn page_bytes(generation: &Generation, transaction: &RoTxn<'_>) -> Result<u64, heed::Error> {
     const META_PAGES: usize = 2;
-    let names: Option<Database<Bytes, DecodeIgnore>> = generation.environment.open_database(transaction, None)?;
     let mut pages = META_PAGES;
     let mut page_size = 0;
     let mut count = |stat: DatabaseStat| {
         pages += stat.branch_pages + stat.leaf_pages + stat.overflow_pages;
         page_size = u64::from(stat.page_size);
     };
-    if let Some(names) = names {
-        count(names.stat(transaction)?);
-    }
-    for database in generation.databases.iter().chain([&generation.other]) {
-        count(database.stat(transaction)?);
+    count(generation.trees.names.stat(transaction)?);
+    for tree in Tree::all() {
+        count(generation.trees.database(tree).stat(transaction)?);
     }
     Ok(pages as u64 * page_size)
 }

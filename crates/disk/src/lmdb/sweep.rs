@@ -17,10 +17,43 @@ const GAP_BYTES_MAX: u64 = 32 * 1024;
 /// How many reads the kernel is asked to prefetch.
 const READS_AHEAD: usize = 128;
 
+/// A file that can be read at any offset.
+pub(super) trait ReadAt {
+    /// Reads up to `target.len()` bytes, and returns how many. Returns 0 at the end of the file.
+    fn read_some(&self, target: &mut [u8], offset: u64) -> io::Result<usize>;
+
+    /// Announces that these bytes will be read soon.
+    fn prefetch(&self, read: &Range<u64>);
+
+    /// Reads until `target` is full or the file ends, and returns the number of bytes.
+    fn fill(&self, target: &mut [u8], offset: u64) -> io::Result<usize> {
+        let mut filled = 0;
+        while filled < target.len() {
+            match self.read_some(&mut target[filled..], offset + filled as u64) {
+                Ok(0) => break,
+                Ok(count) => filled += count,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(filled)
+    }
+}
+
+impl ReadAt for File {
+    fn read_some(&self, target: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.read_at(target, offset)
+    }
+
+    fn prefetch(&self, read: &Range<u64>) {
+        prefetch(self, read);
+    }
+}
+
 /// Calls `visit` with each item and its bytes of the file. `piece` gives an item's byte range; a range beyond the end
 /// of the file is cut short. The items must be sorted by the start of their ranges, which may overlap.
 pub(super) fn sweep<T, E: From<io::Error>>(
-    file: &File,
+    file: &dyn ReadAt,
     items: &[T],
     piece: impl Fn(&T) -> Range<u64>,
     mut visit: impl FnMut(&T, &[u8]) -> Result<(), E>,
@@ -31,7 +64,7 @@ pub(super) fn sweep<T, E: From<io::Error>>(
     loop {
         while planned.len() < READS_AHEAD && !unplanned.is_empty() {
             let (read, count) = next_read(unplanned.iter().map(&piece));
-            prefetch(file, &read);
+            file.prefetch(&read);
             let (covered, rest) = unplanned.split_at(count);
             planned.push_back((read, covered));
             unplanned = rest;
@@ -62,18 +95,10 @@ fn next_read(mut pieces: impl Iterator<Item = Range<u64>>) -> (Range<u64>, usize
     (read, count)
 }
 
-fn read_up_to_end<'b>(file: &File, read: &Range<u64>, buffer: &'b mut Vec<u8>) -> io::Result<&'b [u8]> {
+fn read_up_to_end<'b>(file: &dyn ReadAt, read: &Range<u64>, buffer: &'b mut Vec<u8>) -> io::Result<&'b [u8]> {
     let wanted = (read.end - read.start) as usize;
     buffer.resize(wanted.max(buffer.len()), 0);
-    let mut filled = 0;
-    while filled < wanted {
-        match file.read_at(&mut buffer[filled..wanted], read.start + filled as u64) {
-            Ok(0) => break,
-            Ok(count) => filled += count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
+    let filled = file.fill(&mut buffer[..wanted], read.start)?;
     Ok(&buffer[..filled])
 }
 

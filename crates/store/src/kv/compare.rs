@@ -10,7 +10,7 @@ use super::range::STEP_KEYS;
 use crate::backend::{BackendError, Bucket};
 use crate::keyspace::key_value::KeyValueParts;
 use crate::revision::Revision;
-use crate::shared::{SharedStore, missing};
+use crate::shared::SharedStore;
 
 /// How many bytes of values are compared before the index lock is released; exceeded by at most one value.
 const STEP_BYTES: usize = 64 * 1024;
@@ -125,7 +125,7 @@ fn holds_for_absent(
         for revision in &stored {
             let key = revision.to_key();
             if !transaction.fetch(Bucket::Key, &key, &mut |value| holds = holds_for_value(compare, value))? {
-                return Err(missing(*revision));
+                return Err(shared.missing(*revision));
             }
             if !holds {
                 break;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::range::STEP_KEYS;
 use super::records::{Stored, visit_records};
+use crate::backend::BackendError;
 use crate::error::HistoryError;
 use crate::event::{Event, EventBatch, EventKind, Previous, key_of};
 use crate::keyspace::key_value::KeyValueParts;
@@ -35,11 +36,13 @@ pub(crate) fn history(
     check_not_compacted(shared, pin, from)?;
 
     let mut history = PastEvents { batches: Vec::new(), next: from.max(1) };
+    let mut gaps = Gaps::after((from - 1).max(shared.compact_revision_for(pin)).max(1));
     let mut bytes = 0;
     let mut full = false;
     let mut position = Some(Revision::new(history.next, 0));
     while let Some(start) = position {
         position = visit_records(shared, start, current, STEP_RECORDS, &mut |revision, tombstone, stored| {
+            gaps.record(revision);
             if stored.bytes().is_empty() && !tombstone {
                 // The empty record that `snapshot restore --bump-revision` writes is not an event.
                 return ControlFlow::Continue(());
@@ -63,12 +66,44 @@ pub(crate) fn history(
     }
     if !full {
         history.next = current + 1;
+        gaps.record(Revision::new(history.next, 0));
     }
 
     find_previous(shared, &mut history);
     // Check again: a compaction that ran during the read may have removed some of the requested revisions.
     check_not_compacted(shared, pin, from)?;
-    Ok(history)
+    match gaps.first {
+        Some(next) if shared.backend.suspect_loss() => {
+            Err(BackendError(format!("the history lacks events before revision {}_{}", next.main, next.sub)).into())
+        }
+        _ => Ok(history),
+    }
+}
+
+/// Notices missing records. Above the compact revision, every main revision has records, whose sub revisions count up
+/// from 0.
+struct Gaps {
+    /// Records with this main revision or a lower one are not checked.
+    unchecked_through: i64,
+    previous: Revision,
+    /// The record that follows the first gap.
+    first: Option<Revision>,
+}
+
+impl Gaps {
+    fn after(main: i64) -> Self {
+        Self { unchecked_through: main, previous: Revision::new(main, 0), first: None }
+    }
+
+    fn record(&mut self, revision: Revision) {
+        if revision.main <= self.unchecked_through {
+            return;
+        }
+        let Revision { main, sub } = std::mem::replace(&mut self.previous, revision);
+        if revision != Revision::new(main, sub + 1) && revision != Revision::new(main + 1, 0) {
+            self.first.get_or_insert(revision);
+        }
+    }
 }
 
 pub(crate) fn check_not_compacted(shared: &SharedStore, pin: Option<&Pin>, from: i64) -> Result<(), HistoryError> {

@@ -19,7 +19,7 @@ use crate::error::ReadError;
 use crate::keyspace::key_value::{KeyValueParts, put_frame};
 use crate::reply::RangeReply;
 use crate::revision::{KvBytes, Revision};
-use crate::shared::{Pin, SharedStore, missing};
+use crate::shared::{Pin, SharedStore};
 
 /// How many keys are visited before the index lock is released.
 pub(crate) const STEP_KEYS: usize = 100;
@@ -693,7 +693,7 @@ fn fetch_values(
                 let key = found.stamp.revision.to_key();
                 transaction.fetch(Bucket::Key, &key, &mut |value| found.value = Some(value.into()))?;
             }
-            let value = found.value.as_ref().ok_or_else(|| missing(found.stamp.revision))?;
+            let value = found.value.as_ref().ok_or_else(|| shared.missing(found.stamp.revision))?;
             bytes += value.len();
             fetched += 1;
             if bytes >= bytes_max {
@@ -712,9 +712,7 @@ fn begin_loading(transaction: &dyn ReadTransaction, items: &[Match], bytes_max: 
     for found in items {
         match &found.value {
             Some(value) => bytes += value.len(),
-            None => {
-                _ = transaction.fetch(Bucket::Key, &found.stamp.revision.to_key(), &mut |value| bytes += value.len())?
-            }
+            None => bytes += transaction.prefetch(Bucket::Key, &found.stamp.revision.to_key())?,
         }
         if bytes >= bytes_max {
             break;

@@ -1,30 +1,16 @@
-//! Flips a bit on disk in one of three members. The cluster must detect it and name that member.
+//! Changes a value in one of three members, in a way that no checksum reveals. The cluster must detect it and name that
+//! member.
+
+use kvorum_testkit::damage::change_keeping_checksum;
 
 use super::*;
 
 /// A value that can be found in the database file.
 const MARKED: &str = "this value is going to lose a bit";
-const DAMAGED: &str = "this value is going to lose a biu";
 
-/// Flips the lowest bit of the value's last byte everywhere in the database files.
-fn flip_last_bit(folder: &Path, value: &str) {
-    let mut flipped = 0;
-    for entry in std::fs::read_dir(folder.join("member")).expect("a member's folder").flatten() {
-        let path = entry.path().join("data.mdb");
-        let Ok(mut file) = std::fs::read(&path) else { continue };
-        let mut from = 0;
-        while let Some(found) = file[from..].windows(value.len()).position(|window| window == value.as_bytes()) {
-            from += found + value.len();
-            file[from - 1] ^= 1;
-            flipped += 1;
-        }
-        std::fs::write(&path, file).expect("the file can be written");
-    }
-    assert!(flipped > 0, "the value is in the database");
-}
-
-/// A cluster of three in which one follower is stopped and its data damaged, and that follower's index.
-async fn cluster_with_damaged_member(change: fn(&mut Config)) -> (Cluster, usize) {
+/// A cluster of three in which one follower is stopped and its data damaged, that follower's index, and
+/// its changed value.
+async fn cluster_with_damaged_member(change: fn(&mut Config)) -> (Cluster, usize, Vec<u8>) {
     let mut cluster = start_cluster(3, change);
     cluster.client(0).put("a", "1").await;
     cluster.client(1).put("marked", MARKED).await;
@@ -32,8 +18,8 @@ async fn cluster_with_damaged_member(change: fn(&mut Config)) -> (Cluster, usize
     cluster.agree().await;
     let victim = (cluster.leader().await + 1) % 3;
     cluster.members[victim].stop();
-    flip_last_bit(cluster.members[victim].data_dir(), MARKED);
-    (cluster, victim)
+    let changed = change_keeping_checksum(cluster.members[victim].data_dir(), MARKED.as_bytes());
+    (cluster, victim, changed)
 }
 
 /// Waits until all members have alarms, and asserts that they name only the damaged member.
@@ -68,7 +54,7 @@ async fn check_alarms_name(cluster: &Cluster, victim: usize) {
 fn the_leader_compares_all_data() {
     run(async {
         let adjust = |config: &mut Config| config.cluster.corrupt_check_time = Duration::from_millis(200);
-        let (mut cluster, victim) = cluster_with_damaged_member(adjust).await;
+        let (mut cluster, victim, _) = cluster_with_damaged_member(adjust).await;
         cluster.members[victim].restart();
         check_alarms_name(&cluster, victim).await;
     });
@@ -78,7 +64,7 @@ fn the_leader_compares_all_data() {
 fn the_leader_compares_hashes_of_compactions_by_default() {
     run(async {
         let adjust = |config: &mut Config| config.cluster.compact_hash_check_time = Duration::from_millis(200);
-        let (mut cluster, victim) = cluster_with_damaged_member(adjust).await;
+        let (mut cluster, victim, _) = cluster_with_damaged_member(adjust).await;
         cluster.members[victim].restart();
         let revision = cluster.client(victim).put("d", "4").await;
         cluster.client(victim).compact(revision, true).await.expect("a compaction");
@@ -90,13 +76,13 @@ fn the_leader_compares_hashes_of_compactions_by_default() {
 fn a_member_compares_its_data_before_it_serves() {
     run(async {
         let adjust = |config: &mut Config| config.feature_gates.initial_corrupt_check = true;
-        let (mut cluster, victim) = cluster_with_damaged_member(adjust).await;
+        let (mut cluster, victim, changed) = cluster_with_damaged_member(adjust).await;
         let healthy = (victim + 1) % 3;
         let reason = cluster.members[victim].begin().expect_err("the data are damaged").to_string();
         assert!(reason.ends_with("found data inconsistency with peers"), "{reason}");
         // The other members keep running, and the member starts again once its data are repaired.
         assert_eq!(cluster.client(healthy).get("marked").await.as_deref(), Some(MARKED));
-        flip_last_bit(cluster.members[victim].data_dir(), DAMAGED);
+        change_keeping_checksum(cluster.members[victim].data_dir(), &changed);
         cluster.members[victim].restart();
         assert_eq!(cluster.client(victim).get("marked").await.as_deref(), Some(MARKED));
         cluster.agree().await;

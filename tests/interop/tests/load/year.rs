@@ -28,14 +28,13 @@ async fn an_operators_year_loses_nothing() {
     assert_eq!(wrong, Vec::<String>::new());
 }
 
-/// Holds as long as both have the same formats of data and archives.
+/// The way back to the previous release, which cannot open a data directory of format 2.
 #[tokio::test]
-async fn the_previous_release_opens_what_this_one_stores() {
+async fn the_previous_release_restores_the_backups_of_this_one() {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let Some(previous) = tools::or_skip(Release::previous().programs()) else { return };
     let stored = Folder::new();
     releases::store(&Programs::of_workspace(), &stored).await;
-    check::assert_directory_opens(&stored, &previous.server).await;
     check::assert_snapshot_restores(&stored, &previous).await;
     check::assert_archives_restore(&stored, &previous).await;
 }

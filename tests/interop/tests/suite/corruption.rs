@@ -1,21 +1,19 @@
-//! Corruption checks between Kvorum and etcd members. After a bit flip on one member's disk, a leader of either program
-//! detects it and names the member; at a start the member detects it itself. Healthy members under load must not be
-//! reported.
+//! Corruption checks between Kvorum and etcd members. After a value has changed in one member's database, in a way that
+//! no checksum reveals, a leader of either program detects it and names the member; at a start the member detects it
+//! itself. Healthy members under load must not be reported.
 //!
 //! `KVORUM_TEST_ETCD` selects the etcd to form clusters with.
-
-use std::path::{Path, PathBuf};
 
 use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::load;
 use kvorum_testkit::client::put;
+use kvorum_testkit::damage::change_keeping_checksum;
 use kvorum_testkit::process::{Cluster, Program, QUICK_ELECTIONS};
 use kvorum_testkit::wait::until;
 use kvorum_testkit::{http, tools};
 
-/// A value that can be found in a database file, and the same value with a bit flipped.
+/// A value that can be found in a database file.
 const MARKED: &[u8] = b"this value is going to lose a bit";
-const DAMAGED: &[u8] = b"this value is going to lose a biu";
 
 /// Number of operations per leader, while members are compared every second.
 const OPERATIONS: u64 = 1_200;
@@ -38,32 +36,6 @@ fn programs() -> Option<(Program, Program)> {
     Some((kvorum, etcd))
 }
 
-/// The database files in a member's folder, of either program.
-fn databases(folder: &Path) -> Vec<PathBuf> {
-    let member = folder.join("data/member");
-    let entries = std::fs::read_dir(&member).expect("a member's folder").flatten();
-    let mut found: Vec<PathBuf> = entries.map(|entry| entry.path().join("data.mdb")).collect();
-    found.push(member.join("snap/db"));
-    found.retain(|path| path.exists());
-    found
-}
-
-/// Flips the lowest bit of the value's last byte everywhere in the databases.
-fn flip_last_bit(folder: &Path, value: &[u8]) {
-    let mut flipped = 0;
-    for path in databases(folder) {
-        let mut file = std::fs::read(&path).expect("a database");
-        let mut from = 0;
-        while let Some(found) = file[from..].windows(value.len()).position(|window| window == value) {
-            from += found + value.len();
-            file[from - 1] ^= 1;
-            flipped += 1;
-        }
-        std::fs::write(&path, file).expect("the file can be written");
-    }
-    assert!(flipped > 0, "the value is in the database");
-}
-
 async fn alarms(cluster: &Cluster, through: usize) -> Result<Vec<pb::AlarmMember>, tonic::Status> {
     Ok(cluster.client(through).maintenance().alarm(pb::AlarmRequest::default()).await?.into_inner().alarms)
 }
@@ -84,7 +56,7 @@ async fn find_damage(programs: [&Program; 3], flags: &[&str], leader: usize, vic
     cluster.agree().await;
     cluster.move_leader(leader).await;
     cluster.members[victim].stop();
-    flip_last_bit(cluster.members[victim].folder(), MARKED);
+    change_keeping_checksum(&cluster.members[victim].folder().join("data"), MARKED);
     cluster.members[victim].restart().expect("the member starts");
     assert_eq!(cluster.leader().await, leader);
     if flags == COMPACTIONS {
@@ -159,10 +131,10 @@ async fn a_damaged_member_of_either_program_does_not_start() {
     for victim in [0, 1] {
         let process = &mut cluster.members[victim];
         process.stop();
-        flip_last_bit(process.folder(), MARKED);
+        let changed = change_keeping_checksum(&process.folder().join("data"), MARKED);
         let refused = process.restart().expect_err("the data are damaged");
         assert!(refused.contains("found data inconsistency with peers"), "{refused}");
-        flip_last_bit(process.folder(), DAMAGED);
+        change_keeping_checksum(&process.folder().join("data"), &changed);
         process.restart().expect("the data are repaired");
         cluster.leader().await;
         cluster.agree().await;

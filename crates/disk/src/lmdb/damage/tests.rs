@@ -3,12 +3,13 @@
 #![allow(clippy::unwrap_used)]
 
 use std::ops::ControlFlow;
+use std::path::Path;
 
-use kvorum_store::backend::{Backend, Bucket, CommitBatch, Operation};
+use kvorum_store::backend::{Backend, BackendError, Bucket, CommitBatch, Operation};
 
 use super::*;
 use crate::lmdb::truncation::tests::{append, remove};
-use crate::lmdb::{DATA_FILE, LmdbBackend, LmdbOptions};
+use crate::lmdb::{DATA_FILE, LmdbBackend, LmdbOptions, find_damage};
 
 fn commit(backend: &LmdbBackend, operations: Vec<Operation>) -> Result<(), BackendError> {
     backend.commit(&CommitBatch { sequence: 0, operations })

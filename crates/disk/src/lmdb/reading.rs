@@ -1,0 +1,140 @@
+//! Reads records of a generation. Every record passes [`Generation::verified`] on its way out of LMDB.
+
+use std::ops::{Bound, ControlFlow};
+
+use heed::RoTxn;
+use kvorum_store::backend::{BackendError, Bucket, ReadTransaction};
+
+use super::Generation;
+use super::checksums::{Checksum, Totals, Tree};
+use super::finding::Flaw;
+use super::long_keys::{InKeyOrder, original_record, stored_key};
+use super::mapped_pages::{self, ScannedPages};
+use super::open_reads::OpenRead;
+
+type Record<'t> = (&'t [u8], &'t [u8]);
+
+/// The bounds of a scan, as keys that LMDB stores.
+pub(super) type KeyRange<'k> = (Bound<&'k [u8]>, Bound<&'k [u8]>);
+
+pub(super) const ALL_KEYS: KeyRange<'static> = (Bound::Unbounded, Bound::Unbounded);
+
+impl Generation {
+    /// Verifies a stored value, adds its checksum to `seen`, and returns the value without the checksum. Returns `None`
+    /// only in a salvage, for a damaged record.
+    fn verified<'t>(
+        &self,
+        tree: Tree,
+        (key, stored): Record<'t>,
+        seen: Option<&mut Totals>,
+    ) -> Result<Option<&'t [u8]>, BackendError> {
+        if !self.has_checksums() {
+            return Ok(Some(stored));
+        }
+        match Checksum::verify(tree, key, stored) {
+            Some((checksum, value)) => {
+                seen.into_iter().for_each(|seen| seen.add(tree, checksum));
+                Ok(Some(value))
+            }
+            None if self.omits_damage => Ok(None),
+            None => Err(self.damaged(Flaw::of_record(tree, key))),
+        }
+    }
+
+    /// The verified records of a tree within `range`, in LMDB's order and in the form of `long_keys`. Their checksums
+    /// are added to `seen`.
+    pub(super) fn records<'t: 's, 's>(
+        &'s self,
+        transaction: &'t RoTxn<'_>,
+        tree: Tree,
+        range: &KeyRange<'_>,
+        mut seen: Option<&'s mut Totals>,
+    ) -> Result<impl Iterator<Item = Result<Record<'t>, BackendError>> + use<'t, 's>, BackendError> {
+        let records = self.trees.database(tree).range(transaction, range).map_err(|error| self.error("read", error))?;
+        let mut previous_key: Option<&[u8]> = None;
+        let mut next = move |record: heed::Result<Record<'t>>| {
+            let record @ (key, _) = record.map_err(|error| self.error("read", error))?;
+            let Some(value) = self.verified(tree, record, seen.as_deref_mut())? else { return Ok(None) };
+            // An outdated page has valid records, but often those of another part of the tree.
+            if previous_key.replace(key).is_some_and(|previous| previous >= key) {
+                return Err(self.damaged(Flaw::Bucket { name: tree.name() }));
+            }
+            Ok(Some((key, value)))
+        };
+        Ok(records.filter_map(move |record| next(record).transpose()))
+    }
+
+    /// Checks that `seen`, the totals of all records that a transaction has read, are the stored ones.
+    pub(super) fn check_totals(&self, transaction: &RoTxn<'_>, seen: &Totals) -> Result<(), BackendError> {
+        if self.omits_damage {
+            return Ok(());
+        }
+        let Some(stored) = self.trees.totals(transaction).map_err(|error| self.error("read", error))? else {
+            return Ok(());
+        };
+        match Tree::all().find(|tree| !stored.agree_on(seen, *tree)) {
+            Some(tree) => Err(self.damaged(Flaw::Bucket { name: tree.name() })),
+            None => Ok(()),
+        }
+    }
+}
+
+pub(super) struct Reader<'g> {
+    pub(super) generation: &'g Generation,
+    pub(super) transaction: OpenRead<'g>,
+}
+
+impl Reader<'_> {
+    /// Looks up a value as LMDB stores it, and asks the kernel to load it. The value itself is not read yet.
+    fn locate(&self, bucket: Bucket, stored_key: &[u8]) -> Result<Option<&[u8]>, BackendError> {
+        // LMDB rejects empty keys; to callers such a key is merely absent.
+        if stored_key.is_empty() {
+            return Ok(None);
+        }
+        let found = self.generation.database(bucket).get(&self.transaction, stored_key);
+        Ok(found.map_err(|error| self.generation.error("read", error))?.inspect(|value| mapped_pages::prefetch(value)))
+    }
+}
+
+impl ReadTransaction for Reader<'_> {
+    fn fetch(&self, bucket: Bucket, key: &[u8], receive: &mut dyn FnMut(&[u8])) -> Result<bool, BackendError> {
+        let key = stored_key(key);
+        let Some(stored) = self.locate(bucket, &key)? else { return Ok(false) };
+        let Some(value) = self.generation.verified(Tree::Bucket(bucket), (&key, stored), None)? else {
+            return Ok(false);
+        };
+        receive(original_record(&key, value).1);
+        Ok(true)
+    }
+
+    fn prefetch(&self, bucket: Bucket, key: &[u8]) -> Result<usize, BackendError> {
+        Ok(self.locate(bucket, &stored_key(key))?.map_or(0, <[u8]>::len))
+    }
+
+    fn scan(
+        &self,
+        bucket: Bucket,
+        from: &[u8],
+        until: Option<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<(), BackendError> {
+        if until.is_some_and(|until| from >= until) {
+            return Ok(());
+        }
+
+        let from = if from.is_empty() { Bound::Unbounded } else { Bound::Included(from) };
+        let until = until.map_or(Bound::Unbounded, Bound::Excluded);
+        let records = self.generation.records(&self.transaction, Tree::Bucket(bucket), &(from, until), None)?;
+
+        let mut scanned = ScannedPages::default();
+        for record in InKeyOrder::of(records) {
+            let (key, value) = record?;
+            scanned.add(value);
+            if visit(key, value).is_break() {
+                break;
+            }
+        }
+        self.generation.add_scanned(&scanned);
+        Ok(())
+    }
+}

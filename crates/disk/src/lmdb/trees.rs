@@ -1,0 +1,190 @@
+//! The trees of an LMDB environment, and the only way to write to them, which keeps checksums and totals up to date.
+
+use heed::types::Bytes;
+use heed::{Database, Env, MdbError, PutFlags, RoTxn, RwTxn, WithoutTls};
+use kvorum_store::backend::{Bucket, Operation};
+
+use super::checksums::{Checksum, TOTALS_KEY, Totals, Tree};
+use super::format_record;
+use super::long_keys::{stored_key, stored_value};
+use super::sizes::record_bytes;
+use crate::format::DataFormat;
+
+pub(super) type BucketDatabase = Database<Bytes, Bytes>;
+
+/// The error for a stored value or for totals that cannot be what a commit wrote.
+const CORRUPTED: heed::Error = heed::Error::Mdb(MdbError::Corrupted);
+
+/// The handles of an environment's trees.
+pub(super) struct Trees {
+    /// The named databases, in the order of [`Tree::all`].
+    databases: Vec<BucketDatabase>,
+    /// LMDB's unnamed database, which holds the names of the others, the format number and the totals.
+    pub(super) names: BucketDatabase,
+    pub(super) format: DataFormat,
+}
+
+impl Trees {
+    /// Creates the empty trees of a new environment.
+    pub(super) fn create(environment: &Env<WithoutTls>, format: DataFormat) -> heed::Result<Self> {
+        let mut transaction = environment.write_txn()?;
+        let names: BucketDatabase = environment.create_database(&mut transaction, None)?;
+        names.put(&mut transaction, format_record::KEY, format.number().to_string().as_bytes())?;
+        if format.has_checksums() {
+            names.put(&mut transaction, TOTALS_KEY, &Totals::default().encode())?;
+        }
+        Self::open_in(environment, transaction)
+    }
+
+    /// Opens the trees of an environment, and creates those that are missing.
+    pub(super) fn open(environment: &Env<WithoutTls>) -> heed::Result<Self> {
+        Self::open_in(environment, environment.write_txn()?)
+    }
+
+    fn open_in(environment: &Env<WithoutTls>, mut transaction: RwTxn<'_>) -> heed::Result<Self> {
+        let names = environment.create_database(&mut transaction, None)?;
+        let databases = Tree::all().map(|tree| environment.create_database(&mut transaction, Some(tree.name())));
+        let databases = databases.collect::<heed::Result<_>>()?;
+        let format = format_in(names, &transaction)?;
+        transaction.commit()?;
+        Ok(Self { databases, names, format })
+    }
+
+    /// Opens the trees of an environment that must not change. The inner error is the name of a missing tree.
+    pub(super) fn open_read_only(environment: &Env<WithoutTls>) -> heed::Result<Result<Self, &'static str>> {
+        let transaction = environment.read_txn()?;
+        let names = environment.open_database(&transaction, None)?.ok_or(CORRUPTED)?;
+        let mut databases = Vec::new();
+        for tree in Tree::all() {
+            let Some(database) = environment.open_database(&transaction, Some(tree.name()))? else {
+                return Ok(Err(tree.name()));
+            };
+            databases.push(database);
+        }
+
+        let format = format_in(names, &transaction)?;
+        // LMDB keeps database handles open only if the transaction that opened them commits.
+        transaction.commit()?;
+        Ok(Ok(Self { databases, names, format }))
+    }
+
+    pub(super) fn database(&self, tree: Tree) -> BucketDatabase {
+        self.databases[tree.number()]
+    }
+
+    /// The totals that the last commit stored; `None` in a format without checksums.
+    pub(super) fn totals(&self, transaction: &RoTxn<'_>) -> heed::Result<Option<Totals>> {
+        if !self.format.has_checksums() {
+            return Ok(None);
+        }
+        self.names.get(transaction, TOTALS_KEY)?.and_then(Totals::decode).map(Some).ok_or(CORRUPTED)
+    }
+
+    /// Begins a write transaction.
+    pub(super) fn write<'e>(&'e self, environment: &'e Env<WithoutTls>) -> heed::Result<Writing<'e>> {
+        let transaction = environment.write_txn()?;
+        let totals = self.totals(&transaction)?;
+        Ok(Writing { trees: self, transaction, totals, record_bytes_change: 0, buffer: Vec::new() })
+    }
+}
+
+fn format_in(names: BucketDatabase, transaction: &RoTxn<'_>) -> heed::Result<DataFormat> {
+    let number = names.get(transaction, format_record::KEY)?;
+    Ok(format_record::format_of(number, names.get(transaction, TOTALS_KEY)?.is_some()))
+}
+
+/// A write transaction. Its keys and values are those of `long_keys`; this type adds the checksums.
+pub(super) struct Writing<'e> {
+    trees: &'e Trees,
+    pub(super) transaction: RwTxn<'e>,
+    /// The totals after the changes so far; `None` in a format without checksums.
+    totals: Option<Totals>,
+    /// By how much the changes so far have raised the size of all records.
+    pub(super) record_bytes_change: i64,
+    /// Holds a checksum and its value while they are written.
+    buffer: Vec<u8>,
+}
+
+impl Writing<'_> {
+    pub(super) fn apply(&mut self, operation: &Operation) -> heed::Result<()> {
+        const REVISIONS: Tree = Tree::Bucket(Bucket::Key);
+        match operation {
+            Operation::AppendRevision { revision, tombstone: false, value } => {
+                self.append(REVISIONS, &revision.to_key(), value)
+            }
+            Operation::AppendRevision { revision, tombstone: true, value } => {
+                self.append(REVISIONS, &revision.to_tombstone_key(), value)
+            }
+            Operation::AppendTombstones(tombstones) => tombstones
+                .iter()
+                .try_for_each(|(revision, value)| self.append(REVISIONS, &revision.to_tombstone_key(), value)),
+            Operation::RemoveRevision { revision, tombstone: false } => self.delete(REVISIONS, &revision.to_key()),
+            Operation::RemoveRevision { revision, tombstone: true } => {
+                self.delete(REVISIONS, &revision.to_tombstone_key())
+            }
+            Operation::Put { bucket, key, value } => {
+                self.put(Tree::Bucket(*bucket), &stored_key(key), &stored_value(key, value))
+            }
+            Operation::Delete { bucket, key } => self.delete(Tree::Bucket(*bucket), &stored_key(key)),
+        }
+    }
+
+    /// Puts a record whose key is normally the highest, so that LMDB can append it without a search. Any other key, as
+    /// in a replay, is put at its proper place.
+    pub(super) fn append(&mut self, tree: Tree, key: &[u8], value: &[u8]) -> heed::Result<()> {
+        match self.insert(tree, PutFlags::APPEND, key, value) {
+            Err(heed::Error::Mdb(MdbError::KeyExist)) => self.put(tree, key, value),
+            result => result,
+        }
+    }
+
+    /// Stores the totals, and commits.
+    pub(super) fn commit(mut self) -> heed::Result<()> {
+        // A commit without changes must stay one that writes nothing.
+        if let Some(totals) = self.totals.map(|totals| totals.encode())
+            && self.trees.names.get(&self.transaction, TOTALS_KEY)? != Some(&totals)
+        {
+            self.trees.names.put(&mut self.transaction, TOTALS_KEY, &totals)?;
+        }
+        self.transaction.commit()
+    }
+
+    fn put(&mut self, tree: Tree, key: &[u8], value: &[u8]) -> heed::Result<()> {
+        self.subtract(tree, key)?;
+        self.insert(tree, PutFlags::empty(), key, value)
+    }
+
+    fn delete(&mut self, tree: Tree, key: &[u8]) -> heed::Result<()> {
+        self.subtract(tree, key)?;
+        self.trees.database(tree).delete(&mut self.transaction, key).map(drop)
+    }
+
+    fn insert(&mut self, tree: Tree, flags: PutFlags, key: &[u8], value: &[u8]) -> heed::Result<()> {
+        let database = self.trees.database(tree);
+        if let Some(totals) = &mut self.totals {
+            let checksum = Checksum::of(tree, key, value);
+            self.buffer.clear();
+            self.buffer.extend(checksum.to_bytes());
+            self.buffer.extend_from_slice(value);
+            database.put_with_flags(&mut self.transaction, flags, key, &self.buffer)?;
+            totals.add(tree, checksum);
+        } else {
+            database.put_with_flags(&mut self.transaction, flags, key, value)?;
+        }
+        self.record_bytes_change += record_bytes(key, value).cast_signed();
+        Ok(())
+    }
+
+    /// Takes the record with this key, if there is one, out of the totals and the size, because it is about to go. The
+    /// record is not verified: its value is not used, and loading a long one would cost reads of the disk.
+    fn subtract(&mut self, tree: Tree, key: &[u8]) -> heed::Result<()> {
+        let Some(mut value) = self.trees.database(tree).get(&self.transaction, key)? else { return Ok(()) };
+        if let Some(totals) = &mut self.totals {
+            let checksum;
+            (checksum, value) = Checksum::split(value).ok_or(CORRUPTED)?;
+            totals.remove(tree, checksum);
+        }
+        self.record_bytes_change -= record_bytes(key, value).cast_signed();
+        Ok(())
+    }
+}

@@ -1,0 +1,271 @@
+//! Databases with flipped bits, zeroed blocks and outdated blocks, stopped and running.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kvorum_base::random::Random;
+use kvorum_store::backend::{Backend, Bucket, CommitBatch, Operation};
+use kvorum_store::revision::Revision;
+
+use super::*;
+use crate::bolt::Walk;
+use crate::format::DataFormat;
+use crate::lmdb::{DATA_FILE, Generation, LmdbBackend, LmdbOptions, Records, Scrubbed, Shrink};
+
+const BLOCK_BYTES: usize = 4096;
+const UNSYNCED: LmdbOptions = LmdbOptions { unsafe_no_fsync: true };
+
+type Contents = BTreeMap<(Vec<u8>, Vec<u8>), Vec<u8>>;
+
+fn commit(backend: &dyn Backend, operations: Vec<Operation>) {
+    backend.commit(&CommitBatch { sequence: 0, operations }).unwrap();
+}
+
+fn append(main: i64, value: &[u8]) -> Operation {
+    Operation::AppendRevision { revision: Revision::new(main, 0), tombstone: false, value: value.into() }
+}
+
+fn put(bucket: Bucket, key: &[u8], value: &[u8]) -> Operation {
+    Operation::Put { bucket, key: key.into(), value: value.into() }
+}
+
+/// Appends revisions, removes earlier ones, and replaces and deletes records of all other buckets.
+fn random_commit(backend: &dyn Backend, round: i64, random: &mut Random) {
+    let mut value = |length_max| vec![random.below(256) as u8; random.below(length_max) as usize];
+    let mut operations = Vec::new();
+    for main in round * 20..round * 20 + 20 {
+        operations.push(append(main, &value(if main % 20 == 0 { 9_000 } else { 300 })));
+        operations.push(Operation::RemoveRevision { revision: Revision::new(main / 3, 0), tombstone: false });
+    }
+    for bucket in Bucket::ALL.into_iter().filter(|bucket| *bucket != Bucket::Key) {
+        let key = |number: i64| format!("record {}", number % 7).repeat(if number % 7 == 0 { 300 } else { 1 });
+        operations.push(put(bucket, key(round).as_bytes(), &value(60)));
+        operations.push(Operation::Delete { bucket, key: key(round + 2).into_bytes().into() });
+    }
+    commit(backend, operations);
+}
+
+/// What a copy of the database would contain.
+fn contents(generation: &Generation) -> Result<Contents, String> {
+    let mut contents = Contents::new();
+    let mut bucket = Vec::new();
+    let visited = generation.visit(&mut |step| {
+        match step {
+            Walk::Begin { name, .. } => bucket = name.to_vec(),
+            Walk::Entry { key, value } => drop(contents.insert((bucket.clone(), key.to_vec()), value.to_vec())),
+            Walk::End => {}
+        }
+        Ok(())
+    });
+    visited.map(|()| contents).map_err(|error| error.to_string())
+}
+
+/// Replaces every occurrence of `old` in the file, in place.
+fn overwrite(path: &Path, old: &[u8], new: &[u8]) {
+    let bytes = std::fs::read(path).unwrap();
+    let file = File::options().write(true).open(path).unwrap();
+    let places: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(old)).collect();
+    assert!(!places.is_empty());
+    places.into_iter().for_each(|at| file.write_all_at(new, at as u64).unwrap());
+}
+
+fn scrub(backend: &LmdbBackend) -> Result<Scrubbed, BackendError> {
+    backend.generation().scrub(&|_| ControlFlow::Continue(()))
+}
+
+fn defragment(backend: &Arc<LmdbBackend>, format: DataFormat) -> Result<(), BackendError> {
+    let mut shrink = Shrink::begin_at_least(backend, format)?;
+    while !shrink.step(10_000)? {}
+    backend.switch(shrink.seal(UNSYNCED)?)?.remove().map(drop)
+}
+
+/// A damaged meta page may make LMDB use the previous commit, whose missing entries the log applies again.
+#[test]
+fn a_stopped_database_with_any_damage_is_refused_or_has_the_data_of_a_commit() {
+    let folder = tempfile::tempdir().unwrap();
+    let directory = folder.path().join("backend");
+    let path = directory.join(DATA_FILE);
+    let backend = LmdbBackend::open(&directory, UNSYNCED).unwrap();
+    let mut random = Random::new(1);
+    let mut files = Vec::new();
+    let mut commits = Vec::new();
+    for round in 1..=12 {
+        random_commit(&backend, round, &mut random);
+        files.push(std::fs::read(&path).unwrap());
+        commits.push(contents(&backend.generation()).unwrap());
+    }
+    drop(backend);
+
+    let whole = files.pop().unwrap();
+    let mut refused = [0; 3];
+    for trial in 0..1_200 {
+        let mut bytes = whole.clone();
+        let older = &files[random.below(files.len() as u64) as usize];
+        let at = random.below(if trial % 3 == 2 { older.len() } else { bytes.len() } as u64) as usize;
+        let block = at - at % BLOCK_BYTES..at - at % BLOCK_BYTES + BLOCK_BYTES;
+        match trial % 3 {
+            0 => bytes[at] ^= 1 << random.below(8),
+            1 => bytes[block].fill(0),
+            _ => bytes[block.clone()].copy_from_slice(&older[block]),
+        }
+        std::fs::write(&path, bytes).unwrap();
+
+        let Ok(backend) = LmdbBackend::open(&directory, UNSYNCED) else {
+            refused[trial % 3] += 1;
+            continue;
+        };
+        let found = contents(&backend.generation()).unwrap();
+        let allowed = if at < 2 * BLOCK_BYTES { &commits[..] } else { &commits[commits.len() - 1..] };
+        assert!(allowed.contains(&found), "trial {trial}, byte {at}");
+    }
+    assert!(refused.iter().all(|count| *count > 40), "{refused:?}");
+}
+
+#[test]
+fn a_flipped_bit_in_any_bucket_of_a_running_database_leaves_it_by_no_path() {
+    for bucket in Bucket::ALL {
+        for path in 0..5 {
+            let folder = tempfile::tempdir().unwrap();
+            let backend = Arc::new(LmdbBackend::open(&folder.path().join("backend"), UNSYNCED).unwrap());
+            commit(&*backend, vec![put(bucket, b"account", b"balance=1000"), put(bucket, b"intact", b"value")]);
+            overwrite(&backend.generation().path(), b"balance=1000", b"balance=9000");
+
+            let mut fail = |_: &[u8]| panic!("the value has left the backend");
+            let error = match path {
+                0 => backend.read(&mut |reader| reader.fetch(bucket, b"account", &mut fail).map(drop)),
+                1 => backend.read(&mut |reader| reader.scan(bucket, b"", None, &mut |_, _| panic!("it has left"))),
+                2 => contents(&backend.generation()).map(drop).map_err(BackendError),
+                3 => defragment(&backend, DataFormat::Plain),
+                _ => scrub(&backend).map(drop),
+            };
+            let expected = format!("the record \"account\" in bucket {} does not match its checksum", bucket.name());
+            assert!(error.unwrap_err().0.ends_with(&expected));
+            assert_eq!(backend.generation().damage().unwrap().flaw.to_string(), expected);
+            backend.read(&mut |reader| reader.fetch(bucket, b"intact", &mut |_| {}).map(drop)).unwrap();
+        }
+    }
+}
+
+/// The outdated page has the same keys and the same number of records, and each record matches its checksum.
+#[test]
+fn the_totals_reveal_an_outdated_page() {
+    for path in 0..4 {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = folder.path().join("backend");
+        let backend = Arc::new(LmdbBackend::open(&directory, UNSYNCED).unwrap());
+        let stored =
+            |value: &[u8]| [&Checksum::of(Tree::Bucket(Bucket::Lease), b"7", value).to_bytes(), value].concat();
+        commit(&*backend, vec![put(Bucket::Lease, b"7", b"new value")]);
+        overwrite(&backend.generation().path(), &stored(b"new value"), &stored(b"old value"));
+
+        let error = match path {
+            0 => contents(&backend.generation()).unwrap_err(),
+            1 => scrub(&backend).unwrap_err().0,
+            2 => {
+                defragment(&backend, DataFormat::Plain).unwrap_err();
+                assert!(backend.generation().wants_scrub());
+                scrub(&backend).unwrap_err().0
+            }
+            _ => {
+                drop(backend);
+                LmdbBackend::open(&directory, UNSYNCED).err().unwrap().0
+            }
+        };
+        assert!(error.contains("bucket lease lacks records, or has outdated ones"), "{error}");
+    }
+}
+
+#[test]
+fn no_damaged_name_makes_a_database_pass_for_format_1() {
+    for (old, new) in [("data-format", "data-formau"), ("totals", "totalr"), ("format2", "format1"), ("lease", "leasd")]
+    {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = folder.path().join("backend");
+        commit(&LmdbBackend::open(&directory, UNSYNCED).unwrap(), vec![append(2, b"value")]);
+        overwrite(&directory.join(DATA_FILE), old.as_bytes(), new.as_bytes());
+        assert_eq!(find_damage(&directory).unwrap().map(|damage| damage.flaw), Some(Flaw::Names), "{new}");
+    }
+}
+
+#[test]
+fn a_scrub_beside_commits_finds_no_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let backend = LmdbBackend::open(&folder.path().join("backend"), UNSYNCED).unwrap();
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut random = Random::new(2);
+            (1..=200).for_each(|round| random_commit(&backend, round, &mut random));
+            is_done.store(true, Ordering::Relaxed);
+        });
+        while !is_done.load(Ordering::Relaxed) {
+            assert_eq!(scrub(&backend).unwrap(), Scrubbed::Intact);
+        }
+    });
+
+    // Several commits before each read would reuse the pages that the scrub is about to read.
+    let round = std::cell::Cell::new(200);
+    let commit_thrice = |_| {
+        (0..3).for_each(|_| random_commit(&backend, round.replace(round.get() + 1), &mut Random::new(3)));
+        ControlFlow::Continue(())
+    };
+    assert_eq!(backend.generation().scrub(&commit_thrice).unwrap(), Scrubbed::Intact);
+    assert_eq!(backend.generation().scrub(&|_| ControlFlow::Break(())).unwrap(), Scrubbed::Cancelled);
+}
+
+#[test]
+fn a_gap_is_a_suspected_loss_until_a_scrub_finds_the_database_intact() {
+    let folder = tempfile::tempdir().unwrap();
+    let backend = LmdbBackend::open(&folder.path().join("backend"), UNSYNCED).unwrap();
+    assert_eq!(scrub(&backend).unwrap(), Scrubbed::Intact);
+    assert!(backend.suspect_loss() && backend.generation().wants_scrub());
+    assert_eq!(scrub(&backend).unwrap(), Scrubbed::Intact);
+    assert!(!backend.suspect_loss() && !backend.generation().wants_scrub());
+}
+
+#[test]
+fn a_database_of_format_1_is_converted_only_on_request() {
+    let folder = tempfile::tempdir().unwrap();
+    let directory = folder.path().join("backend");
+    Generation::create_unsynced(&directory, DataFormat::Plain).unwrap().close();
+    let backend = Arc::new(LmdbBackend::open(&directory, UNSYNCED).unwrap());
+    let mut random = Random::new(4);
+    (1..=10).for_each(|round| random_commit(&*backend, round, &mut random));
+    let before = (contents(&backend.generation()), backend.size_in_use_bytes());
+
+    for (format, number) in [(DataFormat::Plain, None), (DataFormat::Checksums, Some("2\n"))] {
+        defragment(&backend, format).unwrap();
+        assert_eq!(backend.generation().format(), format);
+        assert_eq!(std::fs::read_to_string(folder.path().join("data-format")).ok().as_deref(), number);
+        assert_eq!((contents(&backend.generation()), backend.size_in_use_bytes()), before);
+        assert_eq!(scrub(&backend).unwrap(), Scrubbed::Intact);
+    }
+
+    defragment(&backend, DataFormat::Plain).unwrap();
+    assert!(backend.generation().has_checksums(), "a copy never loses them");
+}
+
+#[test]
+fn a_salvage_names_the_damaged_records_and_omits_only_those() {
+    let folder = tempfile::tempdir().unwrap();
+    let directory = folder.path().join("backend");
+    let path = directory.join(DATA_FILE);
+    let backend = LmdbBackend::open(&directory, UNSYNCED).unwrap();
+    commit(&backend, vec![append(2, b"marked"), append(3, b"intact"), put(Bucket::AuthUsers, b"eve\n", b"marked")]);
+    drop(backend);
+    overwrite(&path, b"marked", b"markee");
+
+    let mut flaws = Vec::new();
+    let salvaged = Generation::open_for_salvage(&path, &mut |flaw| flaws.push(flaw.to_string())).unwrap();
+    let expected = [
+        "the record \"eve\\n\" in bucket authUsers does not match its checksum",
+        "revision 2_0 does not match its checksum",
+    ];
+    assert_eq!(flaws, expected);
+    assert_eq!(Vec::from_iter(contents(&salvaged).unwrap().into_values()), [b"intact"]);
+}

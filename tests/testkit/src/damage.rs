@@ -1,0 +1,100 @@
+//! Changes values in a member's database file, as a bad disk or bad memory would. Works for Kvorum and for etcd, and
+//! also while the member runs.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+/// The number of the database `key` in data format 2, the length of its keys, and the key of the totals
+/// (docs/formats.md).
+const REVISIONS: usize = 5;
+const KEY_BYTES: usize = 17;
+const TOTALS: &[u8] = b"kvorum-totals";
+const TOTALS_BYTES: usize = 11 * 16;
+
+/// Flips the lowest bit of the last byte of `value`, wherever the database has that value.
+///
+/// # Panics
+/// If the database does not have the value.
+pub fn flip_bit(data_dir: &Path, value: &[u8]) {
+    replace(data_dir, value, &flipped(value));
+}
+
+/// Like [`flip_bit`], but also corrects Kvorum's checksums, as if a bug had stored the wrong value. Only a comparison
+/// with other members can find that. The value must be short, belong to a key without a lease, and the member must be
+/// stopped. Returns the new value; changing that one restores the old value.
+///
+/// # Panics
+/// If the database does not have the value.
+pub fn change_keeping_checksum(data_dir: &Path, value: &[u8]) -> Vec<u8> {
+    for path in databases(data_dir).into_iter().filter(|path| path.ends_with("data.mdb")) {
+        let mut file = std::fs::read(&path).expect("a database");
+        let mut sum_change = 0;
+        for place in places(&path, value) {
+            sum_change = correct_checksum(&mut file, place as usize + value.len()).unwrap_or(sum_change);
+        }
+        for place in places(&path, TOTALS) {
+            let (totals, checksum) = file[place as usize + TOTALS.len()..].split_at_mut(TOTALS_BYTES);
+            let sum = totals[16 * REVISIONS + 8..].first_chunk_mut().expect("a sum");
+            *sum = u64::from_le_bytes(*sum).wrapping_add_signed(sum_change).to_le_bytes();
+            checksum[..4].copy_from_slice(&crc32c::crc32c(totals).to_le_bytes());
+        }
+        std::fs::write(&path, file).expect("the file can be written");
+    }
+    flip_bit(data_dir, value);
+    flipped(value)
+}
+
+/// Gives the record that ends at `end` the checksum that it needs once its last bit is flipped. Returns by how much the
+/// checksum has grown, or `None` if no whole record ends there.
+fn correct_checksum(file: &mut [u8], end: usize) -> Option<i64> {
+    let checksum_at = |start: usize, value: &[u8]| {
+        let key = &file[start - KEY_BYTES..start];
+        crc32c::crc32c_append(crc32c::crc32c_append((REVISIONS << 16 | KEY_BYTES) as u32, key), value)
+    };
+    let is_start =
+        |start: &usize| file[*start..].starts_with(&checksum_at(*start, &file[start + 4..end]).to_le_bytes());
+    let start = (end - 200..end - 4).find(is_start)?;
+
+    let value = &file[start + 4..end];
+    let (old, new) = (checksum_at(start, value), checksum_at(start, &flipped(value)));
+    file[start..start + 4].copy_from_slice(&new.to_le_bytes());
+    Some(i64::from(new) - i64::from(old))
+}
+
+/// Whether a commit has written `value` to the database file.
+pub fn is_stored(data_dir: &Path, value: &[u8]) -> bool {
+    databases(data_dir).iter().any(|path| !places(path, value).is_empty())
+}
+
+/// Overwrites `old` with `new`, which is as long, also in free pages.
+///
+/// # Panics
+/// If the database does not have `old`.
+pub fn replace(data_dir: &Path, old: &[u8], new: &[u8]) {
+    assert!(is_stored(data_dir, old), "the value is in the database");
+    for path in databases(data_dir) {
+        let file = File::options().write(true).open(&path).expect("the file can be opened");
+        for place in places(&path, old) {
+            file.write_all_at(new, place).expect("the file can be written");
+        }
+    }
+}
+
+fn flipped(value: &[u8]) -> Vec<u8> {
+    let mut changed = value.to_vec();
+    *changed.last_mut().expect("a value") ^= 1;
+    changed
+}
+
+fn places(path: &Path, value: &[u8]) -> Vec<u64> {
+    let bytes = std::fs::read(path).expect("a database");
+    (0..).zip(bytes.windows(value.len())).filter(|(_, window)| *window == value).map(|(place, _)| place).collect()
+}
+
+fn databases(data_dir: &Path) -> Vec<PathBuf> {
+    let member = data_dir.join("member");
+    let folders = std::fs::read_dir(&member).expect("a member's folder").flatten();
+    let candidates = folders.map(|folder| folder.path().join("data.mdb")).chain([member.join("snap/db")]);
+    candidates.filter(|path| path.exists()).collect()
+}
