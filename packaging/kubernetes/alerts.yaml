@@ -34,6 +34,14 @@ groups:
             NOSPACE: the database has reached its quota; delete keys and compact, or restart the members with a larger
             --quota-backend-bytes. CORRUPT: members hold different data; find the wrong one in the logs before you change anything.
 
+      - alert: KvorumDatabaseIsDamaged
+        expr: kvorum_database_damaged{job="kvorum"} == 1
+        labels: {severity: page}
+        annotations:
+          summary: The database of {{ $labels.instance }} is damaged
+          description: >-
+            The member refuses clients, but still votes. Check its disk, and replace the member with `kvorumctl member replace`.
+
       - alert: KvorumIsAlmostFull
         expr: >-
           max by (job, namespace) (

@@ -203,3 +203,7 @@ pub const LISTED_REVISIONS_MAX: usize = 100;
 
 /// Length of the separator in `Keys.ListFolder`, which is searched for in every key.
 pub const SEPARATOR_BYTES_MAX: usize = 16;
+
+/// How fast the scrub reads the database. A slower scrub would keep its read transaction open for longer, and the file
+/// grows during that time.
+pub const SCRUB_BYTES_PER_SECOND: u64 = 128 << 20;

@@ -18,6 +18,7 @@
 //! - [`outlook`] monitors resources that may run out, and records incidents.
 //! - [`history`] saves the file `member/history`, with which members detect lost or foreign data.
 //! - [`own_files`] notices that open files were deleted or moved, and [`lost_files`] then pauses the member.
+//! - [`damage`] scrubs the database, and withdraws the member if a checksum does not match.
 //! - [`corruption`], [`data_loss`] and [`misplaced_data`] detect wrong data, and raise an alarm or stop the member.
 //!   [`fatal`] lists the other errors that stop a member.
 
@@ -30,6 +31,7 @@ pub mod background;
 pub mod compaction;
 pub mod core;
 pub mod corruption;
+pub mod damage;
 pub mod data_loss;
 pub mod database_copies;
 pub mod defragmentation;

@@ -345,7 +345,7 @@ fn resources(
 ) -> Result<Arc<Resources>, StartError> {
     Ok(Arc::new(Resources {
         databases: Databases::new(Arc::clone(backend), config.snapshot_dir(), config.requests.copy_limits),
-        defragmentation: Defragmentation::new(Arc::clone(core), Arc::clone(backend)),
+        defragmentation: Defragmentation::new(Arc::clone(core), Arc::clone(backend), dialer.clone()),
         dialer: dialer.clone(),
         renewal_forwarder: Arc::new(RenewalForwarder::new(Arc::clone(core), dialer.clone())),
         answers: SharedAnswers::default(),

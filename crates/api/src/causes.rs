@@ -47,6 +47,8 @@ causes! {
     DifferentData = "different-data",
 
     LostFiles = "lost-files",
+    DamagedDatabase = "damaged-database",
+    NoChecksums = "no-checksums",
     StalledDisk = "stalled-disk",
     StalledMember = "stalled-member",
     StalledWrites = "stalled-writes",

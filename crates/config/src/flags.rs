@@ -312,6 +312,8 @@ flags! {
         /// Memory for current values, in bytes. Other values are read from the database. Unless given, it is at most a
         /// quarter of what the memory limit of the process has above 256 MiB.
         VALUE_BUDGET_BYTES: Unsigned = "value-budget-bytes", default "2147483648";
+        /// Time between two scrubs, which read the whole database from the disk and verify its checksums (0: never).
+        SCRUB_INTERVAL: Duration = "scrub-interval", default "24h";
         /// Size of one file of the write-ahead log, in bytes.
         WAL_SEGMENT_BYTES: Unsigned = "wal-segment-bytes", default "64000000";
         /// Back up every change, about once a second, to this folder or bucket: a path, s3://bucket/prefix,

@@ -323,6 +323,7 @@ impl Config {
                 )
                 .max(milliseconds(1)),
                 backend_batch_limit: count(values.get(&flags::BACKEND_BATCH_LIMIT), 10_000, 1),
+                scrub_interval: values.get(&flags::SCRUB_INTERVAL).or_zero(),
                 memory_mlock: values.get(&flags::MEMORY_MLOCK),
                 lease_checkpoint_interval: CHECKPOINT_INTERVAL,
             },

@@ -137,6 +137,8 @@ pub struct StoreConfig {
     pub compaction_sleep_interval: Duration,
     pub backend_batch_interval: Duration,
     pub backend_batch_limit: u64,
+    /// Time between two scrubs of the database; zero: never.
+    pub scrub_interval: Duration,
     /// Lock all memory of the process.
     pub memory_mlock: bool,
     /// Time between two checkpoints of a lease. As in etcd, there is no flag for it.

@@ -165,6 +165,10 @@ metrics! {
     backend_defrag_seconds: Histogram(SHRINK_BUCKETS) = "etcd_disk_backend_defrag_duration_seconds" as histogram;
     /// Whether a defragmentation is running.
     defrag_inflight: Gauge = "etcd_disk_defrag_inflight" as gauge;
+    /// Whether the member has found damage in its database, and refuses clients.
+    database_damaged: Gauge = "kvorum_database_damaged" as gauge;
+    /// Scrubs that have read the whole database and found no damage.
+    scrubs_total: Counter = "kvorum_database_scrubs_total" as counter;
     /// Duration of database copies, from the first byte written to the last byte sent, in seconds.
     backend_snapshot_seconds: Histogram(COPY_BUCKETS) = "etcd_disk_backend_snapshot_duration_seconds" as histogram;
     /// Duration of write-ahead log fsyncs, in seconds.

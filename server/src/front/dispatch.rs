@@ -72,6 +72,9 @@ impl Dispatcher {
         if call.method == M::Authenticate && self.context.core.status.is_isolated() {
             call.require_leader = false;
         }
+        if let Some(status) = refusal_for_damage(&self.context.core, call.method) {
+            return self.context.replies.fail(call.method, respond, status);
+        }
         if let Some(error) = refusal(&self.context.core, &call) {
             return self.context.replies.fail(call.method, respond, error);
         }
@@ -275,6 +278,9 @@ impl Dispatcher {
         }
         // A stream need not wait for an election: it ends by itself if no leader comes.
         let core = &self.context.core;
+        if let Some(status) = refusal_for_damage(core, call.method) {
+            return respond.fail(&status);
+        }
         if is_turned_away(core, &call) || LeaderCheck::of(core, &call) == LeaderCheck::Failed {
             return respond.fail(&EtcdError::NoLeader.into());
         }
@@ -365,6 +371,14 @@ fn refusal(core: &Core, call: &Call) -> Option<EtcdError> {
         return Some(EtcdError::NotSupportedForLearner);
     }
     is_turned_away(core, call).then_some(EtcdError::NoLeader)
+}
+
+/// The status for a call at a member that has withdrawn because its database is damaged. Such a member serves only what
+/// an operator needs to see its state and to replace it.
+fn refusal_for_damage(core: &Core, method: GrpcMethod) -> Option<Status> {
+    let text = core.damage_text()?;
+    let is_for_operators = matches!(method, M::HealthWatch | M::Authenticate | M::MemberList | M::MoveLeader);
+    (!is_for_operators && !tells_state(method)).then(|| Status::new(Code::Unavailable, text))
 }
 
 /// Whether a call fails because the member refuses clients: its cluster was replaced, or it has lost its files. Such a

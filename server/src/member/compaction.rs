@@ -12,6 +12,7 @@ use kvorum_telemetry::progress::TaskKind;
 use crate::member::core::commit_schedule::AppliedWork;
 use crate::member::core::lifecycle::Lifecycle;
 use crate::member::core::{Core, Waiter};
+use crate::member::damage;
 
 /// A compaction pauses while more operations than this wait for a backend commit.
 const COMPACTION_BACKLOG_OPERATIONS_MAX: usize = 20_000;
@@ -55,7 +56,7 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
         // Take steps until the compaction is finished. The store is locked only during a step.
         loop {
             if let Err(error) = hash_for_compaction(core, batch_limit, pause) {
-                return core.fail(error.to_string());
+                return give_up(core, &error);
             }
             if core.is_stopping() {
                 return;
@@ -100,7 +101,7 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                     "compaction stopped waiting for slow readers; their replies fail, and their watches are canceled"
                 ),
                 Ok(CompactionStep::Removed) => {}
-                Err(error) => return core.fail(error.to_string()),
+                Err(error) => return give_up(core, &error),
             }
 
             // Pause, and keep pausing while the backend has too many deletions to commit.
@@ -135,6 +136,14 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                 "finished scheduled compaction"
             );
         }
+    }
+}
+
+/// Ends compactions after a failed read. If the read met damage, the member withdraws and keeps voting. After any other
+/// failure, it stops.
+fn give_up(core: &Core, error: &BackendError) {
+    if !damage::withdraw_if_damaged(core) {
+        core.fail(error.to_string());
     }
 }
 

@@ -137,6 +137,9 @@ pub struct CoreParts {
     pub archive: Option<ArchiveTap>,
 }
 
+/// What clients, peers and health checks are told by a member that has withdrawn because of damage.
+pub const DAMAGE_TEXT: &str = "this member's database is damaged; use another member, and see `kvorumctl why`";
+
 /// The state that all threads of a member share: raft, the store and the log behind their locks, and the status that
 /// can be read without these locks.
 pub struct Core {
@@ -388,7 +391,15 @@ impl Core {
 
     /// Why this member cannot take writes, although it may have a leader and serve reads.
     pub fn stuck(&self) -> Option<String> {
-        self.lost_files_text().or_else(|| self.raft().stuck().map(|stuck| stuck.to_string()))
+        self.lost_files_text()
+            .or_else(|| self.damage_text().map(str::to_owned))
+            .or_else(|| self.raft().stuck().map(|stuck| stuck.to_string()))
+    }
+
+    /// The message that this member has withdrawn because its database is damaged; `None` if it has not. The message
+    /// names no path, so any client may see it.
+    pub fn damage_text(&self) -> Option<&'static str> {
+        self.lifecycle.damage().map(|_| DAMAGE_TEXT)
     }
 
     /// The message that this member's files were deleted or moved; `None` if they are intact. The message names no

@@ -147,6 +147,21 @@ pub async fn check_at_start<V: View>(view: &V) -> Result<(), String> {
     Ok(())
 }
 
+/// Whether another member has the same keys and revisions as this one, or there is no other member. Two members do not
+/// get the same damage independently, so one that agrees is enough.
+pub async fn is_confirmed_by_peer<V: View>(view: &V) -> bool {
+    if view.peers().is_empty() {
+        return true;
+    }
+    let Ok(own) = view.own_hash(0).await else { return false };
+
+    // Give the peers a moment to apply the revision that was hashed.
+    tokio::time::sleep(CONFIRMATION_PAUSE).await;
+    let answers = ask_all(view, HashKvQuestion::at(own.hash_revision), &BTreeSet::new()).await;
+    let mut hashes = answers.into_iter().filter_map(|answer| answer.result.ok());
+    hashes.any(|peer| peer.hash == own.hash && peer.compact_revision == own.compact_revision)
+}
+
 /// The leader's periodic corruption checks.
 pub struct Checks<V> {
     view: V,

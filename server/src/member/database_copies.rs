@@ -9,7 +9,7 @@
 
 use std::cell::Cell;
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -92,15 +92,10 @@ impl Databases {
     /// Completes, with a text for the operator, when a copy that begins now must be aborted to leave disk space for the
     /// member.
     pub async fn space_runs_out(&self) -> String {
-        let initial_bytes = self.backend.size_bytes();
+        let growth = Growth::from_now(&self.backend, &self.folder, self.limits);
         loop {
             tokio::time::sleep(SPACE_CHECK).await;
-            let grown = self.backend.size_bytes().saturating_sub(initial_bytes);
-            // If the file system does not report its free space, the copy continues.
-            let free = available_bytes(&self.folder).unwrap_or(u64::MAX);
-            // Low free space alone aborts no copy, because a full disk is when a backup is needed most. The file must
-            // also have grown during the copy by more than is still free.
-            if free < self.limits.free_bytes_min.min(grown) {
+            if let Some(Shortage { grown, free }) = growth.shortage() {
                 return format!(
                     "not enough disk space in {}: writes during this snapshot enlarged the database by {grown} bytes, \
                      and {free} bytes are free. Free some space, pause writes, or take the snapshot from another \
@@ -121,6 +116,38 @@ impl Databases {
                 task.record(count.get(), 2 * records);
             }
         })
+    }
+}
+
+/// The growth of the database file while a long read transaction keeps commits from reusing freed pages.
+pub struct Growth<'a> {
+    backend: &'a LmdbBackend,
+    /// Any folder on the database's disk.
+    folder: &'a Path,
+    initial_bytes: u64,
+    free_bytes_min: u64,
+}
+
+/// By how many bytes the database file has grown, and how many are left on its disk.
+pub struct Shortage {
+    grown: u64,
+    free: u64,
+}
+
+impl<'a> Growth<'a> {
+    pub fn from_now(backend: &'a LmdbBackend, folder: &'a Path, limits: CopyLimits) -> Self {
+        Self { backend, folder, initial_bytes: backend.size_bytes(), free_bytes_min: limits.free_bytes_min }
+    }
+
+    /// `Some` if the transaction must end, to leave disk space for the member.
+    ///
+    /// Low free space alone ends no transaction, because a full disk is when a backup is needed most. The file must
+    /// also have grown by more than is still free.
+    pub fn shortage(&self) -> Option<Shortage> {
+        let grown = self.backend.size_bytes().saturating_sub(self.initial_bytes);
+        // If the file system does not report its free space, the transaction continues.
+        let free = (grown > 0).then(|| available_bytes(self.folder).ok())??;
+        (free < self.free_bytes_min.min(grown)).then_some(Shortage { grown, free })
     }
 }
 

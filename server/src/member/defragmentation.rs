@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use kvorum_base::repeats::NEVER_OMITTED;
 use kvorum_disk::LmdbBackend;
+use kvorum_disk::format::DataFormat;
 use kvorum_disk::lmdb::{ReclaimStatus, RetiredGeneration, Shrink};
+use kvorum_peer::Dialer;
 use kvorum_store::Backend;
 use kvorum_telemetry::progress::{Task, TaskKind};
 
@@ -19,6 +21,7 @@ use crate::limits::{
     SHRINK_WRITE_BYTES,
 };
 use crate::member::core::Core;
+use crate::member::corruption::{self, CoreView};
 use crate::member::shared_job::SharedJob;
 use kvorum_base::scheduling;
 
@@ -26,20 +29,24 @@ use kvorum_base::scheduling;
 pub struct Defragmentation {
     core: Arc<Core>,
     backend: Arc<LmdbBackend>,
+    dialer: Dialer,
     running: SharedJob,
 }
 
 impl Defragmentation {
-    pub fn new(core: Arc<Core>, backend: Arc<LmdbBackend>) -> Self {
-        Self { core, backend, running: SharedJob::default() }
+    pub fn new(core: Arc<Core>, backend: Arc<LmdbBackend>, dialer: Dialer) -> Self {
+        Self { core, backend, dialer, running: SharedJob::default() }
     }
 
     /// Starts a defragmentation, or joins the running one, and waits until it is finished.
     pub async fn run(&self) -> Result<(), String> {
         let core = Arc::clone(&self.core);
         let backend = Arc::clone(&self.backend);
+        let dialer = self.dialer.clone();
         let work = move || {
             scheduling::prefer_others();
+            let format = target_format(&core, &backend, &dialer);
+
             let sends_clients_away = core.config.feature_gates.stop_grpc_service_on_defrag;
             if sends_clients_away {
                 tracing::warn!(
@@ -51,7 +58,7 @@ impl Defragmentation {
                 core.lifecycle.send_clients_away(true);
             }
 
-            let done = run(&core, &backend);
+            let done = run(&core, &backend, format);
             if sends_clients_away {
                 core.lifecycle.send_clients_away(false);
                 tracing::info!(status = "SERVING", "grpc service status changed");
@@ -67,7 +74,36 @@ impl Defragmentation {
     }
 }
 
-fn run(core: &Core, backend: &Arc<LmdbBackend>) -> Result<(), String> {
+/// The data format of the copy. A database without checksums gets them only if a peer has the same data. Otherwise a
+/// record that is damaged already would get a valid checksum.
+fn target_format(core: &Arc<Core>, backend: &LmdbBackend, dialer: &Dialer) -> DataFormat {
+    let format = backend.generation().format();
+    if format.has_checksums() {
+        return format;
+    }
+
+    let view = CoreView::new(core, dialer, core.config.request_timeout);
+    let mut stop = core.lifecycle.watch_stop();
+    let compare = async {
+        tokio::select! {
+            is_confirmed = corruption::is_confirmed_by_peer(&view) => is_confirmed,
+            _ = stop.wait_for(|stopping| *stopping) => false,
+        }
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    if runtime.is_ok_and(|runtime| runtime.block_on(compare)) {
+        tracing::info!("adding checksums to the database; releases before 0.2 cannot open it afterwards");
+        return DataFormat::Checksums;
+    }
+
+    tracing::warn!(
+        "the database stays without checksums, because no other member has confirmed its hash; compare the members \
+         with `kvorumctl endpoint hashkv --cluster`, and defragment again"
+    );
+    format
+}
+
+fn run(core: &Core, backend: &Arc<LmdbBackend>, format: DataFormat) -> Result<(), String> {
     let began = Instant::now();
     let before = backend.size_bytes();
     tracing::info!(
@@ -79,7 +115,7 @@ fn run(core: &Core, backend: &Arc<LmdbBackend>) -> Result<(), String> {
 
     core.metrics.defrag_inflight.set(1);
     let task = core.records.tasks.begin(TaskKind::Defragmenting);
-    let done = copy(core, backend, &task)
+    let done = copy(core, backend, format, &task)
         .and_then(|shrink| shrink.map_or(Ok(()), |shrink| switch(core, backend, shrink, &task)));
     core.metrics.defrag_inflight.set(0);
     if let Err(reason) = done {
@@ -102,9 +138,9 @@ fn run(core: &Core, backend: &Arc<LmdbBackend>) -> Result<(), String> {
 
 /// Copies the whole database and syncs the copy. Returns `None` if a snapshot from the leader has replaced the database
 /// meanwhile: the new database has no free pages.
-fn copy(core: &Core, backend: &Arc<LmdbBackend>, task: &Task) -> Result<Option<Shrink>, String> {
+fn copy(core: &Core, backend: &Arc<LmdbBackend>, format: DataFormat, task: &Task) -> Result<Option<Shrink>, String> {
     core.files.check().map_err(|loss| loss.to_string())?;
-    let mut shrink = Shrink::begin(backend).map_err(|error| error.to_string())?;
+    let mut shrink = Shrink::begin_at_least(backend, format).map_err(|error| error.to_string())?;
     let mut pace = Pace::new(core.sync_time());
     let mut unwritten_from = 0;
 

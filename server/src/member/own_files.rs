@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
+use kvorum_disk::Generation;
 use kvorum_disk::file::{FileId, PathState};
 use kvorum_disk::{LmdbBackend, Wal};
 use parking_lot::Mutex;
@@ -71,6 +72,11 @@ impl OwnFiles {
             Err(_) if !Arc::ptr_eq(&database, &backend.generation()) => Ok(Paths::Unknown),
             Err(loss) => Err(self.record(loss)),
         }
+    }
+
+    /// The live database; `None` before [`Self::begin`], and after the member has closed it.
+    pub fn database(&self) -> Option<Arc<Generation>> {
+        Some(self.places.get()?.backend.upgrade()?.generation())
     }
 
     /// Checks that the needed segments of the log are still at their paths, and records a loss. The caller holds the

@@ -469,6 +469,9 @@ impl PeerAnswers for PeerBridge {
         Box::pin(async move {
             let refused = |error: EtcdError| HashRefusal::Other(error.text().to_owned());
             let (core, bridge) = core.zip(bridge).ok_or_else(|| refused(EtcdError::Stopped))?;
+            if let Some(text) = core.damage_text() {
+                return Err(HashRefusal::Other(text.to_owned()));
+            }
 
             let hashing = Arc::clone(&core);
             let hash = move |is_wanted: &dyn Fn() -> bool| {

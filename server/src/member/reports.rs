@@ -103,6 +103,8 @@ pub async fn own(core: &Core) -> MemberReport {
         listen_peer_urls: core.config.listen_peer_urls.clone(),
         position,
         lost_files: core.files.loss().map(|loss| loss.to_string()).unwrap_or_default(),
+        damage: core.lifecycle.damage().unwrap_or_default().to_owned(),
+        lacks_checksums: core.files.database().is_some_and(|database| !database.has_checksums()),
         reports_maintenance: true,
         tasks: core.records.tasks.report(),
         ..MemberReport::default()

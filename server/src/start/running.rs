@@ -20,10 +20,10 @@ use crate::member::compaction;
 use crate::member::core::Core;
 use crate::member::history::HistoryKeeper;
 use crate::member::housekeeping::Housekeeping;
-use crate::member::lost_files;
 use crate::member::membership_changes;
 use crate::member::outlook::{Files, Observer};
 use crate::member::peer_bridge::PeerBridge;
+use crate::member::{damage, lost_files};
 use crate::start::client_port::PendingClientPort;
 use crate::start::ports::PortUrls;
 use crate::start::{StartError, blocking, clamp};
@@ -109,12 +109,16 @@ impl Running {
         Ok(())
     }
 
-    /// Starts the thread that notices when the member's open files are deleted, moved or hidden by a mount.
+    /// Starts the threads that notice when the member's open files are deleted, moved or hidden by a mount, and when
+    /// its database is damaged.
     pub(super) fn watch_files(&mut self, config: &Config, backend: &Arc<LmdbBackend>) -> Result<(), StartError> {
         let folders = [config.member_dir(), config.effective_wal_dir(), config.snapshot_dir()];
         let begun = self.core.files.begin(&folders, backend);
         begun.map_err(|error| StartError::new("cannot open the folders of the data directory", error))?;
-        self.start_thread("own-files", lost_files::watch)
+        self.start_thread("own-files", lost_files::watch)?;
+
+        let backend = Arc::clone(backend);
+        self.start_thread("scrub", move |core| damage::watch(core, &backend))
     }
 
     /// Starts the thread that writes the archive. Does nothing without `--archive`.

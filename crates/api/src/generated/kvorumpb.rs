@@ -792,6 +792,12 @@ pub struct MemberReport {
     /// Whether `tasks` includes the work for Defragment, Hash, HashKV and Snapshot. Earlier releases do not report it.
     #[prost(bool, tag = "51")]
     pub reports_maintenance: bool,
+    /// The damage in its database because of which it refuses clients; empty if it has found none.
+    #[prost(string, tag = "52")]
+    pub damage: ::prost::alloc::string::String,
+    /// Whether its database has data format 1. Releases before 0.2 do not report it.
+    #[prost(bool, tag = "53")]
+    pub lacks_checksums: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Progress {

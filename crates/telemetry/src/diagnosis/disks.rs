@@ -16,6 +16,7 @@ const COMMITS_MIN: u64 = 4;
 pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     let mut found: Vec<Finding> = cluster.answering().filter_map(|member| stall(cluster, member)).collect();
     found.extend(cluster.answering().filter_map(lost_files));
+    found.extend(cluster.answering().filter_map(damage));
     found.extend(cluster.answering().filter_map(failing_audit));
     found.extend(
         cluster.answering().filter_map(|member| slow_log(cluster, member).or_else(|| slow_database(cluster, member))),
@@ -58,6 +59,17 @@ fn lost_files(member: &Member) -> Option<Finding> {
     let summary =
         format!("{} has lost files of its data directory, and refuses writes and reads: {loss}.", member.name);
     (!loss.is_empty()).then(|| Finding::critical(Cause::LostFiles, member.subject(), summary))
+}
+
+/// Damage that a member has found, or else the lack of the checksums with which it would find any.
+fn damage(member: &Member) -> Option<Finding> {
+    let (name, damage) = (&member.name, &member.report.damage);
+    if !damage.is_empty() {
+        let summary = format!("{name} refuses clients, but still votes: {damage}.");
+        return Some(Finding::critical(Cause::DamagedDatabase, member.subject(), summary));
+    }
+    let summary = format!("The database of {name} has no checksums, so {name} would serve a damaged value.");
+    member.report.lacks_checksums.then(|| Finding::notice(Cause::NoChecksums, member.subject(), summary))
 }
 
 fn failing_audit(member: &Member) -> Option<Finding> {

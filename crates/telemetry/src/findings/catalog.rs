@@ -108,6 +108,15 @@ pub fn entry(cause: Cause) -> Entry {
              none, save a snapshot of each of them too, and restore the one with the highest revision.")
             .explains(&[NoLeader, MemberWithoutLeader, MemberNotServing, StalledDisk, StalledWrites, FailingRequests,
                         LeaderChanges, LaggingMember, LateFollower, RecentNoLeader, RecentDiskStall]),
+        DamagedDatabase => row("A member has found [damage in its database](../problems/damaged-database.md). It \
+            refuses clients, but still votes.",
+            "Check that disk, and replace the member with `kvorumctl member replace`. Do not restart it first: it \
+             does not start on a damaged database. If it is the only member, restore a backup, or see `kvorumutl \
+             verify --help`.")
+            .explains(&[FailingRequests, LeaderChanges]),
+        NoChecksums => row("A member's database was created by a release before 0.2, and has [no \
+            checksums](../problems/damaged-database.md#databases-without-checksums).",
+            "Once you no longer need to go back to a release before 0.2, run `kvorumctl defrag` for the member."),
         StalledDisk => row("A write to the log, or a commit of the database, does not end.",
             "Look at that disk: `dmesg`, `iostat -x 1`, a frozen file system, or a volume that has lost its \
              connection. The member continues by itself when the disk answers.").explains(OF_DELAYS),

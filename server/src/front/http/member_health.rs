@@ -80,6 +80,7 @@ impl HealthSource for Core {
         metrics.db_file_size_bytes.set(gauge(self.backend.file_bytes()));
         metrics.db_total_size_bytes.set(gauge(self.backend.total_bytes()));
         metrics.db_total_size_in_use_bytes.set(gauge(self.backend.in_use_bytes()));
+        metrics.database_damaged.set(i64::from(self.lifecycle.damage().is_some()));
         metrics.quota_backend_bytes.set(self.config.store.reported_quota());
         metrics.current_revision.set(self.reader.revision());
         self.archive.iter().for_each(|archive| archive.refresh_metrics(metrics));

@@ -27,6 +27,7 @@ pub async fn timed_read<T: Send + 'static>(
 pub fn read_status(error: &kvorum_store::ReadError) -> Status {
     match error.etcd() {
         Some(error) => error.into(),
-        None => Status::new(Code::Unknown, error.to_string()),
+        // Another member can answer, so clients must try one.
+        None => Status::new(Code::Unavailable, error.to_string()),
     }
 }

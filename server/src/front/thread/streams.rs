@@ -9,8 +9,8 @@ use kvorum_telemetry::activity::Load;
 
 use super::replies::Replies;
 use crate::front::transport::{Call, Responder, Status, StreamResponder, deadline_reached};
-use crate::member::core::Core;
 use crate::member::core::lifecycle::Lifecycle;
+use crate::member::core::{Core, DAMAGE_TEXT};
 
 /// How long a member that is left behind waits before it refuses a new watch stream. Go's client pauses for at most
 /// 100 ms before it opens the next stream, so it would spin if it has no other endpoint.
@@ -76,6 +76,7 @@ pub async fn interruption(core: &Core, call: &Call) -> Status {
         status = deadline_or_stop(&core.lifecycle, call) => status,
         () = leader_lost(core, call) => EtcdError::NoLeader.into(),
         () = isolation(core) => EtcdError::NoLeader.into(),
+        () = core.lifecycle.withdrawal() => Status::new(Code::Unavailable, DAMAGE_TEXT),
     }
 }
 

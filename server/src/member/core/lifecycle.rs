@@ -23,6 +23,10 @@ pub struct Lifecycle {
     sends_clients_away: watch::Sender<bool>,
     /// True while the member answers no requests for data: another cluster has replaced its own, or its files are lost.
     refuses_clients: watch::Sender<bool>,
+    /// The damage in the database because of which the member has withdrawn. See `member::damage`.
+    damage: OnceLock<String>,
+    /// Becomes true when `damage` is set, for async tasks that wait for that.
+    has_withdrawn: watch::Sender<bool>,
     stopping: AtomicBool,
     /// Mirrors `stopping`, for async tasks that wait for the stop.
     stopped: watch::Sender<bool>,
@@ -75,9 +79,9 @@ impl Lifecycle {
         }
     }
 
-    /// Sets whether the gRPC health service reports `NOT_SERVING`.
+    /// Sets whether the gRPC health service reports `NOT_SERVING`. A member that refuses clients always reports it.
     pub fn send_clients_away(&self, sends_away: bool) {
-        self.sends_clients_away.send_replace(sends_away);
+        self.sends_clients_away.send_replace(sends_away || self.refuses_clients() || self.damage().is_some());
     }
 
     pub fn watch_sends_clients_away(&self) -> watch::Receiver<bool> {
@@ -96,6 +100,33 @@ impl Lifecycle {
 
     pub fn watch_refuses_clients(&self) -> watch::Receiver<bool> {
         self.refuses_clients.subscribe()
+    }
+
+    /// Withdraws the member for the rest of its run, because of `damage`. Returns false if it had withdrawn already.
+    pub fn withdraw(&self, damage: String) -> bool {
+        let is_first = self.damage.set(damage).is_ok();
+        if is_first {
+            self.has_withdrawn.send_replace(true);
+            self.send_clients_away(true);
+        }
+        is_first
+    }
+
+    /// The damage because of which the member has withdrawn, with the path of its database.
+    pub fn damage(&self) -> Option<&str> {
+        self.damage.get().map(String::as_str)
+    }
+
+    /// Completes when the member has withdrawn because its database is damaged.
+    pub async fn withdrawal(&self) {
+        // The sender lives as long as `self`.
+        drop(self.has_withdrawn.subscribe().wait_for(|has_withdrawn| *has_withdrawn).await);
+    }
+
+    /// Blocks the thread for `time`. Returns false, and early, if the member stops.
+    pub fn sleep(&self, time: Duration) -> bool {
+        self.became_ready.wait_while_for(&mut self.ready.lock(), |_| !self.is_stopping(), time);
+        !self.is_stopping()
     }
 
     /// Records why the member cannot continue. Only the first reason is kept; returns whether this was the first.

@@ -54,6 +54,10 @@ impl View for CoreView {
     }
 
     async fn own_hash(&self, revision: i64) -> Result<HashKv, String> {
+        if let Some(text) = self.core.damage_text() {
+            return Err(text.to_owned());
+        }
+
         let reader = self.core.reader.clone();
         let began = Instant::now();
         let hashed = tokio::task::spawn_blocking(move || reader.hash_kv(revision)).await;

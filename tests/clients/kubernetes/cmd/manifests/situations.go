@@ -72,6 +72,11 @@ var situations = []struct {
 		[]string{"KvorumRefusesWrites"},
 	},
 	{
+		"a database is damaged",
+		[]string{`kvorum_database_damaged{instance="a"} 1x400`},
+		[]string{"KvorumDatabaseIsDamaged"},
+	},
+	{
 		"the database is almost full",
 		[]string{`etcd_mvcc_db_total_size_in_use_in_bytes{instance="a"} 1900x400`},
 		[]string{"KvorumIsAlmostFull"},

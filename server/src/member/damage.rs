@@ -1,0 +1,116 @@
+//! What a member does when its database turns out to be damaged, and the scrub that looks for damage.
+//!
+//! Suppose that a bit of a stored value flips. Whichever read meets that value fails, be it for a client, a peer or a
+//! backup, and the backend records the damage. The member then *withdraws* until it is restarted: it refuses clients
+//! with `Unavailable`, gives no hash or copy of its data, and hands over leadership. Its log is still sound, so it
+//! keeps voting and storing entries, and the cluster keeps its quorum. It raises no CORRUPT alarm, which would stop the
+//! healthy members' writes too.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kvorum_base::repeats::NEVER_OMITTED;
+use kvorum_base::scheduling;
+use kvorum_disk::LmdbBackend;
+use kvorum_disk::lmdb::Scrubbed;
+use kvorum_store::Backend;
+use kvorum_telemetry::findings::{Cause, catalog};
+
+use crate::limits::SCRUB_BYTES_PER_SECOND;
+use crate::member::core::Core;
+use crate::member::database_copies::Growth;
+use crate::member::membership_changes;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How often a withdrawn member repeats its error in the log.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The pause after a scrub that ended without a result, unless scrubs are more frequent anyway.
+const SCRUB_RETRY_TIME: Duration = Duration::from_secs(600);
+
+/// Scrubs the database when that is due, and withdraws the member once damage is found. Runs until the member stops.
+pub fn watch(core: &Core, backend: &LmdbBackend) {
+    scheduling::prefer_others();
+    let interval = core.config.store.scrub_interval;
+    // The start has just verified the whole file.
+    let mut next_scrub = after(interval);
+
+    while !withdraw_if_damaged(core) {
+        if !core.lifecycle.sleep(CHECK_INTERVAL) {
+            return;
+        }
+        if next_scrub.is_some_and(|due| due <= Instant::now()) || backend.generation().wants_scrub() {
+            let is_complete = scrub(core, backend);
+            next_scrub = after(if is_complete { interval } else { interval.min(SCRUB_RETRY_TIME) });
+        }
+    }
+
+    // Raft can elect this member again at any time.
+    let mut logged = Instant::now();
+    loop {
+        membership_changes::transfer_leadership_before_stop(core);
+        if !core.lifecycle.sleep(CHECK_INTERVAL) {
+            return;
+        }
+        if logged.elapsed() >= REMINDER_INTERVAL {
+            logged = Instant::now();
+            log_damage(core);
+        }
+    }
+}
+
+/// Withdraws the member if the backend has found damage. Returns whether the member has withdrawn, now or earlier.
+pub fn withdraw_if_damaged(core: &Core) -> bool {
+    if let Some(damage) = core.files.database().and_then(|database| database.damage().cloned())
+        && core.lifecycle.withdraw(damage.to_string())
+    {
+        log_damage(core);
+    }
+    core.lifecycle.damage().is_some()
+}
+
+fn log_damage(core: &Core) {
+    tracing::error!(
+        error = core.lifecycle.damage(),
+        advice = catalog::entry(Cause::DamagedDatabase).remedy,
+        repeated = NEVER_OMITTED,
+        "the database of this member is damaged; the member refuses clients, but still votes"
+    );
+}
+
+/// When a pause that begins now ends; `None` for a pause of zero, which turns the scrub off.
+fn after(pause: Duration) -> Option<Instant> {
+    Instant::now().checked_add(pause).filter(|_| !pause.is_zero())
+}
+
+/// Verifies the database on the disk. Returns false if the scrub ended before it had read everything.
+fn scrub(core: &Core, backend: &LmdbBackend) -> bool {
+    let began = Instant::now();
+    let database = backend.generation();
+    let growth = Growth::from_now(backend, database.directory(), core.config.requests.copy_limits);
+    let pace = |bytes: u64| {
+        // Do not keep a replaced database open, and do not let the open transaction fill the disk.
+        let goes_on = core.lifecycle.sleep(Duration::from_secs_f64(bytes as f64 / SCRUB_BYTES_PER_SECOND as f64))
+            && Arc::ptr_eq(&database, &backend.generation())
+            && database.damage().is_none()
+            && growth.shortage().is_none();
+        if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    };
+
+    match database.scrub(&pace) {
+        Ok(Scrubbed::Intact) => {
+            core.metrics.scrubs_total.increment();
+            tracing::info!(size_bytes = database.size_bytes(), took = ?began.elapsed(), "scrubbed the database");
+            return true;
+        }
+        Ok(Scrubbed::Cancelled) if growth.shortage().is_some() => tracing::warn!(
+            "stopped the scrub of the database, because writes during the scrub were filling the disk; free some space"
+        ),
+        Err(error) if database.damage().is_none() => tracing::warn!(error = %error, "failed to scrub the database"),
+        // The caller reports damage.
+        Ok(Scrubbed::Cancelled) | Err(_) => {}
+    }
+    false
+}
