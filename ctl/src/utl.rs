@@ -10,6 +10,7 @@ mod restore;
 mod restore_archive;
 mod snapshot;
 mod unfinished;
+mod verify;
 
 use std::fmt::Display;
 use std::fs::{File, FileType};
@@ -26,7 +27,7 @@ use kvorum_base::golang;
 const WRITE_OUT: Flag = Flag::text("write-out", "output format: simple, table, json or fields").short('w').or("simple");
 
 const TIMEOUT: Flag =
-    Flag::duration("timeout", "how long defrag, migrate and hashkv wait for a member to stop; 0 means forever")
+    Flag::duration("timeout", "how long defrag, migrate, verify and hashkv wait for a member to stop; 0 means forever")
         .or("10s");
 
 /// Time between two attempts to take a lock.
@@ -121,6 +122,7 @@ pub static PROGRAM: Program = Program {
                 action: Action::Run(directory::migrate),
                 ..Command::EMPTY
             },
+            verify::COMMAND,
             Command {
                 name: "hashkv",
                 operands: "<filename>",

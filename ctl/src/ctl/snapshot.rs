@@ -7,7 +7,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kvorum_client::{Client, Error, ErrorKind};
+use kvorum_base::golang::printable;
+use kvorum_client::{Client, Error, ErrorKind, MemberId};
 
 use super::endpoint::client_at;
 use super::global::Settings;
@@ -38,7 +39,8 @@ pub const COMMAND: Command = Command {
         operands: "<filename>",
         about: "Save all keys, leases, users and roles to a file",
         long: "Save all keys, leases, users and roles to a file. Of several endpoints, it uses a voter that has all\n\
-               committed writes and no alarm CORRUPT. A single endpoint is used in any state.\n\
+               committed writes and no alarm CORRUPT, and tries another if that one fails. A single endpoint is\n\
+               used in any state.\n\
                To make a new cluster from the file, run `kvorumutl snapshot restore` for each of its members.",
         examples: &[
             ("Save a backup", "kvorumctl snapshot save backup.db"),
@@ -57,15 +59,14 @@ fn save(parsed: &Parsed) -> Result<(), Failure> {
     };
     let settings = Settings::read(parsed)?;
     session::block_on(async {
-        let client = match &settings.endpoints[..] {
-            [endpoint] => client_at(&settings, endpoint).await,
-            _ => healthy_member(&settings).await,
-        };
-        let client = client.map_err(|failure| Failure { exit_code: EXIT_INTERRUPTED, ..failure })?;
         let target = Path::new(path.os_text());
-        let limit = settings.long_command_timeout();
-        let saved = tokio::time::timeout(limit, download(&settings, &client, target, limit)).await;
-        let version = saved.unwrap_or_else(|_| Err(failed("context deadline exceeded")))?;
+        let version = match &settings.endpoints[..] {
+            [endpoint] => {
+                let client = client_at(&settings, endpoint).await.map_err(interrupted)?;
+                download_in_time(&settings, &client, target).await?
+            }
+            _ => download_from_any(&settings, target).await?,
+        };
         let mut text = format!("Snapshot saved at {path}\n");
         if !version.is_empty() {
             text += &format!("Server version {version}\n");
@@ -74,16 +75,35 @@ fn save(parsed: &Parsed) -> Result<(), Failure> {
     })
 }
 
-/// A voter among the endpoints that has all committed writes. A follower is preferred, to spare the leader.
-async fn healthy_member(settings: &Settings) -> Result<Client, Failure> {
+/// Downloads a snapshot from a healthy member. If that member fails, for example because it meets damage in its
+/// database, tries the other healthy members.
+async fn download_from_any(settings: &Settings, target: &Path) -> Result<String, Failure> {
+    let mut tried = Vec::new();
+    let mut client = healthy_member(settings, &mut tried).await.map_err(interrupted)?;
+    loop {
+        let failure = match download_in_time(settings, &client, target).await {
+            Err(DownloadError::Member(failure)) => failure,
+            saved => return Ok(saved?),
+        };
+        eprintln!("That member failed: {}", printable(&failure.message));
+        client = healthy_member(settings, &mut tried).await.map_err(|_| failure)?;
+    }
+}
+
+/// A voter among the endpoints that has all committed writes and is not in `tried`, to which it is added. A follower is
+/// preferred, to spare the leader.
+async fn healthy_member(settings: &Settings, tried: &mut Vec<MemberId>) -> Result<Client, Failure> {
     let began = Instant::now();
     let mut settings = settings.clone();
     settings.command_timeout = settings.command_timeout.min(settings.dial_timeout.max(CHOICE_TIME_MAX));
     let mut prober = Prober::of_endpoints(&settings)?;
     loop {
         let roster = prober.round().await?;
-        if let Some(chosen) = roster.healthy_voters().min_by_key(|seen| seen.leads()) {
-            let name = roster.name(chosen.id().expect("a member that is chosen has answered"));
+        let untried =
+            roster.healthy_voters().filter_map(|seen| Some((seen.id().filter(|id| !tried.contains(id))?, seen)));
+        if let Some((id, chosen)) = untried.min_by_key(|(_, seen)| seen.leads()) {
+            tried.push(id);
+            let name = roster.name(id);
             eprintln!("Saving the snapshot of {name} at {}", chosen.shown_endpoint());
             return Ok(chosen.client.clone());
         }
@@ -94,6 +114,10 @@ async fn healthy_member(settings: &Settings) -> Result<Client, Failure> {
         }
         tokio::time::sleep(probe::INTERVAL).await;
     }
+}
+
+fn interrupted(failure: Failure) -> Failure {
+    Failure { exit_code: EXIT_INTERRUPTED, ..failure }
 }
 
 fn failed(text: impl Into<String>) -> Failure {
@@ -108,15 +132,55 @@ fn stream_text(error: &Error) -> String {
     }
 }
 
+/// Why a download failed.
+enum DownloadError {
+    /// The member ended the stream with an error, so another member may succeed.
+    Member(Failure),
+    /// The file could not be written, the user was refused, or the time ran out.
+    Other(Failure),
+}
+
+impl DownloadError {
+    fn of_stream(error: &Error, failure: Failure) -> Self {
+        let is_member = error.kind() != ErrorKind::DeadlineExceeded && !session::is_refusal(error);
+        if is_member { Self::Member(failure) } else { Self::Other(failure) }
+    }
+}
+
+impl From<Failure> for DownloadError {
+    fn from(failure: Failure) -> Self {
+        Self::Other(failure)
+    }
+}
+
+impl From<DownloadError> for Failure {
+    fn from((DownloadError::Member(failure) | DownloadError::Other(failure)): DownloadError) -> Self {
+        failure
+    }
+}
+
+/// Like [`download`], within the command's timeout.
+async fn download_in_time(settings: &Settings, client: &Client, target: &Path) -> Result<String, DownloadError> {
+    let limit = settings.long_command_timeout();
+    let saved = tokio::time::timeout(limit, download(settings, client, target, limit)).await;
+    saved.unwrap_or_else(|_| Err(failed("context deadline exceeded").into()))
+}
+
 /// Downloads a snapshot to `target`. Returns its storage version.
-async fn download(settings: &Settings, client: &Client, target: &Path, limit: Duration) -> Result<String, Failure> {
+async fn download(
+    settings: &Settings,
+    client: &Client,
+    target: &Path,
+    limit: Duration,
+) -> Result<String, DownloadError> {
     let mut part = PartFile::create(target).map_err(failed)?;
     if !settings.has_command_timeout() {
         // The download has no timeout, so connecting needs its own.
         let connection = client.connection().with_timeout(settings.dial_timeout);
         connection.ready().await.map_err(|error| failure(EXIT_INTERRUPTED, &error))?;
     }
-    let to_failure = |error: Error| failure_saying(EXIT_INTERRUPTED, &error, stream_text(&error));
+    let to_failure =
+        |error: Error| DownloadError::of_stream(&error, failure_saying(EXIT_INTERRUPTED, &error, stream_text(&error)));
     let mut watchdog = Watchdog::new(settings, client, Work::Snapshot);
     let client = client.with_timeout(limit);
     let mut snapshot = watchdog.guard(client.maintenance().snapshot()).await.map_err(to_failure)?;
@@ -126,9 +190,9 @@ async fn download(settings: &Settings, client: &Client, target: &Path, limit: Du
         let chunk = watchdog.guard(snapshot.next()).await.map_err(|error| {
             let failure = failed(format!("could not write snapshot: {}", stream_text(&error)));
             if error.kind() == ErrorKind::DeadlineExceeded {
-                failure.with_detail(session::explanation(&error))
+                DownloadError::Other(failure.with_detail(session::explanation(&error)))
             } else {
-                failure
+                DownloadError::of_stream(&error, failure)
             }
         })?;
         let Some(chunk) = chunk else { break };

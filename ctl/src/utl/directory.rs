@@ -41,7 +41,7 @@ const EXPORT_WAL: Flag = Flag::text("wal-dir", "its log directory, if it was sta
 const EXPORT_TARGET: Flag = Flag::text("to", "new data directory to write, for etcd 3.7 (required)");
 pub(super) const EXPORT_FLAGS: &[Flag] = &[EXPORT_DIRECTORY, EXPORT_WAL, EXPORT_TARGET];
 
-fn required<'p>(parsed: &'p Parsed, flags: &[&Flag]) -> Result<Vec<&'p str>, Failure> {
+pub(super) fn required<'p>(parsed: &'p Parsed, flags: &[&Flag]) -> Result<Vec<&'p str>, Failure> {
     let missing: Vec<String> =
         flags.iter().filter(|flag| parsed.value(flag).is_empty()).map(|flag| format!("{:?}", flag.name)).collect();
     if missing.is_empty() {

@@ -65,6 +65,11 @@ impl Release {
         Release::of_commit("49e52aa5")
     }
 
+    /// The last release that writes data format 1.
+    pub fn last_without_checksums() -> Release {
+        Release::of_commit("6107341b")
+    }
+
     /// The release with this commit, or else the one that follows all others.
     pub fn of_commit(commit: &str) -> Release {
         let all = Release::all();

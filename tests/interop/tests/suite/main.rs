@@ -15,6 +15,7 @@ mod refusals;
 
 // Members of both in one cluster, and data that move between them.
 mod corruption;
+mod damage;
 mod discovery;
 mod downgrade;
 mod histories;

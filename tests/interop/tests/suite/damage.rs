@@ -1,0 +1,266 @@
+//! A member's database is damaged, while the member runs or while it is stopped.
+
+use std::path::{Path, PathBuf};
+
+use kvorum_api::etcdserverpb as pb;
+use kvorum_interop::releases::Release;
+use kvorum_testkit::client::{key_range, put, watch_all};
+use kvorum_testkit::command::{self, Outcome};
+use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS};
+use kvorum_testkit::wait::{until, until_value};
+use kvorum_testkit::{Folder, damage, http, tools};
+use tonic::Code;
+
+const VALUE: &[u8] = b"balance=1000";
+const DAMAGED: &str = "kvorum_database_damaged";
+
+/// Every value is soon read from the database file.
+const ON_DISK: &[&str] = &["--value-budget-bytes=0", "--backend-batch-interval=10ms", QUICK_ELECTIONS];
+
+fn kvorum() -> Program {
+    Program::new("kvorum", &tools::server_under_test())
+}
+
+fn data_dir(member: &Member) -> PathBuf {
+    member.folder().join("data")
+}
+
+fn control(urls: &[&str], line: &str) -> Outcome {
+    let mut command = command::kvorumctl();
+    command.args(["--endpoints", &urls.join(",")]).args(line.split(' '));
+    command::finish(command, "")
+}
+
+fn utility(line: &str) -> Outcome {
+    let mut command = command::kvorumutl();
+    command.args(line.split(' '));
+    command::finish(command, "")
+}
+
+/// Waits for a commit after the one that stores the value. The member then has no copy of the value in memory, and no
+/// commit that is under way rewrites the value's page.
+async fn settle(member: &Member) {
+    for marker in ["the first marker", "the second marker"] {
+        member.client().put("marker", marker).await;
+        let is_stored = || damage::is_stored(&data_dir(member), marker.as_bytes());
+        until_value("the marker is committed", is_stored, |is_stored| *is_stored).await;
+    }
+}
+
+/// Puts the value into a page of its own, which no later commit copies.
+async fn put_account(member: &Member) -> i64 {
+    member.client().put("account", [&[b'.'; 5_000][..], VALUE].concat()).await
+}
+
+async fn wait_until_withdrawn(member: &Member) {
+    until_value("the member withdraws", || http::metric(member.url(), DAMAGED), |value| *value == Some(1.0)).await;
+}
+
+fn causes(urls: &[&str]) -> Vec<String> {
+    let findings = control(urls, "why -w json").json()["findings"].as_array().cloned().unwrap_or_default();
+    findings.iter().map(|finding| finding["cause"].as_str().expect("a cause").to_owned()).collect()
+}
+
+fn has_value(backup: &Path) -> bool {
+    std::fs::read(backup).expect("a backup").windows(VALUE.len()).any(|window| window == VALUE)
+}
+
+#[tokio::test]
+async fn a_damaged_leader_withdraws_and_keeps_the_quorum() {
+    let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], ON_DISK).await;
+    put_account(&cluster.members[0]).await;
+    settle(&cluster.members[0]).await;
+    cluster.move_leader(0).await;
+    let victim = &cluster.members[0];
+    let mut watch = victim.client().watch(watch_all()).await;
+    damage::flip_bit(&data_dir(victim), VALUE);
+
+    let read = victim.client().kv().range(key_range("account")).await;
+    assert_eq!(read.expect_err("the value is damaged").code(), Code::Unavailable);
+    wait_until_withdrawn(victim).await;
+    assert_eq!(watch.end().await.code(), Code::Unavailable);
+    let refused = victim.client().try_put(put("other", "")).await.expect_err("the member has withdrawn");
+    assert!(refused.code() == Code::Unavailable && refused.message().contains("is damaged"), "{refused}");
+
+    // Everything that an operator looks at says so, but nothing restarts the member.
+    for page in ["/readyz", "/health"] {
+        let (code, text) = http::get(victim.url(), page);
+        assert!(code == 503 && text.contains("database is damaged"), "{page}: {text}");
+    }
+    assert_eq!(http::get(victim.url(), "/livez").0, 200);
+    assert!(victim.client().status().await.errors.iter().any(|error| error.contains("database is damaged")));
+    assert!(causes(&[cluster.members[1].url()]).contains(&"damaged-database".to_owned()));
+    assert!(victim.log().contains("revision 2_0 does not match its checksum"));
+
+    // With one healthy member gone, the other one can lead and commit only with the damaged member's help.
+    cluster.members[2].kill();
+    let healthy = cluster.client(1);
+    until("the healthy member leads and takes a write", async || {
+        let leads = healthy.try_status().await?.leader == cluster.members[1].id;
+        if leads { healthy.try_put(put("after", "")).await } else { Err(tonic::Status::unavailable("another leads")) }
+    })
+    .await;
+    assert!(healthy.get("account").await.expect("a value").as_bytes().ends_with(VALUE));
+    let alarms = healthy.maintenance().alarm(pb::AlarmRequest::default()).await.expect("the alarms");
+    assert_eq!(alarms.into_inner().alarms, []);
+}
+
+#[tokio::test]
+async fn a_backup_of_a_damaged_member_fails_and_the_tool_tries_another() {
+    let cluster = Cluster::bootstrap(&[&kvorum(); 3], &ON_DISK[..2]).await;
+    put_account(&cluster.members[0]).await;
+    cluster.move_leader(0).await;
+    // The tool prefers followers.
+    for follower in &cluster.members[1..] {
+        settle(follower).await;
+        damage::flip_bit(&data_dir(follower), VALUE);
+    }
+
+    let folder = Folder::new();
+    let backup = folder.join("backup.db");
+    let save = format!("snapshot save {}", backup.display());
+    let urls: Vec<&str> = cluster.members.iter().map(Member::url).collect();
+    control(&urls, &save).check(0, &["does not match its checksum", "Snapshot saved"]);
+    assert!(has_value(&backup));
+
+    std::fs::remove_file(&backup).expect("it exists");
+    control(&urls[1..2], &save).check(5, &["is damaged"]);
+    assert!(!backup.exists());
+}
+
+#[tokio::test]
+async fn a_damaged_member_survives_a_compaction_and_raises_no_alarm() {
+    let flags = ["--backend-batch-interval=10ms", "--compact-hash-check-time=100ms", "--corrupt-check-time=100ms"];
+    let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &flags).await;
+    put_account(&cluster.members[0]).await;
+    cluster.move_leader(0).await;
+    settle(&cluster.members[2]).await;
+    damage::flip_bit(&data_dir(&cluster.members[2]), VALUE);
+
+    let leader = cluster.client(0);
+    leader.compact(leader.put("other", "").await, true).await.expect("a compaction");
+    wait_until_withdrawn(&cluster.members[2]).await;
+    let checks = || cluster.members[0].log().matches("finished peer corruption check").count();
+    let before = checks();
+    until_value("the leader has compared the members three more times", checks, |count| *count >= before + 3).await;
+    leader.put("after", "").await;
+    assert!(cluster.members[2].is_running());
+}
+
+#[tokio::test]
+async fn the_scrub_finds_damage_that_no_request_meets() {
+    let flags = ["--backend-batch-interval=10ms", "--scrub-interval=1ms"];
+    let member = Member::start(&tools::server_under_test(), &flags).expect("the member starts");
+    put_account(&member).await;
+    settle(&member).await;
+    let scrubs = || http::metric(member.url(), "kvorum_database_scrubs_total");
+    let before = scrubs();
+    until_value("a scrub finds nothing", scrubs, |count| *count > before).await;
+    assert_eq!(http::metric(member.url(), DAMAGED), Some(0.0));
+
+    damage::flip_bit(&data_dir(&member), VALUE);
+    wait_until_withdrawn(&member).await;
+}
+
+/// The page of the newest revisions returns as it was one commit earlier. All its records match their checksums.
+#[tokio::test]
+async fn a_watch_of_the_history_skips_no_event_of_an_outdated_page() {
+    let mut member = Member::start(&tools::server_under_test(), ON_DISK).expect("the member starts");
+    for value in ["first", "second", "third"] {
+        member.client().put("key", value).await;
+    }
+    member.stop();
+    member.restart().expect("the member starts");
+
+    // Drop the page's last record. Byte 12 of a page is the low byte of the end of its list of records.
+    let file = std::fs::read(data_dir(&member).join("member/backend/data.mdb")).expect("a database");
+    for page in file.chunks(4096).filter(|page| page.windows(5).any(|window| window == b"third")) {
+        let mut header = page[..16].to_vec();
+        header[12] -= 2;
+        damage::replace(&data_dir(&member), &page[..16], &header);
+    }
+
+    let mut watch = member.client().watch(pb::WatchCreateRequest { start_revision: 2, ..watch_all() }).await;
+    assert_eq!(watch.end().await.code(), Code::Unavailable);
+    wait_until_withdrawn(&member).await;
+}
+
+#[tokio::test]
+async fn a_stopped_member_with_damage_does_not_start_and_can_be_salvaged() {
+    let mut member = Member::start(&tools::server_under_test(), &[]).expect("the member starts");
+    put_account(&member).await;
+    member.client().put("intact", "yes").await;
+    member.stop();
+    let data = data_dir(&member);
+    let verify = format!("verify --data-dir {}", data.display());
+    utility(&verify).check(0, &["are intact"]);
+
+    damage::flip_bit(&data, VALUE);
+    let refusal = member.restart().expect_err("the database is damaged");
+    assert!(refusal.contains("revision 2_0 does not match its checksum") && refusal.contains("--salvage"), "{refusal}");
+    utility(&verify).check(1, &["revision 2_0 does not match its checksum", "--salvage"]);
+
+    let backup = member.folder().join("salvaged.db");
+    let salvage = format!("{verify} --salvage {}", backup.display());
+    utility(&salvage).check(0, &["revision 2_0", "Saved the intact records"]);
+    utility(&salvage).check(1, &["exists already"]);
+
+    let mut restored = Member::prepare(&tools::server_under_test(), &[]);
+    let target = data_dir(&restored);
+    let bump = "--bump-revision 1000000000 --mark-compacted";
+    utility(&format!("snapshot restore {} --data-dir {} {bump}", backup.display(), target.display())).check(0, &[]);
+    restored.restart().expect("the restored member starts");
+    let client = restored.client();
+    assert_eq!((client.get("account").await, client.get("intact").await), (None, Some("yes".to_owned())));
+}
+
+#[tokio::test]
+async fn a_lone_member_rebuilds_a_database_that_was_moved_away_from_its_complete_log() {
+    let mut member = Member::start(&tools::server_under_test(), &[]).expect("the member starts");
+    put_account(&member).await;
+    member.stop();
+    damage::flip_bit(&data_dir(&member), VALUE);
+    std::fs::rename(data_dir(&member).join("member/backend"), member.folder().join("damaged")).expect("it is moved");
+
+    member.restart().expect("the member starts");
+    assert!(member.client().get("account").await.expect("a value").as_bytes().ends_with(VALUE));
+}
+
+/// The members of the last release have no checksums, so a flipped bit is a value like any other to them.
+#[tokio::test]
+async fn a_defragmentation_adds_checksums_only_to_data_that_the_peers_have_too() {
+    let Some(previous) = tools::or_skip(Release::last_without_checksums().programs()) else { return };
+    let mut cluster = Cluster::bootstrap(&[&Program::new("previous", &previous.server); 3], &[]).await;
+    put_account(&cluster.members[0]).await;
+    cluster.agree().await;
+    for index in 0..3 {
+        let member = &mut cluster.members[index];
+        member.stop();
+        if index == 2 {
+            damage::flip_bit(&data_dir(member), VALUE);
+        }
+        member.set_program(&tools::server_under_test(), &[]);
+        member.restart().expect("the member starts");
+        cluster.leader().await;
+    }
+
+    // An upgrade converts nothing, so it can be undone.
+    let format =
+        |member: &Member| std::fs::read_to_string(data_dir(member).join("member/data-format")).expect("a file");
+    assert!(cluster.members.iter().all(|member| format(member) == "1\n"));
+    assert!(causes(&[cluster.members[0].url()]).contains(&"no-checksums".to_owned()));
+    cluster.members[0].stop();
+    cluster.members[0].set_program(&previous.server, &[]);
+    cluster.members[0].restart().expect("the last release starts again");
+
+    // Member 1 has a peer with the same data, and member 2 has none.
+    for member in &cluster.members[1..] {
+        control(&[member.url()], "defrag").check(0, &["Finished"]);
+    }
+    assert_eq!([1, 2].map(|index| format(&cluster.members[index])), ["2\n", "1\n"]);
+
+    cluster.members[1].stop();
+    cluster.members[1].set_program(&previous.server, &[]);
+    let refusal = cluster.members[1].restart().expect_err("the last release cannot read format 2");
+    assert!(refusal.contains("the data format is 2, but"), "{refusal}");
+}
