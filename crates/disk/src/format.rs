@@ -145,8 +145,8 @@ mod tests {
             Err(FormatError::Newer { .. }) => "newer",
             Err(_) => "no number",
         };
-        assert_eq!(["1", "1\n", "1\r\n"].map(verdict), ["known"; 3]);
-        assert_eq!(["2\n", "10", "4294967297"].map(verdict), ["newer"; 3]);
+        assert_eq!(["1", "1\n", "1\r\n", "2\n"].map(verdict), ["known"; 4]);
+        assert_eq!(["3\n", "10", "4294967297"].map(verdict), ["newer"; 3]);
         let cut_off = format!("{:TEXT_BYTES_MAX$}", 1);
         assert_eq!(["", "0", "-1", "+1", "1.1", "1\n2", "1\0", "one", &cut_off].map(verdict), ["no number"; 9]);
     }

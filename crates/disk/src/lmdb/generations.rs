@@ -448,14 +448,16 @@ fn checked_live_folder(first: &Path) -> Result<PathBuf, BackendError> {
 /// would otherwise run on the copy, and remove the real environment.
 ///
 /// An older environment is accepted only if an interrupted switch could have left it: either the newest environment has
-/// a higher consistent index, or the indexes are equal and the older number's successor exists.
+/// a higher consistent index, or the older number's successor exists and the indexes are equal or the older environment
+/// cannot be read.
 fn check_succession(first: &Path, numbers: &[u64], newest: u64) -> Result<(), BackendError> {
     let file = |number| generation_directory(first, number).join(DATA_FILE);
     let index = |number| Generation::open_read_only(&file(number)).and_then(|generation| generation.consistent_index());
     for &older in numbers.iter().filter(|number| **number != newest && file(**number).exists()) {
-        // An older environment that cannot be read has no data to lose, so it counts as empty.
-        let older_index = index(older).unwrap_or(LogIndex(0));
         let newest_index = index(newest)?;
+        // A damaged environment may be the current one, and its intact records can be salvaged. Nothing shows that it
+        // is older, so only its number can.
+        let older_index = index(older).unwrap_or(newest_index);
         if older_index > newest_index || (older_index == newest_index && !numbers.contains(&(older + 1))) {
             return Err(BackendError(format!(
                 "{} is not the successor of {}, and only one can be current. Nothing was removed: move the copy out of \

@@ -269,3 +269,17 @@ fn a_salvage_names_the_damaged_records_and_omits_only_those() {
     assert_eq!(flaws, expected);
     assert_eq!(Vec::from_iter(contents(&salvaged).unwrap().into_values()), [b"intact"]);
 }
+
+#[test]
+fn an_operators_copy_does_not_replace_a_damaged_database() {
+    let folder = tempfile::tempdir().unwrap();
+    let directory = folder.path().join("backend");
+    let copy = folder.path().join("backend.20250131");
+    commit(&LmdbBackend::open(&directory, UNSYNCED).unwrap(), vec![append(2, b"marked")]);
+    std::fs::create_dir(&copy).unwrap();
+    std::fs::copy(directory.join(DATA_FILE), copy.join(DATA_FILE)).unwrap();
+    overwrite(&directory.join(DATA_FILE), b"marked", b"markee");
+
+    let refusal = LmdbBackend::open(&directory, UNSYNCED).err().unwrap();
+    assert!(refusal.0.contains("is not the successor of") && directory.join(DATA_FILE).exists(), "{refusal}");
+}
