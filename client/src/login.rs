@@ -123,7 +123,10 @@ impl Login {
             state.is_valid = false;
             state.token.user_generation += 1;
         }
-        state.former_password = Arc::new(Mutex::new(former_password.filter(|former| *former != password)));
+        // A repeated call must keep the fallback, because the cluster may not have accepted the new password yet.
+        if former_password.as_ref() != Some(&password) {
+            state.former_password = Arc::new(Mutex::new(former_password));
+        }
         state.credentials = Credentials::Password { user, password };
         // Cancel the running logins. Their waiting callers then start a login with the new credentials.
         state.running.clear();

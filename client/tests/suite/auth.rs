@@ -246,6 +246,8 @@ async fn the_password_is_changed_at_run_time(mut world: World) {
     app.get("app/a").await.expect("the token is still valid");
     let without_token = Client::lazy(world.config().user("app", "app secret")).unwrap();
     without_token.set_user("app", "new secret");
+    // A program that retries the change repeats this call.
+    without_token.set_user("app", "new secret");
     without_token.get("app/a").await.expect("the login falls back on the previous password");
     root(&world).await.auth().change_password("app", "new secret").await.unwrap();
     let revision = app.put("app/a", "1").await.unwrap().revision();
