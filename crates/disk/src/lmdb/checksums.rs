@@ -3,7 +3,8 @@
 //! Each stored value begins with a CRC-32C of its tree, its key and the rest of the value. That reveals a flipped bit,
 //! but not an outdated page: if a disk returns a block as it was before the last write, the records in that block are
 //! valid. So each commit also stores [`Totals`], the number of records in each tree and the sum of their checksums.
-//! Whatever reads a whole tree compares what it has seen with the totals.
+//! Whatever reads a whole tree compares what it has seen with the totals. A running member also keeps the totals in
+//! memory, which reveals an outdated meta page.
 //!
 //! The checksum comes first because LMDB reads the first page of a value anyway when it deletes the value. A compaction
 //! can therefore update the totals without loading any further page.

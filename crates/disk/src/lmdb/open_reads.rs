@@ -18,7 +18,7 @@ impl LmdbBackend {
 impl Generation {
     /// Begins a read transaction. The transaction counts in the backend's gauge if this generation is or was live.
     pub(super) fn begin_read(&self) -> Result<OpenRead<'_>, heed::Error> {
-        let transaction = self.environment.read_txn()?;
+        let transaction = self.trees.read(&self.environment)?;
         let count = self.open_reads.get().map(|count| &**count).inspect(|count| count.add(1));
         Ok(OpenRead { transaction, count })
     }

@@ -50,11 +50,12 @@ impl Generation {
 
         // With no commit in between, the meta pages describe the commit whose pages the transaction protects.
         let no_commit = self.failure.lock();
-        let _transaction = self.begin_read().map_err(|error| self.error("read", error))?;
+        let transaction = self.begin_read().map_err(|error| self.error("read", error))?;
+        let committed = self.trees.totals(&transaction).map_err(|error| self.error("read", error))?;
         let metas = Metas::read(&file);
         drop(no_commit);
 
-        match verify(&Paced { file: &file, pace }, metas, &mut |_| {}) {
+        match verify(&Paced { file: &file, pace }, metas, committed, &mut |_| {}) {
             Ok(None) => {
                 self.has_known_gaps.fetch_or(was_loss_suspected, Ordering::Relaxed);
                 Ok(Scrubbed::Intact)

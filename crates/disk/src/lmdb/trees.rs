@@ -1,8 +1,11 @@
 //! The trees of an LMDB environment, and the only way to write to them, which keeps checksums and totals up to date.
 
+use std::sync::Arc;
+
 use heed::types::Bytes;
 use heed::{Database, Env, MdbError, PutFlags, RoTxn, RwTxn, WithoutTls};
 use kvorum_store::backend::{Bucket, Operation};
+use parking_lot::Mutex;
 
 use super::checksums::{Checksum, TOTALS_KEY, Totals, Tree};
 use super::format_record;
@@ -22,6 +25,11 @@ pub(super) struct Trees {
     /// LMDB's unnamed database, which holds the names of the others, the format number and the totals.
     pub(super) names: BucketDatabase,
     pub(super) format: DataFormat,
+    /// The stored form of the last commit's totals. `None` while a commit runs, and in a format without checksums.
+    ///
+    /// If the disk returns an outdated meta page, LMDB continues from an earlier commit, whose totals match its
+    /// records. Only this copy in memory reveals that.
+    committed: Mutex<Option<Arc<[u8]>>>,
 }
 
 impl Trees {
@@ -46,8 +54,9 @@ impl Trees {
         let databases = Tree::all().map(|tree| environment.create_database(&mut transaction, Some(tree.name())));
         let databases = databases.collect::<heed::Result<_>>()?;
         let format = format_in(names, &transaction)?;
+        let committed = Mutex::new(names.get(&transaction, TOTALS_KEY)?.map(Arc::from));
         transaction.commit()?;
-        Ok(Self { databases, names, format })
+        Ok(Self { databases, names, format, committed })
     }
 
     /// Opens the trees of an environment that must not change. The inner error is the name of a missing tree.
@@ -65,7 +74,7 @@ impl Trees {
         let format = format_in(names, &transaction)?;
         // LMDB keeps database handles open only if the transaction that opened them commits.
         transaction.commit()?;
-        Ok(Ok(Self { databases, names, format }))
+        Ok(Ok(Self { databases, names, format, committed: Mutex::default() }))
     }
 
     pub(super) fn database(&self, tree: Tree) -> BucketDatabase {
@@ -80,9 +89,29 @@ impl Trees {
         self.names.get(transaction, TOTALS_KEY)?.and_then(Totals::decode).map(Some).ok_or(CORRUPTED)
     }
 
-    /// Begins a write transaction.
+    /// Begins a read transaction, and checks that it sees the last commit. The check is left out if a commit runs
+    /// meanwhile, since that commit has made it.
+    pub(super) fn read<'e>(&self, environment: &'e Env<WithoutTls>) -> heed::Result<RoTxn<'e, WithoutTls>> {
+        let committed = self.committed.lock().clone();
+        let transaction = environment.read_txn()?;
+        if let Some(committed) = committed
+            && self.names.get(&transaction, TOTALS_KEY)? != Some(&committed)
+            && self.committed.lock().as_ref().is_some_and(|current| Arc::ptr_eq(current, &committed))
+        {
+            return Err(CORRUPTED);
+        }
+        Ok(transaction)
+    }
+
+    /// Begins a write transaction, and checks that it builds on the last commit.
     pub(super) fn write<'e>(&'e self, environment: &'e Env<WithoutTls>) -> heed::Result<Writing<'e>> {
         let transaction = environment.write_txn()?;
+        let committed = self.committed.lock().take();
+        if committed.is_some() && self.names.get(&transaction, TOTALS_KEY)? != committed.as_deref() {
+            *self.committed.lock() = committed;
+            return Err(CORRUPTED);
+        }
+
         let totals = self.totals(&transaction)?;
         Ok(Writing { trees: self, transaction, totals, record_bytes_change: 0, buffer: Vec::new() })
     }
@@ -140,13 +169,17 @@ impl Writing<'_> {
 
     /// Stores the totals, and commits.
     pub(super) fn commit(mut self) -> heed::Result<()> {
+        let totals: Option<Arc<[u8]>> = self.totals.map(|totals| totals.encode().into());
         // A commit without changes must stay one that writes nothing.
-        if let Some(totals) = self.totals.map(|totals| totals.encode())
-            && self.trees.names.get(&self.transaction, TOTALS_KEY)? != Some(&totals)
+        if let Some(totals) = &totals
+            && self.trees.names.get(&self.transaction, TOTALS_KEY)? != Some(totals)
         {
-            self.trees.names.put(&mut self.transaction, TOTALS_KEY, &totals)?;
+            self.trees.names.put(&mut self.transaction, TOTALS_KEY, totals)?;
         }
-        self.transaction.commit()
+
+        self.transaction.commit()?;
+        *self.trees.committed.lock() = totals;
+        Ok(())
     }
 
     fn put(&mut self, tree: Tree, key: &[u8], value: &[u8]) -> heed::Result<()> {

@@ -39,19 +39,21 @@ pub fn find_damage(directory: &Path) -> Result<Option<Damage>, BackendError> {
 pub(super) fn damage_of(path: PathBuf, found: &mut dyn FnMut(Found<'_>)) -> Result<Option<Damage>, BackendError> {
     let failed = |cause| BackendError(DiskError::new("read", &path, cause).to_string());
     let file = File::open(&path).map_err(failed)?;
-    let flaw = verify(&file, Metas::read(&file), found).map_err(failed)?;
+    let flaw = verify(&file, Metas::read(&file), None, found).map_err(failed)?;
     Ok(flaw.map(|flaw| Damage { path, flaw }))
 }
 
-/// Verifies the commit that `metas` describes.
+/// Verifies the commit that `metas` describes. If the caller knows which totals that commit must have, it passes them
+/// as `expected`.
 pub(super) fn verify(
     file: &dyn ReadAt,
     metas: Result<Metas, CheckError>,
+    expected: Option<Totals>,
     found: &mut dyn FnMut(Found<'_>),
 ) -> io::Result<Option<Flaw>> {
     let mut verifier = Verifier { found, state: State::default() };
     match metas.and_then(|metas| check_trees(file, &metas, &mut |met| verifier.take(met))) {
-        Ok(()) => Ok(verifier.finish()),
+        Ok(()) => Ok(verifier.finish(expected)),
         Err(CheckError::Damaged { page, what }) => Ok(Some(Flaw::Page { number: page, what })),
         Err(CheckError::Io(error)) => Err(error),
     }
@@ -118,7 +120,7 @@ impl Verifier<'_> {
     }
 
     /// Compares the records that were seen with the stored totals. Returns the first flaw of the whole verification.
-    fn finish(mut self) -> Option<Flaw> {
+    fn finish(mut self, expected: Option<Totals>) -> Option<Flaw> {
         if !self.state.has_checksums {
             return None;
         }
@@ -128,6 +130,7 @@ impl Verifier<'_> {
         match stored.filter(|_| has_number && !self.state.has_tree.contains(&false)) {
             None => self.report(Flaw::Names),
             Some(stored) => {
+                let stored = expected.unwrap_or(stored);
                 for tree in Tree::all() {
                     if !stored.agree_on(&self.state.seen, tree) && !self.state.damaged_trees.contains(&tree) {
                         self.report(Flaw::Bucket { name: tree.name() });

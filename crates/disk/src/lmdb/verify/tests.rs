@@ -180,6 +180,33 @@ fn the_totals_reveal_an_outdated_page() {
     }
 }
 
+/// LMDB continues from the commit that the outdated meta page describes, and that commit is valid in itself.
+#[test]
+fn nothing_builds_on_an_outdated_meta_page() {
+    for path in 0..4 {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = folder.path().join("backend");
+        let file = directory.join(DATA_FILE);
+        let backend = LmdbBackend::open(&directory, UNSYNCED).unwrap();
+        (2..=3).for_each(|main| commit(&backend, vec![append(main, b"value")]));
+        let earlier = std::fs::read(&file).unwrap();
+        commit(&backend, vec![append(4, b"value")]);
+        File::options().write(true).open(&file).unwrap().write_all_at(&earlier[..2 * BLOCK_BYTES], 0).unwrap();
+
+        let result = match path {
+            0 => backend.commit(&CommitBatch { sequence: 0, operations: vec![append(5, b"value")] }),
+            1 => backend.read(&mut |_| Ok(())),
+            2 => contents(&backend.generation()).map(drop).map_err(BackendError),
+            _ => scrub(&backend).map(drop),
+        };
+        assert!(result.is_err() && backend.generation().damage().is_some(), "path {path}");
+
+        // The file has the state of the previous commit, from which the log can continue.
+        drop(backend);
+        assert_eq!(contents(&LmdbBackend::open(&directory, UNSYNCED).unwrap().generation()).unwrap().len(), 2);
+    }
+}
+
 #[test]
 fn no_damaged_name_makes_a_database_pass_for_format_1() {
     for (old, new) in [("data-format", "data-formau"), ("totals", "totalr"), ("format2", "format1"), ("lease", "leasd")]
