@@ -325,7 +325,8 @@ impl Writer {
         self.compactions.take_hash_job()
     }
 
-    /// Hands back a completed job from `take_hash_job`, so that its compaction can continue.
+    /// Hands back a job from `take_hash_job`, so that its compaction can continue. If the job is incomplete, the
+    /// compaction saves no hash.
     pub fn finish_hash_job(&mut self, job: &HashJob) {
         self.compactions.finish_hash(job);
     }

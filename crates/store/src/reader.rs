@@ -164,7 +164,12 @@ impl Reader {
             }
         };
         // A compaction may have removed the value since the index lock was released; the result is then `None`.
-        Ok(self.shared.fetch(found)?)
+        match self.shared.fetch(found)? {
+            None if revision > self.shared.compact_revision_for(self.pin.as_deref()) => {
+                Err(self.shared.missing(found).into())
+            }
+            value => Ok(value),
+        }
     }
 
     /// The `KeyValue` that a put has stored under `revision`; `None` if the store has no such record, for example after

@@ -6,13 +6,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 use kvorum_replica::auto_compaction::{AutoCompaction, AutoCompactor};
-use kvorum_store::{BackendError, CompactionStep};
+use kvorum_store::CompactionStep;
 use kvorum_telemetry::progress::TaskKind;
 
 use crate::member::core::commit_schedule::AppliedWork;
 use crate::member::core::lifecycle::Lifecycle;
 use crate::member::core::{Core, Waiter};
-use crate::member::damage;
 
 /// A compaction pauses while more operations than this wait for a backend commit.
 const COMPACTION_BACKLOG_OPERATIONS_MAX: usize = 20_000;
@@ -55,9 +54,7 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
 
         // Take steps until the compaction is finished. The store is locked only during a step.
         loop {
-            if let Err(error) = hash_for_compaction(core, batch_limit, pause) {
-                return give_up(core, &error);
-            }
+            hash_for_compaction(core, batch_limit, pause);
             if core.is_stopping() {
                 return;
             }
@@ -101,7 +98,7 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                     "compaction stopped waiting for slow readers; their replies fail, and their watches are canceled"
                 ),
                 Ok(CompactionStep::Removed) => {}
-                Err(error) => return give_up(core, &error),
+                Err(error) => return core.fail(error.to_string()),
             }
 
             // Pause, and keep pausing while the backend has too many deletions to commit.
@@ -139,19 +136,11 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
     }
 }
 
-/// Ends compactions after a failed read. If the read met damage, the member withdraws and keeps voting. After any other
-/// failure, it stops.
-fn give_up(core: &Core, error: &BackendError) {
-    if !damage::withdraw_if_damaged(core) {
-        core.fail(error.to_string());
-    }
-}
-
 /// Computes the hash of the store with which some compactions begin, for the corruption check.
 ///
 /// No lock is held while the backend is read, so pages that are not in memory delay no other thread. Like a
 /// defragmentation, the hash pauses for at least half of the time, to leave the disk and a CPU core to other work.
-fn hash_for_compaction(core: &Core, batch_limit: usize, pause: Duration) -> Result<(), BackendError> {
+fn hash_for_compaction(core: &Core, batch_limit: usize, pause: Duration) {
     // A large store hashes only some compactions, unless a peer runs etcd. A leader that runs etcd would ask for a
     // missing hash again and again, and each request would read all data.
     let hashes_all = core.has_etcd_peer();
@@ -159,21 +148,23 @@ fn hash_for_compaction(core: &Core, batch_limit: usize, pause: Duration) -> Resu
     if !hashes_all {
         machine.writer().skip_hash_unless_due();
     }
-    let Some(mut job) = machine.writer().take_hash_job() else { return Ok(()) };
+    let Some(mut job) = machine.writer().take_hash_job() else { return };
     drop(machine);
 
     let task = core.records.tasks.begin(TaskKind::Hashing);
     let mut step_began = Instant::now();
-    while job.step(batch_limit)? {
+    // Without its hash, the compaction still goes on. A member that stopped compacting would reach the quota alone, and
+    // its NOSPACE alarm would stop the writes of all members.
+    let warn = |error: &_| tracing::warn!(%error, "failed to hash the data; compacting without a hash");
+    while job.step(batch_limit).inspect_err(warn).unwrap_or(false) {
         let (hashed, expected) = job.progress();
         task.record(hashed, expected);
         if !sleep_unless_stopped(&core.lifecycle, step_began.elapsed().max(pause / QUICK_STEPS_PER_PAUSE)) {
-            return Ok(());
+            return;
         }
         step_began = Instant::now();
     }
     core.machine().writer().finish_hash_job(&job);
-    Ok(())
 }
 
 /// Compacts automatically while this member leads, as `--auto-compaction-mode` and `--auto-compaction-retention`

@@ -237,7 +237,7 @@ impl Generation {
 
         drop(others);
         seen.take_over(&seen_in_other, Tree::Other);
-        Ok(self.check_totals(transaction, &seen)?)
+        Ok(self.check_totals(transaction, &seen, Tree::all())?)
     }
 
     fn parse_other_record<'r>(&self, record: &'r [u8]) -> Result<Walk<'r>, ExchangeError> {

@@ -64,15 +64,20 @@ impl Generation {
         Ok(records.filter_map(move |record| next(record).transpose()))
     }
 
-    /// Checks that `seen`, the totals of all records that a transaction has read, are the stored ones.
-    pub(super) fn check_totals(&self, transaction: &RoTxn<'_>, seen: &Totals) -> Result<(), BackendError> {
+    /// Checks that `seen`, the totals of all records that a transaction has read, are the stored ones for `trees`.
+    pub(super) fn check_totals(
+        &self,
+        transaction: &RoTxn<'_>,
+        seen: &Totals,
+        trees: impl IntoIterator<Item = Tree>,
+    ) -> Result<(), BackendError> {
         if self.omits_damage {
             return Ok(());
         }
         let Some(stored) = self.trees.totals(transaction).map_err(|error| self.error("read", error))? else {
             return Ok(());
         };
-        match Tree::all().find(|tree| !stored.agree_on(seen, *tree)) {
+        match trees.into_iter().find(|tree| !stored.agree_on(seen, *tree)) {
             Some(tree) => Err(self.damaged(Flaw::Bucket { name: tree.name() })),
             None => Ok(()),
         }
@@ -124,17 +129,22 @@ impl ReadTransaction for Reader<'_> {
 
         let from = if from.is_empty() { Bound::Unbounded } else { Bound::Included(from) };
         let until = until.map_or(Bound::Unbounded, Bound::Excluded);
-        let records = self.generation.records(&self.transaction, Tree::Bucket(bucket), &(from, until), None)?;
+        let tree = Tree::Bucket(bucket);
+        let mut seen = Totals::default();
+        let records = self.generation.records(&self.transaction, tree, &(from, until), Some(&mut seen))?;
 
         let mut scanned = ScannedPages::default();
+        let mut is_whole_tree = (from, until) == ALL_KEYS;
         for record in InKeyOrder::of(records) {
             let (key, value) = record?;
             scanned.add(value);
             if visit(key, value).is_break() {
+                is_whole_tree = false;
                 break;
             }
         }
         self.generation.add_scanned(&scanned);
-        Ok(())
+
+        if is_whole_tree { self.generation.check_totals(&self.transaction, &seen, [tree]) } else { Ok(()) }
     }
 }

@@ -117,7 +117,7 @@ impl HashJob {
     /// Hashes about `limit` revisions. Returns true if more are left.
     ///
     /// # Errors
-    /// If the backend cannot be read: the member must stop.
+    /// If the backend cannot be read, or lacks a revision. The job can then be handed back incomplete.
     pub fn step(&mut self, limit: usize) -> Result<bool, BackendError> {
         let Self { shared, previous, target, .. } = self;
         let hasher = self.hasher.get_or_insert_with(|| begin_hash(shared, *previous, *target));
@@ -128,15 +128,18 @@ impl HashJob {
         })?;
         match resume {
             Some(revision) => self.next = revision,
-            None => self.done = true,
+            None => {
+                hasher.check_complete(shared, *target)?;
+                self.done = true;
+            }
         }
         self.hashed += limit as u64;
         Ok(!self.done)
     }
 
-    fn hash(&self) -> u32 {
-        assert!(self.done, "a hash is complete only after the last step");
-        self.hasher.as_ref().expect("the first step creates the hasher").hash()
+    /// The hash; `None` before the last step.
+    fn hash(&self) -> Option<u32> {
+        self.hasher.as_ref().filter(|_| self.done).map(KeyHasher::hash)
     }
 }
 
@@ -249,15 +252,15 @@ impl Compactions {
         }
     }
 
-    /// Takes back a completed job from [`Self::take_hash_job`]. Ignores the job if a snapshot has replaced the state
-    /// meanwhile.
+    /// Takes back a job from [`Self::take_hash_job`]; an incomplete one saves no hash. Ignores the job if a snapshot
+    /// has replaced the state meanwhile.
     pub(crate) fn finish_hash(&mut self, job: &HashJob) {
         if job.epoch != self.epoch {
             return;
         }
         let compaction = self.queue.front_mut().expect("a compaction stays queued until its hash is complete");
         assert!(compaction.target == job.target && matches!(compaction.phase, Phase::Hash { job: None }));
-        compaction.phase = Phase::drop(Some(job.hash()));
+        compaction.phase = Phase::drop(job.hash());
     }
 
     /// Adds `time` to how long each queued compaction has waited for readers. The later compactions count the time too,
@@ -293,7 +296,7 @@ impl Compactions {
             Phase::Hash { job: None } => Ok((Blocked, None)),
             Phase::Hash { job: Some(job) } => {
                 if !job.step(limit)? {
-                    compaction.phase = Phase::drop(Some(job.hash()));
+                    compaction.phase = Phase::drop(job.hash());
                 }
                 Ok((Quick, None))
             }

@@ -1,10 +1,11 @@
 //! Hashes of the stored data, equal to etcd's: CRC-32C over keys and values in order.
 
+use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::index::{Interval, IntervalEnd};
-use super::records::visit_records;
+use super::records::{Gaps, visit_records};
 use crate::backend::{BackendError, Bucket};
 use crate::error::ReadError;
 use crate::event::checked_key_of;
@@ -78,6 +79,9 @@ pub(crate) struct KeyHasher {
     crc: u32,
     compact_revision: i64,
     keep_at: i64,
+    /// How many of the revisions up to the compact revision were hashed because they are a key's current put.
+    kept: u64,
+    gaps: Gaps,
 }
 
 impl KeyHasher {
@@ -85,10 +89,13 @@ impl KeyHasher {
     /// `revision` would keep, is non-empty.
     pub(crate) fn new(compact_revision: i64, revision: i64, anything_kept: bool) -> Self {
         let keep_at = if anything_kept { revision } else { compact_revision };
-        Self { crc: crc32c::crc32c(Bucket::Key.name().as_bytes()), compact_revision, keep_at }
+        let crc = crc32c::crc32c(Bucket::Key.name().as_bytes());
+        Self { crc, compact_revision, keep_at, kept: 0, gaps: Gaps::after(compact_revision.max(1)) }
     }
 
     pub(crate) fn add(&mut self, shared: &SharedStore, revision: Revision, tombstone: bool, value: &[u8]) {
+        self.gaps.record(revision);
+
         // Skip compacted revisions. Records without a readable key are always hashed: the empty record that
         // `snapshot restore --bump-revision` writes, because etcd never compacts it, and a damaged record, so that the
         // hash reveals the damage.
@@ -100,11 +107,32 @@ impl KeyHasher {
             if kept.is_none_or(|stamp| stamp.revision != revision) {
                 return;
             }
+            self.kept += 1;
         }
 
         let key = revision.to_tombstone_key();
         let key = if tombstone { &key[..] } else { &key[..key.len() - 1] };
         self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, key), value);
+    }
+
+    /// Checks that the hash, which ends at `revision`, has missed no record. A damaged page can hide records, and the
+    /// wrong hash would raise the CORRUPT alarm, which stops the writes of the healthy members too.
+    pub(crate) fn check_complete(&mut self, shared: &SharedStore, revision: i64) -> Result<(), BackendError> {
+        self.gaps.record(Revision::new(revision + 1, 0));
+        let expected = Cell::new(0);
+        if self.compact_revision > 0 {
+            any_key(shared, |entry| {
+                let is_kept = entry.live_at(self.keep_at).is_some_and(|put| put.revision.main <= self.compact_revision);
+                expected.set(expected.get() + u64::from(is_kept));
+                false
+            });
+        }
+
+        let is_complete = self.gaps.first.is_none() && self.kept == expected.get();
+        if !is_complete && shared.backend.suspect_loss() {
+            return Err(BackendError("the hash has missed revisions that the index lists".to_owned()));
+        }
+        Ok(())
     }
 
     pub(crate) fn hash(&self) -> u32 {
@@ -114,19 +142,19 @@ impl KeyHasher {
 
 const ALL_KEYS: Interval<'static> = Interval { from: &[], end: IntervalEnd::Open };
 
-/// Whether any key satisfies the predicate. The index lock is released regularly.
+/// Whether any key satisfies the predicate. No key is visited twice. The index lock is released regularly.
 pub(crate) fn any_key(shared: &SharedStore, predicate: impl Fn(&super::index::KeyEntry) -> bool) -> bool {
     let mut next_key: Vec<u8> = Vec::new();
     loop {
         let index = shared.index.read();
         let mut resume = None;
         for (position, entry) in index.range(&Interval { from: &next_key, ..ALL_KEYS }).enumerate() {
-            if predicate(entry) {
-                return true;
-            }
             if position == HASH_STEP_RECORDS {
                 resume = Some(entry.key().to_vec());
                 break;
+            }
+            if predicate(entry) {
+                return true;
             }
         }
         match resume {
@@ -180,6 +208,12 @@ pub(crate) fn hash_kv(
         })?;
         pin.check()?;
         pin.record_progress();
+    }
+    if upto > 0 {
+        let checked = hasher.check_complete(shared, upto);
+        // A compaction that has stopped waiting for this hash explains any missing revision.
+        pin.check()?;
+        checked?;
     }
 
     Ok(HashKv {

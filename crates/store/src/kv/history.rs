@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::range::STEP_KEYS;
-use super::records::{Stored, visit_records};
+use super::records::{Gaps, Stored, visit_records};
 use crate::backend::BackendError;
 use crate::error::HistoryError;
 use crate::event::{Event, EventBatch, EventKind, Previous, key_of};
@@ -77,32 +77,6 @@ pub(crate) fn history(
             Err(BackendError(format!("the history lacks events before revision {}_{}", next.main, next.sub)).into())
         }
         _ => Ok(history),
-    }
-}
-
-/// Notices missing records. Above the compact revision, every main revision has records, whose sub revisions count up
-/// from 0.
-struct Gaps {
-    /// Records with this main revision or a lower one are not checked.
-    unchecked_through: i64,
-    previous: Revision,
-    /// The record that follows the first gap.
-    first: Option<Revision>,
-}
-
-impl Gaps {
-    fn after(main: i64) -> Self {
-        Self { unchecked_through: main, previous: Revision::new(main, 0), first: None }
-    }
-
-    fn record(&mut self, revision: Revision) {
-        if revision.main <= self.unchecked_through {
-            return;
-        }
-        let Revision { main, sub } = std::mem::replace(&mut self.previous, revision);
-        if revision != Revision::new(main, sub + 1) && revision != Revision::new(main + 1, 0) {
-            self.first.get_or_insert(revision);
-        }
     }
 }
 

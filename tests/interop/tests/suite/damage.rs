@@ -143,8 +143,16 @@ async fn a_damaged_member_survives_a_compaction_and_raises_no_alarm() {
     let checks = || cluster.members[0].log().matches("finished peer corruption check").count();
     let before = checks();
     until_value("the leader has compared the members three more times", checks, |count| *count >= before + 3).await;
-    leader.put("after", "").await;
     assert!(cluster.members[2].is_running());
+
+    // The member goes on compacting, or it would reach the quota before the others.
+    let revision = leader.put("other", "").await;
+    leader.compact(revision, true).await.expect("a compaction");
+    let has_compacted = |line: &str| {
+        line.contains("finished scheduled compaction") && line.contains(&format!("revision\":{revision},"))
+    };
+    until_value("the damaged member compacts", || cluster.members[2].log().lines().any(has_compacted), |has| *has)
+        .await;
 }
 
 #[tokio::test]
@@ -162,26 +170,57 @@ async fn the_scrub_finds_damage_that_no_request_meets() {
     wait_until_withdrawn(&member).await;
 }
 
-/// The page of the newest revisions returns as it was one commit earlier. All its records match their checksums.
-#[tokio::test]
-async fn a_watch_of_the_history_skips_no_event_of_an_outdated_page() {
+/// A member with three revisions of one key in its only page of revisions, and none of them in memory. The history
+/// is compacted at the revision `compacted`, if that is given.
+async fn member_with_revisions(compacted: Option<i64>) -> Member {
     let mut member = Member::start(&tools::server_under_test(), ON_DISK).expect("the member starts");
-    for value in ["first", "second", "third"] {
+    for value in ["first value", "second value", "third value"] {
         member.client().put("key", value).await;
+    }
+    if let Some(revision) = compacted {
+        member.client().compact(revision, true).await.expect("a compaction");
     }
     member.stop();
     member.restart().expect("the member starts");
+    member
+}
 
-    // Drop the page's last record. Byte 12 of a page is the low byte of the end of its list of records.
-    let file = std::fs::read(data_dir(&member).join("member/backend/data.mdb")).expect("a database");
-    for page in file.chunks(4096).filter(|page| page.windows(5).any(|window| window == b"third")) {
+/// Makes the page of revisions look as it did before the last put. All its records still match their checksums.
+fn hide_last_revision(member: &Member) {
+    let file = std::fs::read(data_dir(member).join("member/backend/data.mdb")).expect("a database");
+    for page in file.chunks(4096).filter(|page| page.windows(11).any(|window| window == b"third value")) {
+        // Byte 12 of a page is the low byte of the end of its list of records.
         let mut header = page[..16].to_vec();
         header[12] -= 2;
-        damage::replace(&data_dir(&member), &page[..16], &header);
+        damage::replace(&data_dir(member), &page[..16], &header);
     }
+}
 
+#[tokio::test]
+async fn a_watch_of_the_history_skips_no_event_of_an_outdated_page() {
+    let member = member_with_revisions(None).await;
+    hide_last_revision(&member);
     let mut watch = member.client().watch(pb::WatchCreateRequest { start_revision: 2, ..watch_all() }).await;
     assert_eq!(watch.end().await.code(), Code::Unavailable);
+    wait_until_withdrawn(&member).await;
+}
+
+#[tokio::test]
+async fn no_hash_omits_the_records_of_an_outdated_page() {
+    for compacted in [None, Some(3)] {
+        let member = member_with_revisions(compacted).await;
+        hide_last_revision(&member);
+        member.client().maintenance().hash_kv(pb::HashKvRequest::default()).await.expect_err("a record is missing");
+        wait_until_withdrawn(&member).await;
+    }
+}
+
+#[tokio::test]
+async fn no_event_lacks_a_previous_value_whose_key_is_damaged() {
+    let member = member_with_revisions(None).await;
+    damage::replace(&data_dir(&member), b"\0\0\x03_\0\0\0\0\0\0\0\0", b"\0\0\x03_\0\0\0\0\0\0\0\x01");
+    let request = pb::WatchCreateRequest { start_revision: 4, prev_kv: true, ..watch_all() };
+    assert_eq!(member.client().watch(request).await.end().await.code(), Code::Unavailable);
     wait_until_withdrawn(&member).await;
 }
 

@@ -154,7 +154,7 @@ fn a_flipped_bit_in_any_bucket_of_a_running_database_leaves_it_by_no_path() {
 /// The outdated page has the same keys and the same number of records, and each record matches its checksum.
 #[test]
 fn the_totals_reveal_an_outdated_page() {
-    for path in 0..4 {
+    for path in 0..5 {
         let folder = tempfile::tempdir().unwrap();
         let directory = folder.path().join("backend");
         let backend = Arc::new(LmdbBackend::open(&directory, UNSYNCED).unwrap());
@@ -170,6 +170,10 @@ fn the_totals_reveal_an_outdated_page() {
                 defragment(&backend, DataFormat::Plain).unwrap_err();
                 assert!(backend.generation().wants_scrub());
                 scrub(&backend).unwrap_err().0
+            }
+            3 => {
+                let mut visit = |_: &[u8], _: &[u8]| ControlFlow::Continue(());
+                backend.read(&mut |reader| reader.scan(Bucket::Lease, b"", None, &mut visit)).unwrap_err().0
             }
             _ => {
                 drop(backend);
