@@ -40,7 +40,7 @@ groups:
         annotations:
           summary: The database of {{ $labels.instance }} is damaged
           description: >-
-            The member refuses clients, but still votes. Check its disk, and replace the member with `kvorumctl member replace`.
+            The member refuses clients, but still votes. Check its disk. Stop the member, and replace it with `kvorumctl member replace`.
 
       - alert: KvorumIsAlmostFull
         expr: >-

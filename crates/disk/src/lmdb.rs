@@ -502,7 +502,7 @@ fn check_and_count(file: PathBuf, report: &mut dyn FnMut(OpenStep<'_>)) -> Resul
 
     let Some(damage) = damage else { return Ok(bytes) };
     let salvage = match damage.flaw {
-        Flaw::Page { .. } => "",
+        Flaw::Page { .. } | Flaw::Names => "",
         _ => ". Without a backup, `kvorumutl verify --salvage` saves all records that are intact",
     };
     Err(BackendError(format!("{damage}. Nothing was changed. {}{salvage}", crate::REPLACE)))
