@@ -5,7 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::support::{fill, kvorumutl, run, save, text};
+use kvorum_disk::{LmdbBackend, LmdbOptions};
 use kvorum_interop::disk::tree;
+use kvorum_store::{Backend as _, Bucket, CommitBatch, Operation};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::{Folder, tools};
 
@@ -19,6 +21,8 @@ enum Damage {
     Foreign,
     /// Replaces one text by another of the same length.
     Replace(&'static str, &'static str),
+    /// Commits the version 3.8.0 under this key of Kvorum's database, so that its checksums match.
+    NewerVersion(Bucket, &'static str),
     /// Writes a byte at an offset.
     SetByte(usize, u8),
     /// Flips a bit at this fraction of the file's length, in thousandths.
@@ -41,6 +45,12 @@ impl Damage {
                     bytes[offset..offset + new.len()].copy_from_slice(new.as_bytes());
                 }
             }
+            Damage::NewerVersion(bucket, key) => {
+                let backend =
+                    LmdbBackend::open(path.parent().expect("a folder"), LmdbOptions::default()).expect("it opens");
+                let put = Operation::Put { bucket, key: key.as_bytes().into(), value: b"3.8.0"[..].into() };
+                return backend.commit(&CommitBatch { sequence: 1, operations: vec![put] }).expect("a commit");
+            }
             Damage::SetByte(offset, byte) => bytes[offset] = byte,
             Damage::FlipBit(thousandths) => {
                 let offset = bytes.len() * thousandths / 1_000;
@@ -57,6 +67,8 @@ const UNKNOWN_RECORD: Damage = Damage::SetByte(9, 9);
 /// In a page, each value directly follows its key.
 const NEWER_STORAGE: Damage = Damage::Replace("storageVersion3.7.0", "storageVersion3.8.0");
 const NEWER_CLUSTER: Damage = Damage::Replace("clusterVersion3.7.0", "clusterVersion3.8.0");
+const NEWER_OWN_STORAGE: Damage = Damage::NewerVersion(Bucket::Meta, "storageVersion");
+const NEWER_OWN_CLUSTER: Damage = Damage::NewerVersion(Bucket::Cluster, "clusterVersion");
 
 fn copy_folder(source: &Path, target: &Path) {
     let copied = run(Path::new("cp"), &["-r", text(source), text(target)]);
@@ -105,8 +117,8 @@ async fn server_names_damaged_files() {
         (&source, &log, Damage::Foreign, ".wal", "snapshot"),
         (&source, &log, Damage::Empty, "wal", "snapshot"),
         (&source, &log, UNKNOWN_RECORD, ".wal", "snapshot"),
-        (&source, &backend, NEWER_STORAGE, "member/backend", "newer"),
-        (&source, &backend, NEWER_CLUSTER, "member/backend", "newer"),
+        (&source, &backend, NEWER_OWN_STORAGE, "member/backend", "newer"),
+        (&source, &backend, NEWER_OWN_CLUSTER, "member/backend", "newer"),
         (&exported, &log, UNKNOWN_RECORD, ".wal", "snapshot"),
         (&exported, &database, NEWER_STORAGE, "snap/db", "downgrade"),
         (&exported, &database, NEWER_CLUSTER, "snap/db", "newer"),

@@ -9,7 +9,7 @@ use kvorum_store::backend::{Backend, BackendError, Bucket, CommitBatch, Operatio
 
 use super::*;
 use crate::lmdb::truncation::tests::{append, remove};
-use crate::lmdb::{DATA_FILE, LmdbBackend, LmdbOptions, find_damage};
+use crate::lmdb::{DATA_FILE, Damage, Flaw, LmdbBackend, LmdbOptions, find_damage};
 
 fn commit(backend: &LmdbBackend, operations: Vec<Operation>) -> Result<(), BackendError> {
     backend.commit(&CommitBatch { sequence: 0, operations })
@@ -67,8 +67,9 @@ fn flipped_bits_in_page_structures_are_found_and_the_file_is_unchanged() {
     let mut kinds = std::collections::BTreeMap::<u16, (u32, u32)>::new();
     for (number, page) in whole.chunks_exact(page_bytes).enumerate().skip(2) {
         let (changed, found) = kinds.entry(u16_at(page, PAGE_FLAGS_AT).unwrap()).or_default();
-        // Changes in a free page, or in the middle of an overflow value, do not matter.
-        if *changed > 150 || flip_bit(number * page_bytes, 0).0.is_none() {
+        // A free page has no structure, and neither has a page in the middle of an overflow value.
+        if *changed > 150 || !matches!(flip_bit(number * page_bytes, 0).0, Some(Damage { flaw: Flaw::Page { .. }, .. }))
+        {
             continue;
         }
         for at in (0..8).chain(PAGE_FLAGS_AT..PAGE_HEADER_BYTES) {

@@ -84,7 +84,8 @@ fn defragment(backend: &Arc<LmdbBackend>, format: DataFormat) -> Result<(), Back
     backend.switch(shrink.seal(UNSYNCED)?)?.remove().map(drop)
 }
 
-/// A damaged meta page may make LMDB use the previous commit, whose missing entries the log applies again.
+/// A damaged meta page, or an outdated page with the trees' names, can lead to the whole state of an earlier commit. A
+/// start then applies the missing entries from the log, or refuses the database as too old.
 #[test]
 fn a_stopped_database_with_any_damage_is_refused_or_has_the_data_of_a_commit() {
     let folder = tempfile::tempdir().unwrap();
@@ -93,7 +94,7 @@ fn a_stopped_database_with_any_damage_is_refused_or_has_the_data_of_a_commit() {
     let backend = LmdbBackend::open(&directory, UNSYNCED).unwrap();
     let mut random = Random::new(1);
     let mut files = Vec::new();
-    let mut commits = Vec::new();
+    let mut commits = vec![Contents::new()];
     for round in 1..=12 {
         random_commit(&backend, round, &mut random);
         files.push(std::fs::read(&path).unwrap());
@@ -113,6 +114,9 @@ fn a_stopped_database_with_any_damage_is_refused_or_has_the_data_of_a_commit() {
             1 => bytes[block].fill(0),
             _ => bytes[block.clone()].copy_from_slice(&older[block]),
         }
+        let has_names =
+            bytes[at - at % BLOCK_BYTES..][..BLOCK_BYTES].windows(TOTALS_KEY.len()).any(|key| key == TOTALS_KEY);
+        let may_be_earlier = at < 2 * BLOCK_BYTES || (trial % 3 == 2 && has_names);
         std::fs::write(&path, bytes).unwrap();
 
         let Ok(backend) = LmdbBackend::open(&directory, UNSYNCED) else {
@@ -120,7 +124,7 @@ fn a_stopped_database_with_any_damage_is_refused_or_has_the_data_of_a_commit() {
             continue;
         };
         let found = contents(&backend.generation()).unwrap();
-        let allowed = if at < 2 * BLOCK_BYTES { &commits[..] } else { &commits[commits.len() - 1..] };
+        let allowed = if may_be_earlier { &commits[..] } else { &commits[commits.len() - 1..] };
         assert!(allowed.contains(&found), "trial {trial}, byte {at}");
     }
     assert!(refused.iter().all(|count| *count > 40), "{refused:?}");
