@@ -397,19 +397,18 @@ impl AuthState {
 }
 
 impl AuthState {
-    /// Whether Kvorum and etcd members could disagree about a role's rights after this grant.
+    /// Whether a member of etcd could have other rights than this member after the grant. The grant takes a right from
+    /// a permission of a large role, which etcd replaces only if its sort happens to have put that permission first
+    /// among those with its start key. All members agree if the permission is revoked before the grant.
     ///
-    /// That can happen if the grant takes a right from an existing permission, in a large role with several permissions
-    /// for the same start key. etcd then replaces the permission only if its sort happens to have put it first among
-    /// those. All members agree if that permission is revoked before the grant.
+    /// It does not matter whether this member has another permission with that start key: etcd may have a duplicate.
     pub fn is_ambiguous(&self, grant: &AuthRoleGrantPermissionRequest) -> bool {
         let (Some(role), Some(new)) = (self.roles.get(grant.name.as_str()), &grant.perm) else { return false };
-        let same_start: Vec<&Permission> = role.key_permission.iter().filter(|old| old.key == new.key).collect();
-        let keeps_rights = |old: &Permission| old.perm_type == new.perm_type || new.perm_type() == Type::Readwrite;
-
-        role.key_permission.len() > ORDERED_PERMISSIONS_MAX
-            && same_start.len() > 1
-            && same_start.iter().any(|old| old.range_end == new.range_end && !keeps_rights(old))
+        let loses_right = |old: &Permission| {
+            let is_same_range = old.key == new.key && old.range_end == new.range_end;
+            is_same_range && old.perm_type != new.perm_type && new.perm_type() != Type::Readwrite
+        };
+        role.key_permission.len() > ORDERED_PERMISSIONS_MAX && role.key_permission.iter().any(loses_right)
     }
 }
 

@@ -5,8 +5,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{
-    AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthStatusRequest, AuthenticateRequest,
-    InternalAuthenticateRequest, InternalRaftRequest,
+    AuthRoleGrantPermissionRequest, AuthStatusRequest, AuthenticateRequest, InternalAuthenticateRequest,
+    InternalRaftRequest,
 };
 use kvorum_api::{Code, EtcdError};
 use kvorum_auth::{Authenticator, Signer, passwords};
@@ -54,25 +54,20 @@ pub async fn answer(core: &Core, method: AuthMethod, call: &Call, message: Bytes
         hash_password(core, call, &mut request).await?;
     }
     if let Some(grant) = &request.auth_role_grant_permission {
-        revoke_if_ambiguous(core, call, grant).await?;
+        check_unambiguous(core, grant)?;
     }
     let applied = core.propose_for(call.identity.as_ref(), request).await?;
     Ok(frame(core, &applied))
 }
 
-/// Revokes the permission that `grant` is meant to replace, if a member of etcd might keep it beside the new one.
-/// Members that disagree about a right to write would apply different writes.
-async fn revoke_if_ambiguous(core: &Core, call: &Call, grant: &AuthRoleGrantPermissionRequest) -> Result<(), Status> {
-    linearize(core).await?;
-    let Some(permission) = grant.perm.clone().filter(|_| core.reader.auth().is_ambiguous(grant)) else { return Ok(()) };
-
-    let revoke = AuthRoleRevokePermissionRequest {
-        role: grant.name.clone(),
-        key: permission.key,
-        range_end: permission.range_end,
-    };
-    let request = InternalRaftRequest { auth_role_revoke_permission: Some(revoke), ..InternalRaftRequest::default() };
-    core.propose_for(call.identity.as_ref(), request).await?;
+/// Refuses a grant after which a member of etcd might keep a right that this member removes. Members that disagree
+/// about a right to write would apply different writes.
+fn check_unambiguous(core: &Core, grant: &AuthRoleGrantPermissionRequest) -> Result<(), Status> {
+    const REFUSAL: &str = "the members of etcd in this cluster might keep the former rights for this range, because the \
+        role has more than 12 permissions; revoke the permission first, and then grant it again";
+    if core.has_etcd_peer() && core.reader.auth().is_ambiguous(grant) {
+        return Err(Status::new(Code::FailedPrecondition, REFUSAL));
+    }
     Ok(())
 }
 

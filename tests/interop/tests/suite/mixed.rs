@@ -133,6 +133,13 @@ async fn a_large_role_loses_a_right_on_every_member() {
         for (key, range_end) in (b'a'..=b'l').flat_map(|key| [(key, vec![]), (key, vec![key + 1])]) {
             let perm = Permission { perm_type: kind.into(), key: vec![key].into(), range_end: range_end.into() };
             let grant = pb::AuthRoleGrantPermissionRequest { name: "large".into(), perm: Some(perm) };
+            if kind == permission::Type::Read {
+                let refusal = auth.role_grant_permission(grant.clone()).await.expect_err("etcd might keep the right");
+                assert!(refusal.message().contains("revoke the permission first"), "{refusal}");
+                let Permission { key, range_end, .. } = grant.perm.clone().expect("a permission");
+                let revoke = pb::AuthRoleRevokePermissionRequest { role: "large".into(), key, range_end };
+                auth.role_revoke_permission(revoke).await.expect("a revocation");
+            }
             auth.role_grant_permission(grant).await.expect("a grant");
         }
     }
