@@ -284,8 +284,9 @@ pub struct Generation {
     omits_damage: bool,
     /// Whether the store has missed a record since the last scrub began.
     is_loss_suspected: AtomicBool,
-    /// Whether a scrub found the file intact although the store had missed a record. The history then has gaps that no
-    /// disk caused, for example from a bug in the etcd that wrote it, and further gaps are no sign of damage.
+    /// Whether the last scrub found the file intact although the store had missed a record. The history then has gaps
+    /// that no disk caused, for example from a bug in the etcd that wrote it. Until the next regular scrub, further
+    /// gaps are no sign of damage.
     has_known_gaps: AtomicBool,
 }
 

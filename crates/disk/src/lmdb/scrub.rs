@@ -57,7 +57,7 @@ impl Generation {
 
         match verify(&Paced { file: &file, pace }, metas, committed, &mut |_| {}) {
             Ok(None) => {
-                self.has_known_gaps.fetch_or(was_loss_suspected, Ordering::Relaxed);
+                self.has_known_gaps.store(was_loss_suspected, Ordering::Relaxed);
                 Ok(Scrubbed::Intact)
             }
             Ok(Some(flaw)) => Err(self.damaged(flaw)),

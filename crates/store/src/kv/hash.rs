@@ -129,7 +129,9 @@ impl KeyHasher {
         }
 
         let is_complete = self.gaps.first.is_none() && self.kept == expected.get();
-        if !is_complete && shared.backend.suspect_loss() {
+        // A received database replaces the records and the index, so a hash that it has overtaken misses some.
+        let is_overtaken = shared.purged_revision() > self.compact_revision.max(0);
+        if !is_complete && !is_overtaken && shared.backend.suspect_loss() {
             return Err(BackendError("the hash has missed revisions that the index lists".to_owned()));
         }
         Ok(())
