@@ -235,8 +235,9 @@ async fn a_stopped_member_with_damage_does_not_start_and_can_be_salvaged() {
     utility(&verify).check(0, &["are intact"]);
 
     damage::flip_bit(&data, VALUE);
-    let refusal = member.restart().expect_err("the database is damaged");
-    assert!(refusal.contains("revision 2_0 does not match its checksum") && refusal.contains("--salvage"), "{refusal}");
+    member.restart().expect_err("the database is damaged");
+    let log = member.log();
+    assert!(log.contains("revision 2_0 does not match its checksum") && log.contains("--salvage"), "{log}");
     utility(&verify).check(1, &["revision 2_0 does not match its checksum", "--salvage"]);
 
     let backup = member.folder().join("salvaged.db");
@@ -300,6 +301,7 @@ async fn a_defragmentation_adds_checksums_only_to_data_that_the_peers_have_too()
 
     cluster.members[1].stop();
     cluster.members[1].set_program(&previous.server, &[]);
-    let refusal = cluster.members[1].restart().expect_err("the last release cannot read format 2");
-    assert!(refusal.contains("the data format is 2, but"), "{refusal}");
+    cluster.members[1].restart().expect_err("the last release cannot read format 2");
+    let log = cluster.members[1].log();
+    assert!(log.contains("the data format is 2, but"), "{log}");
 }
