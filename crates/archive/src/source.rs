@@ -1,10 +1,12 @@
 //! Reads a member's backend for the archive. Transactions are short, and the member commits and compacts between them.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 
 use kvorum_api::{LogIndex, Term};
 use kvorum_store::keyspace::meta;
 use kvorum_store::{Backend, BackendError, Bucket, Operation, ReadTransaction, Revision};
+
+use crate::member::Member;
 
 /// The records of the `Meta` bucket that are not archived: they differ between members, or a point already holds their
 /// values.
@@ -103,6 +105,23 @@ pub(crate) fn scan(
         }
         Ok(Scanned { next, compacted: Position::within(transaction)?.compacted })
     })
+}
+
+/// Checks that scans which have found `found` records in `revisions` have missed none. A disk that returns an outdated
+/// page hides records, although all records that were read are valid.
+///
+/// Call this after the scans. A compaction drops revisions from the member's index before it removes their records, so
+/// the index never has more than an earlier scan should have found.
+pub(crate) fn check_complete(
+    member: &dyn Member,
+    revisions: &RangeInclusive<i64>,
+    found: u64,
+) -> Result<(), BackendError> {
+    let expected = member.reader().count_revisions(revisions);
+    if found < expected && member.backend().suspect_loss() {
+        return Err(BackendError(format!("the database has only {found} of the {expected} revisions in its index")));
+    }
+    Ok(())
 }
 
 fn in_transaction<T>(

@@ -1,5 +1,7 @@
 //! Read access to the store while it changes. A reader is cheap to clone and can be used from any thread.
 
+use std::cell::Cell;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use crate::auth::{Access, AuthState, Caller};
 use crate::backend::BackendError;
 use crate::error::{HistoryError, ReadError};
 use crate::kv::folder::{Folder, FolderQuery, list_folder};
-use crate::kv::hash::{FinishedHash, HashKv, hash_all, hash_kv};
+use crate::kv::hash::{FinishedHash, HashKv, any_key, hash_all, hash_kv};
 use crate::kv::history::{PastEvents, check_not_compacted, history};
 use crate::kv::key_entry::KeyRevision;
 use crate::kv::overlay::Chunk;
@@ -135,6 +137,18 @@ impl Reader {
             last_revision = revision - 1;
         }
         revisions
+    }
+
+    /// How many puts and deletes the index has with a revision in `revisions`. Visits every key.
+    pub fn count_revisions(&self, revisions: &RangeInclusive<i64>) -> u64 {
+        let count = Cell::new(0);
+        any_key(&self.shared, |entry| {
+            let stamps = entry.newest_first().map(|stamp| stamp.revision.main);
+            let stamps = stamps.take_while(|main| main >= revisions.start()).filter(|main| revisions.contains(main));
+            count.set(count.get() + stamps.count() as u64);
+            false
+        });
+        count.get()
     }
 
     /// Starts a transaction that satisfies [`crate::is_read_only`], at the current revision.

@@ -57,9 +57,13 @@ pub(super) async fn write_copy(
     // could leave the copy with a deleted key's value but without its tombstone.
     let first_number = hashes.len();
     hashes.resize(first_number + bounds.len() - 1, String::new());
+    let mut found = 0;
     for position in (0..bounds.len() - 1).rev() {
         let mut body = Vec::new();
-        let put = |revision, tombstone, value: &[u8]| put_revision(revision, tombstone, value, &mut body);
+        let put = |revision, tombstone, value: &[u8]| {
+            found += 1;
+            put_revision(revision, tombstone, value, &mut body);
+        };
         source::scan(backend, bounds[position], bounds[position + 1], usize::MAX, put)?;
         hashes[first_number + position] = parts.write(first_number + position, body).await?;
     }
@@ -70,6 +74,7 @@ pub(super) async fn write_copy(
     if context.member.leading_term() != Some(session.term) {
         return Err(Stop::Outdated);
     }
+    source::check_complete(&*context.member, &(1..=view.revision), found)?;
     let usable_index = if after.compacted == view.compacted { view.index } else { after.index };
 
     let reached = record_hashes(context, session, usable_index).await?;

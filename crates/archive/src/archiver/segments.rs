@@ -170,6 +170,8 @@ impl<'a> SegmentWriter<'a> {
         let before = self.next.end;
         let inexact = Point { time: context.now(), is_exact: false, ..before };
 
+        self.check_complete(before.revision, view.revision).await?;
+
         let mut from = Some(Revision::after(before.revision));
         let mut main = before.revision;
         while let Some(first) = from.filter(|first| first.main <= view.revision) {
@@ -207,6 +209,20 @@ impl<'a> SegmentWriter<'a> {
         self.end_entry(end, true, true).await?;
         context.member.report(Event::CaughtUp { from_revision: before.revision, to_revision: view.revision });
         Ok(())
+    }
+
+    /// Checks that the backend hides no revision above `after` and up to `last`. This takes a pass of its own, because
+    /// a catch-up writes segments before it has read everything, and a segment cannot be taken back.
+    async fn check_complete(&self, after: i64, last: i64) -> Result<(), Stop> {
+        let Context { member, config, .. } = self.context;
+        let mut found = 0;
+        let mut from = Some(Revision::after(after));
+        while let Some(first) = from {
+            let count = |_, _, _: &[u8]| found += 1;
+            from = source::scan(member.backend(), first, Revision::after(last), config.object_bytes, count)?.next;
+            member.sleep(PAUSE).await;
+        }
+        Ok(source::check_complete(&**member, &(after + 1..=last), found)?)
     }
 
     /// Writes the entries collected so far and stops, because a compaction has passed revisions that are not archived.

@@ -224,3 +224,40 @@ fn an_archive_that_is_mounted_again_catches_up_without_a_write() {
     let is_warned = |event: &Event| matches!(event, Event::Began { .. }) && event.is_warning();
     assert_eq!(count_events(&cluster, is_warned), 1);
 }
+
+/// Removes the member's last stored revision but one, as an outdated page would hide it.
+fn hide_a_revision(cluster: &Cluster) {
+    use kvorum_store::{Backend as _, Bucket, CommitBatch, Operation};
+    let backend = &cluster.nodes[0].host.backend;
+    let (key, _) = backend.records(Bucket::Key).into_iter().nth_back(1).expect("two revisions");
+    let operations = vec![Operation::Delete { bucket: Bucket::Key, key: key.into() }];
+    backend.commit(&CommitBatch { operations, ..CommitBatch::default() }).expect("memory does not fail");
+}
+
+#[test]
+fn no_full_copy_omits_a_hidden_record() {
+    let config = Config { copy_interval: Duration::from_secs(6), ..config() };
+    let mut cluster = Cluster { config, ..Cluster::new(1) }.start(1);
+    cluster.work(3);
+    hide_a_revision(&cluster);
+    cluster.run(10_000);
+    assert_eq!(cluster.names("manifest").len(), 1);
+}
+
+#[test]
+fn no_catch_up_omits_a_hidden_record_of_a_transaction() {
+    let mut cluster = Cluster { tail_bytes: 4_000, ..Cluster::new(1) }.start(1);
+    cluster.run(2_000);
+    cluster.nodes[0].connection.is_down.store(true, Relaxed);
+    for key in 0..100 {
+        cluster.put(&format!("many/{key:030}"), "value");
+        cluster.run(30);
+    }
+    cluster.delete_prefix("many/");
+    cluster.run(6_000);
+    hide_a_revision(&cluster);
+
+    cluster.nodes[0].connection.is_down.store(false, Relaxed);
+    cluster.run(6_000);
+    assert!(cluster.check(At::Latest, None).expect("a right point").revision < cluster.current().revision);
+}
