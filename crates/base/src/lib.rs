@@ -1,7 +1,7 @@
 //! Small helpers that several crates need and the standard library lacks. In reading order: text formats of Go's
 //! standard library ([`golang`]) and dates ([`calendar`]), a member's [`clock`], member and cluster
 //! identifiers ([`ids`]), URLs ([`urls`]),
-//! flags of command lines ([`flags`]), manual pages ([`manual`]), sizes and times for people ([`units`]), metrics
+//! flags of command lines ([`flags`]), quoting for a [`shell`], manual pages ([`manual`]), sizes and times for people ([`units`]), metrics
 //! ([`instruments`]), thread priorities ([`scheduling`]), rate limits for repeated log lines ([`repeats`]), and a
 //! seeded random number generator ([`random`]).
 //!
@@ -17,6 +17,7 @@ pub mod manual;
 pub mod random;
 pub mod repeats;
 pub mod scheduling;
+pub mod shell;
 pub mod units;
 pub mod urls;
 

@@ -8,6 +8,7 @@
 //! rename is called the switch. Unreadable data is rejected before anything has changed, with the file's name and
 //! advice. The caller decides whether log entries can be applied.
 
+pub mod aside;
 mod etcd_meta;
 mod export;
 mod give_back;

@@ -29,6 +29,11 @@ impl DiskError {
         move |cause| Self::new(operation, path, cause)
     }
 
+    /// Whether the disk itself could not deliver or store a block.
+    pub fn is_bad_block(&self) -> bool {
+        self.cause.raw_os_error() == Some(libc::EIO)
+    }
+
     /// Whether the disk or the user's quota is full.
     pub fn is_full(&self) -> bool {
         matches!(self.cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)

@@ -65,6 +65,13 @@ pub enum FormatError {
     Disk(DiskError),
 }
 
+impl FormatError {
+    /// Whether the number is damaged. Every release writes it in the same form, so no other text can be right.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::NoNumber { .. })
+    }
+}
+
 /// Checks that this release can read the format that the file in the folder `member` names; a missing file passes.
 /// [`crate::directory::check_format`] checks the database too.
 pub(crate) fn check_file(member: &Path) -> Result<(), FormatError> {

@@ -9,7 +9,8 @@
 //! - [`reopen`](mod@reopen): recovers a member's log after a restart.
 //! - [`format`](mod@format): the version number of the data format.
 //! - [`history`]: the file that helps to detect lost data, and data from before a restore.
-//! - [`directory`]: converts data directories from and to etcd.
+//! - [`note`]: the small files from which a repair continues after a crash.
+//! - [`directory`]: converts data directories from and to etcd, and moves files aside for a repair.
 //! - [`file`](mod@file): a small file system trait, which tests and the simulator replace. LMDB bypasses it.
 //!
 //! This crate knows nothing about consensus or the meaning of an entry, starts no thread, and never guesses: any failed
@@ -24,6 +25,7 @@ pub mod format;
 pub mod history;
 pub mod incoming;
 pub mod lmdb;
+pub mod note;
 pub mod reopen;
 pub mod restore;
 pub mod snap;

@@ -59,7 +59,7 @@ use crate::{DiskError, FileSystem};
 
 pub use exchange::{ExchangeError, Exported, ImportStep, Records, import};
 pub use finding::{Damage, Flaw};
-pub(crate) use generations::GivenBackBackend;
+pub(crate) use generations::{GivenBackBackend, is_generation};
 pub use generations::{LiveDatabase, PreparedGeneration, ReclaimStatus, RemovedGeneration, RetiredGeneration};
 pub use map_size::ADDRESS_SPACE_SHARES;
 pub use record_stream::RecordStream;
@@ -107,6 +107,22 @@ pub enum OpenStep<'f> {
     },
 }
 
+/// Why a database cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum ExamineError {
+    /// The file is damaged or cut off. The text says what to do.
+    #[error("{0}")]
+    Damaged(String),
+    #[error(transparent)]
+    Other(#[from] BackendError),
+}
+
+impl From<ExamineError> for BackendError {
+    fn from(error: ExamineError) -> Self {
+        Self(error.to_string())
+    }
+}
+
 /// A backend whose file was checked, but not opened yet.
 pub struct ExaminedBackend {
     directory: PathBuf,
@@ -148,13 +164,16 @@ impl LmdbBackend {
 
     /// Makes the checks of [`Self::open`], and changes nothing. The checks read the whole file, so each revision is
     /// passed to `report`, which saves the caller a second pass.
-    pub fn examine(directory: &Path, report: &mut dyn FnMut(OpenStep<'_>)) -> Result<ExaminedBackend, BackendError> {
+    pub fn examine(directory: &Path, report: &mut dyn FnMut(OpenStep<'_>)) -> Result<ExaminedBackend, ExamineError> {
         let file = live_file(directory)?;
         if let Some(file) = &file {
-            format_record::check(file).map_err(|error| BackendError(error.to_string()))?;
+            format_record::check(file).map_err(|error| match error.is_damage() {
+                true => ExamineError::Damaged(error.to_string()),
+                false => BackendError(error.to_string()).into(),
+            })?;
         }
         if let Some(truncation) = find_truncation(directory)? {
-            return Err(BackendError(truncation.to_string()));
+            return Err(ExamineError::Damaged(truncation.to_string()));
         }
         let record_bytes = file.map_or(Ok(0), |file| check_and_count(file, report))?;
         Ok(ExaminedBackend { directory: directory.to_owned(), live: Self::find_live(directory)?, record_bytes })
@@ -488,7 +507,7 @@ impl Generation {
 }
 
 /// Checks a file for damage, and returns the size of its records.
-fn check_and_count(file: PathBuf, report: &mut dyn FnMut(OpenStep<'_>)) -> Result<u64, BackendError> {
+fn check_and_count(file: PathBuf, report: &mut dyn FnMut(OpenStep<'_>)) -> Result<u64, ExamineError> {
     let mut bytes = 0;
     let damage = damage_of(file, &mut |found| match found {
         Found::Record { tree, key, value } => {
@@ -506,7 +525,7 @@ fn check_and_count(file: PathBuf, report: &mut dyn FnMut(OpenStep<'_>)) -> Resul
         Flaw::Page { .. } | Flaw::Names => "",
         _ => ". Without a backup, `kvorumutl verify --salvage` saves all records that are intact",
     };
-    Err(BackendError(format!("{damage}. Nothing was changed. {}{salvage}", crate::REPLACE)))
+    Err(ExamineError::Damaged(format!("{damage}. Nothing was changed. {}{salvage}", crate::REPLACE)))
 }
 
 /// Creates an empty environment in a temporary folder, and moves its file into `directory` when it is complete and

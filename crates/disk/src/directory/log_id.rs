@@ -56,13 +56,21 @@ pub fn write(file_system: &dyn FileSystem, places: &MemberPaths, start: SystemTi
 
 /// Checks that the log has the data directory's id, and has seen at least as many starts. So the data directory may be
 /// an older copy, but the log may not. The check also passes if neither has a `log-id` file.
-pub(super) fn check(places: &MemberPaths) -> Result<(), OtherLog> {
+pub fn check(places: &MemberPaths) -> Result<(), OtherLog> {
     let fits = match (read(&places.member), read(&places.wal)) {
         (Some(data), Some(log)) => data.id == log.id && data.starts <= log.starts,
         (Some(data), None) => data.starts == 0,
         (None, log) => log.is_none(),
     };
     if fits { Ok(()) } else { Err(OtherLog { log: places.wal.clone(), member: places.member.clone() }) }
+}
+
+/// Whether an operator may have put the member's files together: no start has run on the data directory yet, as after
+/// a restore, or `--wal-dir` has the log of another data directory.
+pub fn is_unproven_pair(places: &MemberPaths) -> bool {
+    let has_run = [places.member.clone(), places.member.join("wal")].iter().any(|folder| folder.join(FILE).exists());
+    let is_other_log = read(&places.member).zip(read(&places.wal)).is_some_and(|(data, log)| data.id != log.id);
+    !has_run || (is_other_log && !places.wal.starts_with(&places.member))
 }
 
 /// Whether `member/wal` exists although `--wal-dir` names another folder, and no start has tied the data directory to

@@ -486,6 +486,11 @@ fn generation_directory(first: &Path, number: u64) -> PathBuf {
     PathBuf::from(name)
 }
 
+/// Whether `path` is the folder of a complete environment, of which `first` is the first.
+pub(crate) fn is_generation(first: &Path, path: &Path) -> bool {
+    number_of(first, path).is_some()
+}
+
 pub(super) fn number_of(first: &Path, path: &Path) -> Option<u64> {
     if path == first {
         return Some(0);

@@ -13,11 +13,10 @@ use std::sync::atomic::Ordering;
 
 use kvorum_store::backend::BackendError;
 
-use super::Generation;
 use super::damage::Metas;
-use super::finding::Flaw;
 use super::sweep::ReadAt;
 use super::verify::verify;
+use super::{Generation, LmdbBackend, live_file};
 use crate::DiskError;
 use crate::file::FileId;
 
@@ -62,9 +61,6 @@ impl Generation {
             }
             Ok(Some(flaw)) => Err(self.damaged(flaw)),
             Err(error) if error.get_ref().is_some_and(|cause| cause.is::<Cancelled>()) => Ok(Scrubbed::Cancelled),
-            Err(error) if error.raw_os_error() == Some(libc::EIO) => {
-                Err(self.damaged(Flaw::Unreadable(error.to_string())))
-            }
             Err(error) => Err(failed(error)),
         }
     }
@@ -82,6 +78,26 @@ impl Generation {
         is_unexplained && self.has_checksums()
     }
 }
+
+impl LmdbBackend {
+    /// Drops the closed database in `directory` from the page cache. The cache may still have the good version of a
+    /// block that the scrub found bad, and would hide the damage from the next start.
+    pub fn forget_cached_pages(directory: &Path) {
+        if let Some(file) = live_file(directory).ok().flatten().and_then(|path| File::open(path).ok()) {
+            forget_cached_pages(&file);
+        }
+    }
+}
+
+/// If this fails, the next scrub finds the damage again.
+#[cfg(target_os = "linux")]
+fn forget_cached_pages(file: &File) {
+    rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).ok();
+}
+
+/// On other systems the scrub reads through the cache, and so sees what a start sees.
+#[cfg(not(target_os = "linux"))]
+fn forget_cached_pages(_: &File) {}
 
 /// Opens a file so that reads bypass the page cache, if its file system can do that.
 #[cfg(target_os = "linux")]

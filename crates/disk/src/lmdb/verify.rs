@@ -55,6 +55,9 @@ pub(super) fn verify(
     match metas.and_then(|metas| check_trees(file, &metas, &mut |met| verifier.take(met))) {
         Ok(()) => Ok(verifier.finish(expected)),
         Err(CheckError::Damaged { page, what }) => Ok(Some(Flaw::Page { number: page, what })),
+        Err(CheckError::Io(error)) if error.raw_os_error() == Some(libc::EIO) => {
+            Ok(Some(Flaw::Unreadable(error.to_string())))
+        }
         Err(CheckError::Io(error)) => Err(error),
     }
 }

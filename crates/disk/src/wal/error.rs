@@ -75,7 +75,10 @@ pub enum WalOpenError {
 impl WalOpenError {
     /// Whether the log is damaged or incomplete, so that retrying does not help.
     pub fn is_damage(&self) -> bool {
-        !matches!(self, Self::Disk(_) | Self::Exists { .. } | Self::Locked { .. })
+        match self {
+            Self::Disk(error) => error.is_bad_block(),
+            _ => !matches!(self, Self::Exists { .. } | Self::Locked { .. }),
+        }
     }
 }
 

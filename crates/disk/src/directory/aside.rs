@@ -1,0 +1,120 @@
+//! Moves a member's files aside for a repair. Nothing is deleted, and a move that a crash has interrupted can be
+//! repeated.
+//!
+//! The files go to the folder `before-repair-<time>` in the data directory, which then is a data directory itself. A
+//! log in a separate `--wal-dir` goes to a folder of the same name in there, because it may be on another disk.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use super::{MemberPaths, log_id};
+use crate::{DiskError, FileSystem, create_durable_directories};
+
+const PREFIX: &str = "before-repair-";
+
+/// The folder in `parent` for the files of the repair that began at this time.
+pub fn folder(parent: &Path, unix_seconds: u64) -> PathBuf {
+    parent.join(format!("{PREFIX}{unix_seconds}"))
+}
+
+/// Whether `path` is a folder that a repair has left.
+pub fn is_aside(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(PREFIX.as_bytes()))
+}
+
+/// Finds a link or a mount point among the member's folders. It either cannot be moved, or the member's new files would
+/// end up on another disk than the operator has chosen.
+pub fn find_unmovable(places: &MemberPaths) -> Option<PathBuf> {
+    let device = data_dir(places).metadata().ok()?.dev();
+    let children = std::fs::read_dir(&places.member).into_iter().flatten().flatten().map(|child| child.path());
+    let is_unmovable = |path: &PathBuf| path.is_dir() && (path.is_symlink() || is_on_other_device(path, device));
+    std::iter::once(places.member.clone()).chain(children).find(is_unmovable)
+}
+
+/// Moves all files of the member aside.
+pub fn move_member(file_system: &dyn FileSystem, places: &MemberPaths, unix_seconds: u64) -> Result<(), DiskError> {
+    let data_dir = data_dir(places);
+    let is_member = |name: &str| places.member.file_name() == Some(name.as_ref());
+    move_children(file_system, data_dir, &folder(data_dir, unix_seconds), is_member)?;
+
+    let is_of_log = |name: &str| name.ends_with(".wal") || name == log_id::FILE;
+    move_children(file_system, &places.wal, &folder(&places.wal, unix_seconds), is_of_log)
+}
+
+/// Moves only the member's database aside, so that the next start rebuilds it from the log.
+pub fn move_database(file_system: &dyn FileSystem, places: &MemberPaths, unix_seconds: u64) -> Result<(), DiskError> {
+    let target = MemberPaths::new(&folder(data_dir(places), unix_seconds), None).member;
+    let is_generation = |name: &str| crate::lmdb::is_generation(&places.backend(), &places.member.join(name));
+    move_children(file_system, &places.member, &target, is_generation)
+}
+
+/// Durably moves the chosen files and folders from `source`, if that exists, to `target`.
+fn move_children(
+    file_system: &dyn FileSystem,
+    source: &Path,
+    target: &Path,
+    is_chosen: impl Fn(&str) -> bool,
+) -> Result<(), DiskError> {
+    if !file_system.exists(source).map_err(DiskError::at("look for", source))? {
+        return Ok(());
+    }
+
+    let names = file_system.list(source).map_err(DiskError::at("list", source))?;
+    for name in names.iter().filter(|name| is_chosen(name)) {
+        create_durable_directories(file_system, target)?;
+        let path = source.join(name);
+        file_system.rename(&path, &target.join(name)).map_err(DiskError::at("move", &path))?;
+    }
+
+    // Sync even if nothing was left to move: an earlier attempt may have been killed before its syncs.
+    if file_system.exists(target).map_err(DiskError::at("look for", target))? {
+        file_system.sync_directory(target).map_err(DiskError::at("sync", target))?;
+    }
+    file_system.sync_directory(source).map_err(DiskError::at("sync", source))
+}
+
+fn data_dir(places: &MemberPaths) -> &Path {
+    places.member.parent().expect("the folder `member` is in a data directory")
+}
+
+fn is_on_other_device(path: &Path, device: u64) -> bool {
+    path.metadata().is_ok_and(|metadata| metadata.dev() != device)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::RealFileSystem;
+
+    fn create(root: &Path, files: &[&str]) {
+        for path in files.iter().map(|file| root.join(file)) {
+            std::fs::create_dir_all(path.parent().expect("a folder")).expect("created");
+            std::fs::write(path, "").expect("written");
+        }
+    }
+
+    #[test]
+    fn a_separate_log_stays_on_its_disk_and_foreign_files_stay_in_place() {
+        let root = tempfile::tempdir().expect("a folder");
+        let root = root.path();
+        create(root, &["data/member/backend/data.mdb", "data/fixtures/key", "log/0-0.wal", "log/log-id", "log/mine"]);
+        let places = MemberPaths::new(&root.join("data"), Some(&root.join("log")));
+        for _ in 0..2 {
+            move_member(&RealFileSystem, &places, 7).expect("moved");
+        }
+
+        let moved = ["data/before-repair-7/member/backend/data.mdb", "log/before-repair-7/0-0.wal"];
+        assert!(moved.iter().chain(&["data/fixtures/key", "log/mine"]).all(|file| root.join(file).exists()));
+        assert!(["data/member", "log/0-0.wal", "log/log-id"].iter().all(|file| !root.join(file).exists()));
+    }
+
+    #[test]
+    fn a_linked_folder_is_not_movable() {
+        let root = tempfile::tempdir().expect("a folder");
+        create(root.path(), &["data/member/snap/file", "fast/file"]);
+        let places = MemberPaths::new(&root.path().join("data"), None);
+        assert_eq!(find_unmovable(&places), None);
+        std::os::unix::fs::symlink(root.path().join("fast"), &places.wal).expect("a link");
+        assert_eq!(find_unmovable(&places), Some(places.wal));
+    }
+}
