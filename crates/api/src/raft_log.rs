@@ -14,6 +14,7 @@ pub struct HardState {
 
 /// The index and the term of an entry, which identify it in a cluster. The default is the end of an empty log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Position {
     pub index: LogIndex,
     pub term: Term,

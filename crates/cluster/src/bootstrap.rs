@@ -100,6 +100,9 @@ pub enum BootstrapPlan {
 pub enum BootstrapError {
     #[error("--initial-cluster has {missing} but missing from --initial-advertise-peer-urls={advertised} ({reason})")]
     PeerUrlNotAdvertised { missing: String, advertised: String, reason: String },
+    /// No configured peer answers, or the cluster has other members than the flags name.
+    #[error("{0}")]
+    UnconfirmedMembers(String),
     #[error("{0}")]
     Other(String),
 }
@@ -277,12 +280,12 @@ async fn plan_join(
     let mut local = assign_ids(config, &members)?;
 
     let urls = local.remote_urls(&config.name);
-    let mut existing = fetch_members(&urls, JOIN_TIMEOUT, peers)
-        .await
-        .map_err(|reason| BootstrapError::Other(format!("cannot fetch cluster info from peer urls: {reason}")))?;
+    let mut existing = fetch_members(&urls, JOIN_TIMEOUT, peers).await.map_err(|reason| {
+        BootstrapError::UnconfirmedMembers(format!("cannot fetch cluster info from peer urls: {reason}"))
+    })?;
     existing.members.sort_by_key(|member| member.id);
     if let Err(reason) = adopt_cluster_ids(&mut local, &existing.members, resolver) {
-        return refuse(format!("error validating peerURLs {existing}: {reason}"));
+        return Err(BootstrapError::UnconfirmedMembers(format!("error validating peerURLs {existing}: {reason}")));
     }
 
     let member_id = local.own(&config.name)?.id;

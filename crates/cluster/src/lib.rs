@@ -1,6 +1,7 @@
 //! etcd's rules for clusters of several members: how a member bootstraps or joins a cluster ([`bootstrap`]), which
 //! cluster version the members agree on ([`versions`]), and when members may be changed ([`reconfiguration`]).
-//! [`verdict`] decides whether a member may start on the data that it finds.
+//! [`verdict`] decides whether a member may start on the data that it finds. If it has lost data, it takes a
+//! [`survey`] of the other members, and returns through a [`repair`], or with them after a [`rollback`] of their disks.
 //!
 //! Nothing here opens a connection: peers are queried through [`Peers`]. Times are arguments, except for the deadlines
 //! of name lookups in [`addresses`] and `srv`.
@@ -12,7 +13,10 @@ pub mod forced;
 pub mod monitor;
 pub mod reconfiguration;
 pub mod registry;
+pub mod repair;
+pub mod rollback;
 pub mod srv;
+pub mod survey;
 pub mod verdict;
 pub mod versions;
 
@@ -82,6 +86,10 @@ impl PeerMembers {
         let cluster_id = u64::from_str_radix(cluster_id, 16)
             .map_err(|error| InvalidMemberList::ClusterId { value: cluster_id.to_owned(), error })?;
         Ok(Self { cluster_id, members, ..Self::default() })
+    }
+
+    pub fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| !member.is_learner)
     }
 
     /// Whether this list shows that `member_id` has published its client URLs, as it does at its first start.

@@ -39,6 +39,16 @@ pub fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
+/// How many of the other voters must be healthy, so that the removal of one of `voters` does not cost the quorum.
+pub fn healthy_voters_for_removal(voters: usize) -> usize {
+    majority(voters.saturating_sub(1))
+}
+
+/// How many of `voters` must be healthy, so that the promotion of a healthy learner does not cost the quorum.
+pub fn healthy_voters_for_promotion(voters: usize) -> usize {
+    majority(voters + 1) - 1
+}
+
 /// The number of started voters, which have published their names, and the number of all voters.
 fn started<'a>(voters: impl Iterator<Item = &'a Member>) -> (usize, usize) {
     voters.fold((0, 0), |(started, all), member| (started + usize::from(!member.name.is_empty()), all + 1))

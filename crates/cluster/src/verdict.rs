@@ -21,7 +21,7 @@ use kvorum_api::{HistoryName, LogIndex, MemberId};
 use kvorum_node::DataLoss;
 use kvorum_store::Member;
 
-use crate::PeerMembers;
+use crate::{PeerMembers, repair};
 pub use evidence::{
     Answer, Archived, Caller, Data, Disk, Evidence, Exposure, Flags, Founding, Intent, PeerPort, Running,
 };
@@ -33,7 +33,7 @@ const CALLS_TIME: Duration = Duration::from_millis(200);
 
 /// How long a starting member waits for other members to connect to its peer port if its machine or address may have
 /// been unreachable. TCP repeats an unanswered connection attempt only after a second.
-const LATE_CALLS_TIME: Duration = Duration::from_millis(1200);
+pub const LATE_CALLS_TIME: Duration = Duration::from_millis(1200);
 
 /// The decision whether a member serves, founds or joins a cluster, waits, or stops. [`Verdict::explain`] words it for
 /// the operator.
@@ -221,7 +221,7 @@ fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Ve
         } else if (cluster.cluster_id, member.id) == founding.ids() {
             // The other founders have started the cluster without this member.
             Verdict::Found
-        } else if founding.waits_for_all {
+        } else if founding.waits_for_all || repair::promotes_itself(member.id) {
             Verdict::Join { member_id: member.id, cluster: cluster.clone() }
         } else {
             Verdict::StayOut(Objection::ExpectedToJoin { member: member.clone(), cluster_id: cluster.cluster_id })
@@ -241,7 +241,7 @@ fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Ve
 /// `member` together are a majority; otherwise none. Such a majority could have run without the members that have
 /// answered knowing about it.
 fn missing_witnesses(evidence: &Evidence, founding: &Founding, cluster: &PeerMembers, member: &Member) -> Vec<Member> {
-    let voters: Vec<&Member> = cluster.members.iter().filter(|member| !member.is_learner).collect();
+    let voters: Vec<&Member> = cluster.voters().collect();
     let is_missing = |other: &&Member| {
         let is_voter = voters.iter().any(|voter| voter.peer_urls.iter().any(|url| other.peer_urls.contains(url)));
         is_voter && !evidence.clusters().any(|(url, _)| other.peer_urls.iter().any(|own| own == url))

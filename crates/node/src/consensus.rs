@@ -11,6 +11,7 @@ mod invariants;
 mod pending_changes;
 mod persistence;
 mod replication;
+mod rollback;
 mod start;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -28,11 +29,13 @@ use self::convert::{
 };
 pub use self::fences::{DataLoss, InvalidMessage, Refusal};
 use self::history::KnownHistory;
+pub use self::history::lacks_committed_entry;
 use self::pending_changes::PendingChanges;
 pub use self::pending_changes::removed_member;
 use self::persistence::{BOOTSTRAP_NUMBER, Unpersisted};
 pub use self::replication::WantedEntries;
 use self::replication::{Flow, SnapshotSendState};
+pub use self::rollback::VotingFloor;
 pub use self::start::Start;
 use crate::limits::{
     APPEND_MESSAGE_BYTES_MAX, APPEND_MESSAGES_INFLIGHT_MAX, APPLY_STEP_BYTES_MAX, LOG_WINDOW_ELECTION_TIMEOUTS,
@@ -145,6 +148,7 @@ pub struct Consensus {
     pending_changes: PendingChanges,
     rounds: Rounds,
     history: KnownHistory,
+    floor: VotingFloor,
     /// On the leader: the flow control of appends, by follower id.
     flows: BTreeMap<u64, Flow>,
     /// The state of database transfers, by follower id.
@@ -220,6 +224,7 @@ impl Consensus {
             pending_changes: PendingChanges::default(),
             rounds: Rounds::default(),
             history: KnownHistory::new(config.seed),
+            floor: VotingFloor::default(),
             flows: BTreeMap::new(),
             transfers: BTreeMap::new(),
             order: None,
@@ -345,6 +350,9 @@ impl Consensus {
         self.learn_history(&message);
         let Some(message) = self.force_snapshot(message) else { return Ok(()) };
         let message = to_raft_message(message, kind);
+        if self.could_elect_older_log(&message) {
+            return Ok(());
+        }
 
         if kind == MessageType::MsgTimeoutNow && message.term == self.raw.raft.term {
             self.order = Some((message.clone(), self.election_ticks));

@@ -22,7 +22,7 @@ pub mod restart;
 
 pub use consensus::{
     Consensus, ConsensusConfig, DataLoss, HardState, InvalidMessage, LogEntry, PeerProgress, Persist, RaftError,
-    ReadIndex, ReadState, Refusal, Role, SnapshotPosition, Start, WantedEntries,
+    ReadIndex, ReadState, Refusal, Role, SnapshotPosition, Start, VotingFloor, WantedEntries,
 };
 pub use lease_extensions::LeaseExtensions;
 pub use lease_timers::LeaseTimers;

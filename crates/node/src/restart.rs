@@ -238,9 +238,21 @@ impl RecoveredLog {
         self.entries.iter().find(|entry| entry.index() == index.0).map(|entry| Term(entry.term()))
     }
 
+    /// The last entry that the log knows to be committed.
+    pub fn committed_position(&self) -> Position {
+        let index = self.hard_state.commit.min(self.last_index());
+        self.term_at(index).map_or(self.snapshot, |term| Position { index, term })
+    }
+
+    /// The index and the term of the last entry.
+    pub fn last_position(&self) -> Position {
+        let position = |entry: &raftpb::Entry| Position { index: LogIndex(entry.index()), term: Term(entry.term()) };
+        self.entries.last().map_or(self.snapshot, position)
+    }
+
     /// The index of the last entry.
     pub fn last_index(&self) -> LogIndex {
-        self.entries.last().map_or(self.snapshot.index, |entry| LogIndex(entry.index()))
+        self.last_position().index
     }
 }
 

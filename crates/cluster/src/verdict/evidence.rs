@@ -95,6 +95,8 @@ pub struct Flags {
     pub intent: Intent,
     /// `--force-new-cluster`.
     pub is_forced: bool,
+    /// `--auto-repair`.
+    pub repairs_itself: bool,
     /// `--abandon-timeline`: timelines (the archived histories of earlier clusters) up to this number do not prevent a
     /// new cluster from starting.
     pub abandoned_timeline: u32,
@@ -102,7 +104,7 @@ pub struct Flags {
 
 impl Flags {
     /// Whether `member`, from a cluster's member list, has one of the peer URLs that these flags configure.
-    pub(super) fn has_url_of(&self, member: &Member) -> bool {
+    pub fn has_url_of(&self, member: &Member) -> bool {
         member.peer_urls.iter().any(|url| self.peer_urls.contains(url))
     }
 }
@@ -150,10 +152,9 @@ impl Founding {
 #[derive(Clone, Debug)]
 pub enum Disk {
     Empty,
-    /// The files are damaged or do not belong together, or an earlier run has left a note that forbids a start. The
-    /// text tells the operator what to do.
+    /// The files do not belong together. The text tells the operator what to do.
     Unusable(String),
-    /// A write-ahead log exists, but was not read: `kvorumctl member start` leaves that to the server.
+    /// Files exist, but were not read: `kvorumctl member start` leaves that to the server.
     Unread,
     Data(Data),
 }

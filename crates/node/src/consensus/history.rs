@@ -33,7 +33,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvorum_api::raftpb::{self, MessageType};
-use kvorum_api::{HistoryName, LogIndex, MemberId, Term};
+use kvorum_api::{HistoryName, LogIndex, MemberId, Position, Term};
 use kvorum_base::random::mix;
 use kvorum_store::{ReadError, Reader};
 use raft::ProgressState;
@@ -180,7 +180,7 @@ impl Consensus {
         }
 
         self.history.name = stored.name.map(HistoryName);
-        self.history.confirmed = confirmations_in(stored).collect();
+        self.history.confirmed = self.valid_confirmations(stored);
         self.history.add_terms(terms_in(stored));
         self.name_original_history();
         Ok(())
@@ -425,14 +425,8 @@ impl Consensus {
     /// with what is committed here, or this member once confirmed entries that its log lacks.
     fn contradiction(&self, sender_history: &raftpb::History) -> Option<DataLoss> {
         let committed = self.commit_index();
-        let committed_term = self.term_of_entry(committed).unwrap_or_default();
-        let differs = |(term, start): (Term, TermStart)| {
-            let overlapping =
-                self.history.terms.range(start.previous.next()..).next().filter(|(_, own)| own.previous < term);
-            (committed >= start.index) != (committed_term >= term)
-                || (start.previous < committed_term && committed_term < term)
-                || overlapping.is_some_and(|own| own != (&term, &start))
-        };
+        let position = Position { index: committed, term: self.term_of_entry(committed).unwrap_or_default() };
+        let differs = |start| contradicts(start, &self.history.terms, position);
 
         // An uncommitted term start counts only if no later term is known: only the latest leader is sure to have all
         // committed entries.
@@ -445,7 +439,12 @@ impl Consensus {
 
         let last = self.last_index();
         let own = confirmations_in(sender_history).find(|(member_id, index)| *member_id == self.id() && *index > last);
-        own.map(|(_, confirmed)| DataLoss::Here { confirmed, last })
+        own.filter(|(_, index)| !self.is_given_up(*index)).map(|(_, confirmed)| DataLoss::Here { confirmed, last })
+    }
+
+    /// The confirmations in `history`, without those from before a rollback whose loss was accepted.
+    fn valid_confirmations(&self, history: &raftpb::History) -> BTreeMap<MemberId, LogIndex> {
+        confirmations_in(history).filter(|(_, index)| !self.is_given_up(*index)).collect()
     }
 
     /// Adopts the history's name, the members' confirmed indexes and the term starts from a message that has passed all
@@ -475,10 +474,10 @@ impl Consensus {
         // A sender without this member's history name may belong to another history, so the confirmed indexes that it
         // reports count only if it leads.
         if self.history.name.is_none() || self.history.name == name || is_from_leader(message.r#type()) {
-            for (member_id, index) in
-                confirmations_in(sender_history).filter(|(id, _)| self.raw.raft.prs().get(id.0).is_some())
-            {
-                self.history.confirm(member_id, index);
+            for (member_id, index) in self.valid_confirmations(sender_history) {
+                if self.raw.raft.prs().get(member_id.0).is_some() {
+                    self.history.confirm(member_id, index);
+                }
             }
         }
 
@@ -517,6 +516,22 @@ impl Consensus {
             self.history.confirmed.entry(founder).or_insert(NO_ENTRY_STORED);
         }
     }
+}
+
+/// Whether the log whose terms began as `other` records lacks an entry of another log, which is committed up to
+/// `committed` and whose terms began as `own` records.
+pub fn lacks_committed_entry(other: &raftpb::History, own: &raftpb::History, committed: Position) -> bool {
+    let own_terms = terms_in(own).collect();
+    terms_in(other).any(|start| contradicts(start, &own_terms, committed))
+}
+
+/// Whether another log's start of a term cannot be part of the log that has `own_terms` and is committed up to
+/// `committed`.
+fn contradicts((term, start): (Term, TermStart), own_terms: &BTreeMap<Term, TermStart>, committed: Position) -> bool {
+    let overlapping = own_terms.range(start.previous.next()..).next().filter(|(_, own)| own.previous < term);
+    (committed.index >= start.index) != (committed.term >= term)
+        || (start.previous < committed.term && committed.term < term)
+        || overlapping.is_some_and(|own| own != (&term, &start))
 }
 
 /// Whether a member may forward a message of this type with the original sender's id. Such a message carries no

@@ -1,0 +1,442 @@
+//! Decides how a member whose data are damaged, missing or outdated replaces itself (`--auto-repair`). [`next_step`]
+//! is a pure function of the member's own state and of the other members' answers. The server and the simulator carry
+//! its steps out.
+//!
+//! The member returns under a new id, because it has forgotten votes that it cast under the old one. It
+//!
+//! 1. saves a [`Note`] with both ids, from which it continues after a crash;
+//! 2. proposes the removal of its old id;
+//! 3. moves its files aside, once a linearizable read shows that the removal is committed;
+//! 4. proposes its new id as a learner, and joins;
+//! 5. proposes its own promotion when it has caught up ([`promotion`]).
+//!
+//! Each proposal names one of the two ids, and ids are never reused. So a repeated or late proposal changes nothing.
+//! The proposals are ordinary raft messages, which etcd accepts too, and which need no user's password.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use kvorum_api::{HistoryName, MemberId, raftpb};
+use kvorum_base::ids;
+use kvorum_base::random::mix;
+use kvorum_base::units::size;
+use kvorum_store::Member;
+use prost::Message as _;
+use serde::{Deserialize, Serialize};
+
+use crate::PeerMembers;
+use crate::reconfiguration::{self, healthy_voters_for_promotion, healthy_voters_for_removal, majority};
+use crate::survey::Survey;
+use crate::verdict::Flags;
+
+/// The least time between two repairs of a member. A disk that fails again so soon needs an operator.
+const PAUSE_SECONDS: u64 = 24 * 3600;
+
+/// A copy of a disk is recognized for this many repairs after it was made.
+const SUCCESSORS_MAX: usize = 100;
+
+/// The room that a new member needs besides its database, for the first files of its log.
+const SPARE_BYTES: u64 = 16 << 20;
+
+/// A member's record of its last repair.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Note {
+    pub began_unix_seconds: u64,
+    /// `None` once the member has a log again.
+    pub pending: Option<Replacement>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replacement {
+    pub stage: Stage,
+    pub cluster_id: u64,
+    /// The number in the name of the cluster's history, if a member has told it.
+    pub history: Option<u64>,
+    pub old_id: MemberId,
+    pub new_id: MemberId,
+    /// The peer URLs of the old and of the new member.
+    pub peer_urls: Vec<String>,
+    /// Where to ask the other members. They stop calling this member once it is removed.
+    pub other_urls: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stage {
+    Removing,
+    /// The removal is committed, and some of the old files may have been moved.
+    Moving,
+    /// All old files were moved, so any file at their paths belongs to the new member.
+    Joining,
+}
+
+/// What the member that needs a repair knows about itself.
+#[derive(Clone, Debug)]
+pub struct Local {
+    pub flags: Flags,
+    pub remains: Remains,
+    pub note: Option<Note>,
+    pub unix_seconds: u64,
+    pub learners_max: usize,
+    pub room: Room,
+    /// The cluster ids and member ids to which requests at this process's peer port were addressed.
+    pub reached_as: BTreeSet<(u64, MemberId)>,
+}
+
+/// What is left on the member's disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Remains {
+    Nothing,
+    Files(Origin),
+}
+
+/// What the files that are still readable say about whose they are.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Origin {
+    /// The cluster id and the member id in the log.
+    pub owner: Option<(u64, MemberId)>,
+    /// The members in the database; empty if it has none, or cannot be read.
+    pub members: BTreeSet<MemberId>,
+    pub history: Option<HistoryName>,
+}
+
+impl Remains {
+    /// Files of which only the owner of the log is known.
+    pub fn of(cluster_id: u64, member_id: MemberId) -> Self {
+        Self::Files(Origin { owner: Some((cluster_id, member_id)), ..Origin::default() })
+    }
+}
+
+/// Whether the disk can hold a new database beside the old files.
+#[derive(Clone, Debug, Default)]
+pub struct Room {
+    /// `None` if the system does not tell.
+    pub free_bytes: Option<u64>,
+    /// The size of the old database, as an estimate for the new one.
+    pub database_bytes: u64,
+    /// A link or mount point among the member's folders.
+    pub unmovable: Option<PathBuf>,
+}
+
+/// What a member does next in its repair.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Step {
+    /// Ask the other members again.
+    Wait(Obstacle),
+    /// Stop, and leave the files as they are.
+    StayOut(Obstacle),
+    /// Durably save this note.
+    Save(Note),
+    Propose(Proposal),
+    /// Move the old files aside, and then durably save this note.
+    MoveAside(Note),
+    /// Create a log as `member_id`, and start raft.
+    Join {
+        member_id: MemberId,
+        cluster: PeerMembers,
+    },
+}
+
+/// A membership change, to be sent to a healthy voter.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Proposal {
+    pub cluster_id: u64,
+    pub recipient: Member,
+    pub change: raftpb::ConfChange,
+}
+
+/// Why a repair does not go on.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    #[error("no other member answers that has a working quorum")]
+    NoQuorum,
+    #[error("the quorum needs {needed} healthy voters besides this member, and has {healthy}")]
+    TooFewVoters { needed: usize, healthy: usize },
+    #[error(
+        "the cluster has no member with this --name at these peer URLs. If its list has other URLs for this member, \
+         correct them or the flags. If this member was removed, add it with `kvorumctl member add`"
+    )]
+    NotListed,
+    #[error("several running clusters have a member at these peer URLs; remove it from all but one")]
+    SeveralClusters,
+    #[error("the files are not those of {0}, which the cluster expects here. Wrong --data-dir or --wal-dir?")]
+    FilesOfOtherMember(Member),
+    #[error("the files come from another restore than the cluster's data, and may be the only copy of their writes")]
+    OtherHistory,
+    #[error(
+        "the cluster was restored or forced anew after this repair began. To give the repair up, delete the file \
+         `repair` in the data directory"
+    )]
+    ClusterHasChanged,
+    #[error("{0} is still connected to other members, so it may be running elsewhere")]
+    RunsElsewhere(Member),
+    #[error("the peer URL of {0} does not lead to this process")]
+    NotReached(Member),
+    #[error("the cluster takes no further learner; promote or remove {0} first")]
+    TooManyLearners(Member),
+    #[error(
+        "this member was repaired less than a day ago, so its disk may be failing. To repair it again now, delete the \
+         file `repair` in its data directory"
+    )]
+    TooSoon,
+    #[error("the repair keeps the old files, and needs {} on the disk, which has {}", size(*.needed), size(*.free))]
+    NoRoom { needed: u64, free: u64 },
+    #[error("{0} is a link or a mount point, and cannot be moved aside")]
+    Unmovable(PathBuf),
+}
+
+impl Proposal {
+    /// The raft message that carries the change. It names the member that is changed as its sender, so a peer refuses
+    /// it once that id is removed.
+    pub fn to_message(&self) -> raftpb::Message {
+        let entry = raftpb::Entry {
+            r#type: Some(raftpb::EntryType::EntryConfChange.into()),
+            data: Some(self.change.encode_to_vec().into()),
+            ..raftpb::Entry::default()
+        };
+        raftpb::Message {
+            r#type: Some(raftpb::MessageType::MsgProp.into()),
+            from: self.change.node_id,
+            to: Some(self.recipient.id.0),
+            entries: vec![entry],
+            ..raftpb::Message::default()
+        }
+    }
+}
+
+impl Note {
+    fn at(&self, stage: Stage) -> Self {
+        Self { pending: self.pending.clone().map(|pending| Replacement { stage, ..pending }), ..*self }
+    }
+}
+
+pub fn next_step(local: &Local, survey: &Survey) -> Step {
+    let pending = local.note.as_ref().and_then(|note| Some((note, note.pending.as_ref()?)));
+    let step = match pending {
+        None => begin(local, survey),
+        Some((note, replacement)) => match replacement.stage {
+            Stage::Removing => remove(note, replacement, survey),
+            Stage::Moving => Ok(Step::MoveAside(note.at(Stage::Joining))),
+            // The new member has run, and has lost its data too. Its repair is another one.
+            Stage::Joining if local.remains != Remains::Nothing => Ok(Step::Save(Note { pending: None, ..*note })),
+            Stage::Joining => join(local, replacement, survey),
+        },
+    };
+
+    step.unwrap_or_else(|obstacle| match obstacle {
+        Obstacle::NotListed | Obstacle::FilesOfOtherMember(_) | Obstacle::OtherHistory | Obstacle::Unmovable(_) => {
+            Step::StayOut(obstacle)
+        }
+        _ => Step::Wait(obstacle),
+    })
+}
+
+/// Checks everything that could stop the repair later, because the old member cannot come back once it is removed.
+fn begin(local: &Local, survey: &Survey) -> Result<Step, Obstacle> {
+    let (cluster, listed) = find_own_entry(&local.flags, survey)?;
+    if !local.reached_as.contains(&(cluster.cluster_id, listed.id)) {
+        return Err(Obstacle::NotReached(listed.clone()));
+    }
+
+    let replaced = match &local.remains {
+        Remains::Nothing if !listed.has_started() => {
+            return Ok(Step::Join { member_id: listed.id, cluster: cluster.clone() });
+        }
+        Remains::Nothing => listed.id,
+        Remains::Files(origin) => replaced_id(origin, cluster, listed)?,
+    };
+    let (old_id, new_id) = if replaced == listed.id {
+        check_removal(cluster, listed, survey)?;
+        check_learners(local, cluster, listed.id)?;
+        (listed.id, successor_id(listed))
+    } else {
+        (replaced, listed.id)
+    };
+    check_disk(local, survey.of_cluster(cluster.cluster_id).any(|witness| witness.standing.is_none()))?;
+
+    let others = cluster.members.iter().filter(|member| member.id != listed.id);
+    let replacement = Replacement {
+        stage: Stage::Removing,
+        cluster_id: cluster.cluster_id,
+        history: cluster.history.map(|name| name.0),
+        old_id,
+        new_id,
+        peer_urls: listed.peer_urls.clone(),
+        other_urls: others.flat_map(|member| member.peer_urls.clone()).collect(),
+    };
+    Ok(Step::Save(Note { began_unix_seconds: local.unix_seconds, pending: Some(replacement) }))
+}
+
+/// The id that must be out of the cluster before these files are moved. That is the id of `listed`, the entry at this
+/// member's address, unless an operator has replaced the files' owner by `listed` already.
+fn replaced_id(origin: &Origin, cluster: &PeerMembers, listed: &Member) -> Result<MemberId, Obstacle> {
+    if origin.history.zip(cluster.history).is_some_and(|(own, its)| own != its) {
+        return Err(Obstacle::OtherHistory);
+    }
+
+    let is_listed = |id: &MemberId| cluster.members.iter().any(|member| member.id == *id);
+    match origin.owner {
+        None if origin.members.is_empty() || origin.members.iter().any(is_listed) => Ok(listed.id),
+        Some((cluster_id, owner)) if cluster_id == cluster.cluster_id => {
+            if owner == listed.id || is_successor(listed, owner) {
+                Ok(listed.id)
+            } else if !is_listed(&owner) && !listed.has_started() {
+                Ok(owner)
+            } else {
+                Err(Obstacle::FilesOfOtherMember(listed.clone()))
+            }
+        }
+        _ => Err(Obstacle::FilesOfOtherMember(listed.clone())),
+    }
+}
+
+/// The current member list of the cluster in which the replacement has begun.
+fn list_for<'a>(replacement: &Replacement, survey: &'a Survey) -> Result<&'a PeerMembers, Obstacle> {
+    let is_running = survey.0.values().any(|witness| witness.is_current);
+    let missing = if is_running { Obstacle::ClusterHasChanged } else { Obstacle::NoQuorum };
+    let cluster = survey.current_list(replacement.cluster_id).ok_or(missing)?;
+    if cluster.history.zip(replacement.history).is_some_and(|(now, then)| now.0 != then) {
+        return Err(Obstacle::ClusterHasChanged);
+    }
+    Ok(cluster)
+}
+
+fn remove(note: &Note, replacement: &Replacement, survey: &Survey) -> Result<Step, Obstacle> {
+    let cluster = list_for(replacement, survey)?;
+    let Some(old) = cluster.members.iter().find(|member| member.id == replacement.old_id) else {
+        return Ok(Step::Save(note.at(Stage::Moving)));
+    };
+    check_removal(cluster, old, survey)?;
+    propose(cluster, survey, reconfiguration::remove_change(old.id)).map(Step::Propose)
+}
+
+fn join(local: &Local, replacement: &Replacement, survey: &Survey) -> Result<Step, Obstacle> {
+    let cluster = list_for(replacement, survey)?;
+    match cluster.members.iter().find(|member| local.flags.has_url_of(member)) {
+        // This is the new member, or one that an operator has added in its place.
+        Some(listed) if !listed.has_started() => Ok(Step::Join { member_id: listed.id, cluster: cluster.clone() }),
+        Some(_) => begin(local, survey),
+        None => {
+            check_learners(local, cluster, replacement.new_id)?;
+            let peer_urls = replacement.peer_urls.clone();
+            let learner = Member { id: replacement.new_id, peer_urls, is_learner: true, ..Member::default() };
+            propose(cluster, survey, reconfiguration::add_change(&learner)).map(Step::Propose)
+        }
+    }
+}
+
+/// The proposal with which the learner `id` of the cluster `cluster_id` becomes a voter. The learner must have applied
+/// everything that was committed a moment ago.
+pub fn promotion(cluster_id: u64, id: MemberId, survey: &Survey) -> Result<Proposal, Obstacle> {
+    let cluster = survey.current_list(cluster_id).ok_or(Obstacle::NoQuorum)?;
+    require_voters(cluster, id, healthy_voters_for_promotion(cluster.voters().count()), survey)?;
+    propose(cluster, survey, reconfiguration::promote_change(id))
+}
+
+/// Checks that a running member with a damaged database may stop, so that its next start repairs it. Until then its
+/// vote may be needed. `cluster` is its own member list.
+pub fn check_stop(local: &Local, id: MemberId, cluster: &PeerMembers, survey: &Survey) -> Result<(), Obstacle> {
+    if cluster.voters().any(|voter| voter.id != id) {
+        let (cluster, _) = find_own_entry(&local.flags, survey)?;
+        require_voters(cluster, id, majority(cluster.voters().count()), survey)?;
+        check_learners(local, cluster, id)?;
+    }
+    check_disk(local, survey.of_cluster(cluster.cluster_id).any(|witness| witness.standing.is_none()))
+}
+
+/// Checks that the member may move files aside and write a new database. A database from etcd needs room twice,
+/// because it arrives as a file that must be converted.
+pub fn check_disk(local: &Local, may_come_from_etcd: bool) -> Result<(), Obstacle> {
+    // A note from the future shows that the clock was wrong, and must not block repairs for long.
+    if local.note.as_ref().is_some_and(|note| note.began_unix_seconds.abs_diff(local.unix_seconds) < PAUSE_SECONDS) {
+        return Err(Obstacle::TooSoon);
+    }
+    if let Some(path) = &local.room.unmovable {
+        return Err(Obstacle::Unmovable(path.clone()));
+    }
+
+    let needed = local.room.database_bytes * if may_come_from_etcd { 2 } else { 1 } + SPARE_BYTES;
+    match local.room.free_bytes {
+        Some(free) if free < needed => Err(Obstacle::NoRoom { needed, free }),
+        _ => Ok(()),
+    }
+}
+
+/// Finds the running cluster that expects this member, and the member's entry in its list.
+fn find_own_entry<'a>(flags: &Flags, survey: &'a Survey) -> Result<(&'a PeerMembers, &'a Member), Obstacle> {
+    let current = survey.0.values().filter(|witness| witness.is_current).map(|witness| &witness.cluster);
+    let is_own = |member: &&Member| flags.has_url_of(member) && (member.name.is_empty() || member.name == flags.name);
+    let mut entries = current.clone().filter_map(|cluster| Some((cluster, cluster.members.iter().find(is_own)?)));
+
+    let missing = if current.count() == 0 { Obstacle::NoQuorum } else { Obstacle::NotListed };
+    let (cluster, listed) = entries.next().ok_or(missing)?;
+    if entries.any(|(other, _)| other.cluster_id != cluster.cluster_id) {
+        return Err(Obstacle::SeveralClusters);
+    }
+    Ok((cluster, listed))
+}
+
+fn check_removal(cluster: &PeerMembers, old: &Member, survey: &Survey) -> Result<(), Obstacle> {
+    let mut standings = survey.of_cluster(cluster.cluster_id).filter_map(|witness| witness.standing.as_ref());
+    if standings.any(|standing| standing.member_id == old.id || standing.connected.contains(&old.id)) {
+        return Err(Obstacle::RunsElsewhere(old.clone()));
+    }
+
+    let needed = if old.is_learner { 1 } else { healthy_voters_for_removal(cluster.voters().count()) };
+    require_voters(cluster, old.id, needed, survey)
+}
+
+/// Checks that the cluster has room for a learner besides the member `own`. With etcd's default of one learner, this
+/// also makes a repair wait while another member is being replaced.
+fn check_learners(local: &Local, cluster: &PeerMembers, own: MemberId) -> Result<(), Obstacle> {
+    let mut learners = cluster.members.iter().filter(|member| member.is_learner && member.id != own);
+    match learners.nth(local.learners_max.saturating_sub(1)) {
+        Some(learner) => Err(Obstacle::TooManyLearners(learner.clone())),
+        None => Ok(()),
+    }
+}
+
+fn require_voters(cluster: &PeerMembers, own: MemberId, needed: usize, survey: &Survey) -> Result<(), Obstacle> {
+    let healthy = survey.healthy_voters(cluster).filter(|voter| voter.id != own).count();
+    if healthy < needed { Err(Obstacle::TooFewVoters { needed, healthy }) } else { Ok(()) }
+}
+
+fn propose(cluster: &PeerMembers, survey: &Survey, change: raftpb::ConfChange) -> Result<Proposal, Obstacle> {
+    let recipient = survey.healthy_voters(cluster).next().ok_or(Obstacle::NoQuorum)?.clone();
+    Ok(Proposal { cluster_id: cluster.cluster_id, recipient, change })
+}
+
+/// The member that has taken the place of the removed member `id` through repairs, if there is one. A member whose disk
+/// is a copy from before its last repair finds itself removed, although nobody wanted it to leave.
+pub fn find_successor<'a>(cluster_id: u64, id: MemberId, flags: &Flags, survey: &'a Survey) -> Option<&'a Member> {
+    let (cluster, listed) = find_own_entry(flags, survey).ok()?;
+    (cluster.cluster_id == cluster_id && is_successor(listed, id)).then_some(listed)
+}
+
+fn is_successor(member: &Member, id: MemberId) -> bool {
+    let is_learner = member.is_learner && !promotes_itself(member.id);
+    let next = |id: &MemberId| Some(successor_id(&Member { id: *id, is_learner, ..member.clone() }));
+    std::iter::successors(next(&id), next).take(SUCCESSORS_MAX).any(|id| id == member.id)
+}
+
+/// The id of the member that replaces `old`. If the new member shall vote, its id says so: see [`promotes_itself`].
+fn successor_id(old: &Member) -> MemberId {
+    let hash = ids::member_id(&old.peer_urls, &format!("successor of {:x}", old.id), None);
+    MemberId(if !old.is_learner || promotes_itself(old.id) { with_mark(hash) } else { hash })
+}
+
+/// Whether a repair has added the member with this id in the place of a voter, so that it asks for its own promotion.
+/// A learner that an operator has added never does.
+///
+/// The mark is part of the id, and not of a file, because the disk may be lost again before the promotion.
+pub fn promotes_itself(id: MemberId) -> bool {
+    with_mark(id.0) == id.0
+}
+
+/// Replaces the lower half of `id` by a checksum of its upper half.
+fn with_mark(id: u64) -> u64 {
+    let upper = id & !u64::from(u32::MAX);
+    upper | (mix(!upper) >> 32)
+}

@@ -1,0 +1,150 @@
+use super::*;
+use crate::survey::{Standing, Witness};
+
+const CLUSTER_ID: u64 = 77;
+const OWN: MemberId = MemberId(1);
+
+fn member(id: u64) -> Member {
+    let (peer_urls, client_urls) = (vec![format!("http://m{id}:2380")], vec![format!("http://m{id}:2379")]);
+    Member { id: MemberId(id), name: format!("m{id}"), peer_urls, client_urls, is_learner: false }
+}
+
+/// All of `members` but the first answer, and have a quorum.
+fn survey_of(members: &[Member]) -> Survey {
+    let cluster = PeerMembers {
+        cluster_id: CLUSTER_ID,
+        members: members.to_vec(),
+        history: Some(HistoryName::ORIGINAL),
+        first_election: None,
+    };
+    let witness = |member: &Member| {
+        let standing = Some(Standing { member_id: member.id, ..Standing::default() });
+        (member.peer_urls[0].clone(), Witness { cluster: cluster.clone(), is_current: true, standing })
+    };
+    Survey(members.iter().filter(|other| other.peer_urls != member(1).peer_urls).map(witness).collect())
+}
+
+fn three() -> Survey {
+    survey_of(&[1, 2, 3].map(member))
+}
+
+fn third(survey: &mut Survey) -> &mut Standing {
+    survey.0.get_mut("http://m3:2380").and_then(|witness| witness.standing.as_mut()).expect("it answers")
+}
+
+fn local() -> Local {
+    Local {
+        flags: Flags { name: "m1".to_owned(), peer_urls: member(1).peer_urls, ..Flags::default() },
+        remains: Remains::of(CLUSTER_ID, OWN),
+        note: None,
+        unix_seconds: 10 * PAUSE_SECONDS,
+        learners_max: 1,
+        room: Room::default(),
+        reached_as: [(CLUSTER_ID, OWN)].into(),
+    }
+}
+
+fn begun(local: &Local, survey: &Survey) -> Note {
+    let Step::Save(note) = next_step(local, survey) else { panic!("{:?}", next_step(local, survey)) };
+    note
+}
+
+#[test]
+fn the_files_move_only_after_the_removal_and_the_member_joins_under_its_new_id() {
+    let mut local = Local { note: Some(begun(&local(), &three())), ..local() };
+    let Step::Propose(removal) = next_step(&local, &three()) else { panic!("no removal") };
+    assert_eq!(removal.change, reconfiguration::remove_change(OWN));
+
+    // A list without the member proves nothing unless it is current.
+    let mut removed = survey_of(&[2, 3].map(member));
+    removed.0.values_mut().for_each(|witness| witness.is_current = false);
+    assert_eq!(next_step(&local, &removed), Step::Wait(Obstacle::NoQuorum));
+
+    let removed = survey_of(&[2, 3].map(member));
+    local.note = Some(begun(&local, &removed));
+    let Step::MoveAside(note) = next_step(&local, &Survey::default()) else { panic!("no move") };
+    local = Local { note: Some(note), remains: Remains::Nothing, ..local };
+
+    let Step::Propose(addition) = next_step(&local, &removed) else { panic!("no addition") };
+    let learner = Member::from_json(addition.change.context()).expect("a member");
+    assert!(learner.is_learner && learner.id != OWN && promotes_itself(learner.id));
+    let step = next_step(&local, &survey_of(&[learner.clone(), member(2), member(3)]));
+    assert!(matches!(step, Step::Join { member_id, .. } if member_id == learner.id), "{step:?}");
+}
+
+#[test]
+fn no_repair_begins_that_could_cost_the_quorum_or_get_stuck() {
+    let obstacle = |change: fn(&mut Local, &mut Survey)| {
+        let (mut local, mut survey) = (local(), three());
+        change(&mut local, &mut survey);
+        match next_step(&local, &survey) {
+            Step::Wait(obstacle) | Step::StayOut(obstacle) => obstacle,
+            step => panic!("{step:?}"),
+        }
+    };
+    let too_few = Obstacle::TooFewVoters { needed: 2, healthy: 1 };
+    assert_eq!(obstacle(|_, survey| survey.0.clear()), Obstacle::NoQuorum);
+    assert_eq!(obstacle(|_, survey| drop(survey.0.pop_last())), too_few);
+    assert_eq!(obstacle(|_, survey| third(survey).is_damaged = true), too_few);
+    assert_eq!(obstacle(|_, survey| third(survey).connected = [OWN].into()), Obstacle::RunsElsewhere(member(1)));
+    assert_eq!(obstacle(|local, _| local.reached_as.clear()), Obstacle::NotReached(member(1)));
+    assert_eq!(obstacle(|local, _| local.flags.name = "other".to_owned()), Obstacle::NotListed);
+    assert_eq!(
+        obstacle(|local, _| local.remains = Remains::of(CLUSTER_ID, MemberId(2))),
+        Obstacle::FilesOfOtherMember(member(1))
+    );
+    assert_eq!(
+        obstacle(|local, _| local.note = Some(Note { began_unix_seconds: local.unix_seconds - 1, pending: None })),
+        Obstacle::TooSoon
+    );
+    assert_eq!(
+        obstacle(|local, _| local.room = Room { free_bytes: Some(SPARE_BYTES), database_bytes: 1, unmovable: None }),
+        Obstacle::NoRoom { needed: SPARE_BYTES + 1, free: SPARE_BYTES }
+    );
+
+    let learner = Member { is_learner: true, ..member(4) };
+    let survey = survey_of(&[member(1), member(2), member(3), learner.clone()]);
+    assert_eq!(next_step(&local(), &survey), Step::Wait(Obstacle::TooManyLearners(learner)));
+}
+
+#[test]
+fn a_learner_stays_one_unless_it_was_about_to_replace_a_voter() {
+    let learner = Member { is_learner: true, ..member(1) };
+    assert!(!promotes_itself(learner.id) && !promotes_itself(successor_id(&learner)));
+    let unpromoted = Member { id: successor_id(&member(1)), ..learner };
+    assert!(promotes_itself(successor_id(&unpromoted)) && successor_id(&unpromoted) != unpromoted.id);
+}
+
+#[test]
+fn a_damaged_voter_keeps_running_while_the_quorum_needs_it() {
+    for (voters, may_stop) in [(1, true), (2, false), (3, true)] {
+        let members: Vec<Member> = (1..=voters).map(member).collect();
+        let cluster = PeerMembers { cluster_id: CLUSTER_ID, members: members.clone(), ..PeerMembers::default() };
+        assert_eq!(check_stop(&local(), OWN, &cluster, &survey_of(&members)).is_ok(), may_stop, "{voters} voters");
+    }
+}
+
+#[test]
+fn files_without_a_log_stay_if_they_show_another_cluster_or_restore() {
+    let step = |origin| next_step(&Local { remains: Remains::Files(origin), ..local() }, &three());
+    let foreign = Origin { members: [MemberId(9)].into(), ..Origin::default() };
+    assert_eq!(step(foreign), Step::StayOut(Obstacle::FilesOfOtherMember(member(1))));
+    let restored = Origin { history: Some(HistoryName(5)), ..Origin::default() };
+    assert_eq!(step(restored), Step::StayOut(Obstacle::OtherHistory));
+    assert!(matches!(step(Origin { members: [OWN].into(), ..Origin::default() }), Step::Save(_)));
+}
+
+#[test]
+fn a_repair_does_not_join_a_cluster_that_was_forced_anew_since_it_began() {
+    let local = Local { note: Some(begun(&local(), &three())), ..local() };
+    let mut forced = survey_of(&[member(2)]);
+    forced.0.values_mut().for_each(|witness| witness.cluster.history = Some(HistoryName(5)));
+    assert_eq!(next_step(&local, &forced), Step::Wait(Obstacle::ClusterHasChanged));
+}
+
+#[test]
+fn a_damaged_voter_keeps_running_if_its_next_start_would_not_find_its_entry() {
+    let cluster = PeerMembers { cluster_id: CLUSTER_ID, members: [1, 2, 3].map(member).into(), ..Default::default() };
+    let local = Local { flags: Flags { peer_urls: member(4).peer_urls, ..local().flags }, ..local() };
+    assert_eq!(check_stop(&local, OWN, &cluster, &three()), Err(Obstacle::NotListed));
+}

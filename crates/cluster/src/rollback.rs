@@ -1,0 +1,206 @@
+//! Decides whether members whose disks are older copies may form their cluster again.
+//!
+//! Suppose that the volumes of A, B and C are copied one second apart, and that all three are started from these
+//! copies. C remembers that A and B had confirmed more than they now have, so A and B stay out of raft, and C has no
+//! quorum. But once every voter has answered, it is certain that no voter has newer data than C. A and B then take part
+//! again, and vote only for a log that is as new as C's (see [`kvorum_node::VotingFloor`]).
+//!
+//! If the other voters are a majority, they need no help, and the member returns through a [`repair`](crate::repair).
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use kvorum_api::{MemberId, Position};
+use kvorum_node::bootstrap::BOOTSTRAP_TERM;
+use kvorum_store::Member;
+use serde::{Deserialize, Serialize};
+
+use crate::PeerMembers;
+use crate::reconfiguration::majority;
+use crate::survey::{Resumption, Standing, Survey, Ticket};
+use crate::verdict::{LATE_CALLS_TIME, PeerPort};
+
+/// What a member keeps on disk from the moment when it finds that its disk is an older copy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Note {
+    /// The member stays out of raft. `reason` says what it has found, for the operator.
+    Waiting {
+        ticket: Ticket,
+        reason: String,
+    },
+    Resumed(Resumption),
+}
+
+/// What a member whose disk is an older copy does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    Wait(Obstacle),
+    /// The member takes part again under its id, on these terms.
+    Resume(Resumption),
+    /// The member can only return under a new id.
+    Replace,
+    /// The other members went on from even older copies, and lack entries that are committed on this member.
+    StayOut,
+}
+
+/// Why a member whose disk is an older copy must wait.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    #[error("listening for voters that joined after the copy was made")]
+    Callers,
+    #[error("{0} does not answer, and may have the newest data. Start it. If it is gone for good, {FORCE}")]
+    Silent(Member),
+    #[error("{0} runs etcd or an earlier release, and so does not tell how new its data are. To continue, {FORCE}")]
+    Unknown(Member),
+    #[error("the data of {0} come from another restore. Restore all members from the same snapshot")]
+    OtherHistory(Member),
+    #[error("the disk of {0} is an older copy too, but that member has not noticed it yet")]
+    Unaware(Member),
+    #[error(
+        "the learner {0} has newer data than all voters. To keep those data, start that learner with \
+         --force-new-cluster. To give them up, stop it"
+    )]
+    NewerLearner(Member),
+    #[error("the other voters have not elected a leader yet")]
+    Election,
+}
+
+const FORCE: &str = "start the member with the newest data with --force-new-cluster, and add the others again";
+
+/// Decides for the member that has the standing `own`, and whose stored member list is `cluster`. `port` must have been
+/// read after the survey.
+pub fn next_step(own: &Standing, cluster: &PeerMembers, survey: &Survey, port: &PeerPort) -> Step {
+    // Only a learner can have contradicted the only voter, and so has newer data. A log that has seen no election is
+    // no older copy: the member has founded its cluster again on an empty disk.
+    if cluster.voters().count() < 2 || own.last.term <= BOOTSTRAP_TERM {
+        return Step::Replace;
+    }
+
+    // Another member may have made terms for this one too, and may have a leader by now.
+    let witnesses = survey.of_cluster(cluster.cluster_id);
+    let mut resumptions = witnesses.clone().filter_map(|witness| witness.standing.as_ref()?.resumption.as_ref());
+    let invitation = resumptions.find(|made| own.ticket.is_some_and(|own| made.tickets.contains(&own)));
+    if survey.current_list(cluster.cluster_id).is_none() {
+        return resume(own, cluster, survey, port, invitation.is_some()).map_or_else(Step::Wait, Step::Resume);
+    }
+
+    // A member learns where a term began shortly after the election. Under a leader that runs etcd it never does.
+    let mut current = witnesses.clone().filter(|witness| witness.is_current).flat_map(|witness| &witness.standing);
+    let are_all_kvorum = witnesses.clone().all(|witness| witness.standing.is_some());
+    if current.clone().any(|standing| standing.lacks_entry_of(own)) {
+        Step::StayOut
+    } else if are_all_kvorum && !current.any(Standing::knows_own_term) {
+        Step::Wait(Obstacle::Election)
+    } else {
+        invitation.cloned().map_or(Step::Replace, Step::Resume)
+    }
+}
+
+/// Makes the terms for all waiting members, while no quorum works. `is_invited` says that other members have resumed
+/// already. They then count as running, but may be unable to elect a leader without this member.
+fn resume(
+    own: &Standing,
+    cluster: &PeerMembers,
+    survey: &Survey,
+    port: &PeerPort,
+    is_invited: bool,
+) -> Result<Resumption, Obstacle> {
+    check_callers(cluster.cluster_id, survey, port)?;
+    let voters = all_voters(own, cluster, survey)?;
+    let standings = || voters.iter().map(|voter| voter.standing);
+
+    // A running member that another one is about to contradict would miss these terms, and need a repair. It believes
+    // only the members in its own list.
+    let running = || voters.iter().filter(|voter| voter.standing.ticket.is_none());
+    let mut sound = 0;
+    for voter in running() {
+        let mut accusers = running().filter(|other| voter.is_contradicted_by(other.standing));
+        sound += usize::from(accusers.clone().next().is_none());
+        if accusers.any(|other| voter.list.members.iter().any(|known| known.id == other.member.id)) {
+            return Err(Obstacle::Unaware(voter.member.clone()));
+        }
+    }
+    if sound >= majority(voters.len()) && !is_invited {
+        return Err(Obstacle::Election);
+    }
+
+    let age = |log: &Position| (log.term, log.index);
+    let newest = standings().map(|standing| standing.last).max_by_key(age).unwrap_or_default();
+    for learner in cluster.members.iter().filter(|member| member.is_learner) {
+        let standing = survey.witness(cluster.cluster_id, learner).and_then(|witness| witness.standing.as_ref());
+        if standing.is_some_and(|standing| age(&standing.last) > age(&newest)) {
+            return Err(Obstacle::NewerLearner(learner.clone()));
+        }
+    }
+
+    let confirmed = standings().flat_map(|standing| standing.confirmed.values().copied());
+    Ok(Resumption {
+        tickets: standings().filter_map(|standing| standing.ticket).collect(),
+        term: standings().map(|standing| standing.term).max().unwrap_or_default().next(),
+        newest,
+        lost_until: confirmed.chain([newest.index]).max().unwrap_or_default(),
+    })
+}
+
+/// Checks that every member which connects to the peer port has answered. A voter that joined after the other copies
+/// were made is in none of their lists, but has the newest data.
+fn check_callers(cluster_id: u64, survey: &Survey, port: &PeerPort) -> Result<(), Obstacle> {
+    if port.listened < LATE_CALLS_TIME {
+        return Err(Obstacle::Callers);
+    }
+    for caller in port.strangers.iter().filter(|caller| caller.cluster_id == cluster_id) {
+        let peer_urls = caller.peer_urls.split(',').map(str::to_owned).collect();
+        let member = Member { id: caller.member_id, peer_urls, ..Member::default() };
+        let mut standings = survey.of_cluster(cluster_id).flat_map(|witness| &witness.standing);
+        if survey.witness(cluster_id, &member).is_none() && !standings.any(|one| one.member_id == member.id) {
+            return Err(Obstacle::Silent(member));
+        }
+    }
+    Ok(())
+}
+
+/// A voter, and what it has answered.
+struct Voter<'a> {
+    member: &'a Member,
+    list: &'a PeerMembers,
+    standing: &'a Standing,
+}
+
+impl Voter<'_> {
+    /// Whether `other` knows this voter to have confirmed more than its log has, and that loss was not accepted yet.
+    fn is_contradicted_by(&self, other: &Standing) -> bool {
+        let accepted = self.standing.resumption.as_ref().map(|made| made.lost_until).unwrap_or_default();
+        other.confirmed.get(&self.member.id).is_some_and(|index| *index > self.standing.last.index.max(accepted))
+    }
+}
+
+/// Every member that any list names as a voter, and that nobody knows as removed. The lists differ if the members
+/// changed between the copies.
+fn all_voters<'a>(own: &'a Standing, cluster: &'a PeerMembers, survey: &'a Survey) -> Result<Vec<Voter<'a>>, Obstacle> {
+    let witnesses = survey.of_cluster(cluster.cluster_id);
+    let lists = witnesses.clone().map(|witness| &witness.cluster).chain([cluster]);
+    let mut members: BTreeMap<MemberId, &Member> =
+        lists.flat_map(PeerMembers::voters).map(|voter| (voter.id, voter)).collect();
+    let standings = witnesses.flat_map(|witness| &witness.standing).chain([own]);
+    members.retain(|id, _| standings.clone().all(|standing| !standing.removed.contains(id)));
+
+    // A learner, or a member that was removed, waits for the voters' decision.
+    if !members.contains_key(&own.member_id) {
+        return Err(Obstacle::Election);
+    }
+
+    let with_answers = |member: &'a Member| {
+        if member.id == own.member_id {
+            return Ok(Voter { member, list: cluster, standing: own });
+        }
+        let witness = survey.witness(cluster.cluster_id, member).ok_or_else(|| Obstacle::Silent(member.clone()))?;
+        if witness.cluster.history.zip(cluster.history).is_some_and(|(its, own)| its != own) {
+            return Err(Obstacle::OtherHistory(member.clone()));
+        }
+        let standing = witness.standing.as_ref().ok_or_else(|| Obstacle::Unknown(member.clone()))?;
+        Ok(Voter { member, list: &witness.cluster, standing })
+    };
+    members.into_values().map(with_answers).collect()
+}

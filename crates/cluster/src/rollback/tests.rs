@@ -1,0 +1,120 @@
+use kvorum_api::{HistoryName, LogIndex, Term};
+
+use super::*;
+use crate::survey::Witness;
+use crate::verdict::Caller;
+
+fn member(id: u64) -> Member {
+    Member { id: MemberId(id), peer_urls: vec![format!("http://m{id}:2380")], ..Member::default() }
+}
+
+fn cluster() -> PeerMembers {
+    let members = [1, 2, 3].map(member).into();
+    PeerMembers { cluster_id: 77, members, history: Some(HistoryName::ORIGINAL), first_election: None }
+}
+
+/// The log of a member in which the term 2 began at entry 5, and the term 3, if it has reached that, at entry 25.
+fn standing(id: u64, term: u64, index: u64, waits: bool) -> Standing {
+    let last = Position { index: LogIndex(index), term: Term(term) };
+    Standing {
+        member_id: MemberId(id),
+        term: Term(term),
+        last,
+        committed: last,
+        terms: [[2, 5, 22, 1], [3, 25, 33, 2]].into_iter().filter(|[begun, ..]| *begun <= term).collect(),
+        ticket: waits.then_some(Ticket(id)),
+        ..Standing::default()
+    }
+}
+
+fn step_after(change: impl FnOnce(&mut Witness, &mut Witness)) -> Step {
+    step_with(&PeerPort { listened: LATE_CALLS_TIME, ..PeerPort::default() }, change)
+}
+
+/// Member 1 asks. Member 2 waits too, and has the longest log. Member 3 runs, and has the newest.
+fn step_with(port: &PeerPort, change: impl FnOnce(&mut Witness, &mut Witness)) -> Step {
+    let witness = |standing| Witness { cluster: cluster(), is_current: false, standing: Some(standing) };
+    let (mut second, mut third) = (witness(standing(2, 2, 40, true)), witness(standing(3, 3, 30, false)));
+    change(&mut second, &mut third);
+    let survey = Survey([("http://m2:2380".to_owned(), second), ("http://m3:2380".to_owned(), third)].into());
+    next_step(&standing(1, 2, 10, true), &cluster(), &survey, port)
+}
+
+fn of(witness: &mut Witness) -> &mut Standing {
+    witness.standing.as_mut().expect("it runs Kvorum")
+}
+
+#[test]
+fn the_terms_cover_all_that_any_voter_remembers() {
+    let step = step_after(|second, third| {
+        of(second).term = Term(7);
+        of(third).confirmed.insert(MemberId(1), LogIndex(35));
+    });
+    let newest = Position { index: LogIndex(30), term: Term(3) };
+    let tickets = [Ticket(1), Ticket(2)].into();
+    assert_eq!(step, Step::Resume(Resumption { tickets, term: Term(8), newest, lost_until: LogIndex(35) }));
+}
+
+#[test]
+fn nobody_resumes_while_a_voter_may_have_newer_data() {
+    assert_eq!(step_after(|_, third| third.cluster.cluster_id = 78), Step::Wait(Obstacle::Silent(member(3))));
+    assert_eq!(step_after(|_, third| third.standing = None), Step::Wait(Obstacle::Unknown(member(3))));
+    assert_eq!(step_after(|_, third| third.cluster.members.push(member(4))), Step::Wait(Obstacle::Silent(member(4))));
+    let other_history = step_after(|_, third| third.cluster.history = Some(HistoryName(5)));
+    assert_eq!(other_history, Step::Wait(Obstacle::OtherHistory(member(3))));
+}
+
+#[test]
+fn a_member_that_the_others_do_not_need_is_replaced() {
+    assert_eq!(step_after(|second, _| of(second).ticket = None), Step::Wait(Obstacle::Election));
+    assert_eq!(step_after(|_, third| third.is_current = true), Step::Replace);
+}
+
+#[test]
+fn a_member_follows_only_terms_that_were_made_for_its_present_wait() {
+    let Step::Resume(made) = step_after(|_, _| {}) else { panic!("all have answered") };
+    let with_leader = |resumption: Resumption| {
+        step_after(|second, _| {
+            second.is_current = true;
+            of(second).resumption = Some(resumption);
+        })
+    };
+    assert_eq!(with_leader(made.clone()), Step::Resume(made.clone()));
+    assert_eq!(with_leader(Resumption { tickets: [Ticket(2), Ticket(9)].into(), ..made }), Step::Replace);
+}
+
+#[test]
+fn terms_from_another_member_do_not_replace_the_answer_of_a_silent_voter() {
+    let Step::Resume(made) = step_after(|_, _| {}) else { panic!("all have answered") };
+    let step = step_after(|second, third| {
+        *of(second) = Standing { resumption: Some(made), ..standing(2, 2, 40, false) };
+        third.cluster.cluster_id = 78;
+    });
+    assert_eq!(step, Step::Wait(Obstacle::Silent(member(3))));
+}
+
+#[test]
+fn a_voter_that_no_list_has_is_found_by_its_calls() {
+    assert_eq!(step_with(&PeerPort::default(), |_, _| {}), Step::Wait(Obstacle::Callers));
+    let caller = Caller { cluster_id: 77, member_id: MemberId(4), peer_urls: "http://m4:2380".to_owned() };
+    let port = PeerPort { listened: LATE_CALLS_TIME, is_reached: true, strangers: vec![caller] };
+    assert_eq!(step_with(&port, |_, _| {}), Step::Wait(Obstacle::Silent(member(4))));
+}
+
+#[test]
+fn nobody_waits_for_a_removed_voter() {
+    let step = step_after(|second, third| {
+        second.cluster.members.push(member(4));
+        of(third).removed.insert(MemberId(4));
+    });
+    assert!(matches!(step, Step::Resume(_)), "{step:?}");
+}
+
+#[test]
+fn a_member_stays_out_if_the_quorum_went_on_without_its_entries() {
+    let step = step_after(|_, third| {
+        third.is_current = true;
+        of(third).terms[1] = [3, 8, 33, 2];
+    });
+    assert_eq!(step, Step::StayOut);
+}

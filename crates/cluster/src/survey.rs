@@ -1,0 +1,145 @@
+//! What the other members say about themselves and their cluster, when a member that has lost data asks them.
+//! [`repair`](crate::repair) and [`rollback`](crate::rollback) draw the conclusions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvorum_api::{LogIndex, MemberId, Position, Term, raftpb};
+use kvorum_node::consensus::lacks_committed_entry;
+use kvorum_node::{Consensus, VotingFloor};
+use kvorum_store::Member;
+use serde::{Deserialize, Serialize};
+
+use crate::PeerMembers;
+
+/// The answers of one round of questions, by the peer URL that gave them. A silent member is missing.
+#[derive(Clone, Debug, Default)]
+pub struct Survey(pub BTreeMap<String, Witness>);
+
+/// One member's answers.
+#[derive(Clone, Debug, Default)]
+pub struct Witness {
+    pub cluster: PeerMembers,
+    /// The member has completed a linearizable read just before it gave `cluster`. So a quorum works, and the list has
+    /// every change that was committed before the question.
+    pub is_current: bool,
+    /// `None` if the member runs etcd, or a release before 0.2.
+    pub standing: Option<Standing>,
+}
+
+/// What a member of Kvorum tells about its own state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Standing {
+    pub member_id: MemberId,
+    /// The member cannot give its data to another one: its database is damaged, or its files are lost.
+    pub is_damaged: bool,
+    /// The members with which it has a working connection.
+    pub connected: BTreeSet<MemberId>,
+    pub term: Term,
+    /// The last entry of its log.
+    pub last: Position,
+    /// The last entry that it knows to be committed.
+    pub committed: Position,
+    /// How far it knows each member to have stored the log.
+    pub confirmed: BTreeMap<MemberId, LogIndex>,
+    /// Where its latest terms began. Each row has the term, its first index, its nonce and the previous term.
+    pub terms: Vec<[u64; 4]>,
+    /// The members whose removal it has applied.
+    pub removed: BTreeSet<MemberId>,
+    /// Set while the member stays out of raft because its disk is an older copy.
+    pub ticket: Option<Ticket>,
+    /// The terms on which the member has last returned from an older copy.
+    pub resumption: Option<Resumption>,
+}
+
+/// A random number that a member draws when it finds that its disk is an older copy. It tells that occasion from any
+/// other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Ticket(pub u64);
+
+/// The terms on which the members with older copies take part again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resumption {
+    /// The tickets of the members for which these terms were made.
+    pub tickets: BTreeSet<Ticket>,
+    pub term: Term,
+    pub newest: Position,
+    pub lost_until: LogIndex,
+}
+
+impl Resumption {
+    pub fn floor(&self) -> VotingFloor {
+        VotingFloor { term: self.term, newest: self.newest, lost_until: self.lost_until }
+    }
+}
+
+impl Standing {
+    /// The part of a member's standing that its record of the history gives.
+    pub fn of_history(member_id: MemberId, history: &raftpb::History) -> Self {
+        let confirmed = history.confirmations.iter().map(|row| (MemberId(row.member_id()), LogIndex(row.index())));
+        let terms = history.terms.iter().map(|row| [row.term(), row.index(), row.nonce(), row.previous_term()]);
+        Self { member_id, confirmed: confirmed.collect(), terms: terms.collect(), ..Self::default() }
+    }
+
+    /// What raft knows about the standing of a running member.
+    pub fn of_consensus(consensus: &Consensus) -> Self {
+        let index = consensus.commit_index();
+        Self {
+            term: consensus.term(),
+            last: consensus.last_position(),
+            committed: Position { index, term: consensus.term_of_entry(index).unwrap_or_default() },
+            ..Self::of_history(consensus.id(), &consensus.history())
+        }
+    }
+
+    /// Whether this member's log lacks an entry that is committed on `other`.
+    pub fn lacks_entry_of(&self, other: &Self) -> bool {
+        lacks_committed_entry(&self.term_starts(), &other.term_starts(), other.committed)
+    }
+
+    /// Whether the member knows where its current term began.
+    pub fn knows_own_term(&self) -> bool {
+        self.terms.iter().any(|[term, ..]| *term == self.term.0)
+    }
+
+    fn term_starts(&self) -> raftpb::History {
+        let rows = self.terms.iter().map(|row| row.map(Some));
+        let terms =
+            rows.map(|[term, index, nonce, previous_term]| raftpb::TermStart { term, index, nonce, previous_term });
+        raftpb::History { terms: terms.collect(), ..raftpb::History::default() }
+    }
+}
+
+impl Survey {
+    /// The witnesses of the cluster with this id.
+    pub fn of_cluster(&self, cluster_id: u64) -> impl Iterator<Item = &Witness> + Clone {
+        self.0.values().filter(move |witness| witness.cluster.cluster_id == cluster_id)
+    }
+
+    /// The current member list of the cluster with this id; `None` if no answer shows a working quorum.
+    pub fn current_list(&self, cluster_id: u64) -> Option<&PeerMembers> {
+        self.of_cluster(cluster_id).find(|witness| witness.is_current).map(|witness| &witness.cluster)
+    }
+
+    /// The answers of `member` of the cluster with this id.
+    pub fn witness(&self, cluster_id: u64, member: &Member) -> Option<&Witness> {
+        let is_member = |witness: &&Witness| {
+            let is_other = witness.standing.as_ref().is_some_and(|standing| standing.member_id != member.id);
+            witness.cluster.cluster_id == cluster_id && !is_other
+        };
+        member.peer_urls.iter().filter_map(|url| self.0.get(url)).find(is_member)
+    }
+
+    /// The voters of `cluster` that are part of a working quorum, and whose data are not known to be damaged.
+    pub fn healthy_voters<'a>(&'a self, cluster: &'a PeerMembers) -> impl Iterator<Item = &'a Member> {
+        let is_healthy = |witness: &Witness| {
+            witness.is_current && !witness.standing.as_ref().is_some_and(|standing| standing.is_damaged)
+        };
+        cluster.voters().filter(move |voter| self.witness(cluster.cluster_id, voter).is_some_and(is_healthy))
+    }
+
+    /// The peer URLs in all member lists.
+    pub fn listed_urls(&self) -> impl Iterator<Item = &String> {
+        self.0.values().flat_map(|witness| &witness.cluster.members).flat_map(|member| &member.peer_urls)
+    }
+}

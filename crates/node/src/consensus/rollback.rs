@@ -1,0 +1,61 @@
+//! Lets a member take part again although its disk is an older copy, so that it has forgotten entries and votes.
+//!
+//! Raft is safe because a member never votes twice in a term, and never for a candidate that lacks an entry which the
+//! member has confirmed. A member on an older copy keeps both promises if it acts on what all voters together still
+//! know: it starts in a term above all of theirs, and it votes as if it had the newest of their logs.
+//! `kvorum_cluster::rollback` gathers these facts, and decides when a member may rely on them.
+
+use kvorum_api::{LogIndex, Position, Term};
+use raft::eraftpb::{Message, MessageType};
+
+use super::Consensus;
+
+/// What stands in for the entries and votes that a member has forgotten. The default changes nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct VotingFloor {
+    /// A term that no voter has reached, so that no forgotten vote belongs to it.
+    pub term: Term,
+    /// The last entry of the newest log among the voters.
+    pub newest: Position,
+    /// The members may remember that entries up to this index were confirmed. Their loss has been accepted.
+    pub lost_until: LogIndex,
+}
+
+impl Consensus {
+    /// Makes this member act on `floor`. Must be called at every start, before [`Self::resume_history`].
+    pub fn resume_after_rollback(&mut self, floor: VotingFloor) {
+        self.floor = floor;
+        if self.term() < floor.term {
+            self.raw.raft.become_follower(floor.term.0, raft::INVALID_ID);
+            self.follow_term_and_role();
+        }
+    }
+
+    /// The last entry of the log.
+    pub fn last_position(&self) -> Position {
+        Position { index: self.last_index(), term: Term(self.raw.raft.raft_log.last_term()) }
+    }
+
+    /// Whether the message could help to elect a leader that lacks the newest log. Once this member has that log
+    /// itself, raft's own rules prevent such an election.
+    pub(super) fn could_elect_older_log(&self, message: &Message) -> bool {
+        let is_older = |log: Position| (log.term, log.index) < (self.floor.newest.term, self.floor.newest.index);
+        let is_for_older_log = match message.msg_type {
+            MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => {
+                is_older(Position { index: LogIndex(message.index), term: Term(message.log_term) })
+            }
+            // These would elect this member. Its election timer keeps running, because that timer also tells it when
+            // to give up a silent leader and vote for another one.
+            MessageType::MsgRequestPreVoteResponse
+            | MessageType::MsgRequestVoteResponse
+            | MessageType::MsgTimeoutNow => true,
+            _ => false,
+        };
+        is_for_older_log && is_older(self.last_position())
+    }
+
+    /// Whether a confirmation of entries up to `index` may be from before the rollback, and so proves nothing.
+    pub(super) fn is_given_up(&self, index: LogIndex) -> bool {
+        (LogIndex(1)..=self.floor.lost_until).contains(&index)
+    }
+}
