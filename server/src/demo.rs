@@ -9,6 +9,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use kvorum_base::shell;
 use rustix::process::{Pid, Signal, kill_process};
 
 const NAMES: [&str; 3] = ["infra1", "infra2", "infra3"];
@@ -153,7 +154,8 @@ fn new_member(folder: &Path, name: &'static str, client_port: u16, cluster: &str
         ("initial-cluster", cluster.to_owned()),
         ("initial-cluster-state", "new".to_owned()),
     ];
-    let arguments = flags.into_iter().flat_map(|(flag, value)| [format!("--{flag}"), value]).collect();
+    let flags = flags.into_iter().flat_map(|(flag, value)| [format!("--{flag}"), value]);
+    let arguments = flags.chain(["--auto-repair".to_owned()]).collect();
     Member { name, client_port, arguments, log: folder.join(format!("{name}.log")), child: None }
 }
 
@@ -208,7 +210,7 @@ fn announce(members: &[Member]) {
 }
 
 fn command(program: &Path, arguments: &[String]) -> String {
-    format!("{} {}", program.display(), arguments.join(" "))
+    format!("{} {}", shell::word(&program.to_string_lossy()), shell::command_line(arguments))
 }
 
 fn stop(members: &mut [Member]) {

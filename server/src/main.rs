@@ -3,6 +3,7 @@
 
 mod demo;
 mod greeting;
+mod restart;
 mod signals;
 mod systemd;
 
@@ -14,6 +15,7 @@ use std::time::Duration;
 use kvorum_base::ids::to_hex;
 use kvorum_base::manual;
 use kvorum_config::{self as config, Command, Config, Failure, Mistake, Notice, Rejection};
+use kvorum_disk::LmdbBackend;
 use kvorum_server::huge_pages;
 use kvorum_server::log::{self, Level, LogConfig, Value};
 use kvorum_server::member::core::lifecycle::Lifecycle;
@@ -22,6 +24,7 @@ use kvorum_server::start::last_error;
 use rustix::process::Signal;
 
 use signals::StopRequests;
+use systemd::Starting;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -181,7 +184,9 @@ fn serve(config: &Config, notices: &[Notice], stop_requests: StopRequests) -> Ex
     }
     announce(notices);
     let arguments: Vec<String> = std::env::args_os().map(|text| text.to_string_lossy().into_owned()).collect();
-    log::emit(Level::Info, "Running: ", &[("args", Value::List(config::without_secrets(&arguments)))]);
+    let arguments = config::without_secrets(&arguments);
+    log::emit(Level::Info, "Running: ", &[("args", Value::List(arguments.clone()))]);
+    let starting = systemd::keep_alive_while_starting(restart::is_restart());
     greeting::show_start(config);
     // If that cannot be found out, the start reports why.
     announce(&config.start_lines(!kvorum_server::start::is_first_start(config).unwrap_or(true)));
@@ -191,12 +196,15 @@ fn serve(config: &Config, notices: &[Notice], stop_requests: StopRequests) -> Ex
             let member = ("local-member-id", Value::Text(to_hex(running.core().config.member_id)));
             log::emit(Level::Info, "now serving peer/client/metrics", &[vec![member], config.url_fields()].concat());
             return_freed_memory();
-            run(running, config, stop_requests)
+            run(running, config, stop_requests, starting)
         }
         Err(error) => {
             let mut fields = with_hint(error.to_string(), error.mistake());
             if let Some(address) = error.address_in_use() {
                 fields.push(("hint", Value::Text(greeting::hint_for_taken_address(address, config))));
+            }
+            if error.is_repairable() && !config.cluster.auto_repair && !config.cluster.force_new_cluster {
+                fields.push(("hint", Value::Text(restart::repair_hint(&arguments))));
             }
             log::emit(Level::Fatal, "failed to start", &fields);
             last_error::tell(config, &last_error::configured_others(config), &error.to_string());
@@ -210,14 +218,23 @@ fn with_hint(error: String, mistake: Option<&Mistake>) -> Vec<(&'static str, Val
     std::iter::once(("error", Value::Text(error))).chain(hint.map(|hint| ("hint", Value::Text(hint)))).collect()
 }
 
-/// Runs until a signal or a failure, then shuts down cleanly.
-fn run(mut running: Running, config: &Config, mut stop_requests: StopRequests) -> ExitCode {
+/// Runs until a signal, a failure or the member's request for a restart, then shuts down cleanly.
+fn run(mut running: Running, config: &Config, mut stop_requests: StopRequests, starting: Starting) -> ExitCode {
     let lifecycle = Arc::clone(&running.core().lifecycle);
-    systemd::notify_when_ready(Arc::clone(&lifecycle), Arc::clone(&running.core().records.turns));
+    systemd::notify_when_ready(Arc::clone(&lifecycle), Arc::clone(&running.core().records.turns), starting);
     let signal = wait_for_stop_request(&lifecycle, &mut stop_requests);
+
     let others = last_error::others_of(&running);
+    let is_damaged = running.has_found_damage();
     running.stop();
-    match running.wait() {
+    let outcome = running.wait();
+    drop(running);
+    if is_damaged {
+        LmdbBackend::forget_cached_pages(&config.member_paths().backend());
+    }
+
+    let signal = signal.or_else(|| stop_requests.arrived());
+    let code = match outcome {
         Ok(()) => {
             log::emit(Level::Info, "closed etcd server", &[]);
             if let Some(signal) = signal {
@@ -230,18 +247,26 @@ fn run(mut running: Running, config: &Config, mut stop_requests: StopRequests) -
             last_error::tell(config, &others, &reason);
             ExitCode::FAILURE
         }
-    }
+    };
+
+    // A member that needs a damaged record for a log entry fails, instead of asking for a restart. A second start with
+    // `--force-new-cluster` would remove the other members again.
+    let has_failed_on_damage = is_damaged && lifecycle.failure().is_some() && config.cluster.auto_repair;
+    let needs_restart = has_failed_on_damage || *lifecycle.watch_wants_restart().borrow();
+    if needs_restart && signal.is_none() && !config.cluster.force_new_cluster { restart::run_again() } else { code }
 }
 
 /// Returns the signal, or `None` if the member stops for another reason.
 fn wait_for_stop_request(lifecycle: &Lifecycle, stop_requests: &mut StopRequests) -> Option<Signal> {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("without drivers it opens nothing");
     let mut stop = lifecycle.watch_stop();
+    let mut restart = lifecycle.watch_wants_restart();
     runtime.block_on(async {
         tokio::select! {
             biased;
             signal = stop_requests.take_over() => signal,
             _ = stop.wait_for(|stopping| *stopping) => None,
+            _ = restart.wait_for(|wanted| *wanted) => None,
         }
     })
 }

@@ -18,7 +18,8 @@
 //! - [`outlook`] monitors resources that may run out, and records incidents.
 //! - [`history`] saves the file `member/history`, with which members detect lost or foreign data.
 //! - [`own_files`] notices that open files were deleted or moved, and [`lost_files`] then pauses the member.
-//! - [`damage`] scrubs the database, and withdraws the member if a checksum does not match.
+//! - [`damage`] scrubs the database, and withdraws the member if a checksum does not match. [`repair`] then asks for
+//!   the restart that repairs it.
 //! - [`corruption`], [`data_loss`] and [`misplaced_data`] detect wrong data, and raise an alarm or stop the member.
 //!   [`fatal`] lists the other errors that stop a member.
 
@@ -56,6 +57,7 @@ pub mod panic_points;
 pub mod peer_bridge;
 pub mod quota_alarm;
 pub mod quota_recovery;
+pub mod repair;
 pub mod reports;
 pub mod shared_job;
 pub mod snapshot_transfer;

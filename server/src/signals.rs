@@ -63,6 +63,11 @@ impl StopRequests {
         self.taken_over.send(()).ok()?;
         (&mut self.request).await.ok()
     }
+
+    /// The signal that has arrived while the member was stopping for another reason.
+    pub fn arrived(&mut self) -> Option<Signal> {
+        self.request.try_recv().ok()
+    }
 }
 
 pub fn is_first_process() -> bool {

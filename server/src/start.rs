@@ -4,8 +4,8 @@
 //! 2. Read the data directory without changing it (`stored_data`). If the files cannot show whether it is safe to
 //!    start, ask the other members and the archive (`inquiry`).
 //! 3. Decide from this evidence whether to restart, found a cluster, join one, wait, or refuse to start. The decision
-//!    is called the *verdict*. Before it, no file changes except the certificates of `--auto-tls` and
-//!    `--peer-auto-tls`.
+//!    is called the *verdict* (`decision`). Before it, no file changes except the certificates of `--auto-tls` and
+//!    `--peer-auto-tls`. A member that has lost data may `repair` itself here, or resume after a `rollback`.
 //! 4. Open or create the database and the write-ahead log, and rebuild the store and raft from them (`recovery`).
 //!    With the feature gate `InitialCorruptCheck`, a restarting member then compares its database with the others'.
 //! 5. Apply the committed entries of the log, and connect to the other members. The only voter of a cluster elects
@@ -27,6 +27,7 @@ mod blocking;
 #[doc(hidden)]
 pub mod check;
 mod client_port;
+mod decision;
 #[doc(hidden)]
 pub mod descriptors;
 mod discovery_service;
@@ -38,6 +39,8 @@ mod outlook;
 mod ports;
 #[doc(hidden)]
 pub mod recovery;
+mod repair;
+mod rollback;
 mod running;
 mod srv_records;
 mod startup_listener;
@@ -75,6 +78,7 @@ use crate::member::leases::RenewalForwarder;
 use crate::member::misplaced_data::MisplacedDataCheck;
 use crate::member::outgoing::Peers;
 use crate::member::peer_bridge::PeerBridge;
+use crate::member::repair::RepairFiles;
 use crate::member::snapshot_transfer::Snapshots;
 use crate::start::client_port::{PendingClientPort, worker_count, worker_options};
 use crate::start::inquiry::Network;
@@ -104,6 +108,16 @@ pub struct StartError {
     text: String,
     address_in_use: Option<String>,
     mistake: Option<Mistake>,
+    fault: Option<DataFault>,
+}
+
+/// What is wrong with the data of a member that a repair could bring back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DataFault {
+    /// The database is damaged. The log may be intact.
+    Database,
+    /// Other files are damaged, or data are missing or outdated.
+    Other,
 }
 
 impl StartError {
@@ -117,9 +131,19 @@ impl StartError {
         self.mistake.as_ref()
     }
 
+    /// Whether the member has lost data, and could get them back with `--auto-repair`.
+    #[doc(hidden)]
+    pub fn is_repairable(&self) -> bool {
+        self.fault.is_some()
+    }
+
+    fn caused_by(self, fault: impl Into<Option<DataFault>>) -> Self {
+        Self { fault: fault.into(), ..self }
+    }
+
     /// Wraps an error whose text already says what failed.
     pub(crate) fn of(error: impl fmt::Display) -> Self {
-        Self { text: error.to_string(), address_in_use: None, mistake: None }
+        Self { text: error.to_string(), address_in_use: None, mistake: None, fault: None }
     }
 
     pub(crate) fn new(what: &str, error: impl fmt::Display) -> Self {
@@ -140,6 +164,7 @@ impl StartError {
             text: format!("listen {network} {address}: bind: {}", io_error_text(error)),
             address_in_use: (error.kind() == io::ErrorKind::AddrInUse).then(|| address.to_owned()),
             mistake: None,
+            fault: None,
         }
     }
 }
@@ -177,8 +202,11 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     let config = with_members.as_ref().unwrap_or(config);
 
     // Refuse a data directory of an unknown format before the ports are opened, because `--auto-tls` writes its
-    // certificates into that directory.
-    stored_versions::check_format(config)?;
+    // certificates into that directory. A damaged number is reported later, where a repair can follow.
+    match stored_versions::check_format(config) {
+        Err(error) if error.is_repairable() && config.cluster.auto_repair => {}
+        checked => checked?,
+    }
 
     // Bind all ports. Until the connection threads run, the startup listener answers `kvorumctl why` on client ports,
     // `/livez` on metrics ports without TLS, and `/readyz` on ports without TLS while the member waits for other
@@ -215,6 +243,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     let core = assemble(config, opened.replica, &opened.backend, authenticator);
     // A member that is new or was just restored has seen no election, so its term is at most the bootstrap term.
     let is_first_run = core.raft().consensus().term() <= BOOTSTRAP_TERM;
+    core.metrics.last_repair_time_seconds.set(repair::last_began(config));
     core.backend.record_size(opened.backend.generation().sizes());
     core.machine().writer().set_backend_size(opened.backend.size_in_use_bytes());
 
@@ -239,7 +268,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     let snapshots = snapshots(config, &opened.backend, opened.history.clone())?;
     let log_folder = opened.snapshots.wal_directory.clone();
     let file_system = Arc::clone(&opened.snapshots.file_system);
-    let bridge = PeerBridge::new(&core, file_system, log_folder, config.verdict_flags(), snapshots);
+    let bridge = PeerBridge::new(&core, file_system, log_folder, config.verdict_flags(), snapshots, opened.resumption);
 
     // If a later step fails, dropping `running` stops the threads that were started until then.
     let mut running = Running::new(&core, resources, &bridge, urls.clone());
@@ -298,6 +327,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         attributes: attributes(core.config.member_id, config, &urls.clients),
         initial_ticks: (config.cluster.initial_election_tick_advance, config.election_ticks()),
         misplaced_data: MisplacedDataCheck::new(&core, &bridge, opened.inquiry, is_first_run),
+        repair_files: RepairFiles::of(config),
         bridge,
     };
 

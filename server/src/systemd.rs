@@ -3,6 +3,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use kvorum_server::log::{self, Level, Value};
@@ -13,13 +14,35 @@ use kvorum_server::service_manager;
 /// How often the watchdog looks at the member within systemd's timeout.
 const CHECKS_PER_TIMEOUT: u32 = 4;
 
+/// While this value exists, systemd gets signs of life.
+pub struct Starting {
+    _ends_thread: mpsc::Sender<()>,
+}
+
+/// Sends signs of life until the member is ready, if it has run in this process before. systemd's watchdog then runs
+/// already; at a first start it begins only when the member is ready.
+pub fn keep_alive_while_starting(is_restart: bool) -> Starting {
+    let (sender, ended) = mpsc::channel();
+    if let Some(timeout) = service_manager::watchdog_timeout().filter(|_| is_restart) {
+        let send = move || {
+            while ended.recv_timeout(timeout / CHECKS_PER_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+                drop(service_manager::notify("WATCHDOG=1"));
+            }
+        };
+        // Without the thread, systemd restarts the member, and the start continues from where it was.
+        drop(std::thread::Builder::new().name("systemd".to_owned()).spawn(send));
+    }
+    Starting { _ends_thread: sender }
+}
+
 /// Notifies systemd once the member is ready, if systemd has started it.
-pub fn notify_when_ready(lifecycle: Arc<Lifecycle>, turns: Arc<LivenessCounters>) {
+pub fn notify_when_ready(lifecycle: Arc<Lifecycle>, turns: Arc<LivenessCounters>, starting: Starting) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
     }
     let wait = move || {
         if lifecycle.wait_until_ready() {
+            drop(starting);
             notify();
             if let Some(timeout) = service_manager::watchdog_timeout() {
                 run_watchdog(&lifecycle, &turns, timeout);

@@ -335,6 +335,9 @@ flags! {
         /// With an empty data directory, found a cluster only when every member of --initial-cluster has answered that
         /// it has no data either. If the cluster exists, wait until it has added this member, and join it.
         WAIT_FOR_FOUNDERS: Bool = "wait-for-founders", default "false";
+        /// If this member's data are damaged, missing or an older copy, move them aside, and let the member replace
+        /// itself with a copy of the other members' data.
+        AUTO_REPAIR: Bool = "auto-repair", default "false";
         /// File in which this member records who changed what: one line of JSON for each entry of the log, without
         /// values and secrets. If empty, there is none.
         AUDIT_LOG: Text = "audit-log", default "";

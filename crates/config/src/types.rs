@@ -98,6 +98,8 @@ pub struct ClusterConfig {
     pub initial_cluster_state: ClusterState,
     /// Found a cluster only when every member of `initial_cluster` has answered that it has no data.
     pub wait_for_founders: bool,
+    /// A member whose data are damaged, missing or an older copy replaces itself.
+    pub auto_repair: bool,
     pub initial_cluster_token: String,
     /// Turn this member into a cluster of its own, with its data. Data that only the other members had is lost, and
     /// they must not rejoin.
@@ -255,6 +257,7 @@ impl Config {
             exposure,
             intent: Intent::default(),
             is_forced: self.cluster.force_new_cluster,
+            repairs_itself: self.cluster.auto_repair,
             abandoned_timeline: self.archive.as_ref().map_or(0, |archive| archive.abandoned_timeline),
         }
     }

@@ -21,6 +21,7 @@ use super::reply::{Reply, answer, failure, with_cluster_id, wrong_method};
 use crate::limits::{PEER_LEASE_REQUEST_BYTES_MAX, PEER_REQUEST_BYTES_MAX};
 use kvorum_base::ids::to_hex;
 use kvorum_cluster::reconfiguration::promotion_refused_page;
+use kvorum_cluster::survey::Standing;
 use kvorum_cluster::{DOWNGRADE_ENABLED_PATH, MEMBERS_PATH, PeerMembers, VERSION_PATH};
 
 const JSON: &str = "application/json";
@@ -36,6 +37,8 @@ pub const RENEWALS: &str = "/kvorum/renewals";
 /// The path at which members of Kvorum's third release renew many leases with one request. They take any answer as
 /// final, so the response waits until no outcome depends on a log entry that is not applied yet.
 pub const MANY_LEASES: &str = "/kvorum/leases";
+/// The path of a member's [`Standing`], in JSON. etcd and the releases before 0.2 answer 404.
+pub const STANDING: &str = "/kvorum/standing";
 /// The path prefix of diagnostics requests; a method of the gRPC service Diagnostics follows it. etcd answers 404.
 pub const DIAGNOSTICS_PREFIX: &str = "/kvorum/diagnostics/";
 
@@ -84,7 +87,8 @@ pub(crate) async fn respond(shared: &Arc<SharedTransport>, request: &mut Request
         HASH_KV => hash_kv_page(shared, request).await,
         LEASES | RENEWALS | MANY_LEASES | LEASES_INTERNAL => lease_page(shared, request, path).await,
         DOWNGRADE_ENABLED_PATH => downgrade_page(shared, request.method()).await,
-        VERSION_PATH if request.method() != Method::GET => wrong_method(Some("GET")),
+        VERSION_PATH | STANDING if request.method() != Method::GET => wrong_method(Some("GET")),
+        STANDING => standing_reply(&shared.answers.standing()),
         VERSION_PATH => answer(StatusCode::OK, JSON, json(&shared.answers.versions())),
         _ => {
             if let Some(member) = path.strip_prefix(PROMOTE_PREFIX) {
@@ -124,6 +128,10 @@ pub(crate) fn members_reply(cluster: &PeerMembers) -> Reply {
         reply.headers_mut().insert(FIRST_ELECTION, identity::hex_value(number));
     }
     reply
+}
+
+pub(crate) fn standing_reply(standing: &Standing) -> Reply {
+    answer(StatusCode::OK, JSON, json(standing))
 }
 
 /// Encodes the members as JSON, with a trailing newline as Go's encoder writes it.

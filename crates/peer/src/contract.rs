@@ -12,6 +12,7 @@ use kvorum_store::Member;
 use serde::{Deserialize, Serialize};
 
 use crate::database::IncomingSnapshot;
+use kvorum_cluster::survey::Standing;
 use kvorum_cluster::versions::Versions;
 
 /// How a raft message arrived, which determines how far its sender can be trusted.
@@ -107,6 +108,11 @@ pub trait PeerAnswers: Send + Sync + 'static {
     /// Sent in a header of the response to `/members`.
     fn first_election(&self) -> Option<u64> {
         None
+    }
+
+    /// The state of this member, for another one that has lost data (`/kvorum/standing`).
+    fn standing(&self) -> Standing {
+        Standing::default()
     }
 
     /// The server and cluster versions (`/version`).

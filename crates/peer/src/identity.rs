@@ -9,7 +9,7 @@ use kvorum_store::Version;
 use kvorum_store::version::CLUSTER_VERSION_MAX;
 
 use super::PeerConfig;
-use kvorum_api::ETCD_VERSION;
+use kvorum_api::{ETCD_VERSION, MemberId};
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimits;
 use kvorum_base::urls::join;
@@ -68,9 +68,18 @@ impl Dialect {
     }
 }
 
+/// Adds the headers without which a member refuses a raft request.
+pub fn add_sender(headers: &mut HeaderMap, cluster_id: u64, member_id: MemberId) {
+    headers.insert(SERVER_FROM, hex_value(member_id));
+    headers.insert(SERVER_VERSION, HeaderValue::from_static(ETCD_VERSION));
+    headers.insert(MIN_CLUSTER_VERSION, HeaderValue::from_static(MIN_CLUSTER));
+    headers.insert(CLUSTER_ID, hex_value(cluster_id));
+    headers.insert(EXTENSIONS, 1.into());
+}
+
 pub struct Identity {
-    member_id: HeaderValue,
-    cluster_id: HeaderValue,
+    member_id: MemberId,
+    cluster_id: u64,
     urls: Option<HeaderValue>,
     cluster_hex: String,
     member_hex: String,
@@ -83,8 +92,8 @@ impl Identity {
         let member_hex = to_hex(config.member_id);
         let cluster_hex = to_hex(config.cluster_id);
         Identity {
-            member_id: hex_value(config.member_id),
-            cluster_id: hex_value(config.cluster_id),
+            member_id: config.member_id,
+            cluster_id: config.cluster_id,
             // A URL that is not a valid header value could not be dialed either.
             urls: HeaderValue::from_str(&join(&config.urls)).ok().filter(|urls| !urls.is_empty()),
             cluster_hex,
@@ -95,16 +104,12 @@ impl Identity {
     }
 
     pub fn cluster_id(&self) -> HeaderValue {
-        self.cluster_id.clone()
+        hex_value(self.cluster_id)
     }
 
     /// Adds the headers that every raft request carries.
     pub fn add_identity(&self, headers: &mut HeaderMap) {
-        headers.insert(SERVER_FROM, self.member_id.clone());
-        headers.insert(SERVER_VERSION, HeaderValue::from_static(ETCD_VERSION));
-        headers.insert(MIN_CLUSTER_VERSION, HeaderValue::from_static(MIN_CLUSTER));
-        headers.insert(CLUSTER_ID, self.cluster_id.clone());
-        headers.insert(EXTENSIONS, 1.into());
+        add_sender(headers, self.cluster_id, self.member_id);
         if let Some(urls) = &self.urls {
             headers.insert(PEER_URLS, urls.clone());
         }

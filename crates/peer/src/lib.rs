@@ -10,7 +10,7 @@
 //! - `database`, `snapshot`: snapshot transfers.
 //! - `startup`, `serve`, `answers`: the peer port.
 //! - `timed`, `http_client`, `idle_connections`: connections.
-//! - [`questions`]: requests to peers outside of raft.
+//! - [`questions`], [`survey`]: requests to peers outside of raft.
 //!
 //! All I/O happens on one thread, `peers`. Sending never blocks the caller, because it only appends to bounded queues.
 //! This crate decides nothing about consensus, and no input from the network may make it panic or allocate without
@@ -42,6 +42,7 @@ mod serve;
 mod snapshot;
 mod startup;
 mod status;
+pub mod survey;
 #[cfg(test)]
 mod tests;
 mod timed;
@@ -65,7 +66,7 @@ pub use contract::{Answer, Arrival, HashKvQuestion, LeaseRefusal, PeerAnswers, P
 pub use database::{DatabaseFormat, IncomingSnapshot, SnapshotSource};
 pub use dialer::Dialer;
 pub use identity::Dialect;
-pub use startup::StartupPort;
+pub use startup::{StartupDisk, StartupPort};
 pub use status::Reachability;
 
 use crate::limits::{PEER_BLOCKING_THREADS_MAX, PEER_REMOTES_MAX};

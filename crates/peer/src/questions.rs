@@ -327,21 +327,21 @@ async fn post_lease_request(
     Err(last)
 }
 
-struct PeerRequest<'a> {
-    method: Method,
-    path: &'a str,
-    headers: HeaderMap,
-    body: Bytes,
+pub(crate) struct PeerRequest<'a> {
+    pub method: Method,
+    pub path: &'a str,
+    pub headers: HeaderMap,
+    pub body: Bytes,
     /// Whether the request may be sent again when it is unknown if the first attempt arrived. Only a repeatable request
     /// may use an idle connection, which the peer may have closed.
-    repeatable: bool,
+    pub repeatable: bool,
     /// How long to wait on a reused connection, beyond twice its previous response time, before also sending the
     /// request over a new connection. See [`PEER_LEASE_HEDGE_DELAY`].
-    hedge_delay: Duration,
+    pub hedge_delay: Duration,
 }
 
 impl<'a> PeerRequest<'a> {
-    fn get(path: &'a str) -> PeerRequest<'a> {
+    pub fn get(path: &'a str) -> PeerRequest<'a> {
         let headers = HeaderMap::new();
         let body = Bytes::new();
         PeerRequest { method: Method::GET, path, headers, body, repeatable: true, hedge_delay: Duration::MAX }
@@ -354,10 +354,10 @@ impl<'a> PeerRequest<'a> {
     }
 }
 
-struct PeerResponse {
-    status: StatusCode,
+pub(crate) struct PeerResponse {
+    pub status: StatusCode,
     headers: HeaderMap,
-    body: Bytes,
+    pub body: Bytes,
 }
 
 impl PeerResponse {
@@ -369,12 +369,12 @@ impl PeerResponse {
         Ok(PeerMembers { history, first_election, ..PeerMembers::read(cluster_id, &self.body).map_err(unclear)? })
     }
 
-    fn text(&self) -> String {
+    pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).trim_end().to_owned()
     }
 }
 
-async fn send_request(
+pub(crate) async fn send_request(
     dialer: &Dialer,
     url: &Url,
     peer_request: PeerRequest<'_>,

@@ -4,6 +4,7 @@
 //! The port records who connects, because a caller shows that some cluster expects a member at this address. The port
 //! also tells other starting members what this member has on its disk.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
@@ -17,15 +18,17 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use kvorum_api::MemberId;
+use kvorum_cluster::survey::Standing;
 use kvorum_cluster::verdict::PeerPort;
 use kvorum_cluster::{MEMBERS_PATH, PeerMembers};
 use kvorum_net::listener::{Acceptor, Listener};
 use kvorum_net::origins::ForeignPage;
 use kvorum_net::pages::HEAD_BYTES_MAX;
 use kvorum_net::tls::IncomingTls;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 
-use super::answers::members_reply;
+use super::answers::{STANDING, members_reply, standing_reply};
 use super::callers::Callers;
 use super::identity::{self, CLUSTER_ID, EMPTY_DISK, RAFT_TO};
 use super::reply::{Reply, failure};
@@ -37,15 +40,39 @@ const CONNECTIONS_MAX: usize = 64;
 /// How long a connection may take for its TLS handshake and its one request.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 
+/// The most addressees that are remembered. Everybody who connects can name further ones.
+const ADDRESSEES_MAX: usize = 64;
+
+/// What a starting member tells others about its disk.
+pub enum StartupDisk {
+    Empty,
+    /// The member has lost its data, and is being repaired. To others it looks silent.
+    Unusable,
+    Data {
+        member_id: MemberId,
+        cluster: PeerMembers,
+    },
+    /// The member waits, because its disk is an older copy.
+    OlderCopy {
+        standing: Standing,
+        cluster: PeerMembers,
+    },
+}
+
 pub struct StartupPort {
-    /// The member id and the cluster that are stored on this member's disk. `None` if the disk is empty.
-    stored: Option<(MemberId, PeerMembers)>,
+    disk: StartupDisk,
     callers: Callers,
+    addressees: Mutex<BTreeSet<(u64, MemberId)>>,
 }
 
 impl StartupPort {
-    pub fn new(stored: Option<(MemberId, PeerMembers)>) -> Self {
-        Self { stored, callers: Callers::default() }
+    pub fn new(disk: StartupDisk) -> Self {
+        Self { disk, callers: Callers::default(), addressees: Mutex::default() }
+    }
+
+    /// The cluster ids and member ids to which requests were addressed. Their peer URLs lead to this process.
+    pub fn addressees(&self) -> BTreeSet<(u64, MemberId)> {
+        self.addressees.lock().clone()
     }
 
     /// Reports who has connected so far. `listened`, the time for which the port has been recording callers, is passed
@@ -100,15 +127,26 @@ impl StartupPort {
         }
 
         let id = |name| identity::text(headers, &name).and_then(identity::parse_id);
-        match &self.stored {
-            Some((_, cluster)) if request.uri().path() == MEMBERS_PATH => return members_reply(cluster),
+        let addressee = id(CLUSTER_ID).zip(id(RAFT_TO).map(MemberId));
+        let mut addressees = self.addressees.lock();
+        if addressees.len() == ADDRESSEES_MAX {
+            addressees.clear();
+        }
+        addressees.extend(addressee);
+
+        match (&self.disk, request.uri().path()) {
+            (StartupDisk::Data { cluster, .. } | StartupDisk::OlderCopy { cluster, .. }, MEMBERS_PATH) => {
+                return members_reply(cluster);
+            }
+            (StartupDisk::OlderCopy { standing, .. }, STANDING) => return standing_reply(standing),
             // Count only requests that are addressed to this member. A request for another member of the cluster would
             // show that this address belongs to that other member.
-            Some((own, cluster)) if id(CLUSTER_ID) == Some(cluster.cluster_id) && id(RAFT_TO) == Some(own.0) => {
+            (StartupDisk::Data { member_id, cluster }, _) if addressee == Some((cluster.cluster_id, *member_id)) => {
                 self.callers.record_own_cluster();
             }
-            Some(_) => {}
-            None => {
+            (StartupDisk::Data { .. }, _) => {}
+            (StartupDisk::Unusable | StartupDisk::OlderCopy { .. }, _) => self.callers.record_stranger(headers),
+            (StartupDisk::Empty, _) => {
                 self.callers.record_stranger(headers);
                 unavailable.headers_mut().insert(EMPTY_DISK, 1.into());
             }

@@ -167,6 +167,8 @@ metrics! {
     defrag_inflight: Gauge = "etcd_disk_defrag_inflight" as gauge;
     /// Whether the member has found damage in its database, and refuses clients.
     database_damaged: Gauge = "kvorum_database_damaged" as gauge;
+    /// When the member's last repair began, in seconds since 1970; 0 if its data directory records none.
+    last_repair_time_seconds: Gauge = "kvorum_last_repair_time_seconds" as gauge;
     /// Scrubs that have read the whole database and found no damage.
     scrubs_total: Counter = "kvorum_database_scrubs_total" as counter;
     /// Duration of database copies, from the first byte written to the last byte sent, in seconds.

@@ -4,21 +4,31 @@
 //!
 //! If a restart could serve wrong data before it notices the loss again, the member also leaves a *note*, the file
 //! `member/data-loss`. The note refuses later starts, for example by a supervisor. See `docs/problems/lost-data.md`.
+//!
+//! A member whose disk is an older copy also leaves the file `member/rollback`, and asks for a restart. That start asks
+//! the other members how it can return (`start/rollback.rs`).
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::Path;
+use std::time::SystemTime;
 
 use kvorum_api::MemberId;
-use kvorum_cluster::verdict::{Data, Disk, Evidence, Flags, Running, Verdict};
-use kvorum_disk::RealFileSystem;
+use kvorum_cluster::rollback;
+use kvorum_cluster::survey::{Resumption, Ticket};
+use kvorum_cluster::verdict::{Data, Disk, Evidence, Flags, Loss, Running, Verdict};
 use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::file::{FileSystem, OpenMode, read_whole};
+use kvorum_disk::{DiskError, RealFileSystem, note};
 use kvorum_node::DataLoss;
 
 use crate::member::core::Core;
 
 /// The name of the file in the member's folder that refuses later starts, and holds the reason.
 const NOTE: &str = "data-loss";
+
+/// The name of the file in the member's folder that holds a [`rollback::Note`].
+const ROLLBACK_NOTE: &str = "rollback";
 
 /// Collects from a running member's own state the evidence for a verdict: the decision whether the member may keep
 /// serving on its data. Nothing from the peer transport is included.
@@ -58,20 +68,55 @@ pub fn evidence_of_loss(core: &Core, flags: Flags, sender: MemberId, loss: DataL
 /// refuses later starts.
 pub fn stop(core: &Core, verdict: &Verdict, evidence: &Evidence) {
     let description = verdict.explain(evidence);
+    let directory = MemberPaths::new(&evidence.flags.data_dir, None).member;
+
     // Stop first, because writing the file waits for the disk. The file still gets written: the member's shutdown waits
     // for the calling thread.
     core.fail(description.clone());
-    if verdict.must_outlast_restart() {
-        let directory = MemberPaths::new(&evidence.flags.data_dir, None).member;
-        if let Err(error) = write_data_loss_file(&RealFileSystem, &directory, &description) {
-            let directory = directory.display();
-            tracing::error!(
-                %error,
-                %directory,
-                "failed to write the data-loss file; do not start this member on this directory again"
-            );
-        }
+    if matches!(verdict, Verdict::Replace(Loss::EndOfLog { .. })) {
+        record_older_copy(core, &directory, &description);
+    } else if verdict.must_outlast_restart() {
+        refuse_later_starts(&directory, &description);
     }
+}
+
+/// Records that the member's disk is an older copy, and asks for the restart that finds out how it can return.
+pub fn record_older_copy(core: &Core, member_directory: &Path, reason: &str) {
+    // This note comes first, because the file `data-loss` alone would keep the member out for good.
+    let ticket = Ticket(RandomState::new().hash_one(SystemTime::now()));
+    let written = write_rollback_note(member_directory, &rollback::Note::Waiting { ticket, reason: reason.to_owned() });
+    refuse_later_starts(member_directory, reason);
+    match written {
+        Ok(()) => core.lifecycle.ask_for_restart(),
+        Err(error) => tracing::error!(%error, "this member cannot return by itself"),
+    }
+}
+
+fn refuse_later_starts(member_directory: &Path, description: &str) {
+    if let Err(error) = write_data_loss_file(&RealFileSystem, member_directory, description) {
+        let directory = member_directory.display();
+        tracing::error!(
+            %error,
+            %directory,
+            "failed to write the data-loss file; do not start this member on this directory again"
+        );
+    }
+}
+
+pub fn read_rollback_note(member_directory: &Path) -> Result<Option<rollback::Note>, DiskError> {
+    let json = note::read(&RealFileSystem, &member_directory.join(ROLLBACK_NOTE))?;
+    Ok(json.and_then(|json| serde_json::from_slice(&json).ok()))
+}
+
+/// Lets later starts use the data, on these terms. After a crash in between, the member waits again.
+pub fn save_resumption(member_directory: &Path, resumption: &Resumption) -> Result<(), DiskError> {
+    note::remove(&RealFileSystem, &member_directory.join(NOTE))?;
+    write_rollback_note(member_directory, &rollback::Note::Resumed(resumption.clone()))
+}
+
+fn write_rollback_note(member_directory: &Path, note: &rollback::Note) -> Result<(), DiskError> {
+    let json = serde_json::to_vec(note).expect("plain fields always serialize");
+    note::write(&RealFileSystem, &member_directory.join(ROLLBACK_NOTE), &json)
 }
 
 /// Durably writes the file `data-loss`, which keeps the member from starting again on these data.
@@ -92,10 +137,7 @@ pub fn read_data_loss_file(file_system: &dyn FileSystem, member_directory: &Path
     Ok(Some(String::from_utf8_lossy(&note).into_owned()))
 }
 
-/// Removes the file `data-loss`, for a member that starts a new cluster from its data with `--force-new-cluster`.
-pub fn remove_data_loss_file(file_system: &dyn FileSystem, member_directory: &Path) -> io::Result<()> {
-    match file_system.remove_file(&member_directory.join(NOTE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| file_system.sync_directory(member_directory)),
-    }
+/// Removes both notes, for a member that starts a new cluster from its data with `--force-new-cluster`.
+pub fn remove_notes(member_directory: &Path) -> Result<(), DiskError> {
+    [NOTE, ROLLBACK_NOTE].iter().try_for_each(|name| note::remove(&RealFileSystem, &member_directory.join(name)))
 }

@@ -1,7 +1,7 @@
 //! The background tasks of a member that use the network. They share one thread, which ends when the member stops.
 //!
 //! Every member publishes its name and URLs to the cluster, checks that it runs on the right data, disarms its NOSPACE
-//! alarm once there is space, and samples counters for `kvorumctl why`. The leader also maintains the cluster version,
+//! alarm once there is space, does its part in a repair, and samples counters for `kvorumctl why`. The leader also maintains the cluster version,
 //! completes a downgrade, and checks the members for corruption.
 
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use crate::member::diagnostics;
 use crate::member::misplaced_data::MisplacedDataCheck;
 use crate::member::peer_bridge::PeerBridge;
 use crate::member::quota_recovery;
+use crate::member::repair::{self, RepairFiles};
 
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::bootstrap::ticks_to_skip;
@@ -41,6 +42,7 @@ pub struct Housekeeping {
     pub initial_ticks: (bool, u64),
     pub bridge: Arc<PeerBridge>,
     pub misplaced_data: MisplacedDataCheck,
+    pub repair_files: RepairFiles,
 }
 
 impl Housekeeping {
@@ -83,6 +85,8 @@ impl Housekeeping {
             versions,
             hashes,
             watches,
+            repair::become_voter(&self.core, &self.dialer),
+            repair::restart_when_damaged(&self.core, &self.dialer, &self.repair_files),
             diagnostics::watch_condition(&self.core)
         );
     }

@@ -48,10 +48,7 @@ pub fn watch(core: &Core) {
             }
             (Some(loss), Some(pause)) => {
                 if pause.others_have_leader(core) {
-                    return core.fail(format!(
-                        "{loss}. The other members have the data and continue without this one. Put its files back and \
-                         start it, or replace it with `kvorumctl member replace`"
-                    ));
+                    return leave(core, &loss);
                 }
                 pause.remind(&loss);
             }
@@ -103,6 +100,16 @@ fn log_loss(loss: &LostPath) {
         repeated = NEVER_OMITTED,
         "the files of this member are no longer in its data directory; it refuses writes and reads"
     );
+}
+
+fn leave(core: &Core, loss: &LostPath) {
+    core.fail(format!(
+        "{loss}. The other members have the data and continue without this one. Put its files back and start it, or \
+         replace it with `kvorumctl member replace`"
+    ));
+    if core.config.cluster.auto_repair {
+        core.lifecycle.ask_for_restart();
+    }
 }
 
 fn resume(core: &Core) {

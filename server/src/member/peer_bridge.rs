@@ -26,12 +26,13 @@ use crate::member::fatal::Fatal;
 use crate::member::hashes::HashLimiter;
 use crate::member::outgoing::Peers;
 use crate::member::snapshot_transfer::Snapshots;
-use crate::member::{data_loss, leases, membership_changes, reports};
+use crate::member::{data_loss, leases, membership_changes, repair, reports};
 use kvorum_api::GrpcMethod;
 use kvorum_api::{ETCD_VERSION, STORAGE_VERSION};
 use kvorum_auth::matrix;
 use kvorum_auth::{Credentials, Identity};
 use kvorum_base::repeats::RepeatLimit;
+use kvorum_cluster::survey::{Resumption, Standing};
 use kvorum_cluster::verdict::{self, Flags};
 use kvorum_cluster::versions::Versions;
 use kvorum_peer::contract::HashRefusal;
@@ -60,6 +61,8 @@ pub struct PeerBridge {
     removed: AtomicBool,
     snapshots: Snapshots,
     hashes: HashLimiter,
+    /// The terms on which this member has last returned from an older copy of its disk. Others may still need them.
+    resumption: Option<Resumption>,
 }
 
 impl PeerBridge {
@@ -69,6 +72,7 @@ impl PeerBridge {
         wal_directory: PathBuf,
         flags: Flags,
         snapshots: Snapshots,
+        resumption: Option<Resumption>,
     ) -> Arc<Self> {
         Arc::new_cyclic(|weak_self| Self {
             weak_self: Weak::clone(weak_self),
@@ -83,6 +87,7 @@ impl PeerBridge {
             removed: AtomicBool::new(false),
             snapshots,
             hashes: HashLimiter::default(),
+            resumption,
         })
     }
 
@@ -175,8 +180,21 @@ impl PeerBridge {
         }
 
         let core = Arc::clone(core);
-        let directory = MemberPaths::new(&self.flags.data_dir, None).member;
+        let flags = self.flags.clone();
+        let directory = MemberPaths::new(&flags.data_dir, None).member;
+        let bridge = Weak::clone(&self.weak_self);
         let body = move || {
+            let may_be_copy = flags.repairs_itself && !core.lifecycle.is_ready();
+            let transport = bridge.upgrade().filter(|_| may_be_copy).and_then(|bridge| bridge.transport());
+            let successor = transport.and_then(|transport| repair::find_successor(&core, transport.dialer(), &flags));
+            if let Some(successor) = successor {
+                let found =
+                    format!("data loss: {} is from before the repair that added {successor}", directory.display());
+                // No stop waits for this thread, so the notes must be on the disk before the member stops.
+                data_loss::record_older_copy(&core, &directory, &found);
+                return core.fail(found);
+            }
+
             std::thread::sleep(grace);
             tracing::warn!(error = "the member has been permanently removed from the cluster", "server error");
             let hint = "if nobody removed this member, another was started with --force-new-cluster: then keep the \
@@ -241,11 +259,11 @@ impl PeerBridge {
         );
         let entries = read.unwrap_or_else(|error| {
             tracing::warn!(
-                            error = %error,
-            low = low.0,
-            high = high.0,
-                            "cannot read older entries of the write-ahead log for a member that lags behind"
-                        );
+                error = %error,
+                low = low.0,
+                high = high.0,
+                "cannot read older entries of the write-ahead log for a member that lags behind"
+            );
             Vec::new()
         });
 
@@ -412,6 +430,19 @@ impl PeerAnswers for PeerBridge {
 
     fn first_election(&self) -> Option<u64> {
         self.core.upgrade()?.raft().consensus().first_election()
+    }
+
+    fn standing(&self) -> Standing {
+        let Some(core) = self.core.upgrade() else { return Standing::default() };
+        let of_raft = Standing::of_consensus(core.raft().consensus());
+        let membership = core.reader.members();
+        Standing {
+            is_damaged: core.lifecycle.damage().is_some() || core.files.are_lost(),
+            connected: membership.members.keys().copied().filter(|id| self.up_milliseconds(*id).is_some()).collect(),
+            removed: membership.removed.clone(),
+            resumption: self.resumption.clone(),
+            ..of_raft
+        }
     }
 
     fn versions(&self) -> Versions {

@@ -7,6 +7,7 @@ use kvorum_base::units::size;
 use kvorum_config::Config;
 use kvorum_config::machine::nearest_existing;
 use kvorum_disk::RealFileSystem;
+use kvorum_disk::directory::aside;
 use kvorum_disk::file::available_bytes;
 use kvorum_disk::wal::Wal;
 
@@ -19,7 +20,8 @@ use crate::start::StartError;
 pub(super) fn misplaced_logs(config: &Config) -> Vec<String> {
     let data_dir = &config.files.data_dir;
     let children = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
-    let logs = children.map(|child| child.path().join("member/wal")).chain([data_dir.join("wal")]);
+    let children = children.map(|child| child.path()).filter(|child| !aside::is_aside(child));
+    let logs = children.map(|child| child.join("member/wal")).chain([data_dir.join("wal")]);
     let used = config.effective_wal_dir().canonicalize().ok();
     let unused =
         logs.filter(|log| Wal::exists(&RealFileSystem, log).unwrap_or(false) && log.canonicalize().ok() != used);
@@ -33,6 +35,13 @@ pub(super) fn misplaced_logs(config: &Config) -> Vec<String> {
         )
     };
     unused.map(warning).collect()
+}
+
+/// The folders into which repairs have moved the member's files.
+pub(super) fn left_by_repairs(config: &Config) -> Vec<PathBuf> {
+    let parents = [config.files.data_dir.clone(), config.effective_wal_dir()];
+    let children = parents.into_iter().flat_map(std::fs::read_dir).flatten().flatten();
+    children.map(|child| child.path()).filter(|child| aside::is_aside(child)).collect()
 }
 
 /// Refuses a first start on a full disk, because a new member must create files. A member that has data starts anyway.

@@ -14,13 +14,13 @@ use kvorum_archive::location::Location;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::addresses::SystemResolver;
-use kvorum_cluster::bootstrap::{self, BootstrapPlan, InitialCluster};
+use kvorum_cluster::bootstrap::{self, BootstrapError, BootstrapPlan, InitialCluster};
 use kvorum_cluster::verdict::{self, Answer, Archived, Disk, Evidence, Founding, Intent, Pending, Verdict};
 use kvorum_config::{ClusterState, Config};
 use kvorum_net::listener::Listener;
 use kvorum_net::tls::IncomingTls;
 use kvorum_peer::questions::{self, HttpPeers};
-use kvorum_peer::{Dialer, StartupPort};
+use kvorum_peer::{Dialer, StartupDisk, StartupPort};
 use kvorum_store::Member;
 use tokio::time::Instant;
 
@@ -29,10 +29,10 @@ use crate::member::misplaced_data::Inquiry;
 use crate::start::blocking::wait_for;
 use crate::start::srv_records::find_members;
 use crate::start::startup_listener::WaitReason;
-use crate::start::{StartError, archive, discovery_service};
+use crate::start::{DataFault, StartError, archive, discovery_service};
 
 /// How long a peer may take to return its member list.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
+pub const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// After this time, a peer whose port is open but does not answer counts as silent. etcd waits as long.
 const STARTING_PEER_TIME_MAX: Duration = Duration::from_secs(10);
@@ -48,7 +48,7 @@ const WAITING_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The most peer URLs that are asked in one round. The limit is needed because everybody who connects to the peer port
 /// can announce more URLs.
-const URLS_MAX: usize = 64;
+pub const URLS_MAX: usize = 64;
 
 /// The revision of an empty store.
 const FIRST_REVISION: i64 = 1;
@@ -71,10 +71,8 @@ pub fn before_restart(config: &Config, network: &Network<'_>, disk: Disk) -> Res
     let mut verdict = verdict::decide(&evidence);
     if let (Verdict::Wait(_), Disk::Data(data)) = (&verdict, &evidence.disk) {
         let members = data.members.values().cloned().collect();
-        let port = StartupPort::new(Some((
-            data.member_id,
-            PeerMembers { cluster_id: data.cluster_id, members, ..PeerMembers::default() },
-        )));
+        let cluster = PeerMembers { cluster_id: data.cluster_id, members, ..PeerMembers::default() };
+        let port = StartupPort::new(StartupDisk::Data { member_id: data.member_id, cluster });
         verdict = while_serving(&port, network, async || ask(&mut evidence, &[], &port, network).await)?;
     }
 
@@ -96,9 +94,13 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
 
     // Make a plan from the flags, and test it against the evidence. Meanwhile the peer port records which members
     // connect, and tells other founders that this disk is empty.
-    let port = StartupPort::new(None);
+    let port = StartupPort::new(StartupDisk::Empty);
     let decide = async || {
-        let plan = bootstrap::plan(&cluster, &peers, &SystemResolver).await.map_err(StartError::bootstrap)?;
+        let plan = bootstrap::plan(&cluster, &peers, &SystemResolver).await.map_err(|error| {
+            // The flags of a member that has lost its disk may be older than its cluster. A repair does not need them.
+            let may_be_loss = matches!(error, BootstrapError::UnconfirmedMembers(_)) && config.cluster.auto_repair;
+            StartError::bootstrap(error).caused_by(may_be_loss.then_some(DataFault::Other))
+        })?;
         let (mut evidence, others) = evidence_of_plan(config, &plan);
 
         // Ask the archive before the peers. If the other founders have started and written to the archive, their later
@@ -122,7 +124,10 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
                 let remotes = if evidence.shows_running_cluster() { members.clone() } else { Vec::new() };
                 BootstrapPlan::Join { cluster_id, member_id, members, remotes }
             }
-            (verdict, _) => return Err(StartError::new("discovery failed", verdict.explain(&evidence))),
+            (verdict, _) => {
+                let fault = matches!(verdict, Verdict::Replace(_)).then_some(DataFault::Other);
+                return Err(StartError::new("discovery failed", verdict.explain(&evidence)).caused_by(fault));
+            }
         };
         Ok((plan, evidence))
     };
@@ -143,6 +148,11 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
         );
     }
     Ok((plan, inquiry(evidence, network, archive)))
+}
+
+/// What the checks of the running member take over from a start that has replaced the member.
+pub fn after_repair(config: &Config, network: &Network<'_>) -> Inquiry {
+    inquiry(Evidence::of_files(config.verdict_flags(), Disk::Empty), network, None)
 }
 
 /// The newest timeline with keys in the archive, for `kvorum --check`. `None` also if the archive is not a folder,
@@ -208,7 +218,7 @@ pub fn evidence_of_plan(config: &Config, plan: &BootstrapPlan) -> (Evidence, Vec
 }
 
 /// Runs `decide`, and meanwhile lets `port` answer the connections to the peer ports.
-fn while_serving<T: Send>(
+pub fn while_serving<T: Send>(
     port: &StartupPort,
     network: &Network<'_>,
     decide: impl AsyncFnOnce() -> T + Send,
@@ -249,7 +259,8 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
             Verdict::Wait(Pending::Callers) => None,
             Verdict::Wait(_) => Some(verdict.explain(evidence)),
             // With `--wait-for-founders`, wait until `kvorumctl member start` has replaced or added this member.
-            Verdict::Replace(_) | Verdict::Add if waits_for_place => Some(verdict.explain(evidence)),
+            Verdict::Replace(_) if waits_for_place && !evidence.flags.repairs_itself => Some(verdict.explain(evidence)),
+            Verdict::Add if waits_for_place => Some(verdict.explain(evidence)),
             verdict => {
                 network.wait_reason.set(None);
                 return verdict;

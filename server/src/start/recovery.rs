@@ -1,7 +1,4 @@
-//! Recovers a member from its data directory, in two halves.
-//!
-//! The first half examines the files and obtains the verdict: the decision whether the member may start on this disk.
-//! It changes no file, so a refused start leaves the directory as it was. The second half opens the database, the
+//! Recovers a member from its data directory, once `decision` has allowed the start. Opens the database, the
 //! write-ahead log and the snapshot files, or creates them for a new member, and rebuilds the store and raft.
 
 use std::sync::Arc;
@@ -13,7 +10,8 @@ use kvorum_base::ids::to_hex;
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, BootstrapPlan};
 use kvorum_cluster::forced::{self, Forced};
-use kvorum_cluster::verdict::Disk;
+use kvorum_cluster::rollback;
+use kvorum_cluster::survey::Resumption;
 use kvorum_config::{ClusterState, Config, memory};
 use kvorum_disk::directory::log_id;
 use kvorum_disk::file::sync_name;
@@ -38,11 +36,11 @@ use crate::member::defragmentation;
 use crate::member::folder_lock::FolderLock;
 use crate::member::history::HistoryKeeper;
 use crate::member::misplaced_data::Inquiry;
-use crate::start::folders::{misplaced_logs, warn_of_permissions};
-use crate::start::inquiry::{self, Network, find_cluster};
+use crate::start::decision::{Allowed, create_and_lock, obtain_verdict};
+use crate::start::inquiry::{Network, find_cluster};
 use crate::start::stored_data::{self, OwnData, StoredData, wal_options};
 use crate::start::stored_log::JudgedLog;
-use crate::start::{StartError, clamp, descriptors, take_over};
+use crate::start::{StartError, clamp, descriptors, repair, take_over};
 
 /// A member as recovered from its data directory, before any of its threads runs.
 pub struct Opened {
@@ -58,17 +56,8 @@ pub struct Opened {
     /// The members that a joining member contacts before its log contains the member list.
     pub initial_peers: Vec<Member>,
     pub inquiry: Inquiry,
-}
-
-/// The result of the checks that have allowed this member to start, with what they read from the files. No file has
-/// changed yet.
-struct Allowed {
-    /// The lock of the data directory; `None` if the directory does not exist yet.
-    lock: Option<FolderLock>,
-    stored: StoredData,
-    /// Whether a member with an empty disk founds or joins a cluster, and with which ids. `None` for a restart.
-    plan: Option<BootstrapPlan>,
-    inquiry: Inquiry,
+    /// The terms on which the member has last returned from an older copy of its disk.
+    pub resumption: Option<Resumption>,
 }
 
 /// Decides whether the member may start on its data directory. If so, opens or creates its files, and rebuilds the
@@ -77,7 +66,7 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
     descriptors::check_threads(config.requests.connection_threads).map_err(StartError::of)?;
 
     // Lock the data directory, read the files, and ask other members if necessary. A refused start ends here.
-    let Allowed { lock, stored, plan, inquiry } = obtain_verdict(config, network, tasks)?;
+    let (lock, Allowed { stored, plan, inquiry }) = obtain_verdict(config, network, tasks)?;
 
     // From here on, files change. Create the folders of a new member, or convert the database that etcd has left.
     let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
@@ -108,6 +97,7 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         (None, Some(plan)) => create_log(config, &file_system, plan)?,
         (None, None) => return Err(StartError::of("the write-ahead log has vanished during the start")),
     };
+    repair::finish(config)?;
 
     // Open the store on the database, with the key index that was built while the database was checked. As in etcd, the
     // shortest TTL of a lease is 1.5 election timeouts.
@@ -138,6 +128,11 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
     let mut consensus =
         Consensus::new(&consensus_config, start.start).map_err(|error| StartError::new("raft", error))?;
     consensus.limit_log_window(clamp(config.files.snapshot_catchup_entries));
+    let resumption = match data_loss::read_rollback_note(&config.member_dir()).map_err(StartError::of)? {
+        Some(rollback::Note::Resumed(resumption)) if is_restart => Some(resumption),
+        _ => None,
+    };
+    consensus.resume_after_rollback(resumption.as_ref().map(Resumption::floor).unwrap_or_default());
     let history = resume_history(config, &file_system, is_restart, &mut consensus, &reader)?;
 
     // Give each stored lease a timer, and collect the settings of the replica.
@@ -213,59 +208,12 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         is_restart,
         initial_peers,
         inquiry,
+        resumption,
     })
 }
 
-/// Locks the data directory, examines its files, and asks other members if the files cannot decide the start. Fails
-/// unless the evidence shows that the member may start.
-fn obtain_verdict(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Result<Allowed, StartError> {
-    let data_dir = &config.files.data_dir;
-    let lock = match std::fs::metadata(data_dir) {
-        Ok(metadata) if metadata.is_dir() => Some(FolderLock::take(data_dir).map_err(StartError::of)?),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-        // The path is a file, or cannot be read. Creating the directory fails then, with an error that names the cause.
-        _ => Some(create_and_lock(&RealFileSystem, config)?),
-    };
-
-    warn_of_permissions(data_dir);
-    for warning in misplaced_logs(config) {
-        tracing::warn!("{warning}");
-    }
-    for path in LmdbBackend::unused_folders(&config.member_paths().backend()).unwrap_or_default() {
-        tracing::warn!(
-            path = %path.display(),
-            "this folder is not used and takes up disk space; an earlier release may have left it when a \
-             defragmentation or a database transfer was interrupted. Remove it, unless it is a copy of yours"
-        );
-    }
-
-    // Pass an error in the files on as evidence instead of returning it here. The decision about the start then refuses
-    // with the text of that error.
-    let stored = stored_data::examine(config, tasks);
-    let disk = stored.as_ref().map_or_else(|error| Disk::Unusable(error.to_string()), StoredData::evidence);
-    let (plan, inquiry) = if matches!(disk, Disk::Empty) {
-        if config.cluster.force_new_cluster {
-            tracing::warn!(
-                "--force-new-cluster: there are no data to continue with, so the store is empty. Wrong --data-dir?"
-            );
-        }
-        inquiry::before_first_start(config, network).map(|(plan, inquiry)| (Some(plan), inquiry))?
-    } else {
-        (None, inquiry::before_restart(config, network, disk)?)
-    };
-
-    if plan.is_none() && !config.discovery.service.endpoints.is_empty() {
-        let wal_dir = config.effective_wal_dir().display().to_string();
-        tracing::warn!(
-            "wal-dir" = wal_dir,
-            "discovery token is ignored since cluster already initialized; valid logs are found"
-        );
-    }
-    Ok(Allowed { lock, stored: stored?, plan, inquiry })
-}
-
-/// Locks the data directory, and creates the folders of a new member. With `--force-new-cluster`, also removes the file
-/// `data-loss`, which would refuse later starts.
+/// Locks the data directory, and creates the folders of a new member. With `--force-new-cluster`, also removes the notes
+/// of lost data, which would refuse later starts.
 fn prepare_folders(
     file_system: &dyn FileSystem,
     config: &Config,
@@ -273,20 +221,14 @@ fn prepare_folders(
     is_restart: bool,
 ) -> Result<FolderLock, StartError> {
     let failed = |error: &dyn std::fmt::Display| StartError::new("data directory", error);
-    let lock = lock.map_or_else(|| create_and_lock(file_system, config), Ok)?;
+    let lock = lock.map_or_else(|| create_and_lock(config), Ok)?;
     if !is_restart {
         create_folders(file_system, config).map_err(|error| failed(&error))?;
     }
     if config.cluster.force_new_cluster {
-        data_loss::remove_data_loss_file(file_system, &config.member_dir()).map_err(|error| failed(&error))?;
+        data_loss::remove_notes(&config.member_dir()).map_err(|error| failed(&error))?;
     }
     Ok(lock)
-}
-
-fn create_and_lock(file_system: &dyn FileSystem, config: &Config) -> Result<FolderLock, StartError> {
-    let data_dir = &config.files.data_dir;
-    create_durable_directories(file_system, data_dir).map_err(|error| StartError::new("data directory", error))?;
-    FolderLock::take(data_dir).map_err(StartError::of)
 }
 
 /// Gives raft the contents of the file `member/history`, with which members detect lost or foreign data, and saves the

@@ -201,6 +201,13 @@ impl Running {
         &self.core
     }
 
+    /// Whether the member has found damage in its database.
+    #[doc(hidden)]
+    pub fn has_found_damage(&self) -> bool {
+        self.core.lifecycle.damage().is_some()
+            || self.core.files.database().is_some_and(|database| database.damage().is_some())
+    }
+
     /// Waits until the member serves clients. Returns an error if the member stops first.
     pub fn wait_until_ready(&self) -> Result<(), StartError> {
         if self.core.lifecycle.wait_until_ready() {

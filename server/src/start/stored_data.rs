@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use kvorum_api::LogIndex;
 use kvorum_cluster::verdict::Disk;
-use kvorum_cluster::{bootstrap, versions};
+use kvorum_cluster::{bootstrap, rollback, versions};
 use kvorum_config::Config;
 use kvorum_disk::directory::{self, DirectoryContents};
-use kvorum_disk::lmdb::{ExaminedBackend, LmdbBackend, OpenStep};
+use kvorum_disk::lmdb::{ExamineError, ExaminedBackend, LmdbBackend, OpenStep};
 use kvorum_disk::reopen::{self, Unopened};
 use kvorum_disk::{FileSystem, Inspected, REPLACE, RealFileSystem, ReopenError, WalOptions};
 use kvorum_node::restart::read_position;
@@ -22,7 +22,7 @@ use crate::start::folders::check_room_for_first_start;
 use crate::start::stored_log::{self, JudgedLog};
 use crate::start::stored_versions::{check_format, check_stored_versions};
 use crate::start::take_over::{self, check_entry};
-use crate::start::{StartError, is_first_start};
+use crate::start::{DataFault, StartError, is_first_start};
 
 /// The files of a member that is about to start.
 pub enum StoredData {
@@ -55,7 +55,11 @@ impl StoredData {
 pub fn examine(config: &Config, tasks: &Tasks) -> Result<StoredData, StartError> {
     // Check the format again under the lock: a later release may have used the directory since `launch` checked it.
     check_format(config)?;
-    check_data_loss_file(config)?;
+    // A member whose disk is an older copy needs its log to compare it with the others'.
+    let rollback = data_loss::read_rollback_note(&config.member_dir()).map_err(StartError::of)?;
+    if !matches!(rollback, Some(rollback::Note::Waiting { .. })) {
+        check_data_loss_file(config)?;
+    }
     match directory::find(&config.member_paths()).map_err(take_over::failed)? {
         DirectoryContents::Etcd => examine_etcd(config).map(StoredData::OfEtcd).map_err(take_over::failed),
         DirectoryContents::Nothing | DirectoryContents::TakenOver => examine_own(config, tasks).map(StoredData::Own),
@@ -75,7 +79,9 @@ pub fn examine_own(config: &Config, tasks: &Tasks) -> Result<OwnData, StartError
             reading.record(done_bytes, total_bytes);
         }
     });
-    let backend = backend.map_err(StartError::of)?;
+    let backend = backend.map_err(|error| {
+        StartError::of(&error).caused_by(matches!(error, ExamineError::Damaged(_)).then_some(DataFault::Database))
+    })?;
 
     let mut unopened = None;
     let judged = judge_own(config, &backend, || {
@@ -106,11 +112,15 @@ pub fn judge_own(
     }
 
     let inspected = read_log().map_err(|error| match &error {
-        ReopenError::Wal(cause) if cause.is_damage() => StartError::of(format_args!("{error}. {REPLACE}")),
+        ReopenError::Wal(cause) if cause.is_damage() => {
+            StartError::of(format_args!("{error}. {REPLACE}")).caused_by(DataFault::Other)
+        }
         _ => StartError::of(error),
     })?;
     let is_received = backend.live.as_ref().is_some_and(|live| live.is_received);
-    stored_log::judge(config, inspected, &restored, is_received).map(Some).map_err(StartError::of)
+    stored_log::judge(config, inspected, &restored, is_received).map(Some).map_err(|refusal| {
+        StartError::of(&refusal).caused_by(refusal.is_loss(&config.member_paths()).then_some(DataFault::Other))
+    })
 }
 
 /// Refuses the start if an earlier run has left the file `data-loss`, because it found these data to be wrong.
@@ -167,5 +177,6 @@ fn check_without_log(restored: &Restored, config: &Config) -> Result<(), StartEr
          the only member, restore a snapshot",
         restored.consistent_index,
         config.effective_wal_dir().display()
-    )))
+    ))
+    .caused_by(DataFault::Other))
 }

@@ -10,7 +10,7 @@ use kvorum_store::keyspace::meta;
 use kvorum_store::version::CLUSTER_VERSION_MAX;
 use kvorum_store::{Backend, BackendError, Version};
 
-use crate::start::StartError;
+use crate::start::{DataFault, StartError};
 
 const DOWNGRADE_FIRST: &str = "Start the newer release on it, and downgrade the cluster first";
 
@@ -30,7 +30,8 @@ pub enum StoredVersionError {
 
 /// Checks that the data directory has a format that this release knows.
 pub fn check_format(config: &Config) -> Result<(), StartError> {
-    kvorum_disk::directory::check_format(&config.member_dir()).map_err(StartError::of)
+    kvorum_disk::directory::check_format(&config.member_dir())
+        .map_err(|error| StartError::of(&error).caused_by(error.is_damage().then_some(DataFault::Other)))
 }
 
 /// Checks that the database was written by this release or an older one, before anything in it is changed. Errors

@@ -110,8 +110,8 @@ pub fn entry(cause: Cause) -> Entry {
                         LeaderChanges, LaggingMember, LateFollower, RecentNoLeader, RecentDiskStall]),
         DamagedDatabase => row("A member has found [damage in its database](../problems/damaged-database.md). It \
             refuses clients, but still votes.",
-            "Check that disk. Stop the member, and replace it with `kvorumctl member replace`; it does not start \
-             again on a damaged database. If it is the only member, restore a backup, or see `kvorumutl \
+            "Check that disk. With --auto-repair the member repairs itself, and its log says what it waits for; \
+             otherwise restart it with that flag. If it is the only member, restore a backup, or see `kvorumutl \
              verify --help`.")
             .explains(&[FailingRequests, LeaderChanges]),
         NoChecksums => row("A member's database was created by a release before 0.2, and has [no \

@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use kvorum_base::urls::Url;
 use kvorum_client::response::Member;
 use kvorum_client::{Client, Error, EtcdError, MemberId};
-use kvorum_cluster::reconfiguration::majority;
+use kvorum_cluster::reconfiguration::{healthy_voters_for_promotion, healthy_voters_for_removal};
 
 use super::waiting::{EXIT_REFUSED, Hold, require_others, require_quorum};
 use crate::command::{EXIT_ERROR, Failure};
@@ -39,7 +39,7 @@ pub async fn check_removal(settings: &Settings, roster: &Roster, old: &Member) -
             let failure = Failure::new(EXIT_REFUSED, format!("{} is the only voter, so it stays", roster.name(id)));
             Err(failure.with_detail("add and promote another member first").into())
         }
-        voters => require_others(settings, roster, id, majority(voters - 1)).await,
+        voters => require_others(settings, roster, id, healthy_voters_for_removal(voters)).await,
     }
 }
 
@@ -72,8 +72,9 @@ pub async fn add_learner(roster: &Roster, peer_urls: &[String]) -> Result<Member
 /// The cluster promotes a learner whose log has nine tenths of the entries, even if it is down or has applied none.
 pub async fn promote(roster: &Roster, id: MemberId) -> Result<(), Hold> {
     if require_healthy(roster, id)?.is_learner {
-        let needed = majority(roster.voters().count() + 1);
-        if roster.healthy_voters().count() + 1 < needed {
+        let others = healthy_voters_for_promotion(roster.voters().count());
+        if roster.healthy_voters().count() < others {
+            let needed = others + 1;
             return Err(Hold::Wait(format!("the quorum will need {needed} healthy voters: {}", roster.troubles())));
         }
         leader(roster)?.cluster().promote(id).await.map_err(|error| hold(roster, "the promotion", error))?;

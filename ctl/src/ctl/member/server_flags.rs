@@ -2,6 +2,8 @@
 
 use std::ffi::OsString;
 
+use kvorum_base::golang::parse_bool;
+
 /// The arguments after the name of the server.
 pub struct ServerFlags(Vec<OsString>);
 
@@ -16,6 +18,18 @@ impl ServerFlags {
         let of_variable = |prefix| std::env::var(format!("{prefix}{variable}")).ok().filter(|value| !value.is_empty());
         let value = self.last_given(flag).or_else(|| of_variable("KVORUM_")).or_else(|| of_variable("ETCD_"));
         value.filter(|value| !value.is_empty())
+    }
+
+    /// Whether one of Kvorum's switches is on.
+    pub fn is_on(&self, flag: &str) -> bool {
+        let variable = format!("KVORUM_{}", flag.to_uppercase().replace('-', "_"));
+        let value = self.0.iter().rev().find_map(|argument| {
+            match argument.to_str()?.strip_prefix('-')?.trim_start_matches('-').strip_prefix(flag)? {
+                "" => Some("true".to_owned()),
+                rest => rest.strip_prefix('=').map(str::to_owned),
+            }
+        });
+        value.or_else(|| std::env::var(variable).ok()).is_some_and(|value| parse_bool(&value) == Ok(true))
     }
 
     /// As in Go, a flag begins with one dash or two, and its value follows `=` or is the next argument.

@@ -65,6 +65,8 @@ struct Local<'a> {
     data_dir: &'a Path,
     places: MemberPaths,
     founders: &'a str,
+    /// The server has `--auto-repair`.
+    repairs_itself: bool,
 }
 
 enum Start {
@@ -87,7 +89,9 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     let given = ServerFlags::new(server_flags.iter().map(|flag| flag.os_text().to_owned()).collect());
     let places = MemberPaths::new(Path::new(data_dir), given.value("wal-dir").as_deref().map(Path::new));
     let founders = parsed.value(&FOUNDERS);
-    let local = Local { name, peer_urls: peer_urls(parsed)?, data_dir: Path::new(data_dir), places, founders };
+    let repairs_itself = given.is_on("auto-repair");
+    let local =
+        Local { name, peer_urls: peer_urls(parsed)?, data_dir: Path::new(data_dir), places, founders, repairs_itself };
     if given.value("config-file").is_some() && !matches!(disk(&local)?, Disk::Unread) {
         let failure = Failure::usage("member start cannot start a server that has a configuration file");
         return Err(
@@ -218,6 +222,9 @@ fn disk(local: &Local<'_>) -> Result<Disk, Failure> {
         position.is_none_or(|position| position.consistent_index > LogIndex(0))
     };
     if live.is_some_and(|live| has_entries(&live.file)) || places.database().exists() {
+        if local.repairs_itself {
+            return Ok(Disk::Unread);
+        }
         return Ok(Disk::Unusable(format!(
             "{} has a database, but no log is in {}. To replace the member, move that folder away",
             places.member.display(),

@@ -27,6 +27,8 @@ pub struct Lifecycle {
     damage: OnceLock<String>,
     /// Becomes true when `damage` is set, for async tasks that wait for that.
     has_withdrawn: watch::Sender<bool>,
+    /// True once the member needs a new start, which can bring back its lost or damaged data.
+    wants_restart: watch::Sender<bool>,
     stopping: AtomicBool,
     /// Mirrors `stopping`, for async tasks that wait for the stop.
     stopped: watch::Sender<bool>,
@@ -121,6 +123,16 @@ impl Lifecycle {
     pub async fn withdrawal(&self) {
         // The sender lives as long as `self`.
         drop(self.has_withdrawn.subscribe().wait_for(|has_withdrawn| *has_withdrawn).await);
+    }
+
+    /// Asks the program to stop the member and to start it again. The binary `kvorum` does; `embed` leaves that to its
+    /// caller.
+    pub fn ask_for_restart(&self) {
+        self.wants_restart.send_replace(true);
+    }
+
+    pub fn watch_wants_restart(&self) -> watch::Receiver<bool> {
+        self.wants_restart.subscribe()
     }
 
     /// Blocks the thread for `time`. Returns false, and early, if the member stops.

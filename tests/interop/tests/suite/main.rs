@@ -21,6 +21,7 @@ mod downgrade;
 mod histories;
 mod hostile;
 mod mixed;
+mod repair;
 mod snapshot;
 mod tls;
 

@@ -1,0 +1,75 @@
+//! The requests of a member that has lost data: it asks the other members about their state, and proposes the
+//! membership changes of its repair. Like [`questions`](crate::questions), they need no running transport.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Method, StatusCode};
+use kvorum_base::urls::Url;
+use kvorum_cluster::repair::Proposal;
+use kvorum_cluster::survey::{Standing, Survey, Witness};
+use prost::Message as _;
+
+use crate::answers::STANDING;
+use crate::dialer::Dialer;
+use crate::identity;
+use crate::questions::{self, PeerRequest, Unanswered, send_request};
+
+/// How long a member may take for one answer. Without a quorum, a linearizable read takes all of this time.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// Asks the members at all these peer URLs concurrently.
+pub async fn ask(dialer: &Dialer, urls: &BTreeSet<String>) -> Survey {
+    let urls: Vec<(&String, Url)> = urls.iter().filter_map(|text| Some((text, Url::parse(text).ok()?))).collect();
+
+    // The answer does not matter: this is the one request at etcd's peer port that makes a linearizable read. All reads
+    // end before the first standing is fetched, so the standings include whatever has made a read succeed.
+    let reads = join_all(urls.iter().map(|(_, url)| questions::downgrade_enabled(dialer, url, ANSWER_TIME_MAX))).await;
+
+    let answers = urls.iter().zip(reads).map(|((text, url), read)| async move {
+        Some(((*text).clone(), witness_at(dialer, url, read.is_ok()).await?))
+    });
+    Survey(join_all(answers).await.into_iter().flatten().collect())
+}
+
+async fn witness_at(dialer: &Dialer, url: &Url, is_current: bool) -> Option<Witness> {
+    let cluster = questions::members_of(dialer, url, ANSWER_TIME_MAX).await.ok()?;
+
+    let answer = send_request(dialer, url, PeerRequest::get(STANDING), ANSWER_TIME_MAX).await.ok()?;
+    let standing = match answer.status {
+        StatusCode::NOT_FOUND => None,
+        _ => Some(serde_json::from_slice::<Standing>(&answer.body).ok()?),
+    };
+    Some(Witness { cluster, is_current, standing })
+}
+
+/// Why a member did not take a proposal.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotTaken {
+    #[error("the member that the proposal names was removed from the cluster")]
+    Removed,
+    #[error(transparent)]
+    Unanswered(#[from] Unanswered),
+}
+
+/// Hands a membership change to its recipient's raft. Success does not mean that the change will be committed.
+pub async fn propose(dialer: &Dialer, proposal: &Proposal) -> Result<(), NotTaken> {
+    let message = proposal.to_message();
+    let mut last = Unanswered::Unreachable("no URLs".to_owned());
+    for url in proposal.recipient.peer_urls.iter().filter_map(|url| Url::parse(url).ok()) {
+        let body = message.encode_to_vec().into();
+        let mut request = PeerRequest { method: Method::POST, body, ..PeerRequest::get("/raft") };
+        request.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/protobuf"));
+        identity::add_sender(&mut request.headers, proposal.cluster_id, message.sender());
+
+        last = match send_request(dialer, &url, request, ANSWER_TIME_MAX).await {
+            Ok(answer) if answer.status.is_success() => return Ok(()),
+            Ok(answer) if answer.status == StatusCode::FORBIDDEN => return Err(NotTaken::Removed),
+            Ok(answer) => Unanswered::Unclear(answer.text()),
+            Err(unanswered) => unanswered,
+        };
+    }
+    Err(last.into())
+}

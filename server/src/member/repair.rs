@@ -1,0 +1,148 @@
+//! A running member's part in a repair, and the files from which any repair starts. The rules are in
+//! [`kvorum_cluster::repair`].
+//!
+//! Only a start repairs a member (`start/repair.rs`), because it verifies all files again. A running member only asks
+//! for such a start when its database is damaged, and asks for its promotion when a repair has added it as a learner.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use kvorum_base::repeats::RepeatLimit;
+use kvorum_cluster::PeerMembers;
+use kvorum_cluster::repair::{self, Local, Note, Remains, Room};
+use kvorum_cluster::survey::Survey;
+use kvorum_cluster::verdict::Flags;
+use kvorum_config::Config;
+use kvorum_config::machine::nearest_existing;
+use kvorum_disk::directory::{MemberPaths, aside};
+use kvorum_disk::file::available_bytes;
+use kvorum_disk::{DiskError, LmdbBackend, RealFileSystem, note};
+use kvorum_peer::{Dialer, survey};
+use kvorum_store::Member;
+
+use crate::member::core::Core;
+
+/// The name of the file in the data directory that holds the [`Note`].
+const NOTE: &str = "repair";
+
+/// The pause between two rounds of questions to the other members.
+pub const ROUND_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The files that a repair reads and changes.
+#[derive(Clone)]
+pub struct RepairFiles {
+    pub flags: Flags,
+    pub places: MemberPaths,
+    learners_max: usize,
+}
+
+impl RepairFiles {
+    pub fn of(config: &Config) -> Self {
+        let learners_max = usize::try_from(config.cluster.max_learners).unwrap_or(0);
+        Self { flags: config.verdict_flags(), places: config.member_paths(), learners_max }
+    }
+
+    pub fn note(&self) -> Result<Option<Note>, DiskError> {
+        Ok(note::read(&RealFileSystem, &self.note_path())?.and_then(|json| serde_json::from_slice(&json).ok()))
+    }
+
+    pub fn save(&self, note: &Note) -> Result<(), DiskError> {
+        let json = serde_json::to_vec(note).expect("plain fields always serialize");
+        note::write(&RealFileSystem, &self.note_path(), &json)
+    }
+
+    /// What the disk says about a repair right now. An operator may make room or delete the note at any time.
+    pub fn look(&self, remains: Remains) -> Result<Local, DiskError> {
+        let database = LmdbBackend::find_live(&self.places.backend()).ok().flatten();
+        let room = Room {
+            free_bytes: available_bytes(nearest_existing(&self.flags.data_dir)).ok(),
+            database_bytes: database.and_then(|live| live.file.metadata().ok()).map_or(0, |file| file.len()),
+            unmovable: aside::find_unmovable(&self.places),
+        };
+        Ok(Local {
+            flags: self.flags.clone(),
+            remains,
+            note: self.note()?,
+            unix_seconds: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
+            learners_max: self.learners_max,
+            room,
+            reached_as: BTreeSet::new(),
+        })
+    }
+
+    fn note_path(&self) -> PathBuf {
+        self.flags.data_dir.join(NOTE)
+    }
+}
+
+/// Once the member has withdrawn, and the others can do without its vote, asks for a restart. Does nothing without
+/// `--auto-repair`.
+pub async fn restart_when_damaged(core: &Core, dialer: &Dialer, files: &RepairFiles) {
+    if !core.config.cluster.auto_repair || core.config.cluster.force_new_cluster {
+        return;
+    }
+    core.lifecycle.withdrawal().await;
+
+    let lines = RepeatLimit::per_minute(1);
+    while let Err(reason) = check_stop(core, dialer, files).await {
+        let hint = "a restart rebuilds the database without other members, but only if the log is complete";
+        lines.report(|_| tracing::warn!(%reason, hint, "the repair of this member waits"));
+        tokio::time::sleep(4 * ROUND_INTERVAL).await;
+    }
+    core.lifecycle.ask_for_restart();
+}
+
+async fn check_stop(core: &Core, dialer: &Dialer, files: &RepairFiles) -> anyhow::Result<()> {
+    let (cluster, survey) = ask_others(core, dialer).await;
+    let member_id = core.config.member_id;
+    let remains = Remains::of(cluster.cluster_id, member_id);
+    let files = files.clone();
+    let local = tokio::task::spawn_blocking(move || files.look(remains)).await??;
+    Ok(repair::check_stop(&local, member_id, &cluster, &survey)?)
+}
+
+/// If a repair has added this member as a learner, proposes its promotion once it has caught up, until it votes.
+pub async fn become_voter(core: &Core, dialer: &Dialer) {
+    let own = core.config.member_id;
+    let is_voter = || core.reader.members().voters().any(|voter| voter.id == own);
+    if !repair::promotes_itself(own) || is_voter() {
+        return;
+    }
+
+    let lines = RepeatLimit::per_minute(1);
+    while !is_voter() {
+        // After a linearizable read, this member has applied everything that was committed a moment ago.
+        let is_fit = core.lifecycle.is_ready() && core.linearize().await.is_ok() && core.lifecycle.damage().is_none();
+        if is_fit
+            && !is_voter()
+            && let Err(reason) = propose_promotion(core, dialer).await
+        {
+            lines.report(|_| tracing::warn!(%reason, "this repaired member waits for its promotion to a voter"));
+        }
+        tokio::time::sleep(ROUND_INTERVAL).await;
+    }
+    tracing::info!("the repair of this member is complete; it votes again");
+}
+
+async fn propose_promotion(core: &Core, dialer: &Dialer) -> anyhow::Result<()> {
+    let (cluster, survey) = ask_others(core, dialer).await;
+    let proposal = repair::promotion(cluster.cluster_id, core.config.member_id, &survey)?;
+    Ok(survey::propose(dialer, &proposal).await?)
+}
+
+/// Asks whether this member was removed by a repair of its own, so that its disk is a copy from before that repair.
+/// Returns the member that has its place now. Blocks until the others have answered.
+pub fn find_successor(core: &Core, dialer: &Dialer, flags: &Flags) -> Option<Member> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+    let (cluster, survey) = runtime.block_on(ask_others(core, dialer));
+    repair::find_successor(cluster.cluster_id, core.config.member_id, flags, &survey).cloned()
+}
+
+/// Returns this member's own list, and the answers of the other members in it.
+async fn ask_others(core: &Core, dialer: &Dialer) -> (PeerMembers, Survey) {
+    let members: Vec<_> = core.reader.members().members.values().cloned().collect();
+    let others = members.iter().filter(|member| member.id != core.config.member_id);
+    let survey = survey::ask(dialer, &others.flat_map(|member| member.peer_urls.clone()).collect()).await;
+    (PeerMembers { cluster_id: core.config.cluster_id, members, ..PeerMembers::default() }, survey)
+}

@@ -1,0 +1,36 @@
+//! Starts this program again in the same process, for a member that needs a new start to repair itself. So a repair
+//! needs no supervisor, and one that exists sees no exit.
+
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
+
+use kvorum_base::shell;
+use kvorum_server::log::{self, Level, Value};
+
+/// The variable that tells the new run that it follows an earlier one. Its name is not that of a flag.
+const IS_RESTART: &str = "_KVORUM_RESTARTED";
+
+/// Whether this process has run a member before.
+pub fn is_restart() -> bool {
+    std::env::var_os(IS_RESTART).is_some()
+}
+
+/// Replaces the process by a new run with the same command line. Returns only if that fails.
+pub fn run_again() -> ExitCode {
+    log::emit(Level::Warn, "starting again, to recover from lost or damaged data", &[]);
+    log::flush();
+
+    // An upgrade of the package may have deleted the running program's file.
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    let program = std::env::current_exe().ok().filter(|path| path.exists()).map_or_else(|| name.clone(), Into::into);
+    let error = Command::new(program).arg0(name).args(arguments).env(IS_RESTART, "1").exec();
+    log::emit(Level::Fatal, "cannot start again", &[("error", Value::Text(error.to_string()))]);
+    ExitCode::FAILURE
+}
+
+/// Tells an operator how the member repairs itself. `arguments` is the command line without secrets.
+pub fn repair_hint(arguments: &[String]) -> String {
+    let command = shell::command_line(arguments);
+    format!("to let this member repair itself, run `{command} --auto-repair`, or set that flag where it is configured")
+}

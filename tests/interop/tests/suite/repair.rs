@@ -1,0 +1,378 @@
+//! Members that get their data back by themselves: with `--auto-repair`, or after all disks went back to older copies.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use kvorum_api::etcdserverpb as pb;
+use kvorum_interop::damage_trial;
+use kvorum_testkit::client::{key_range, put};
+use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS, initial_cluster};
+use kvorum_testkit::wait::{run, until, until_value};
+use kvorum_testkit::{Client, command, damage, tools};
+
+const VALUE: &str = "balance=1000";
+const REPAIR: &str = "--auto-repair";
+
+/// With these flags a log soon loses its beginning, so that it cannot rebuild the database. A new member gets a database.
+const SHORT_LOG: [&str; 5] = [
+    "--snapshot-catchup-entries=1",
+    "--wal-segment-bytes=4096",
+    "--snapshot-count=5",
+    "--max-wals=1",
+    "--max-snapshots=1",
+];
+const QUICK: [&str; 3] = [QUICK_ELECTIONS, "--backend-batch-interval=10ms", "--scrub-interval=1ms"];
+
+fn kvorum() -> Program {
+    Program::new("kvorum", &tools::server_under_test())
+}
+
+fn data(member: &Member) -> PathBuf {
+    member.folder().join("data")
+}
+
+/// The names of the folders into which repairs have moved the member's files.
+fn kept_folders(member: &Member) -> Vec<PathBuf> {
+    let children = std::fs::read_dir(data(member)).into_iter().flatten().flatten();
+    let kept = children.filter(|child| child.file_name().to_string_lossy().starts_with("before-repair-"));
+    kept.map(|child| child.path()).collect()
+}
+
+/// Three members that have the key `account`, and whose logs have lost their beginning.
+async fn cluster_with(flags: &[&str]) -> Cluster {
+    let cluster = Cluster::bootstrap(&[&kvorum(); 3], &[&SHORT_LOG[..], &QUICK, flags].concat()).await;
+    put_account(&cluster.members[0]).await;
+    for member in &cluster.members {
+        until("the log has lost its beginning", async || {
+            member.client().put("filler", [0; 3_000]).await;
+            let first = data(member).join("member/wal/0000000000000000-0000000000000000.wal");
+            if first.exists() { Err("it has not") } else { Ok(()) }
+        })
+        .await;
+    }
+    cluster
+}
+
+/// Puts the value into a page of its own, which no later commit copies.
+async fn put_account(member: &Member) {
+    member.client().put("account", format!("{:5000}{VALUE}", "")).await;
+    until_value("the value is committed", || damage::is_stored(&data(member), VALUE.as_bytes()), |is| *is).await;
+}
+
+fn flip_bit(member: &Member) {
+    damage::flip_bit(&data(member), VALUE.as_bytes());
+}
+
+fn lose_disk(member: &mut Member) {
+    member.kill();
+    std::fs::remove_dir_all(data(member)).expect("it exists");
+}
+
+/// Waits until the member serves a linearizable read, which a learner does not. Returns its id and the value.
+async fn read(member: &Member, key: &str) -> (u64, Option<String>) {
+    let reply = until("the member serves", async || Client::new(member.url()).kv().range(key_range(key)).await).await;
+    let reply = reply.into_inner();
+    let value = reply.kvs.first().map(|found| String::from_utf8_lossy(&found.value).trim().to_owned());
+    (reply.header.expect("a header").member_id, value)
+}
+
+async fn ids(member: &Member) -> Vec<u64> {
+    let list = Client::new(member.url()).cluster().member_list(pb::MemberListRequest { linearizable: false }).await;
+    list.expect("a member list").into_inner().members.iter().map(|member| member.id).collect()
+}
+
+/// Waits until the member votes under a new id, and has the data.
+async fn assert_replaced(member: &mut Member) {
+    member.until_logged("the repair of this member is complete").await;
+    let (id, value) = read(member, "account").await;
+    assert_eq!(value.as_deref(), Some(VALUE));
+    let listed = ids(member).await;
+    assert!(id != member.id && listed.contains(&id) && listed.len() == 3, "{id:x} in {listed:x?}");
+    member.id = id;
+}
+
+#[test]
+fn a_running_leader_with_damage_replaces_itself_and_keeps_its_files() {
+    run(async {
+        let mut cluster = cluster_with(&[REPAIR]).await;
+        cluster.move_leader(0).await;
+        flip_bit(&cluster.members[0]);
+        assert_replaced(&mut cluster.members[0]).await;
+
+        let [kept] = &kept_folders(&cluster.members[0])[..] else { panic!("one folder is kept") };
+        let mut verify = command::kvorumutl();
+        verify.args(["verify", "--data-dir"]).arg(kept);
+        command::finish(verify, "").check(1, &["does not match its checksum"]);
+    });
+}
+
+#[test]
+fn a_second_repair_within_a_day_waits_for_the_operator() {
+    run(async {
+        let mut cluster = cluster_with(&[REPAIR]).await;
+        let victim = &mut cluster.members[2];
+        lose_disk(victim);
+        victim.launch().expect("it starts");
+        assert_replaced(victim).await;
+
+        until_value("the value is stored", || damage::is_stored(&data(victim), VALUE.as_bytes()), |is| *is).await;
+        flip_bit(victim);
+        victim.until_logged("repaired less than a day ago").await;
+        assert!(ids(&cluster.members[0]).await.contains(&cluster.members[2].id));
+
+        let victim = &mut cluster.members[2];
+        std::fs::remove_file(data(victim).join("repair")).expect("the note exists");
+        until_value("it is repaired again", || victim.log().matches("it votes again").count(), |n| *n == 2).await;
+        assert_replaced(victim).await;
+    });
+}
+
+/// kubeadm's first member keeps the flags of a cluster of one, and its second member those of a cluster of two.
+#[test]
+fn a_member_with_an_empty_disk_returns_although_its_flags_are_older_than_the_cluster() {
+    run(async {
+        let mut cluster = cluster_with(&[REPAIR]).await;
+        for index in 0..2 {
+            let named = initial_cluster(&cluster.members[..=index]);
+            let member = &mut cluster.members[index];
+            member.set_initial_cluster(named, index > 0);
+            lose_disk(member);
+            member.launch().expect("it starts");
+            assert_replaced(member).await;
+        }
+    });
+}
+
+#[test]
+fn a_member_replaces_itself_among_members_of_etcd_with_tls_and_authentication() {
+    run(async {
+        let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+        let etcd = Program::new("etcd", &etcd);
+        let flags = [QUICK_ELECTIONS, "--peer-auto-tls", "--bcrypt-cost=4"];
+        let mut cluster = Cluster::bootstrap(&[&kvorum(), &etcd, &etcd], &flags).await;
+        let control = |member: &Member, line: &str| {
+            let mut command = command::kvorumctl();
+            command.args(["--endpoints", member.url()]).args(line.split(' '));
+            command::finish(command, "")
+        };
+        for line in ["put key stored", "user add root:secret", "user grant-role root root", "auth enable"] {
+            control(&cluster.members[0], line).check(0, &[]);
+        }
+
+        let victim = &mut cluster.members[0];
+        assert!(victim.peer_url().starts_with("https"));
+        lose_disk(victim);
+        victim.set_flags(flags.iter().chain([&REPAIR]).map(ToString::to_string).collect());
+        victim.launch().expect("it starts");
+        victim.until_logged("the repair of this member is complete").await;
+        control(victim, "--user=root:secret get key").check(0, &["stored"]);
+    });
+}
+
+#[test]
+fn a_repair_changes_nothing_until_the_others_have_a_quorum() {
+    run(async {
+        let mut cluster = cluster_with(&[REPAIR]).await;
+        cluster.members[1].kill();
+        flip_bit(&cluster.members[2]);
+
+        // The damaged member keeps running, because the cluster needs its vote.
+        cluster.members[2].until_logged("the quorum needs 2 healthy voters besides this member, and has 1").await;
+        until("a write succeeds", async || cluster.client(0).try_put(put("during", "")).await).await;
+
+        cluster.members[2].kill();
+        cluster.members[2].launch().expect("it starts");
+        cluster.members[2].until_logged("no other member answers that has a working quorum").await;
+        assert!(kept_folders(&cluster.members[2]).is_empty() && !data(&cluster.members[2]).join("repair").exists());
+
+        cluster.members[1].launch().expect("it starts");
+        assert_replaced(&mut cluster.members[2]).await;
+    });
+}
+
+#[test]
+fn a_repair_continues_after_a_crash_at_any_stage() {
+    run(async {
+        let mut cluster = cluster_with(&[REPAIR]).await;
+        let victim = &mut cluster.members[2];
+        victim.stop();
+        flip_bit(victim);
+        for stage in ["Removing", "Joining", "null"] {
+            victim.launch().expect("it starts");
+            // A later stage will do, if this one has passed between two looks.
+            let note = || std::fs::read_to_string(data(victim).join("repair")).unwrap_or_default();
+            let is_reached = |note: &String| note.contains(stage) || note.contains("null");
+            until_value("the stage is reached", note, is_reached).await;
+            victim.kill();
+        }
+
+        victim.launch().expect("it starts");
+        let (id, value) = read(victim, "account").await;
+        assert!(id != victim.id && value.as_deref() == Some(VALUE));
+        assert_eq!((ids(victim).await.len(), kept_folders(victim).len()), (3, 1));
+    });
+}
+
+#[test]
+fn the_damaged_files_of_another_member_are_left_alone() {
+    run(async {
+        let mut cluster = cluster_with(&[REPAIR]).await;
+        cluster.members[2].stop();
+        let mut foreign = cluster_with(&[]).await;
+        foreign.members[0].stop();
+        flip_bit(&foreign.members[0]);
+
+        let victim = &mut cluster.members[2];
+        std::fs::remove_dir_all(data(victim)).expect("it exists");
+        std::fs::rename(data(&foreign.members[0]), data(victim)).expect("it is moved");
+        victim.restart().expect_err("the files are another member's");
+        assert!(victim.log().contains("the files are not those of") && kept_folders(victim).is_empty());
+        assert!(ids(&cluster.members[0]).await.contains(&cluster.members[2].id));
+    });
+}
+
+#[test]
+fn a_restored_database_without_its_log_is_not_replaced_by_the_old_data() {
+    run(async {
+        let mut cluster = cluster_with(&[REPAIR]).await;
+        let founders = initial_cluster(&cluster.members);
+        let victim = &mut cluster.members[2];
+        let backup = victim.folder().file("backup.db");
+        let save = ["--endpoints", victim.url(), "snapshot", "save", &backup];
+        tools::run(command::kvorumctl().args(save)).expect("a backup");
+        lose_disk(victim);
+
+        // The restore gets a `--wal-dir` that the member does not have.
+        let mut restore = command::kvorumutl();
+        restore.args(["snapshot", "restore", &backup, "--name", &victim.name, "--initial-cluster", &founders]);
+        restore.args(["--initial-advertise-peer-urls", victim.peer_url(), "--wal-dir", &victim.folder().file("wal")]);
+        tools::run(restore.arg("--data-dir").arg(data(victim))).expect("a restore");
+        victim.restart().expect_err("the log is missing");
+        assert!(victim.log().contains("Wrong --wal-dir?") && kept_folders(victim).is_empty());
+    });
+}
+
+#[test]
+fn a_copy_from_before_a_repair_is_repaired_too() {
+    run(async {
+        let mut cluster = cluster_with(&[REPAIR]).await;
+        let victim = &mut cluster.members[2];
+        victim.stop();
+        std::fs::rename(data(victim), victim.folder().join("copy")).expect("it is moved");
+        victim.launch().expect("it starts");
+        assert_replaced(victim).await;
+
+        lose_disk(victim);
+        std::fs::rename(victim.folder().join("copy"), data(victim)).expect("it is moved");
+        victim.launch().expect("it starts");
+        until_value("it is repaired again", || victim.log().matches("it votes again").count(), |n| *n == 2).await;
+        assert_replaced(victim).await;
+    });
+}
+
+#[test]
+fn without_the_flag_the_member_prints_the_command_that_repairs_it() {
+    run(async {
+        let mut cluster = cluster_with(&[]).await;
+        let victim = &mut cluster.members[2];
+        victim.stop();
+        flip_bit(victim);
+        victim.restart().expect_err("the database is damaged");
+        assert!(kept_folders(victim).is_empty());
+
+        let log = victim.log();
+        let printed = log.split_once("repair itself, run `").and_then(|(_, rest)| rest.split_once('`'));
+        let command = format!("exec {}", printed.expect("a command").0);
+        victim.set_program("sh".as_ref(), &["-c", &command]);
+        victim.launch().expect("it starts");
+        assert_replaced(victim).await;
+    });
+}
+
+#[test]
+fn a_lone_member_rebuilds_its_database_from_its_log() {
+    run(async {
+        let member = Member::start(&tools::server_under_test(), &[&QUICK[..], &[REPAIR]].concat()).expect("it starts");
+        put_account(&member).await;
+        let before = read(&member, "account").await;
+        flip_bit(&member);
+        member.until_logged("rebuilding it from the log").await;
+        assert_eq!((read(&member, "account").await, kept_folders(&member).len()), (before, 1));
+    });
+}
+
+/// Copies the members' disks one after the other, with a write before each copy, and puts all copies back.
+async fn roll_back_all(size: usize) -> Cluster {
+    let mut cluster = Cluster::bootstrap(&vec![&kvorum(); size], &[QUICK_ELECTIONS]).await;
+    for index in 0..size {
+        let member = &mut cluster.members[index];
+        until("a write succeeds", async || member.client().try_put(put("counter", index.to_string())).await).await;
+        // Members hear with the leader's next ticks how far the others have stored the log.
+        let lease = member.client().grant(1).await;
+        until("the lease expires", async || match member.client().time_to_live(lease).await.ttl {
+            ..0 => Ok(()),
+            ttl => Err(ttl),
+        })
+        .await;
+
+        member.stop();
+        let copy = member.folder().join("copy");
+        tools::run(Command::new("cp").arg("-R").args([data(member), copy])).expect("the folder is copied");
+        member.restart().expect("it starts");
+    }
+
+    until("a write succeeds", async || cluster.client(0).try_put(put("counter", "lost")).await).await;
+    cluster.members.iter_mut().for_each(lose_disk);
+    for member in &cluster.members {
+        std::fs::rename(member.folder().join("copy"), data(member)).expect("the copy exists");
+    }
+    cluster
+}
+
+async fn assert_newest_copy_is_served(cluster: &Cluster) {
+    let newest = (cluster.members.len() - 1).to_string();
+    for member in &cluster.members {
+        assert_eq!(read(member, "counter").await, (member.id, Some(newest.clone())));
+    }
+    assert!(cluster.members[0].log().contains("Acknowledged writes may be lost"));
+}
+
+#[test]
+fn older_copies_of_all_disks_continue_with_the_newest() {
+    run(async {
+        let mut cluster = roll_back_all(5).await;
+        cluster.members.iter_mut().for_each(|member| member.launch().expect("it starts"));
+        assert_newest_copy_is_served(&cluster).await;
+
+        // What the members remember from before the copies must not stop them later.
+        cluster.members.iter_mut().for_each(Member::kill);
+        cluster.members.iter_mut().for_each(|member| member.launch().expect("it starts"));
+        assert_newest_copy_is_served(&cluster).await;
+    });
+}
+
+#[test]
+fn older_copies_wait_for_a_silent_voter() {
+    run(async {
+        let mut cluster = roll_back_all(3).await;
+        cluster.members[..2].iter_mut().for_each(|member| member.launch().expect("it starts"));
+        cluster.members[0].until_logged("does not answer, and may have the newest data").await;
+        let early = tokio::time::timeout(Duration::from_secs(3), read(&cluster.members[1], "counter")).await;
+        assert!(early.is_err(), "two older copies serve {early:?}");
+
+        cluster.members[2].launch().expect("it starts");
+        assert_newest_copy_is_served(&cluster).await;
+    });
+}
+
+/// `cargo xtask faults --damages N` runs more of these.
+#[test]
+fn no_random_damage_reaches_a_client() {
+    for (seed, size) in (1..=12).zip([1, 3].into_iter().cycle()) {
+        run(async {
+            let outcome = damage_trial::run(&tools::server_under_test(), seed, size).await;
+            println!("seed {seed}: {:?}", outcome.unwrap_or_else(|failure| panic!("{failure}")));
+        });
+    }
+}
