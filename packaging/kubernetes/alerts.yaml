@@ -36,11 +36,21 @@ groups:
 
       - alert: KvorumDatabaseIsDamaged
         expr: kvorum_database_damaged{job="kvorum"} == 1
+        for: 5m
         labels: {severity: page}
         annotations:
-          summary: The database of {{ $labels.instance }} is damaged
+          summary: The database of {{ $labels.instance }} is damaged, and the member does not repair itself
           description: >-
-            The member refuses clients, but still votes. Check its disk. Stop the member, and replace it with `kvorumctl member replace`.
+            The member refuses clients, but still votes. With --auto-repair, its log says what the repair waits for. Without that
+            flag, check the member's disk, and restart the member with the flag.
+
+      - alert: KvorumMemberWasRepaired
+        expr: time() - (kvorum_last_repair_time_seconds{job="kvorum"} > 0) < 86400
+        labels: {severity: ticket}
+        annotations:
+          summary: The member {{ $labels.instance }} had lost data, and has repaired itself
+          description: >-
+            Its log has the cause. Check its disk, and then remove the folder before-repair-TIME from its data directory.
 
       - alert: KvorumIsAlmostFull
         expr: >-

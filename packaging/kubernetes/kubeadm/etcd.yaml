@@ -43,6 +43,7 @@ spec:
         - --feature-gates=InitialCorruptCheck=true
         - --snapshot-count=10000
         - --watch-progress-notify-interval=5s
+        - --auto-repair
       ports:
         - name: probe-port
           containerPort: 2381

@@ -62,6 +62,7 @@ spec:
             - --advertise-client-urls={{ $own }}:2379
             - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
             - --listen-metrics-urls=http://0.0.0.0:2381
+            - --auto-repair
             - --auto-compaction-mode=periodic
             - --auto-compaction-retention=1h
             {{- if .Values.tls.enabled }}

@@ -33,6 +33,7 @@ var healthy = []string{
 	`kvorum_recent_incidents{instance="a",kind="crash"} 3x400`,
 	`kvorum_recent_incidents_severity{instance="a",kind="crash"} 1x400`,
 	`kvorum_archive_lag_seconds{instance="a"} 5x400`,
+	`kvorum_last_repair_time_seconds{instance="a"} 0x400`,
 }
 
 // situations have the series that differ from those of a healthy cluster, and the alerts that they must cause.
@@ -75,6 +76,11 @@ var situations = []struct {
 		"a database is damaged",
 		[]string{`kvorum_database_damaged{instance="a"} 1x400`},
 		[]string{"KvorumDatabaseIsDamaged"},
+	},
+	{
+		"a member has repaired itself",
+		[]string{`kvorum_last_repair_time_seconds{instance="a"} 60x400`},
+		[]string{"KvorumMemberWasRepaired"},
 	},
 	{
 		"the database is almost full",
