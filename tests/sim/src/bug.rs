@@ -93,10 +93,22 @@ pub enum Bug {
     CallersIgnored,
     /// A start cuts off what looks like a torn end of the log before it has judged the data.
     LogOpenedBeforeVerdict,
+    /// A member that has lost its data joins again under its old id. This bug and all that follow need repairs.
+    OldIdReused,
+    /// A member moves its files aside before its removal is committed.
+    FilesMovedBeforeRemoval,
+    /// A leader sends its database without verifying it.
+    DonorDoesNotVerify,
+    /// A request for a removal names the peer URL instead of the id, so its repetition removes the new member.
+    RemovalNamesPeerUrl,
+    /// Members on older copies choose the newest among those that answer.
+    SilentVoterIgnored,
+    /// Members on older copies vote as if they had forgotten no entry.
+    OlderCopiesVoteFreely,
 }
 
 impl Bug {
-    pub const ALL: [Self; 44] = [
+    pub const ALL: [Self; 50] = [
         Self::VoteNotPersisted,
         Self::AckBeforeSync,
         Self::LeaderCountsItself,
@@ -141,5 +153,16 @@ impl Bug {
         Self::SilenceCountsAsEmpty,
         Self::CallersIgnored,
         Self::LogOpenedBeforeVerdict,
+        Self::OldIdReused,
+        Self::FilesMovedBeforeRemoval,
+        Self::DonorDoesNotVerify,
+        Self::RemovalNamesPeerUrl,
+        Self::SilentVoterIgnored,
+        Self::OlderCopiesVoteFreely,
     ];
+
+    /// Whether the bug shows only in runs with repairs.
+    pub fn needs_repairs(self) -> bool {
+        Self::ALL.into_iter().skip_while(|bug| *bug != Self::OldIdReused).any(|bug| bug == self)
+    }
 }

@@ -11,7 +11,7 @@ use kvorum_sim::options::Theme;
 use kvorum_sim::{Bug, Options, Report, run};
 
 const USAGE: &str = "usage: kvorum-sim [--seconds N | --operations N | --seeds N] [OPTIONS]
-       kvorum-sim --seed S [--trace] [--archive | --restores | --lost-disks] [--bug NAME]
+       kvorum-sim --seed S [--trace] [--archive | --restores | --lost-disks | --repairs] [--bug NAME]
 
 Runs simulated clusters with fresh seeds, for 60 seconds unless a limit is given, or repeats seed S.
   --jobs N      use N threads (1)
@@ -20,6 +20,7 @@ Runs simulated clusters with fresh seeds, for 60 seconds unless a limit is given
   --archive     let the members archive, destroy them all, and restore
   --restores    restore members and clusters, and roll disks back
   --lost-disks  start members on empty or damaged disks
+  --repairs     let members replace themselves, or return from older copies of their disks
   --bug NAME    plant a bug of tests/sim/src/bug.rs
   --trace       print every event";
 
@@ -46,12 +47,14 @@ struct Command {
     archives: bool,
     restores: bool,
     lost_disks: bool,
+    repairs: bool,
 }
 
 impl Command {
     fn options(&self, seed: u64) -> Options {
         let options =
             Options { bug: self.bug, archives: self.archives, restores: self.restores, ..Options::from_seed(seed) };
+        let options = if self.repairs { options.with_repairs() } else { options };
         if self.lost_disks { options.with_lost_disks() } else { options }
     }
 }
@@ -82,6 +85,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<Command> {
         archives: false,
         restores: false,
         lost_disks: false,
+        repairs: false,
     };
     while let Some(argument) = arguments.next() {
         let mut number = || arguments.next()?.parse().ok();
@@ -95,6 +99,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Option<Command> {
             "--archive" => command.archives = true,
             "--restores" => command.restores = true,
             "--lost-disks" => command.lost_disks = true,
+            "--repairs" => command.repairs = true,
             "--trace" => command.keeps_trace = true,
             "--bug" => command.bug = Some(named(&Bug::ALL, &arguments.next()?)?),
             "--theme" => command.theme = Some(named(&Theme::ALL, &arguments.next()?)?),

@@ -42,6 +42,8 @@ pub struct Options {
     pub restores: bool,
     /// Members start on empty or damaged disks; see [`Self::with_lost_disks`].
     pub lost_disks: bool,
+    /// Members replace themselves, or return from older copies of their disks; see [`Self::with_repairs`].
+    pub repairs: bool,
     pub bug: Option<Bug>,
     /// Also keeps the trace as text.
     pub keeps_trace: bool,
@@ -105,6 +107,7 @@ impl Options {
             archives: false,
             restores: false,
             lost_disks: false,
+            repairs: false,
             bug: None,
             keeps_trace: false,
         }
@@ -120,13 +123,20 @@ impl Options {
         }
     }
 
+    /// Lets members lose their data after the faults, and return by themselves. That takes at least two voters.
+    pub fn with_repairs(self) -> Self {
+        let voters = if self.voters == 1 { 3 } else { self.voters };
+        Self { repairs: true, voters, milliseconds: self.milliseconds / 2, scripted_calls: 0, ..self }
+    }
+
     /// The command that repeats the run.
     pub fn command(&self) -> String {
         let bug = self.bug.map_or_else(String::new, |bug| format!(" --bug {bug:?}"));
         let archive = if self.archives { " --archive" } else { "" };
         let restores = if self.restores { " --restores" } else { "" };
         let lost_disks = if self.lost_disks { " --lost-disks" } else { "" };
-        format!("cargo xtask simulate --seed {}{bug}{archive}{restores}{lost_disks}", self.seed)
+        let repairs = if self.repairs { " --repairs" } else { "" };
+        format!("cargo xtask simulate --seed {}{bug}{archive}{restores}{lost_disks}{repairs}", self.seed)
     }
 }
 

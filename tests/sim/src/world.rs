@@ -20,6 +20,7 @@ mod machine;
 mod membership;
 mod messages;
 mod network;
+mod older_copies;
 mod persistence;
 mod planted;
 mod progress;
@@ -27,10 +28,12 @@ mod readers;
 mod recovery;
 mod refusals;
 mod renewals;
+mod repairs;
 mod restores;
 mod snapshots;
 mod state;
 mod strangers;
+mod surveys;
 mod timing;
 mod waiters;
 mod watchers;
@@ -187,6 +190,9 @@ impl World {
         if self.options.lost_disks {
             return self.run_with_lost_disks();
         }
+        if self.options.repairs {
+            return self.run_with_repairs();
+        }
         self.begin()?;
         if self.archives.is_some() { self.run_until_destroyed() } else { self.finish() }
     }
@@ -209,14 +215,20 @@ impl World {
     }
 
     fn finish(&mut self) -> Result<(), Violation> {
+        self.run_until_steady()?;
+        self.run_for(watchers::PUMP_MILLISECONDS_MAX)?;
+        self.check_end()
+    }
+
+    /// Runs through the faults, and until the cluster is steady and idle.
+    fn run_until_steady(&mut self) -> Result<(), Violation> {
         while !self.check_progress()? {
             self.run_for(PROGRESS_CHECK_MILLISECONDS)?;
             if !self.is_calm && self.now >= self.options.milliseconds {
                 self.calm_down();
             }
         }
-        self.run_for(watchers::PUMP_MILLISECONDS_MAX)?;
-        self.check_end()
+        Ok(())
     }
 
     /// No new fault begins from here on.

@@ -53,6 +53,13 @@ impl DurableFirst {
         Ok(())
     }
 
+    /// Forgets what a member had synced, because its disk went back to an older copy.
+    pub fn forget(&mut self, member: MemberId) {
+        self.synced.remove(&member);
+        self.changes.remove(&member);
+        self.ballots.remove(&member);
+    }
+
     pub fn synced(&self, member: MemberId) -> LogExtent {
         self.synced.get(&member).copied().unwrap_or_default()
     }

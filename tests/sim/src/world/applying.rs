@@ -130,6 +130,10 @@ impl World {
             self.record_lease_request(&request)?;
             request.header.expect("every request is numbered").id
         };
+        // A repair's proposals have no request id, and may be repeated.
+        if id == 0 {
+            return Ok(());
+        }
         let now = self.stamp();
         self.invariants.applied_once.record_applied(id, entry.index, now)
     }

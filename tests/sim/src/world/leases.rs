@@ -107,6 +107,12 @@ impl World {
         Ok(())
     }
 
+    /// Runs an idle cluster until the holders have taken their last turn. No handovers follow.
+    pub(super) fn dismiss_holders(&mut self) -> Result<(), Violation> {
+        self.leases.ends_with_handovers = false;
+        self.run_for(self.reply_milliseconds_max() + ELECTION_MILLISECONDS)
+    }
+
     /// An operator moves leadership again and again, until the leases that clients have abandoned are gone.
     fn keep_handing_over(&mut self) -> Result<(), Violation> {
         if !self.leases.ends_with_handovers || self.leases.have_all_ended() {

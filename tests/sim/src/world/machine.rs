@@ -9,6 +9,7 @@ use std::time::Duration;
 use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::random::Random;
+use kvorum_cluster::survey::Resumption;
 use kvorum_cluster::verdict::{Data, Disk, Exposure, Flags, Founding, Intent};
 use kvorum_disk::history::HistoryFile;
 use kvorum_disk::wal::{EntryReader, Wal, WalMetadata, WalOptions};
@@ -46,7 +47,7 @@ const DRIFT_MAX: u64 = 10_000;
 /// only then.
 pub const CALENDAR_START: u64 = 1_700_000_000_000;
 
-const LEARNERS_MAX: usize = 2;
+pub const LEARNERS_MAX: usize = 2;
 pub const CLUSTER_ID: u64 = 77;
 pub const LOG_FOLDER: &str = "/member/wal";
 pub const MEMBER_FOLDER: &str = "/member";
@@ -80,6 +81,11 @@ pub struct Machine {
     pub running: Option<Running>,
     /// The member had run before its disk was emptied.
     pub has_lost_disk: bool,
+    /// Its database has damage that only a full copy meets, and whether it has met that damage.
+    pub has_damage: bool,
+    pub has_withdrawn: bool,
+    /// The terms on which it has returned from an older copy of its disk.
+    pub resumption: Option<Resumption>,
     /// Joins the cluster instead of bootstrapping it.
     pub joins: bool,
     /// Has learned of its removal, and stops for good.
@@ -173,6 +179,9 @@ impl Machine {
             inquiry: None,
             running: None,
             has_lost_disk: false,
+            has_damage: false,
+            has_withdrawn: false,
+            resumption: None,
             joins: initial_members.is_empty(),
             is_removed: false,
             faults: MachineFaults::default(),
@@ -301,8 +310,14 @@ impl Machine {
             ConsensusConfig { member_id: self.id, election_ticks: ELECTION_TICKS, pre_vote: true, seed };
         let mut consensus = Consensus::new(&consensus_config, start).map_err(text)?;
         consensus.limit_log_window(self.window_entries);
+        let mut floor = self.resumption.as_ref().map(Resumption::floor).unwrap_or_default();
+        if options.bug == Some(Bug::OlderCopiesVoteFreely) {
+            floor.newest = Position::default();
+        }
+        consensus.resume_after_rollback(floor);
         // Such a machine changes between etcd and Kvorum.
-        let is_other_program = self.is_go && !options.restores && !options.lost_disks && !seed.is_multiple_of(4);
+        let needs_history = options.restores || options.lost_disks || options.repairs;
+        let is_other_program = self.is_go && !needs_history && !seed.is_multiple_of(4);
         let history = (!is_other_program && options.bug != Some(Bug::HistoryNotTold))
             .then(|| HistoryFile::new(file_system, Path::new(MEMBER_FOLDER)));
         let stored = history.as_ref().filter(|_| options.bug != Some(Bug::HistoryNotStored)).map(HistoryFile::read);

@@ -49,6 +49,7 @@ impl World {
             let voters = (1..=self.options.voters as u64).collect();
             metadata.conf_state = Some(raftpb::ConfState { voters, ..raftpb::ConfState::default() });
         }
+        let is_intact = self.verify_database(machine, &contents);
         let database = write_database(&self.machines[machine].disk, &contents);
         let delay = self.random.between(20, self.options.transfer_max);
         let is_cut = self.network.link(machine, receiver).cut_until > self.now;
@@ -56,7 +57,7 @@ impl World {
         let envelope = Box::new(self.check_sent(machine, message)?);
         self.trace("send snapshot", machine, to.0);
         match database {
-            Ok(database) if !is_lost => {
+            Ok(database) if is_intact && !is_lost => {
                 self.after(delay, Event::DeliverSnapshot { from: machine, start, to: receiver, envelope, database })
             }
             _ => self.step_after(delay, machine, Step::SnapshotReported { to, arrived: false }),

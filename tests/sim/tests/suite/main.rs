@@ -3,5 +3,6 @@
 mod archives;
 mod lost_disks;
 mod planted;
+mod repairs;
 mod restores;
 mod seeds;

@@ -19,6 +19,7 @@ fn find(bug: Bug, guarantee: &str, themes: &[Theme]) {
     let all = (first..).map(|seed| Options { bug: Some(bug), restores, ..Options::from_seed(seed) });
     let loses_disks = matches!(bug, Bug::SilenceCountsAsEmpty | Bug::CallersIgnored | Bug::LogOpenedBeforeVerdict);
     let all = all.map(|options| if loses_disks { options.with_lost_disks() } else { options });
+    let all = all.map(|options| if bug.needs_repairs() { options.with_repairs() } else { options });
     for (tried, options) in (1..=SEEDS_MAX).zip(all.filter(|one| themes.is_empty() || themes.contains(&one.theme))) {
         match run(&options).violation {
             Some(violation) if violation.guarantee == guarantee => {
@@ -91,4 +92,10 @@ planted! {
     silence_that_counts_as_an_empty_disk => SilenceCountsAsEmpty, "silence is no evidence";
     a_lone_founder_that_ignores_its_cluster => CallersIgnored, "strangers neither vote nor serve";
     a_refused_start_that_cuts_off_the_log => LogOpenedBeforeVerdict, "a refused start changes nothing";
+    a_repair_that_reuses_the_old_id => OldIdReused, "votes are remembered";
+    a_repair_that_moves_its_files_too_early => FilesMovedBeforeRemoval, "files stay until the removal";
+    a_donor_that_does_not_verify => DonorDoesNotVerify, "same state";
+    a_repeated_request_that_removes_a_second_member => RemovalNamesPeerUrl, "a repair removes only its old id";
+    a_newest_copy_that_is_chosen_while_a_voter_is_silent => SilentVoterIgnored, "the newest copy is chosen";
+    older_copies_that_elect_one_of_their_own => OlderCopiesVoteFreely, "committed entries are kept";
 }

@@ -1,0 +1,23 @@
+//! Members that replace themselves, and members that return from older copies of their disks.
+
+use std::collections::BTreeSet;
+
+use kvorum_sim::{Options, run};
+
+#[test]
+#[ignore = "long"]
+fn members_that_have_lost_data_return_and_break_no_guarantee() {
+    let mut seen = BTreeSet::new();
+    for seed in 9_000..9_080 {
+        let options = Options::from_seed(seed).with_repairs();
+        let report = run(&options);
+        if let Some(violation) = &report.violation {
+            panic!("{violation}\nrepeat with: {}", options.command());
+        }
+        seen.extend(report.counts.into_keys());
+    }
+
+    for what in ["voter repaired", "repair waits", "donor finds damage", "older copy waits", "older copies resumed"] {
+        assert!(seen.contains(what), "too rare: {what}");
+    }
+}
