@@ -48,6 +48,8 @@ commands:
   faults [--profile cloud|distant] [--kvorum PATH] [--minutes N] [--seed S] [--members 3|5] [--round-seconds N]
          [--rounds N] [--why-percent N]
                    inject faults into clusters of real processes under load, and check what clients saw
+  faults --damages N [--kvorum PATH] [--seed S] [--members 1|3]
+                   damage the files of real members N times, and check that no client sees it
   lint             check generated code, map, book, both READMEs, pictures, dependencies (with cargo-deny),
                    format, the width of lines and lints
   measure --etcd PATH [--kvorum PATH --build NAME] [--only TABLE,...] [--scale N]

@@ -28,13 +28,15 @@
 //! [`workload`] records and checks what the clients of all following workloads see, [`crash`] writes until the server
 //! is killed and checks its data afterwards, [`disk`] also loses unsynced writes, [`machine`] combines the two,
 //! [`load`] keeps clusters busy, [`full_speed`] changes leaders
-//! under maximum load, [`faults`] injects faults into whole clusters, [`migration`] moves a cluster from etcd to Kvorum
+//! under maximum load, [`faults`] injects faults into whole clusters, [`damage_trial`] damages one member's files,
+//! [`migration`] moves a cluster from etcd to Kvorum
 //! and back, [`year`] operates one from its first start to the loss of its quorum, [`transcript`] compares the output
 //! of two command line tools, [`hostile`] generates messages that no normal client would send.
 
 pub mod call;
 pub mod compare;
 pub mod crash;
+pub mod damage_trial;
 pub mod differ;
 pub mod disk;
 pub mod faults;
