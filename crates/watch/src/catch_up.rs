@@ -2,10 +2,11 @@
 //! synced.
 //!
 //! Watchers that need the same revision next form a *group* and share one history read. A group that reaches the
-//! revision of another group merges with it. The groups take turns, each with one read (a *window*), so a group that is
-//! far behind does not delay the others. A window is delivered in *slices*, between which the thread does other work.
+//! revision of another group merges with it. [`Schedule`] chooses the group for each read (a *window*). A window is
+//! delivered in *slices*, between which the thread does other work.
 
 mod large;
+mod schedule;
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -16,6 +17,7 @@ use kvorum_store::watch::{Deliveries, Delivery};
 use kvorum_store::{Event, EventBatch, KvBytes, Previous};
 use tokio::sync::Notify;
 
+use self::schedule::Schedule;
 use super::encode::EventRef;
 use super::history::{HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest, needs_lookup};
 use super::hub::Inner;
@@ -51,9 +53,7 @@ type PreviousValues = HashMap<(u32, u32), Option<KvBytes>>;
 struct CatchUp {
     inner: Rc<Inner>,
     history: Rc<dyn HistorySource>,
-    /// The next history read is for the first group of watchers at or above this revision. Groups take turns in
-    /// ascending order, wrapping around.
-    next_position: i64,
+    schedule: Schedule,
     /// The next history read, started while the events of the current read are being delivered.
     prefetched: Option<Prefetched>,
     deliveries: Deliveries,
@@ -66,7 +66,8 @@ struct Prefetched {
 }
 
 pub(super) async fn run(inner: Rc<Inner>, history: Rc<dyn HistorySource>) {
-    let mut task = CatchUp { inner, history, next_position: 0, prefetched: None, deliveries: Deliveries::default() };
+    let mut task =
+        CatchUp { inner, history, schedule: Schedule::default(), prefetched: None, deliveries: Deliveries::default() };
     loop {
         match task.next_group() {
             Some(group) => {
@@ -93,10 +94,8 @@ impl CatchUp {
         }
 
         loop {
-            let upwards = state.by_position.range(self.next_position..).next();
-            let position = *upwards.or_else(|| state.by_position.first_key_value())?.0;
+            let position = self.schedule.choose(&state.by_position)?;
             let group = state.by_position.remove(&position).expect("the position was found above");
-            self.next_position = position.saturating_add(1);
             if !state.groups[group].registry.is_empty() {
                 return Some(group);
             }
@@ -168,7 +167,7 @@ impl CatchUp {
     fn release(&mut self, group: usize) {
         let mut state = self.inner.state.borrow_mut();
         let position = state.groups[group].position;
-        self.next_position = position.saturating_add(1);
+        self.schedule.record_progress(position);
         let done = position > state.delivered && state.promote(group);
         if !done {
             state.queue_group(group);

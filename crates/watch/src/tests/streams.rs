@@ -314,6 +314,36 @@ fn watchers_at_many_revisions_share_their_reads() {
     });
 }
 
+/// After a restart, clients resume at revisions that are many history reads apart.
+#[test]
+fn watchers_that_are_far_apart_need_few_more_reads_than_one() {
+    run(|| async {
+        let mut config = WatchConfig::default();
+        config.limits.history_revisions = 10;
+        let world = World::new(config);
+        for _ in 0..2_000 {
+            world.put("busy", "x");
+        }
+        world.put("quiet", "x");
+        let reads = || world.store.lock().unwrap().reads;
+
+        let mut client = world.client();
+        client.watch(WatchCreateRequest { start_revision: 2, ..create("quiet") });
+        while client.next().await.events.is_empty() {}
+        let one = reads();
+
+        for number in 0..50 {
+            client.watch(WatchCreateRequest { start_revision: 2 + 40 * number, ..create("quiet") });
+        }
+        let mut events = 0;
+        while events < 50 {
+            events += client.next().await.events.len();
+        }
+        let many = reads() - one;
+        assert!(many <= 3 * one, "{many} reads for 50 watchers, {one} for one");
+    });
+}
+
 #[test]
 fn a_half_closed_stream_keeps_its_watchers_and_a_dropped_one_does_not() {
     run(|| async {
