@@ -61,6 +61,28 @@ async fn check_unchanged(member: &Member, before: Fingerprint) {
     assert_eq!(member.core().lifecycle.failure(), None);
 }
 
+/// No machine reads 64 MiB in a millisecond. A member that ignores the deadline answers with all of them.
+#[test]
+fn a_long_range_ends_at_its_deadline() {
+    run(async {
+        let member = start_with(|config| config.store.value_budget_bytes = 0);
+        let client = member.client();
+        for number in 0..64 {
+            client.put(&format!("key-{number}"), &"v".repeat(1 << 20)).await;
+        }
+
+        let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), serializable: true, ..Default::default() };
+        let request = InvalidRequest {
+            path: "/etcdserverpb.KV/Range",
+            body: frame(&all.encode_to_vec()),
+            header: ("grpc-timeout", "1m"),
+            method: "POST",
+            answer: (200, Code::DeadlineExceeded, "context deadline exceeded"),
+        };
+        request.check(&Http2::connect(&client.address).await).await;
+    });
+}
+
 #[test]
 fn invalid_grpc_headers_and_frames() {
     run(async {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvorum_api::EtcdError;
 use kvorum_store::{PendingReply, Progress, ReplyPieces};
 
-use super::store_reply::{StoreReply, check_size};
+use super::store_reply::StoreReply;
 use crate::front::thread::{on_reader_pool, timed_read};
 use crate::front::transport::{BufferedBytesGuard, Status, begin_frame, finish_head};
 use crate::limits::{BACKEND_SLICE_BYTES, RANGE_SLICE_BYTES};
@@ -60,29 +60,23 @@ async fn read(
     mut pending: PendingReply,
     mut progress: Progress,
 ) -> Result<Option<PendingReply>, Status> {
-    let StoreReply { context, owner, respond } = reply;
     loop {
         progress = match progress {
             Progress::Done => return Ok(Some(pending)),
             Progress::More => {
                 tokio::task::yield_now().await;
-                pending.advance(RANGE_SLICE_BYTES).map_err(|error| owner.status(&error))?
+                pending.advance(RANGE_SLICE_BYTES).map_err(|error| reply.owner.status(&error))?
             }
             Progress::NeedsBackend => {
                 let read = move || (pending.advance_with_backend(BACKEND_SLICE_BYTES), pending);
-                let (progress, rest) = timed_read(respond, read).await?;
+                let (progress, rest) = timed_read(&mut reply.respond, read).await?;
                 pending = rest;
-                progress.map_err(|error| owner.status(&error))?
+                progress.map_err(|error| reply.owner.status(&error))?
             }
         };
-        if respond.is_abandoned() {
+        if !reply.should_continue(pending.found_bytes())? {
             return Ok(None);
         }
-        owner.check_deadline()?;
-        if context.core.is_stopping() {
-            return Err(EtcdError::Stopped.into());
-        }
-        check_size(pending.found_bytes())?;
     }
 }
 

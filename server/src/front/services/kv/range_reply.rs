@@ -11,9 +11,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::store_reply::StoreReply;
 use crate::front::thread::{StreamedCall, on_reader_pool, read_status, timed_read};
-use crate::front::transport::{
-    BufferedBytesGuard, HEAD_BYTES, Responder, Status, StreamResponder, begin_frame, finish_head,
-};
+use crate::front::transport::{BufferedBytesGuard, HEAD_BYTES, Status, StreamResponder, begin_frame, finish_head};
 use crate::limits::{BACKEND_SLICE_BYTES, MEASURE_SLICE_KEYS, RANGE_SLICE_BYTES};
 
 pub fn answer(reply: StoreReply, request: &RangeRequest) {
@@ -69,23 +67,31 @@ async fn finish(
         Some(permit) => permit,
         None => reply.turn().await,
     };
+
     if let (Progress::More, Some(rest)) = (progress, cursor.measure_rest())
-        && let Some(rest_bytes) = measure(rest).await
+        && let Some(rest_bytes) = measure(&mut reply, rest).await
     {
         drop(permit);
         return stream(reply, cursor, rest_bytes).await;
     }
-    let collected = collect_range(cursor, progress, &mut reply.respond).await;
+
+    let collected = collect_range(&mut reply, cursor, progress).await;
     drop(first_slice);
     match collected {
-        Ok((pieces, last)) => reply.send_range(pieces, last),
+        Ok(Some((pieces, last))) => reply.send_range(pieces, last),
+        Ok(None) => {}
         Err(status) => reply.fail(status),
     }
 }
 
-async fn measure(mut rest: RangeMeasurement) -> Option<usize> {
+/// The length of the rest of the reply. `None` if a value is not in memory, or if the call must end, which
+/// [`collect_range`] then does.
+async fn measure(reply: &mut StoreReply, mut rest: RangeMeasurement) -> Option<usize> {
     while !rest.advance(MEASURE_SLICE_KEYS)? {
         tokio::task::yield_now().await;
+        if !reply.should_continue(0).unwrap_or(false) {
+            return None;
+        }
     }
     Some(rest.bytes())
 }
@@ -149,19 +155,21 @@ async fn finish_stream(
 }
 
 /// Reads the rest of a range in slices, so that other requests of the thread run in between. Values that are not in
-/// memory are read on the reader pool. Returns the encoded keys so far, and the rest.
+/// memory are read on the reader pool. Returns the encoded keys so far, and the rest; `None` if the client has gone.
 async fn collect_range(
+    reply: &mut StoreReply,
     mut cursor: RangeCursor,
     mut progress: Progress,
-    respond: &mut Responder,
-) -> Result<(Vec<Bytes>, RangeReply), Status> {
+) -> Result<Option<(Vec<Bytes>, RangeReply)>, Status> {
     let mut pieces = Vec::new();
-    loop {
+    let mut pieces_bytes = 0;
+    while reply.should_continue(pieces_bytes + cursor.encoded_len())? {
         match progress {
-            Progress::Done => return Ok((pieces, cursor.finish())),
+            Progress::Done => return Ok(Some((pieces, cursor.finish()))),
             Progress::More => {
                 let piece = cursor.take_encoded();
                 if !piece.is_empty() {
+                    pieces_bytes += piece.len();
                     pieces.push(Bytes::from(piece));
                 }
                 tokio::task::yield_now().await;
@@ -169,10 +177,11 @@ async fn collect_range(
             }
             Progress::NeedsBackend => {
                 let read = move || (cursor.advance_slice_with_backend(BACKEND_SLICE_BYTES), cursor);
-                let (advanced, rest) = timed_read(respond, read).await?;
+                let (advanced, rest) = timed_read(&mut reply.respond, read).await?;
                 cursor = rest;
                 progress = advanced.map_err(|error| read_status(&error))?;
             }
         }
     }
+    Ok(None)
 }

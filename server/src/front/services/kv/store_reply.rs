@@ -38,6 +38,20 @@ impl StoreReply {
             && self.respond.buffered().is_full()
     }
 
+    /// Whether to read another slice of a long reply, of which `found_bytes` are known so far. Returns false if the
+    /// client has gone, and an error if the call must fail.
+    pub fn should_continue(&mut self, found_bytes: usize) -> Result<bool, Status> {
+        if self.respond.is_abandoned() {
+            return Ok(false);
+        }
+        self.owner.check_deadline()?;
+        if self.context.core.is_stopping() {
+            return Err(EtcdError::Stopped.into());
+        }
+        check_size(found_bytes)?;
+        Ok(true)
+    }
+
     /// Counts what was read for a long reply as buffered for its client.
     pub fn count(&self, bytes: usize) -> BufferedBytesGuard {
         BufferedBytesGuard::new(self.respond.buffered(), bytes)
@@ -100,7 +114,7 @@ impl StoreReply {
     }
 }
 
-pub fn check_size(message_bytes: usize) -> Result<(), Status> {
+fn check_size(message_bytes: usize) -> Result<(), Status> {
     if message_bytes > MESSAGE_BYTES_MAX { Err(Status::message_too_large(message_bytes)) } else { Ok(()) }
 }
 
@@ -121,7 +135,7 @@ impl ReplyOwner {
         }
     }
 
-    pub fn check_deadline(&self) -> Result<(), Status> {
+    fn check_deadline(&self) -> Result<(), Status> {
         let now = Instant::now();
         match self {
             Self::AppliedEntry { deadline, .. } if *deadline <= now => Err(EtcdError::Timeout.into()),
