@@ -1,9 +1,9 @@
 //! Small helpers that several crates need and the standard library lacks. In reading order: text formats of Go's
 //! standard library ([`golang`]) and dates ([`calendar`]), a member's [`clock`], member and cluster
 //! identifiers ([`ids`]), URLs ([`urls`]),
-//! flags of command lines ([`flags`]), quoting for a [`shell`], manual pages ([`manual`]), sizes and times for people ([`units`]), metrics
-//! ([`instruments`]), thread priorities ([`scheduling`]), rate limits for repeated log lines ([`repeats`]), and a
-//! seeded random number generator ([`random`]).
+//! flags of command lines ([`flags`]), quoting for a [`shell`], manual pages ([`manual`]), sizes and times for people
+//! ([`units`]), metrics ([`instruments`]), thread priorities ([`scheduling`]), rate limits for repeated log lines
+//! ([`repeats`]), and a seeded random number generator ([`random`]).
 //!
 //! Nothing here opens a file or a socket, or depends on how a member works.
 

@@ -1,8 +1,8 @@
 //! The background tasks of a member that use the network. They share one thread, which ends when the member stops.
 //!
 //! Every member publishes its name and URLs to the cluster, checks that it runs on the right data, disarms its NOSPACE
-//! alarm once there is space, does its part in a repair, and samples counters for `kvorumctl why`. The leader also maintains the cluster version,
-//! completes a downgrade, and checks the members for corruption.
+//! alarm once there is space, does its part in a repair, and samples counters for `kvorumctl why`. The leader also
+//! maintains the cluster version, completes a downgrade, and checks the members for corruption.
 
 use std::sync::Arc;
 use std::time::Duration;

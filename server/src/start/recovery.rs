@@ -212,8 +212,8 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
     })
 }
 
-/// Locks the data directory, and creates the folders of a new member. With `--force-new-cluster`, also removes the notes
-/// of lost data, which would refuse later starts.
+/// Locks the data directory, and creates the folders of a new member. With `--force-new-cluster`, also removes the
+/// notes of lost data, which would refuse later starts.
 fn prepare_folders(
     file_system: &dyn FileSystem,
     config: &Config,

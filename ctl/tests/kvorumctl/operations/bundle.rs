@@ -106,8 +106,8 @@ fn findings_and_incidents_name_no_keys() {
                 break;
             }
         }
-        // Only a member that has raised an alarm itself names the prefixes in its status. The other one may have refused
-        // the last put before this one saw it.
+        // Only a member that has raised an alarm itself names the prefixes in its status. The other one may have
+        // refused the last put before this one saw it.
         site.cluster.client(0).try_put(put("/planted/last", "planted ".repeat(100_000))).await.expect_err("no space");
         let until_named = async |line: &str, text: &str| {
             wait::until_value(line, || site.run(line).output, |output| output.contains(text)).await;

@@ -14,7 +14,8 @@ use kvorum_testkit::{Client, command, damage, tools};
 const VALUE: &str = "balance=1000";
 const REPAIR: &str = "--auto-repair";
 
-/// With these flags a log soon loses its beginning, so that it cannot rebuild the database. A new member gets a database.
+/// With these flags a log soon loses its beginning, so that it cannot rebuild the database. A new member gets a
+/// database.
 const SHORT_LOG: [&str; 5] = [
     "--snapshot-catchup-entries=1",
     "--wal-segment-bytes=4096",
