@@ -253,6 +253,8 @@ fn run(mut running: Running, config: &Config, mut stop_requests: StopRequests, s
     // `--force-new-cluster` would remove the other members again.
     let has_failed_on_damage = is_damaged && lifecycle.failure().is_some() && config.cluster.auto_repair;
     let needs_restart = has_failed_on_damage || *lifecycle.watch_wants_restart().borrow();
+    // Telling the other members the last error may have taken seconds.
+    let signal = signal.or_else(|| stop_requests.arrived());
     if needs_restart && signal.is_none() && !config.cluster.force_new_cluster { restart::run_again() } else { code }
 }
 
