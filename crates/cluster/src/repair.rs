@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::PeerMembers;
 use crate::reconfiguration::{self, healthy_voters_for_promotion, healthy_voters_for_removal, majority};
-use crate::survey::Survey;
+use crate::survey::{Standing, Survey, Witness};
 use crate::verdict::Flags;
 
 /// The least time between two repairs of a member. A disk that fails again so soon needs an operator.
@@ -55,6 +55,8 @@ pub struct Replacement {
     pub cluster_id: u64,
     /// The number in the name of the cluster's history, if a member has told it.
     pub history: Option<u64>,
+    /// The other voters at the beginning of the repair.
+    pub other_voters: BTreeSet<MemberId>,
     pub old_id: MemberId,
     pub new_id: MemberId,
     /// The peer URLs of the old and of the new member.
@@ -100,6 +102,8 @@ pub struct Origin {
     /// The members in the database; empty if it has none, or cannot be read.
     pub members: BTreeSet<MemberId>,
     pub history: Option<HistoryName>,
+    /// How far the log is committed, and where its terms began; `None` if the log cannot be read.
+    pub standing: Option<Standing>,
 }
 
 impl Remains {
@@ -114,6 +118,8 @@ impl Remains {
 pub struct Room {
     /// `None` if the system does not tell.
     pub free_bytes: Option<u64>,
+    /// The same for the disk of the write-ahead log.
+    pub log_free_bytes: Option<u64>,
     /// The size of the old database, as an estimate for the new one.
     pub database_bytes: u64,
     /// A link or mount point among the member's folders.
@@ -165,6 +171,8 @@ pub enum Obstacle {
     FilesOfOtherMember(Member),
     #[error("the files come from another restore than the cluster's data, and may be the only copy of their writes")]
     OtherHistory,
+    #[error("the log has committed entries that the other members lack, and may be the only copy of these writes")]
+    NewerData,
     #[error(
         "the cluster was restored or forced anew after this repair began. To give the repair up, delete the file \
          `repair` in the data directory"
@@ -226,9 +234,11 @@ pub fn next_step(local: &Local, survey: &Survey) -> Step {
     };
 
     step.unwrap_or_else(|obstacle| match obstacle {
-        Obstacle::NotListed | Obstacle::FilesOfOtherMember(_) | Obstacle::OtherHistory | Obstacle::Unmovable(_) => {
-            Step::StayOut(obstacle)
-        }
+        Obstacle::NotListed
+        | Obstacle::FilesOfOtherMember(_)
+        | Obstacle::OtherHistory
+        | Obstacle::NewerData
+        | Obstacle::Unmovable(_) => Step::StayOut(obstacle),
         _ => Step::Wait(obstacle),
     })
 }
@@ -245,7 +255,14 @@ fn begin(local: &Local, survey: &Survey) -> Result<Step, Obstacle> {
             return Ok(Step::Join { member_id: listed.id, cluster: cluster.clone() });
         }
         Remains::Nothing => listed.id,
-        Remains::Files(origin) => replaced_id(origin, cluster, listed)?,
+        Remains::Files(origin) => {
+            let replaced = replaced_id(origin, cluster, listed)?;
+            let mut others = survey.current_standings(cluster.cluster_id);
+            if origin.standing.as_ref().is_some_and(|own| others.any(|other| other.lacks_entry_of(own))) {
+                return Err(Obstacle::NewerData);
+            }
+            replaced
+        }
     };
     let (old_id, new_id) = if replaced == listed.id {
         check_removal(cluster, listed, survey)?;
@@ -254,13 +271,14 @@ fn begin(local: &Local, survey: &Survey) -> Result<Step, Obstacle> {
     } else {
         (replaced, listed.id)
     };
-    check_disk(local, survey.of_cluster(cluster.cluster_id).any(|witness| witness.standing.is_none()))?;
+    check_disk(local, survey.of_cluster(cluster.cluster_id))?;
 
     let others = cluster.members.iter().filter(|member| member.id != listed.id);
     let replacement = Replacement {
         stage: Stage::Removing,
         cluster_id: cluster.cluster_id,
         history: cluster.history.map(|name| name.0),
+        other_voters: cluster.voters().map(|voter| voter.id).filter(|id| *id != listed.id).collect(),
         old_id,
         new_id,
         peer_urls: listed.peer_urls.clone(),
@@ -297,10 +315,14 @@ fn list_for<'a>(replacement: &Replacement, survey: &'a Survey) -> Result<&'a Pee
     let is_running = survey.0.values().any(|witness| witness.is_current);
     let missing = if is_running { Obstacle::ClusterHasChanged } else { Obstacle::NoQuorum };
     let cluster = survey.current_list(replacement.cluster_id).ok_or(missing)?;
-    if cluster.history.zip(replacement.history).is_some_and(|(now, then)| now.0 != then) {
-        return Err(Obstacle::ClusterHasChanged);
-    }
-    Ok(cluster)
+
+    // etcd and earlier releases do not name their history. But a forced cluster keeps only one of the former voters.
+    let remaining = cluster.voters().filter(|voter| replacement.other_voters.contains(&voter.id)).count();
+    let has_changed = match cluster.history.zip(replacement.history) {
+        Some((now, then)) => now.0 != then,
+        None => remaining < replacement.other_voters.len().min(2),
+    };
+    if has_changed { Err(Obstacle::ClusterHasChanged) } else { Ok(cluster) }
 }
 
 fn remove(note: &Note, replacement: &Replacement, survey: &Survey) -> Result<Step, Obstacle> {
@@ -343,12 +365,11 @@ pub fn check_stop(local: &Local, id: MemberId, cluster: &PeerMembers, survey: &S
         require_voters(cluster, id, majority(cluster.voters().count()), survey)?;
         check_learners(local, cluster, id)?;
     }
-    check_disk(local, survey.of_cluster(cluster.cluster_id).any(|witness| witness.standing.is_none()))
+    check_disk(local, survey.of_cluster(cluster.cluster_id))
 }
 
-/// Checks that the member may move files aside and write a new database. A database from etcd needs room twice,
-/// because it arrives as a file that must be converted.
-pub fn check_disk(local: &Local, may_come_from_etcd: bool) -> Result<(), Obstacle> {
+/// Checks that the member may move files aside, and write a new database that may come from any of the `donors`.
+pub fn check_disk<'a>(local: &Local, donors: impl Iterator<Item = &'a Witness> + Clone) -> Result<(), Obstacle> {
     // A note from the future shows that the clock was wrong, and must not block repairs for long.
     if local.note.as_ref().is_some_and(|note| note.began_unix_seconds.abs_diff(local.unix_seconds) < PAUSE_SECONDS) {
         return Err(Obstacle::TooSoon);
@@ -357,11 +378,17 @@ pub fn check_disk(local: &Local, may_come_from_etcd: bool) -> Result<(), Obstacl
         return Err(Obstacle::Unmovable(path.clone()));
     }
 
-    let needed = local.room.database_bytes * if may_come_from_etcd { 2 } else { 1 } + SPARE_BYTES;
-    match local.room.free_bytes {
+    // A database from etcd needs room twice, because it arrives as a file that must be converted.
+    let copies = if donors.clone().any(|donor| donor.standing.is_none()) { 2 } else { 1 };
+    let sizes = donors.flat_map(|donor| &donor.standing).map(|standing| standing.database_bytes);
+    let database_bytes = sizes.fold(local.room.database_bytes, u64::max);
+
+    let require = |needed: u64, free: Option<u64>| match free {
         Some(free) if free < needed => Err(Obstacle::NoRoom { needed, free }),
         _ => Ok(()),
-    }
+    };
+    require(database_bytes.saturating_mul(copies).saturating_add(SPARE_BYTES), local.room.free_bytes)?;
+    require(SPARE_BYTES, local.room.log_free_bytes)
 }
 
 /// Finds the running cluster that expects this member, and the member's entry in its list.
@@ -411,8 +438,9 @@ fn propose(cluster: &PeerMembers, survey: &Survey, change: raftpb::ConfChange) -
 /// The member that has taken the place of the removed member `id` through repairs, if there is one. A member whose disk
 /// is a copy from before its last repair finds itself removed, although nobody wanted it to leave.
 pub fn find_successor<'a>(cluster_id: u64, id: MemberId, flags: &Flags, survey: &'a Survey) -> Option<&'a Member> {
-    let (cluster, listed) = find_own_entry(flags, survey).ok()?;
-    (cluster.cluster_id == cluster_id && is_successor(listed, id)).then_some(listed)
+    // A list need not be current for this, because it has only members whose addition is committed.
+    let mut listed = survey.of_cluster(cluster_id).flat_map(|witness| &witness.cluster.members);
+    listed.find(|member| flags.has_url_of(member) && is_successor(member, id))
 }
 
 fn is_successor(member: &Member, id: MemberId) -> bool {

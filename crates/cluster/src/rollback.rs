@@ -12,7 +12,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use kvorum_api::{MemberId, Position};
+use kvorum_api::{LogIndex, MemberId, Position};
 use kvorum_node::bootstrap::BOOTSTRAP_TERM;
 use kvorum_store::Member;
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,7 @@ pub enum Note {
     /// The member stays out of raft. `reason` says what it has found, for the operator.
     Waiting {
         ticket: Ticket,
+        accuser: Option<MemberId>,
         reason: String,
     },
     Resumed(Resumption),
@@ -65,6 +66,12 @@ pub enum Obstacle {
     NewerLearner(Member),
     #[error("the other voters have not elected a leader yet")]
     Election,
+    #[error(
+        "the other members have a quorum, but nothing shows that they have this member's data: they may have started \
+         from even older copies. If they have the data that you want, stop this member, move its data away, and \
+         replace it. Otherwise stop them, {FORCE}"
+    )]
+    Unproven,
 }
 
 const FORCE: &str = "start the member with the newest data with --force-new-cluster, and add the others again";
@@ -82,20 +89,40 @@ pub fn next_step(own: &Standing, cluster: &PeerMembers, survey: &Survey, port: &
     let witnesses = survey.of_cluster(cluster.cluster_id);
     let mut resumptions = witnesses.clone().filter_map(|witness| witness.standing.as_ref()?.resumption.as_ref());
     let invitation = resumptions.find(|made| own.ticket.is_some_and(|own| made.tickets.contains(&own)));
-    if survey.current_list(cluster.cluster_id).is_none() {
+    let Some(list) = survey.current_list(cluster.cluster_id) else {
         return resume(own, cluster, survey, port, invitation.is_some()).map_or_else(Step::Wait, Step::Resume);
-    }
+    };
 
     // A member learns where a term began shortly after the election. Under a leader that runs etcd it never does.
-    let mut current = witnesses.clone().filter(|witness| witness.is_current).flat_map(|witness| &witness.standing);
+    let mut current = survey.current_standings(cluster.cluster_id);
     let are_all_kvorum = witnesses.clone().all(|witness| witness.standing.is_some());
     if current.clone().any(|standing| standing.lacks_entry_of(own)) {
         Step::StayOut
     } else if are_all_kvorum && !current.any(Standing::knows_own_term) {
         Step::Wait(Obstacle::Election)
+    } else if let Some(resumption) = invitation {
+        Step::Resume(resumption.clone())
+    } else if is_superseded(own, list, survey) {
+        Step::Replace
     } else {
-        invitation.cloned().map_or(Step::Replace, Step::Resume)
+        Step::Wait(Obstacle::Unproven)
     }
+}
+
+/// Whether the working quorum, whose member list is `list`, is known to need none of this member's data.
+fn is_superseded(own: &Standing, list: &PeerMembers, survey: &Survey) -> bool {
+    let is_removed = list.members.iter().all(|member| member.id != own.member_id);
+    // The accuser knows of more entries than this member has, and could not follow a leader that lacks them.
+    let has_accuser = own.accuser.is_some_and(|id| survey.current_witness(list.cluster_id, id).is_some());
+    is_removed || has_accuser || survey.current_standings(list.cluster_id).any(|other| other.has_entries_of(own))
+}
+
+/// Checks a report of lost entries that anybody could have sent in the name of `sender`. Returns the index up to which
+/// that member really knows this one to have confirmed entries that it lacks. `own` must have been read after the
+/// survey, and `cluster` is this member's view.
+pub fn confirmed_loss(own: &Standing, cluster: &PeerMembers, sender: MemberId, survey: &Survey) -> Option<LogIndex> {
+    let witness = survey.current_witness(cluster.cluster_id, sender)?;
+    own.loss_known_to(witness.standing.as_ref().filter(|_| witness.cluster.history == cluster.history)?)
 }
 
 /// Makes the terms for all waiting members, while no quorum works. `is_invited` says that other members have resumed
@@ -116,7 +143,7 @@ fn resume(
     let running = || voters.iter().filter(|voter| voter.standing.ticket.is_none());
     let mut sound = 0;
     for voter in running() {
-        let mut accusers = running().filter(|other| voter.is_contradicted_by(other.standing));
+        let mut accusers = running().filter(|other| voter.standing.loss_known_to(other.standing).is_some());
         sound += usize::from(accusers.clone().next().is_none());
         if accusers.any(|other| voter.list.members.iter().any(|known| known.id == other.member.id)) {
             return Err(Obstacle::Unaware(voter.member.clone()));
@@ -166,14 +193,6 @@ struct Voter<'a> {
     member: &'a Member,
     list: &'a PeerMembers,
     standing: &'a Standing,
-}
-
-impl Voter<'_> {
-    /// Whether `other` knows this voter to have confirmed more than its log has, and that loss was not accepted yet.
-    fn is_contradicted_by(&self, other: &Standing) -> bool {
-        let accepted = self.standing.resumption.as_ref().map(|made| made.lost_until).unwrap_or_default();
-        other.confirmed.get(&self.member.id).is_some_and(|index| *index > self.standing.last.index.max(accepted))
-    }
 }
 
 /// Every member that any list names as a voter, and that nobody knows as removed. The lists differ if the members

@@ -33,6 +33,8 @@ pub struct Standing {
     pub member_id: MemberId,
     /// The member cannot give its data to another one: its database is damaged, or its files are lost.
     pub is_damaged: bool,
+    /// The size of the data in its database.
+    pub database_bytes: u64,
     /// The members with which it has a working connection.
     pub connected: BTreeSet<MemberId>,
     pub term: Term,
@@ -48,6 +50,8 @@ pub struct Standing {
     pub removed: BTreeSet<MemberId>,
     /// Set while the member stays out of raft because its disk is an older copy.
     pub ticket: Option<Ticket>,
+    /// The member that has shown this member's disk to be an older copy.
+    pub accuser: Option<MemberId>,
     /// The terms on which the member has last returned from an older copy.
     pub resumption: Option<Resumption>,
 }
@@ -97,6 +101,22 @@ impl Standing {
         lacks_committed_entry(&self.term_starts(), &other.term_starts(), other.committed)
     }
 
+    /// Whether the records of where terms began prove that this member's log has all entries that are committed on
+    /// `other`. They prove nothing about a term that etcd has led, or that is too old to be remembered.
+    pub fn has_entries_of(&self, other: &Self) -> bool {
+        let Position { index, term } = other.committed;
+        let shares_term = other.terms.iter().any(|row @ [begun, ..]| *begun == term.0 && self.terms.contains(row));
+        let ended_later = self.terms.iter().any(|[_, first, _, previous]| *previous == term.0 && *first > index.0);
+        shares_term && (ended_later || (self.committed.term == term && self.committed.index >= index))
+    }
+
+    /// The index up to which `other` knows this member to have confirmed entries, if this member's log lacks some of
+    /// them and that loss was not accepted yet.
+    pub fn loss_known_to(&self, other: &Self) -> Option<LogIndex> {
+        let accepted = self.resumption.as_ref().map(|made| made.lost_until).unwrap_or_default();
+        other.confirmed.get(&self.member_id).copied().filter(|index| *index > self.last.index.max(accepted))
+    }
+
     /// Whether the member knows where its current term began.
     pub fn knows_own_term(&self) -> bool {
         self.terms.iter().any(|[term, ..]| *term == self.term.0)
@@ -119,6 +139,17 @@ impl Survey {
     /// The current member list of the cluster with this id; `None` if no answer shows a working quorum.
     pub fn current_list(&self, cluster_id: u64) -> Option<&PeerMembers> {
         self.of_cluster(cluster_id).find(|witness| witness.is_current).map(|witness| &witness.cluster)
+    }
+
+    /// The answers of the member with this id, if it belongs to the working quorum of the cluster with this id.
+    pub fn current_witness(&self, cluster_id: u64, id: MemberId) -> Option<&Witness> {
+        let listed = self.current_list(cluster_id)?.members.iter().find(|member| member.id == id)?;
+        self.witness(cluster_id, listed).filter(|witness| witness.is_current)
+    }
+
+    /// The standings of the members in the working quorum of the cluster with this id.
+    pub fn current_standings(&self, cluster_id: u64) -> impl Iterator<Item = &Standing> + Clone {
+        self.of_cluster(cluster_id).filter(|witness| witness.is_current).flat_map(|witness| &witness.standing)
     }
 
     /// The answers of `member` of the cluster with this id.

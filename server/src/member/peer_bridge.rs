@@ -32,6 +32,7 @@ use kvorum_api::{ETCD_VERSION, STORAGE_VERSION};
 use kvorum_auth::matrix;
 use kvorum_auth::{Credentials, Identity};
 use kvorum_base::repeats::RepeatLimit;
+use kvorum_cluster::rollback;
 use kvorum_cluster::survey::{Resumption, Standing};
 use kvorum_cluster::verdict::{self, Flags};
 use kvorum_cluster::versions::Versions;
@@ -59,6 +60,8 @@ pub struct PeerBridge {
     fetching: AtomicBool,
     log_reader: Mutex<EntryReader>,
     removed: AtomicBool,
+    /// Set while a thread checks a report of data loss that arrived by POST.
+    is_checking_report: AtomicBool,
     snapshots: Snapshots,
     hashes: HashLimiter,
     /// The terms on which this member has last returned from an older copy of its disk. Others may still need them.
@@ -85,6 +88,7 @@ impl PeerBridge {
             fetching: AtomicBool::new(false),
             log_reader: Mutex::default(),
             removed: AtomicBool::new(false),
+            is_checking_report: AtomicBool::new(false),
             snapshots,
             hashes: HashLimiter::default(),
             resumption,
@@ -191,7 +195,7 @@ impl PeerBridge {
                 let found =
                     format!("data loss: {} is from before the repair that added {successor}", directory.display());
                 // No stop waits for this thread, so the notes must be on the disk before the member stops.
-                data_loss::record_older_copy(&core, &directory, &found);
+                data_loss::record_older_copy(&core, &directory, None, &found);
                 return core.fail(found);
             }
 
@@ -209,8 +213,8 @@ impl PeerBridge {
 
     /// Stops the member after a raft message has shown that data were lost.
     ///
-    /// A message that arrived in a single POST request is only logged, because anybody could have sent it. If the
-    /// message is genuine, its sender soon repeats it over its stream.
+    /// A message that arrived in a single POST request proves nothing, because anybody could have sent it. If the
+    /// message is genuine, its sender soon repeats it over its stream, or confirms it when it is asked.
     fn stop_after_loss(&self, core: &Core, sender: MemberId, loss: DataLoss, arrival: Arrival) {
         let evidence = data_loss::evidence_of_loss(core, self.flags.clone(), sender, loss);
         let verdict = verdict::decide(&evidence);
@@ -220,9 +224,42 @@ impl PeerBridge {
                 "ignored an unconfirmed report of data loss; if the leader confirms it, this member stops and says \
                  what to do"
             );
+            if matches!(loss, DataLoss::Here { .. }) && !core.reader.members().members.contains_key(&sender) {
+                self.check_report(sender);
+            }
             return;
         }
         data_loss::stop(core, &verdict, &evidence);
+    }
+
+    /// Asks `sender` whether this member has really lost entries, and stops the member if so. A member that joined
+    /// after this member's disk was copied has no stream to it, so its address must come from the other members.
+    fn check_report(&self, sender: MemberId) {
+        let (Some(core), Some(bridge)) = (self.core.upgrade(), self.weak_self.upgrade()) else { return };
+        if self.is_checking_report.swap(true, Ordering::AcqRel) {
+            return;
+        }
+
+        let body = move || {
+            let answers = bridge.transport().and_then(|transport| repair::ask_all(&core, transport.dialer()));
+            let own = bridge.standing();
+            let confirmed =
+                answers.and_then(|(cluster, survey)| rollback::confirmed_loss(&own, &cluster, sender, &survey));
+            if let Some(confirmed) = confirmed {
+                let loss = DataLoss::Here { confirmed, last: own.last.index };
+                let evidence = data_loss::evidence_of_loss(&core, bridge.flags.clone(), sender, loss);
+                let found = verdict::decide(&evidence).explain(&evidence);
+                let directory = MemberPaths::new(&bridge.flags.data_dir, None).member;
+                // No stop waits for this thread, so the notes must be on the disk before the member stops.
+                data_loss::record_older_copy(&core, &directory, Some(sender), &found);
+                return core.fail(found);
+            }
+            std::thread::sleep(repair::ROUND_INTERVAL);
+            bridge.is_checking_report.store(false, Ordering::Release);
+        };
+        if std::thread::Builder::new().name("loss-report".to_owned()).spawn(body).is_err() {
+            self.is_checking_report.store(false, Ordering::Release);
+        }
     }
 
     /// Whether every member could apply the proposals in a message that arrived by POST. Logs a refusal.
@@ -438,6 +475,7 @@ impl PeerAnswers for PeerBridge {
         let membership = core.reader.members();
         Standing {
             is_damaged: core.lifecycle.damage().is_some() || core.files.are_lost(),
+            database_bytes: core.backend.in_use_bytes(),
             connected: membership.members.keys().copied().filter(|id| self.up_milliseconds(*id).is_some()).collect(),
             removed: membership.removed.clone(),
             resumption: self.resumption.clone(),

@@ -57,6 +57,7 @@ impl RepairFiles {
         let database = LmdbBackend::find_live(&self.places.backend()).ok().flatten();
         let room = Room {
             free_bytes: available_bytes(nearest_existing(&self.flags.data_dir)).ok(),
+            log_free_bytes: available_bytes(nearest_existing(&self.places.wal)).ok(),
             database_bytes: database.and_then(|live| live.file.metadata().ok()).map_or(0, |file| file.len()),
             unmovable: aside::find_unmovable(&self.places),
         };
@@ -134,9 +135,20 @@ async fn propose_promotion(core: &Core, dialer: &Dialer) -> anyhow::Result<()> {
 /// Asks whether this member was removed by a repair of its own, so that its disk is a copy from before that repair.
 /// Returns the member that has its place now. Blocks until the others have answered.
 pub fn find_successor(core: &Core, dialer: &Dialer, flags: &Flags) -> Option<Member> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    let (cluster, survey) = runtime.block_on(ask_others(core, dialer));
+    let (cluster, survey) = ask_all(core, dialer)?;
     repair::find_successor(cluster.cluster_id, core.config.member_id, flags, &survey).cloned()
+}
+
+/// Returns this member's own list, and the answers of the members that it or the others list. Blocks until they have
+/// answered.
+pub fn ask_all(core: &Core, dialer: &Dialer) -> Option<(PeerMembers, Survey)> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+    let (cluster, mut survey) = runtime.block_on(ask_others(core, dialer));
+
+    let is_unknown = |url: &&String| cluster.members.iter().all(|member| !member.peer_urls.contains(url));
+    let unknown = survey.listed_urls().filter(is_unknown).cloned().collect();
+    survey.0.extend(runtime.block_on(survey::ask(dialer, &unknown)).0);
+    Some((cluster, survey))
 }
 
 /// Returns this member's own list, and the answers of the other members in it.
@@ -144,5 +156,6 @@ async fn ask_others(core: &Core, dialer: &Dialer) -> (PeerMembers, Survey) {
     let members: Vec<_> = core.reader.members().members.values().cloned().collect();
     let others = members.iter().filter(|member| member.id != core.config.member_id);
     let survey = survey::ask(dialer, &others.flat_map(|member| member.peer_urls.clone()).collect()).await;
-    (PeerMembers { cluster_id: core.config.cluster_id, members, ..PeerMembers::default() }, survey)
+    let history = core.history_name();
+    (PeerMembers { cluster_id: core.config.cluster_id, members, history, first_election: None }, survey)
 }

@@ -1,5 +1,5 @@
-//! Obtains the *verdict*: the decision whether the member may start on its disk. No file changes before it, so a refused
-//! start leaves the data directory as it was.
+//! Obtains the *verdict*: the decision whether the member may start on its disk. No file changes before it, so a
+//! refused start leaves the data directory as it was.
 //!
 //! If the verdict is that the member has lost data, `--auto-repair` turns the refusal into a repair. That moves files
 //! aside, and ends with a disk on which the member may start.
@@ -85,9 +85,9 @@ fn judge(
 ) -> Result<Allowed, StartError> {
     let stored = stored?;
     let rollback = data_loss::read_rollback_note(&config.member_dir()).map_err(StartError::of)?;
-    if let Some(Note::Waiting { ticket, reason }) = rollback.filter(|_| !config.cluster.force_new_cluster) {
+    if let Some(Note::Waiting { ticket, accuser, reason }) = rollback.filter(|_| !config.cluster.force_new_cluster) {
         let StoredData::Own(OwnData { log: Some((_, log)), .. }) = &stored else { return Err(StartError::of(reason)) };
-        rollback::wait_for_others(config, network, log, ticket, &reason)?;
+        rollback::wait_for_others(config, network, log, ticket, accuser, &reason)?;
     }
 
     let disk = stored.evidence();

@@ -13,12 +13,14 @@ use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::bootstrap::{self, BootstrapPlan};
 use kvorum_cluster::repair::{self, Local, Note, Obstacle, Origin, Proposal, Remains, Stage, Step};
-use kvorum_cluster::survey::Survey;
+use kvorum_cluster::survey::{Standing, Survey};
 use kvorum_cluster::verdict::{Flags, LATE_CALLS_TIME};
 use kvorum_config::Config;
 use kvorum_disk::directory::{MemberPaths, aside, log_id};
 use kvorum_disk::history::HistoryFile;
-use kvorum_disk::{LmdbBackend, RealFileSystem};
+use kvorum_disk::{Inspected, LmdbBackend, RealFileSystem};
+use kvorum_node::RecoveredLog;
+use kvorum_node::bootstrap::BOOTSTRAP_TERM;
 use kvorum_node::restart::read_position;
 use kvorum_peer::questions::{self, HttpPeers};
 use kvorum_peer::survey::{self, NotTaken};
@@ -50,8 +52,8 @@ pub fn finish(config: &Config) -> Result<(), StartError> {
     pending.map_or(Ok(()), |note| files.save(&Note { pending: None, ..note })).map_err(StartError::of)
 }
 
-/// Whether the data directory has a database that an operator may have put there, or paired with the wrong log. A repair
-/// would then undo a restore, or take another member's files.
+/// Whether the data directory has a database that an operator may have put there, or paired with the wrong log. A
+/// repair would then undo a restore, or take another member's files.
 pub fn may_be_operators_choice(config: &Config) -> bool {
     let places = config.member_paths();
     let has_database = LmdbBackend::exists(&places.backend()).unwrap_or(true) || places.database().exists();
@@ -67,7 +69,7 @@ pub fn discard_database(config: &Config, damage: &StartError) -> Result<bool, St
         return Ok(false);
     }
     let local = files.look(Remains::Files(Origin::default())).map_err(StartError::of)?;
-    if let Err(reason) = repair::check_disk(&local, false) {
+    if let Err(reason) = repair::check_disk(&local, std::iter::empty()) {
         tracing::warn!(%reason, "the damaged database is not rebuilt from the log");
         return Ok(false);
     }
@@ -108,17 +110,29 @@ pub fn replace(
 }
 
 fn origin_of(places: &MemberPaths) -> Origin {
-    let owner = kvorum_disk::inspect(places).ok().map(|log| log.recovered.metadata);
-    // Verifying a database takes long, so it is read only if the log does not tell.
-    let read_members = || {
-        let database = LmdbBackend::examine(&places.backend(), &mut |_| {}).ok()?.read_only().ok()??;
-        Some(read_position(&database).ok()?.membership.members.keys().copied().collect())
+    let history = HistoryFile::new(Arc::new(RealFileSystem), &places.member).read().unwrap_or_default();
+    let name = history.name.map(HistoryName);
+
+    let Ok(Inspected { recovered, snapshot, conf_state }) = kvorum_disk::inspect(places) else {
+        // Verifying a database takes long, so it is read only if the log does not tell.
+        let read_members = || {
+            let database = LmdbBackend::examine(&places.backend(), &mut |_| {}).ok()?.read_only().ok()??;
+            Some(read_position(&database).ok()?.membership.members.keys().copied().collect())
+        };
+        return Origin { members: read_members().unwrap_or_default(), history: name, ..Origin::default() };
     };
-    let history = HistoryFile::new(Arc::new(RealFileSystem), &places.member).read().ok();
+    let owner = recovered.metadata;
+    let log = RecoveredLog { hard_state: recovered.hard_state, snapshot, conf_state, entries: recovered.entries };
+
+    // A member that has founded its cluster again on an empty disk has no data of any history.
+    let has_seen_election = log.last_position().term > BOOTSTRAP_TERM || !history.terms.is_empty();
+    let is_blank = name == Some(HistoryName::ORIGINAL) && !has_seen_election;
+    let standing = Standing { committed: log.committed_position(), ..Standing::of_history(owner.node_id, &history) };
     Origin {
-        owner: owner.map(|owner| (owner.cluster_id, owner.node_id)),
-        members: owner.is_none().then(read_members).flatten().unwrap_or_default(),
-        history: history.and_then(|history| history.name).map(HistoryName),
+        owner: Some((owner.cluster_id, owner.node_id)),
+        members: BTreeSet::new(),
+        history: name.filter(|_| !is_blank),
+        standing: (!is_blank).then_some(standing),
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use kvorum_api::HistoryName;
+use kvorum_api::{HistoryName, MemberId};
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::rollback::{self, Obstacle, Step};
@@ -28,6 +28,7 @@ pub fn wait_for_others(
     network: &Network<'_>,
     judged: &JudgedLog,
     ticket: Ticket,
+    accuser: Option<MemberId>,
     reason: &str,
 ) -> Result<(), StartError> {
     let JudgedLog { log, data, .. } = judged;
@@ -38,6 +39,7 @@ pub fn wait_for_others(
         committed: log.committed_position(),
         removed: data.removed.clone(),
         ticket: Some(ticket),
+        accuser,
         ..Standing::of_history(data.member_id, &history)
     };
     let cluster = PeerMembers {
@@ -87,7 +89,7 @@ async fn decide(own: &Standing, cluster: &PeerMembers, port: &StartupPort, netwo
             survey.listed_urls().cloned().chain(called).filter(|url| !urls.contains(url)).collect();
         urls.extend(unknown.into_iter().take(URLS_MAX.saturating_sub(known)));
 
-        let reason = format!("the disk of this member is an older copy, and no quorum works without it: {obstacle}");
+        let reason = format!("the disk of this member is an older copy, and it cannot return yet: {obstacle}");
         if obstacle != Obstacle::Callers {
             lines.report(|_| tracing::warn!(reason, "this member waits, and serves nothing"));
         }

@@ -1,5 +1,6 @@
+use kvorum_api::{LogIndex, Position, Term};
+
 use super::*;
-use crate::survey::{Standing, Witness};
 
 const CLUSTER_ID: u64 = 77;
 const OWN: MemberId = MemberId(1);
@@ -98,8 +99,16 @@ fn no_repair_begins_that_could_cost_the_quorum_or_get_stuck() {
         Obstacle::TooSoon
     );
     assert_eq!(
-        obstacle(|local, _| local.room = Room { free_bytes: Some(SPARE_BYTES), database_bytes: 1, unmovable: None }),
+        obstacle(|local, _| local.room = Room { free_bytes: Some(SPARE_BYTES), database_bytes: 1, ..Room::default() }),
         Obstacle::NoRoom { needed: SPARE_BYTES + 1, free: SPARE_BYTES }
+    );
+    assert_eq!(
+        obstacle(|local, survey| (local.room.free_bytes, third(survey).database_bytes) = (Some(SPARE_BYTES), 2)),
+        Obstacle::NoRoom { needed: SPARE_BYTES + 2, free: SPARE_BYTES }
+    );
+    assert_eq!(
+        obstacle(|local, _| local.room.log_free_bytes = Some(0)),
+        Obstacle::NoRoom { needed: SPARE_BYTES, free: 0 }
     );
 
     let learner = Member { is_learner: true, ..member(4) };
@@ -138,8 +147,32 @@ fn files_without_a_log_stay_if_they_show_another_cluster_or_restore() {
 fn a_repair_does_not_join_a_cluster_that_was_forced_anew_since_it_began() {
     let local = Local { note: Some(begun(&local(), &three())), ..local() };
     let mut forced = survey_of(&[member(2)]);
-    forced.0.values_mut().for_each(|witness| witness.cluster.history = Some(HistoryName(5)));
-    assert_eq!(next_step(&local, &forced), Step::Wait(Obstacle::ClusterHasChanged));
+    for history in [Some(HistoryName(5)), None] {
+        forced.0.values_mut().for_each(|witness| witness.cluster.history = history);
+        assert_eq!(next_step(&local, &forced), Step::Wait(Obstacle::ClusterHasChanged));
+    }
+}
+
+#[test]
+fn damaged_files_stay_if_the_quorum_went_on_without_their_entries() {
+    let committed = Position { index: LogIndex(10), term: Term(2) };
+    let standing = Some(Standing { committed, terms: vec![[2, 5, 22, 1]], ..Standing::default() });
+    let local = Local { remains: Remains::Files(Origin { standing, ..Origin::default() }), ..local() };
+    let step_if_term_began_at = |index| {
+        let mut survey = three();
+        third(&mut survey).terms = vec![[2, 5, 22, 1], [3, index, 33, 2]];
+        next_step(&local, &survey)
+    };
+    assert_eq!(step_if_term_began_at(10), Step::StayOut(Obstacle::NewerData));
+    assert!(matches!(step_if_term_began_at(11), Step::Save(_)));
+}
+
+#[test]
+fn a_copy_from_before_a_repair_is_recognized_without_a_quorum() {
+    let successor = Member { id: successor_id(&member(1)), ..member(1) };
+    let mut survey = survey_of(&[successor.clone(), member(2), member(3)]);
+    survey.0.values_mut().for_each(|witness| witness.is_current = false);
+    assert_eq!(find_successor(CLUSTER_ID, OWN, &local().flags, &survey), Some(&successor));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-use kvorum_api::{HistoryName, LogIndex, Term};
+use kvorum_api::{HistoryName, Term};
 
 use super::*;
 use crate::survey::Witness;
@@ -37,7 +37,7 @@ fn step_with(port: &PeerPort, change: impl FnOnce(&mut Witness, &mut Witness)) -
     let (mut second, mut third) = (witness(standing(2, 2, 40, true)), witness(standing(3, 3, 30, false)));
     change(&mut second, &mut third);
     let survey = Survey([("http://m2:2380".to_owned(), second), ("http://m3:2380".to_owned(), third)].into());
-    next_step(&standing(1, 2, 10, true), &cluster(), &survey, port)
+    next_step(&Standing { accuser: Some(MemberId(2)), ..standing(1, 2, 10, true) }, &cluster(), &survey, port)
 }
 
 fn of(witness: &mut Witness) -> &mut Standing {
@@ -117,4 +117,30 @@ fn a_member_stays_out_if_the_quorum_went_on_without_its_entries() {
         of(third).terms[1] = [3, 8, 33, 2];
     });
     assert_eq!(step, Step::StayOut);
+}
+
+#[test]
+fn a_member_is_replaced_only_if_the_quorum_is_known_to_have_its_entries() {
+    let runs_etcd = |witness: &mut Witness| (witness.is_current, witness.standing) = (true, None);
+    assert_eq!(step_after(|_, third| runs_etcd(third)), Step::Wait(Obstacle::Unproven));
+    assert_eq!(step_after(|accuser, _| runs_etcd(accuser)), Step::Replace);
+
+    let has_forgotten_the_term = step_after(|_, third| {
+        third.is_current = true;
+        *of(third) = Standing { terms: vec![[200, 900, 44, 199]], ..standing(3, 200, 950, false) };
+    });
+    assert_eq!(has_forgotten_the_term, Step::Wait(Obstacle::Unproven));
+}
+
+#[test]
+fn a_report_of_loss_counts_only_if_a_listed_member_repeats_it() {
+    let own = standing(1, 2, 10, false);
+    let survey = |confirmed: u64| {
+        let confirmed = [(MemberId(1), LogIndex(confirmed))].into();
+        let standing = Some(Standing { confirmed, ..standing(3, 3, 30, false) });
+        Survey([("http://m3:2380".to_owned(), Witness { cluster: cluster(), is_current: true, standing })].into())
+    };
+    assert_eq!(confirmed_loss(&own, &cluster(), MemberId(3), &survey(11)), Some(LogIndex(11)));
+    assert_eq!(confirmed_loss(&own, &cluster(), MemberId(3), &survey(10)), None);
+    assert_eq!(confirmed_loss(&own, &cluster(), MemberId(4), &survey(11)), None);
 }

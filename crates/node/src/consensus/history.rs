@@ -309,9 +309,13 @@ impl Consensus {
         let Some(sender_history) = message.history.as_ref().filter(|sender_history| !sender_history.not_kept()) else {
             return Ok(());
         };
-        let Some(loss) = self.other_name(message, sender_history).or_else(|| self.contradiction(sender_history)) else {
-            return Ok(());
+        let contradiction = self.contradiction(sender_history);
+        let loss = match contradiction {
+            // A blank member has no data that could belong to another history: it has lost its disk.
+            Some(DataLoss::Here { .. }) if self.is_blank() => contradiction,
+            _ => self.other_name(message, sender_history).or(contradiction),
         };
+        let Some(loss) = loss else { return Ok(()) };
 
         // A sender without a history name may still have the data from before a restore, so the confirmed indexes that
         // it reports prove nothing to a restored member.

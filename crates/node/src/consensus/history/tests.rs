@@ -58,6 +58,17 @@ fn only_a_connection_of_etcd_ends_the_watch_for_data_without_a_name() {
 }
 
 #[test]
+fn an_emptied_member_of_a_restored_cluster_has_lost_data_and_not_another_history() {
+    let mut emptied = restored_founder();
+    (emptied.history.name, emptied.history.began_blank) = (Some(HistoryName::ORIGINAL), true);
+    let mut leader = restored_founder();
+    leader.history.confirm(MemberId(1), LogIndex(20));
+
+    let refusal = emptied.handle_message(message(MessageType::MsgHeartbeat, LEADER, Some(leader.history())));
+    assert!(matches!(refusal, Err(Refusal::DataLoss(DataLoss::Here { .. }))), "{refusal:?}");
+}
+
+#[test]
 fn old_data_are_refused_under_an_id_that_only_the_old_cluster_knew() {
     assert!(refuses_old_data_of(&mut restored_founder(), 99));
 }
