@@ -85,6 +85,15 @@ impl Index {
         }
     }
 
+    /// The keys of an interval in descending order.
+    pub(crate) fn range_backwards<'a>(
+        &'a self,
+        interval: &Interval<'a>,
+    ) -> impl Iterator<Item = &'a KeyEntry> + use<'a> {
+        let from = interval.from;
+        self.keys.backwards_from(interval.end_bound()).take_while(move |entry| entry.key() >= from)
+    }
+
     /// Runs one bounded step of counting the keys of `interval` that existed just before revision `before`.
     pub(crate) fn count(&self, interval: &Interval<'_>, before: Revision) -> Counted<'_> {
         match interval.end {

@@ -182,6 +182,12 @@ impl KeyTable {
         Entries { entries: entries.iter(), chunks, end }
     }
 
+    /// The entries up to `end`, in descending order.
+    pub(crate) fn backwards_from<'a>(&'a self, end: Bound<&'a [u8]>) -> impl Iterator<Item = &'a KeyEntry> {
+        let chunks = self.chunks.range::<[u8], _>((Bound::Unbounded, end)).rev();
+        chunks.flat_map(move |(_, chunk)| up_to(&chunk.entries, end).iter().rev())
+    }
+
     /// Calls `change` with the entries that [`Self::range`] would yield, one chunk at a time, until `change` breaks,
     /// and returns the break value. `change` may only delete keys at the newest revision, or free the values of deleted
     /// keys.

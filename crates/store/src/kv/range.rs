@@ -1,8 +1,10 @@
 //! Range requests: the index is walked in short steps, and values are copied straight into the reply.
 //!
 //! etcd's `txn.Range` makes three passes: fetch, filter and sort, and apply the limit. Here the usual request, in key
-//! order and without filters, takes one pass, and a sorted request takes two. A cursor reads the backend only if the
-//! caller allows it; otherwise the cursor returns [`Progress::NeedsBackend`].
+//! order and without filters, takes one pass. So does the reverse key order, which walks the index backwards. Any other
+//! order takes two passes, and with a limit the first pass keeps only the best keys so far.
+//!
+//! A cursor reads the backend only if the caller allows it; otherwise the cursor returns [`Progress::NeedsBackend`].
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -168,6 +170,14 @@ impl RangeCursor {
         match &self.0 {
             Inner::Finished(reply) => reply.kvs.len(),
             Inner::Walking(walking) => walking.walk.kvs.len(),
+        }
+    }
+
+    /// The size of the values that the range holds in memory in order to sort by them.
+    pub fn sort_value_bytes(&self) -> usize {
+        match &self.0 {
+            Inner::Finished(_) => 0,
+            Inner::Walking(walking) => walking.walk.sort_value_bytes,
         }
     }
 
@@ -358,7 +368,7 @@ enum Phase {
     Walk,
     /// Fetching the values to sort by. The number says how many of the collected keys have their value.
     Resolve(usize),
-    /// All keys are collected and can be sorted.
+    /// The collected keys can be sorted.
     Sort,
     Emit,
     Done,
@@ -376,8 +386,12 @@ pub(crate) struct Walk {
     filters: Option<Filters>,
     count_only: bool,
     projection: Projection,
+    /// The order of the reply, unless that is the order in which the keys are visited.
     sort: Option<(SortTarget, SortOrder)>,
+    /// Whether the keys are visited in descending order. Each step then lowers `range_end`, and `next_key` stays.
+    is_backwards: bool,
     phase: Phase,
+    has_visited_all: bool,
     next_key: Vec<u8>,
     count: usize,
     /// The number of keys that passed the filters. It may stop growing once it exceeds `collect_max`.
@@ -385,8 +399,11 @@ pub(crate) struct Walk {
     /// The work that `kvs` does not show, in bytes: a charge for each visited key, and the values that were fetched
     /// only to be measured.
     visited_bytes: usize,
-    /// The matches of a sorted request, in key order until they are sorted.
+    /// The matches of a sorted request that may be within its limit. Those with equal sort values are in key order.
     collected: Vec<Match>,
+    /// Once the limit has cut off a match: the rank (see [`rank`]) that a further match must be below to be collected.
+    rank_to_beat: Option<i64>,
+    sort_value_bytes: usize,
     sorted: std::vec::IntoIter<Match>,
     /// Matches that are next in the reply, in order, and wait until their values are fetched.
     pending: VecDeque<Match>,
@@ -399,9 +416,9 @@ impl Walk {
         let target = SortTarget::try_from(request.sort_target).unwrap_or_default();
         let order = SortOrder::try_from(request.sort_order).unwrap_or_default();
         let key_order = target == SortTarget::Key;
+        let is_backwards = key_order && order == SortOrder::Descend && !request.range_end.is_empty();
         let sort = match order {
-            SortOrder::None if key_order => None,
-            SortOrder::Ascend if key_order => None,
+            _ if key_order => None,
             SortOrder::None => Some((target, SortOrder::Ascend)),
             order => Some((target, order)),
         };
@@ -410,7 +427,7 @@ impl Walk {
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
         // With sort order `NONE`, etcd fetches only the first `limit + 1` keys in key order, even if it then sorts them
         // by another target.
-        let fetch_in_key_order = filters.is_none() && (order == SortOrder::None || sort.is_none());
+        let fetch_in_key_order = filters.is_none() && order == SortOrder::None;
         let collect_max = match limit {
             Some(limit) if sort.is_none() => limit,
             Some(limit) if fetch_in_key_order => limit.saturating_add(1),
@@ -433,12 +450,16 @@ impl Walk {
             count_only: request.count_only,
             projection,
             sort,
+            is_backwards,
             phase: Phase::Walk,
+            has_visited_all: false,
             next_key: request.key.to_vec(),
             count: 0,
             matched: 0,
             visited_bytes: 0,
             collected: Vec::new(),
+            rank_to_beat: None,
+            sort_value_bytes: 0,
             sorted: Vec::new().into_iter(),
             pending: VecDeque::new(),
             more: false,
@@ -455,6 +476,7 @@ impl Walk {
     fn is_plain(&self) -> bool {
         self.is_walking()
             && self.sort.is_none()
+            && !self.is_backwards
             && self.filters.is_none()
             && !self.count_only
             && self.projection == Projection::Whole
@@ -510,6 +532,8 @@ impl Walk {
             self.count += counted.keys;
             self.visited_bytes += counted.effort * VISIT_COST_BYTES;
             counted.resume
+        } else if self.is_backwards {
+            self.visit_some_backwards(index, &interval).then_some(&key[..])
         } else {
             self.visit_some(index, &interval)
         };
@@ -519,6 +543,9 @@ impl Walk {
             Some(key) => {
                 self.next_key.clear();
                 self.next_key.extend_from_slice(key);
+                if self.limit.is_some_and(|limit| self.collected.len() / 2 > limit) {
+                    self.begin_sort();
+                }
             }
             None => self.end_walk(),
         }
@@ -537,6 +564,23 @@ impl Walk {
         None
     }
 
+    /// Visits one step's worth of keys from the end of the interval, and lowers `range_end` to the last of them.
+    /// Returns whether any keys are left.
+    fn visit_some_backwards(&mut self, index: &Index, interval: &Interval<'_>) -> bool {
+        let bytes_max = self.kvs.len().saturating_add(STEP_BYTES);
+        let mut entries = index.range_backwards(interval).enumerate().peekable();
+        while let Some((seen, entry)) = entries.next() {
+            self.visited_bytes += VISIT_COST_BYTES;
+            self.visit(entry);
+            // A lower key exists, so this key is not the single zero byte that would mean "no end".
+            if (seen + 1 == STEP_KEYS || self.kvs.len() >= bytes_max) && entries.peek().is_some() {
+                self.range_end = Bytes::copy_from_slice(entry.key());
+                return true;
+            }
+        }
+        false
+    }
+
     #[inline]
     fn visit(&mut self, entry: &KeyEntry) {
         let Some(stamp) = entry.live_before(self.view.before) else { return };
@@ -551,7 +595,10 @@ impl Walk {
 
         let index_only = self.projection == Projection::IndexOnly;
         let value = if index_only { None } else { entry.value_at(&stamp) };
-        if self.sort.is_some() {
+        if let Some(sort) = self.sort {
+            if self.rank_to_beat.is_some_and(|worst| rank(&stamp, sort) >= worst) {
+                return;
+            }
             let key = index_only.then(|| entry.key().into());
             self.collected.push(Match { stamp, value: value.cloned(), key });
         } else if index_only {
@@ -564,41 +611,44 @@ impl Walk {
     }
 
     fn end_walk(&mut self) {
-        self.phase = match self.sort {
-            Some((SortTarget::Value, _)) => Phase::Resolve(0),
-            Some(_) => Phase::Sort,
-            None => {
-                self.more = self.limit.is_some_and(|limit| self.matched > limit);
-                Phase::Done
-            }
-        };
+        self.has_visited_all = true;
+        if self.sort.is_some() {
+            return self.begin_sort();
+        }
+        self.more = self.limit.is_some_and(|limit| self.matched > limit);
+        self.phase = Phase::Done;
+    }
+
+    fn begin_sort(&mut self) {
+        self.sort_value_bytes = 0;
+        self.phase = if matches!(self.sort, Some((SortTarget::Value, _))) { Phase::Resolve(0) } else { Phase::Sort };
     }
 
     /// Sorts the collected keys and applies the limit. The keys were collected in ascending key order and the sort is
     /// stable, so keys with equal sort values stay in that order.
     fn sort_collected(&mut self) {
-        self.phase = Phase::Emit;
-        let Some((target, order)) = self.sort else { return };
+        let sort = self.sort.expect("only a sorted request collects keys");
         let items = &mut self.collected;
-        let number = |found: &Match| match target {
-            SortTarget::Version => found.stamp.version,
-            SortTarget::Create => found.stamp.create_revision,
-            _ => found.stamp.revision.main,
-        };
-        match (target, order) {
-            (SortTarget::Key, _) => items.reverse(),
+        match sort {
             (SortTarget::Value, SortOrder::Descend) => items.sort_by(|a, b| sort_value(b).cmp(sort_value(a))),
             (SortTarget::Value, _) => items.sort_by(|a, b| sort_value(a).cmp(sort_value(b))),
-            (_, SortOrder::Descend) => items.sort_by_key(|found| std::cmp::Reverse(number(found))),
-            (_, _) => items.sort_by_key(number),
+            _ => items.sort_by_key(|found| rank(&found.stamp, sort)),
         }
+
         if let Some(limit) = self.limit
             && items.len() > limit
         {
             items.truncate(limit);
             self.more = true;
+            self.rank_to_beat = (sort.0 != SortTarget::Value).then(|| rank(&items[limit - 1].stamp, sort));
         }
-        self.sorted = std::mem::take(items).into_iter();
+
+        if self.has_visited_all {
+            self.sorted = std::mem::take(items).into_iter();
+            self.phase = Phase::Emit;
+        } else {
+            self.phase = Phase::Walk;
+        }
     }
 
     /// Adds the next sorted keys to the reply, or to `pending` if they need their values.
@@ -620,13 +670,15 @@ impl Walk {
     fn fetch_pending(&mut self, shared: &SharedStore, use_backend: bool) -> Result<bool, BackendError> {
         if let Phase::Resolve(start) = self.phase {
             let end = self.collected.len().min(start + STEP_KEYS);
-            let fetched = fetch_values(shared, &mut self.collected[start..end], usize::MAX, use_backend)?;
-            self.visited_bytes += fetched * VISIT_COST_BYTES;
+            let fetched = fetch_values(shared, &mut self.collected[start..end], STEP_BYTES, use_backend)?;
+            let bytes: usize = self.collected[start..start + fetched].iter().map(|found| sort_value(found).len()).sum();
+            self.sort_value_bytes += bytes;
+            self.visited_bytes += bytes + fetched * VISIT_COST_BYTES;
             self.phase = Phase::Resolve(start + fetched);
             if start + fetched == self.collected.len() {
                 self.phase = Phase::Sort;
             }
-            return Ok(start + fetched == end);
+            return Ok(fetched > 0 || start == end);
         }
 
         if self.pending.is_empty() {
@@ -648,6 +700,16 @@ impl Walk {
         }
         Ok(fetched > 0)
     }
+}
+
+/// The number by which a request that is sorted by version or revision orders a key: the lowest comes first.
+fn rank(stamp: &Stamp, (target, order): (SortTarget, SortOrder)) -> i64 {
+    let number = match target {
+        SortTarget::Version => stamp.version,
+        SortTarget::Create => stamp.create_revision,
+        _ => stamp.revision.main,
+    };
+    if order == SortOrder::Descend { !number } else { number }
 }
 
 fn sort_value(found: &Match) -> &[u8] {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::*;
 use kvorum_base::random::Random;
@@ -51,6 +52,79 @@ fn a_page_takes_few_steps_also_at_an_old_revision_of_keys_that_were_updated() {
     let steps = run(&mut cursor);
     assert!(steps <= 3, "{steps} steps");
     assert_eq!(cursor.finish().count, KEYS as i64 - 1);
+}
+
+fn sorted(request: RangeRequest, target: SortTarget, order: SortOrder) -> RangeRequest {
+    RangeRequest { sort_target: target.into(), sort_order: order.into(), ..request }
+}
+
+#[test]
+fn the_last_key_of_a_prefix_takes_few_steps() {
+    const KEYS: u64 = 30_000;
+    let mut store = Harness::new(config(u64::MAX), Commits::Eager);
+    put(&mut store, 0..KEYS);
+    let request = sorted(page(&(1..KEYS - 1), 1, 0), SortTarget::Key, SortOrder::Descend);
+    let mut cursor = store.reader.range(&request).expect("the current revision");
+    let steps = run(&mut cursor);
+    assert!(steps <= 3, "{steps} steps");
+
+    let reply = cursor.finish();
+    assert_eq!((reply.count, reply.more), (KEYS as i64 - 2, true));
+    let found = RangeResponse::decode(&reply.kvs[..]).expect("encoded keys").kvs;
+    assert_eq!(found.iter().map(|found| &found.key).collect::<Vec<_>>(), [&key(KEYS - 2)]);
+}
+
+#[test]
+fn a_sorted_page_is_the_beginning_of_the_whole_sorted_range_and_holds_few_values() {
+    const KEYS: u64 = 1_500;
+    let mut random = Random::new(1);
+    // With a budget of 0, every value comes from the backend.
+    for budget in [0, u64::MAX] {
+        let mut store = Harness::new(config(budget), Commits::Eager);
+        for _ in 0..2 * KEYS {
+            let value = format!("{:03}", random.below(300)).into();
+            let put = Some(PutRequest { key: key(random.below(KEYS)), value, ..Default::default() });
+            store.apply(InternalRaftRequest { put, ..Default::default() }).expect("applied");
+        }
+        delete(&mut store, &(700..950));
+        let read = |request: &RangeRequest| {
+            let mut cursor = store.reader.range(request).expect("the current revision");
+            let mut held = 0;
+            while cursor.advance_slice_with_backend(1).expect("not compacted") != Progress::Done {
+                held = held.max(cursor.sort_value_bytes());
+            }
+            let reply = cursor.finish();
+            (RangeResponse::decode(&reply.kvs[..]).expect("encoded keys").kvs, reply.count, reply.more, held)
+        };
+
+        let all = read(&page(&(3..KEYS), 0, 0)).0;
+        for target in [SortTarget::Key, SortTarget::Version, SortTarget::Create, SortTarget::Mod, SortTarget::Value] {
+            for (order, min_mod_revision) in
+                [(SortOrder::Ascend, 0), (SortOrder::Descend, 0), (SortOrder::Descend, 2_000)]
+            {
+                let mut expected = all.clone();
+                expected.retain(|found| found.mod_revision >= min_mod_revision);
+                expected.sort_by(|a, b| {
+                    let ordering = match target {
+                        SortTarget::Key => a.key.cmp(&b.key),
+                        SortTarget::Version => a.version.cmp(&b.version),
+                        SortTarget::Create => a.create_revision.cmp(&b.create_revision),
+                        SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
+                        SortTarget::Value => a.value.cmp(&b.value),
+                    };
+                    if order == SortOrder::Descend { ordering.reverse() } else { ordering }
+                });
+
+                for limit in [1, 7, 100, 250, expected.len() - 1, expected.len()] {
+                    let request = RangeRequest { min_mod_revision, ..page(&(3..KEYS), limit as i64, 0) };
+                    let (found, count, more, held) = read(&sorted(request, target, order));
+                    assert!(found == expected[..limit], "{target:?} {order:?} {limit}");
+                    assert_eq!((count, more), (all.len() as i64, limit < expected.len()));
+                    assert!(held <= 3 * (2 * limit + 101), "{held} bytes for {limit} keys");
+                }
+            }
+        }
+    }
 }
 
 #[test]

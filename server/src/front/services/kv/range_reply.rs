@@ -163,7 +163,7 @@ async fn collect_range(
 ) -> Result<Option<(Vec<Bytes>, RangeReply)>, Status> {
     let mut pieces = Vec::new();
     let mut pieces_bytes = 0;
-    while reply.should_continue(pieces_bytes + cursor.encoded_len())? {
+    while reply.should_continue(cursor.sort_value_bytes().max(pieces_bytes + cursor.encoded_len()))? {
         match progress {
             Progress::Done => return Ok(Some((pieces, cursor.finish()))),
             Progress::More => {
