@@ -21,6 +21,12 @@ pub fn allow() {
     }
 }
 
+/// Allows huge pages while a start builds the index, which has `index_bytes` so far. The size of the file alone does not
+/// tell, because old revisions take almost no memory.
+pub(crate) fn allow_for_index(index_bytes: u64, file_bytes: u64) {
+    allow_if_large(file_bytes.min(4 * index_bytes));
+}
+
 /// Allows huge pages if the process is large, or will be once it has taken `expected_bytes` more.
 pub(crate) fn allow_if_large(expected_bytes: u64) {
     if IS_POSTPONED.load(Ordering::Relaxed) && memory_bytes().unwrap_or(0) + expected_bytes >= MEMORY_BYTES_MIN {

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 const THREADS_MAX: usize = 7;
 
 /// A thread takes tens of megabytes from the allocator, so one is added only after this many jobs: 128 MiB of
-/// revisions.
+/// revisions that are in memory together.
 const JOBS_PER_THREAD: usize = 512;
 
 /// With the caller's, there is at most one thread for each core. They end after this is dropped.
@@ -52,6 +52,10 @@ impl Workers for IndexWorkers {
         } else if let Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) = self.sender.try_send(job) {
             job();
         }
+    }
+
+    fn begin_round(&mut self) {
+        self.jobs = 0;
     }
 }
 

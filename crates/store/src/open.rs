@@ -3,7 +3,9 @@
 
 mod jobs;
 mod key_ranges;
+mod merged;
 mod revisions;
+mod waste;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -75,7 +75,7 @@ pub fn examine_own(config: &Config, tasks: &Tasks) -> Result<OwnData, StartError
     let backend = LmdbBackend::examine(&places.backend(), &mut |step| match step {
         OpenStep::Revision { key, value } => revisions.add(key, value),
         OpenStep::Progress { done_bytes, total_bytes } => {
-            crate::huge_pages::allow_if_large(total_bytes);
+            crate::huge_pages::allow_for_index(revisions.index_bytes(), total_bytes);
             reading.record(done_bytes, total_bytes);
         }
     });

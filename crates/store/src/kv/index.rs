@@ -276,18 +276,31 @@ impl Index {
 
         // Merge the revisions of each key, which are adjacent after sorting, into one index entry.
         let mut revisions = revisions.peekable();
-        let mut index = Self::new(value_bytes_max);
-        index.keys = KeyTable::from_sorted(std::iter::from_fn(|| {
+        let entries = std::iter::from_fn(|| {
             let mut entry = revisions.next()?;
             while let Some(later) = revisions.next_if(|later| later.key() == entry.key()) {
-                entry.append(later);
+                let older = entry.absorb(later);
+                assert!(older.is_empty(), "the revisions of a key are sorted");
             }
+            Some(entry)
+        });
+        Self::from_sorted(entries, value_bytes_max)
+    }
+
+    /// Builds an index from one entry for each key, in key order.
+    pub(crate) fn from_sorted(entries: impl Iterator<Item = KeyEntry>, value_bytes_max: u64) -> Self {
+        let mut index = Self::new(value_bytes_max);
+        index.keys = KeyTable::from_sorted(entries.inspect(|entry| {
             index.live_keys_so_far += u64::from(entry.is_live());
             index.value_bytes += entry.value_bytes();
-            Some(entry)
         }));
         index.complete();
         index
+    }
+
+    /// The entries in key order. The index's memory is freed as they are taken.
+    pub(crate) fn into_entries(self) -> impl Iterator<Item = KeyEntry> {
+        self.keys.into_entries()
     }
 
     /// Joins indexes that cover disjoint ranges of keys. `parts` must be in key order.

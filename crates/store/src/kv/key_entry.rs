@@ -236,12 +236,55 @@ impl KeyEntry {
         std::hint::black_box(entries.iter().fold(0, |all, entry| all ^ read(entry)));
     }
 
-    /// Adds a later revision of the same key, given as a `KeyEntry` with just that revision.
-    pub(crate) fn append(&mut self, mut next: Self) {
-        self.push_stamp(next.latest());
-        self.set_lease(next.lease());
-        *next.content.numbers_mut() = self.content.numbers();
-        self.content = next.content;
+    /// Adds the revisions of another entry of the same key that are newer than all of this entry's. Returns the others,
+    /// for [`Self::insert_older`]. Both entries must have been read from a database.
+    pub(crate) fn absorb(&mut self, mut other: Self) -> Vec<Stamp> {
+        let known = self.latest().revision;
+        let mut older = Vec::new();
+        for stamp in other.oldest_first() {
+            if stamp.revision < known { older.push(stamp) } else { self.push_stamp(stamp) }
+        }
+
+        if known < other.latest().revision {
+            self.set_lease(other.lease());
+            *other.content.numbers_mut() = self.content.numbers();
+            self.content = other.content;
+        }
+        older
+    }
+
+    /// Inserts revisions that are older than the latest. This rewrites the whole list of revisions.
+    pub(crate) fn insert_older(&mut self, mut older: Vec<Stamp>) {
+        older.sort_unstable_by_key(|stamp| stamp.revision);
+        let mut older = older.into_iter().peekable();
+        let mut stamps = Stamps::default();
+        let mut last: Option<Stamp> = None;
+        let mut push = |stamp: Stamp| {
+            if let Some(last) = last.replace(stamp) {
+                assert!(last.revision < stamp.revision, "revisions of a key must be ascending");
+                stamps.push(&last, &stamp);
+            }
+        };
+
+        for known in self.oldest_first() {
+            while let Some(stamp) = older.next_if(|stamp| stamp.revision <= known.revision) {
+                push(stamp);
+            }
+            push(known);
+        }
+        self.cold.get_or_insert_default().stamps = stamps;
+    }
+
+    /// The size of the packed list of the key's revisions.
+    pub(crate) fn packed_bytes(&self) -> usize {
+        self.cold.as_ref().map_or(0, |cold| cold.stamps.len_bytes())
+    }
+
+    /// The revisions of a key that [`Self::delete_in_place`] has not deleted.
+    fn oldest_first(&self) -> impl Iterator<Item = Stamp> {
+        debug_assert!(!self.is_deleted_in_place());
+        let only = (self.packed_bytes() == 0).then(|| self.latest());
+        self.cold.iter().flat_map(|cold| cold.stamps.oldest_first()).chain(only)
     }
 
     /// Drops up to `limit` of the revisions that a compaction at `at` makes unreachable, oldest first, and passes each

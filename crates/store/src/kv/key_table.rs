@@ -291,6 +291,10 @@ impl KeyTable {
         self.chunks.values_mut().flat_map(|chunk| &mut chunk.entries)
     }
 
+    pub(crate) fn into_entries(self) -> impl Iterator<Item = KeyEntry> {
+        self.chunks.into_values().inspect(|chunk| KeyEntry::prefetch(&chunk.entries)).flat_map(|chunk| chunk.entries)
+    }
+
     #[cfg(test)]
     fn iter(&self) -> impl Iterator<Item = &KeyEntry> {
         self.chunks.values().flat_map(|chunk| &chunk.entries)

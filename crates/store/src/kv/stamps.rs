@@ -60,6 +60,10 @@ impl Stamps {
         self.bytes.is_empty()
     }
 
+    pub(crate) fn len_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Appends `next`. `last` must be the key's previous stamp; if the list is empty, `last` is stored first.
     pub(crate) fn push(&mut self, last: &Stamp, next: &Stamp) {
         if self.bytes.is_empty() {

@@ -9,6 +9,9 @@ pub type Job = Box<dyn FnOnce() + Send>;
 pub trait Workers {
     /// Runs `job` now or soon, on any thread. Queued jobs hold memory, so an implementation must queue only a few.
     fn start(&mut self, job: Job);
+
+    /// Tells that all jobs so far are done, and that most of their memory is free again.
+    fn begin_round(&mut self) {}
 }
 
 /// Runs each job immediately, on the thread that starts it.

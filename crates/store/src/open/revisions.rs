@@ -1,4 +1,8 @@
 //! Collects the stored revisions, in any order, and builds the index from them.
+//!
+//! A collected revision takes as much memory as a whole key does in the index, where an old revision takes a few bytes.
+//! So whenever too many of the collected revisions share their keys, they are sorted and merged, which frees the old
+//! ones. A database with little history is sorted only once, at the end.
 
 use std::ops::{ControlFlow, Range};
 
@@ -7,6 +11,8 @@ use kvorum_api::LeaseId;
 use super::jobs::{CallingThread, Jobs, Workers};
 use super::key_ranges::build_index;
 use super::malformed;
+use super::merged::Merged;
+use super::waste::Waste;
 use crate::backend::{Backend, BackendError, Bucket};
 use crate::error::OpenError;
 use crate::event::{KEY_TAG, key_of};
@@ -20,12 +26,19 @@ const STEP_RECORDS: usize = 10_000;
 /// The size at which a [`Batch`] of parsed revisions goes to a worker, which turns it into index entries.
 const BATCH_BYTES: usize = if cfg!(test) { 500 } else { 256 * 1024 };
 
+/// Revisions that share their keys may take this many bytes, plus a share of what the keys need, before they are merged.
+const WASTE_BYTES_MIN: u64 = if cfg!(test) { 1_000 } else { 2 * 1024 * 1024 };
+const WASTE_SHARE: u64 = 5;
+
 /// Collects the records of [`Bucket::Key`], in any order, and builds the index from them.
 pub struct StoredRevisions {
     workers: Box<dyn Workers>,
     batch: Batch,
     /// The jobs that turn the full batches into index entries, one entry per revision.
     entries: Jobs<Vec<KeyEntry>>,
+    /// The revisions that were collected before those in `entries`.
+    merged: Merged,
+    waste: Waste,
     value_bytes_max: u64,
     value_bytes_free: u64,
     /// The highest main revision, or 0.
@@ -48,6 +61,8 @@ impl StoredRevisions {
             workers: Box::new(workers),
             batch: Batch::default(),
             entries: Jobs::new(),
+            merged: Merged::default(),
+            waste: Waste::default(),
             value_bytes_max,
             value_bytes_free: value_bytes_max,
             last: 0,
@@ -83,6 +98,29 @@ impl StoredRevisions {
             let batch = self.batch.take();
             self.entries.start(&mut *self.workers, || batch.into_entries());
         }
+        if self.waste.bytes() > WASTE_BYTES_MIN + self.waste.needed_bytes() / WASTE_SHARE {
+            self.merge_collected();
+        }
+    }
+
+    /// The estimated memory that the index needs for the keys so far.
+    pub fn index_bytes(&self) -> u64 {
+        self.waste.needed_bytes()
+    }
+
+    fn merge_collected(&mut self) {
+        let part = self.sort_collected();
+        self.merged.add(part);
+        self.waste.clear();
+        self.value_bytes_free = self.value_bytes_max - self.merged.value_bytes();
+        self.workers.begin_round();
+    }
+
+    fn sort_collected(&mut self) -> Index {
+        let batch = self.batch.take();
+        let mut entries = std::mem::replace(&mut self.entries, Jobs::new());
+        entries.start(&mut CallingThread, || batch.into_entries());
+        build_index(&mut *self.workers, entries.finish(), self.value_bytes_max)
     }
 
     /// Sorts the revisions and builds the index. With small values, this takes about as long as reading the records
@@ -91,10 +129,9 @@ impl StoredRevisions {
     /// # Errors
     /// If a record was malformed.
     pub fn into_index(mut self) -> Result<StoredIndex, OpenError> {
-        self.problem.map_or(Ok(()), Err)?;
-        self.entries.start(&mut CallingThread, || self.batch.into_entries());
-        let index = build_index(&mut *self.workers, self.entries.finish(), self.value_bytes_max);
-        Ok(StoredIndex { index, last_revision: self.last })
+        self.problem.take().map_or(Ok(()), Err)?;
+        let last = self.sort_collected();
+        Ok(StoredIndex { index: self.merged.finish(last, self.value_bytes_max), last_revision: self.last })
     }
 
     fn parse(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
@@ -115,7 +152,7 @@ impl StoredRevisions {
             return Err("the KeyValue has no key");
         }
         if tombstone {
-            self.batch.add(parts.key, None, Stamp::tombstone(revision), LeaseId::NONE);
+            self.collect(parts.key, None, Stamp::tombstone(revision), LeaseId::NONE);
             return Ok(());
         }
 
@@ -130,8 +167,13 @@ impl StoredRevisions {
         // Keep the value in memory if the budget has room for it, and otherwise only the key.
         let left = self.value_bytes_free.checked_sub(value.len() as u64);
         self.value_bytes_free = left.unwrap_or(self.value_bytes_free);
-        self.batch.add(parts.key, left.map(|_| value), stamp, LeaseId(parts.lease));
+        self.collect(parts.key, left.map(|_| value), stamp, LeaseId(parts.lease));
         Ok(())
+    }
+
+    fn collect(&mut self, key: &[u8], value: Option<&[u8]>, stamp: Stamp, lease: LeaseId) {
+        self.waste.add(key, (size_of::<KeyEntry>() + value.unwrap_or(key).len()) as u64);
+        self.batch.add(key, value, stamp, lease);
     }
 }
 
@@ -225,7 +267,8 @@ mod tests {
 
     #[test]
     fn the_index_has_every_revision_however_the_work_is_divided() {
-        for (keys, changes, budget) in [(1, 0, 0), (1, 300, 0), (9, 7, 50), (40, 900, 2_000), (3_000, 2_000, u64::MAX)]
+        for (keys, changes, budget) in
+            [(1, 0, 0), (1, 300, 0), (3, 9_000, u64::MAX), (9, 7, 50), (40, 900, 2_000), (3_000, 2_000, u64::MAX)]
         {
             let (stamps, records) = history(keys, changes);
             for mut revisions in
@@ -248,5 +291,18 @@ mod tests {
                 assert!(index.value_bytes() <= budget);
             }
         }
+    }
+
+    /// Old values would use up the budget if they stayed in memory until the end.
+    #[test]
+    fn old_revisions_are_freed_while_the_records_are_read() {
+        let (_, records) = history(20, 5_000);
+        let all_bytes: usize = records.iter().map(|(_, value)| value.len()).sum();
+        let mut revisions = StoredRevisions::new(all_bytes as u64 / 20, CallingThread);
+        records.iter().for_each(|(key, value)| revisions.add(key, value));
+
+        let index = revisions.into_index().expect("they are valid").index;
+        assert!(index.live_keys() > 10);
+        assert!(index.range(&Interval::new(b"", &[0])).all(|entry| entry.value().is_some() == entry.is_live()));
     }
 }
