@@ -74,6 +74,7 @@ impl Housekeeping {
                     serve();
                 }
             }
+            repair::become_voter(&self.core, &self.dialer).await;
         };
 
         let versions = async { tokio::join!(self.watch_versions(), self.watch_downgrades()) };
@@ -85,7 +86,6 @@ impl Housekeeping {
             versions,
             hashes,
             watches,
-            repair::become_voter(&self.core, &self.dialer),
             repair::restart_when_damaged(&self.core, &self.dialer, &self.repair_files),
             diagnostics::watch_condition(&self.core)
         );

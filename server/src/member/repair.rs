@@ -29,6 +29,23 @@ const NOTE: &str = "repair";
 /// The pause between two rounds of questions to the other members.
 pub const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The pauses while a repair waits for the cluster. They begin short, because a healthy cluster applies a proposal within
+/// milliseconds, and double up to [`ROUND_INTERVAL`].
+pub struct Pauses(Duration);
+
+impl Default for Pauses {
+    fn default() -> Self {
+        Self(ROUND_INTERVAL / 16)
+    }
+}
+
+impl Pauses {
+    pub async fn sleep(&mut self) {
+        tokio::time::sleep(self.0).await;
+        self.0 = ROUND_INTERVAL.min(2 * self.0);
+    }
+}
+
 /// The files that a repair reads and changes.
 #[derive(Clone)]
 pub struct RepairFiles {
@@ -112,6 +129,7 @@ pub async fn become_voter(core: &Core, dialer: &Dialer) {
     }
 
     let lines = RepeatLimit::per_minute(1);
+    let mut pauses = Pauses::default();
     while !is_voter() {
         // After a linearizable read, this member has applied everything that was committed a moment ago.
         let is_fit = core.lifecycle.is_ready() && core.linearize().await.is_ok() && core.lifecycle.damage().is_none();
@@ -121,7 +139,7 @@ pub async fn become_voter(core: &Core, dialer: &Dialer) {
         {
             lines.report(|_| tracing::warn!(%reason, "this repaired member waits for its promotion to a voter"));
         }
-        tokio::time::sleep(ROUND_INTERVAL).await;
+        pauses.sleep().await;
     }
     tracing::info!("the repair of this member is complete; it votes again");
 }

@@ -28,7 +28,7 @@ use kvorum_peer::{Dialer, StartupDisk, StartupPort};
 use kvorum_store::Restored;
 use tokio::time::Instant;
 
-use crate::member::repair::{ROUND_INTERVAL, RepairFiles};
+use crate::member::repair::{Pauses, RepairFiles};
 use crate::start::blocking::wait_for;
 use crate::start::inquiry::{ANSWER_TIME_MAX, Network, URLS_MAX, while_serving};
 use crate::start::{StartError, last_error, stored_log};
@@ -150,6 +150,7 @@ impl Replacing<'_> {
     async fn run(&mut self) -> Result<BootstrapPlan, StartError> {
         let began = Instant::now();
         let lines = RepeatLimit::per_minute(2);
+        let mut pauses = Pauses::default();
         loop {
             let local = self.files.look(self.remains.clone()).map_err(StartError::of)?;
             let survey = self.ask(local.note.as_ref()).await;
@@ -158,6 +159,7 @@ impl Replacing<'_> {
             let obstacle = match repair::next_step(&local, &survey) {
                 Step::Save(note) => {
                     self.save(&note)?;
+                    pauses = Pauses::default();
                     continue;
                 }
                 Step::MoveAside(note) => {
@@ -185,7 +187,7 @@ impl Replacing<'_> {
                 lines.report(|_| tracing::warn!(reason, "this member waits, and serves nothing"));
             }
             self.network.wait_reason.set(reason.or_else(|| Some("this member is replacing itself".to_owned())));
-            tokio::time::sleep(ROUND_INTERVAL).await;
+            pauses.sleep().await;
         }
     }
 
