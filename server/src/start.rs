@@ -479,6 +479,7 @@ fn snapshots(config: &Config, backend: &Arc<LmdbBackend>, history: HistoryKeeper
         folder,
         lease_checkpoint_interval: checkpoint_interval(config),
         receiving: AtomicBool::new(false),
+        has_filled_disk: Arc::default(),
         prepared: Mutex::new(None),
     })
 }

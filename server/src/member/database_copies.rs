@@ -1,11 +1,11 @@
 //! Streams copies of the database, for `snapshot save` and for members that lag behind.
 //!
-//! A separate thread converts one read transaction while the receiver reads, so a copy is never stored. A connection
-//! thread never does this work, and holds only a few pieces of the copy at a time.
+//! A separate thread converts one read transaction while the receiver reads, so a copy need not be stored. A
+//! connection thread never does this work, and holds only a few pieces of the copy at a time.
 //!
 //! While the transaction is open, writes cannot reuse freed pages, and the database file grows. So only a few clients
 //! get copies at once. A client's copy is aborted if the client stops reading, or if the file's growth is about to fill
-//! the disk.
+//! the disk. A follower's copy has its own guard, in `snapshot_transfer/spool.rs`.
 
 use std::cell::Cell;
 use std::io::{self, Write};
@@ -26,7 +26,7 @@ use crate::limits::{DATABASE_COPIES_MAX, DATABASE_PIECE_BYTES, DATABASE_PIECES_M
 use kvorum_config::limits::CopyLimits;
 
 /// How often free disk space is checked while a copy exists.
-const SPACE_CHECK: Duration = Duration::from_millis(250);
+pub const SPACE_CHECK: Duration = Duration::from_millis(250);
 
 /// A copy reports its progress after this many records. The number is small, so that progress shows even with the
 /// largest values on a slow disk.
@@ -125,7 +125,7 @@ pub struct Growth<'a> {
     /// Any folder on the database's disk.
     folder: &'a Path,
     initial_bytes: u64,
-    free_bytes_min: u64,
+    limits: CopyLimits,
 }
 
 /// By how many bytes the database file has grown, and how many are left on its disk.
@@ -136,19 +136,24 @@ pub struct Shortage {
 
 impl<'a> Growth<'a> {
     pub fn from_now(backend: &'a LmdbBackend, folder: &'a Path, limits: CopyLimits) -> Self {
-        Self { backend, folder, initial_bytes: backend.size_bytes(), free_bytes_min: limits.free_bytes_min }
+        Self { backend, folder, initial_bytes: backend.size_bytes(), limits }
     }
 
     /// `Some` if the transaction must end, to leave disk space for the member.
-    ///
-    /// Low free space alone ends no transaction, because a full disk is when a backup is needed most. The file must
-    /// also have grown by more than is still free.
     pub fn shortage(&self) -> Option<Shortage> {
         let grown = self.backend.size_bytes().saturating_sub(self.initial_bytes);
         // If the file system does not report its free space, the transaction continues.
         let free = (grown > 0).then(|| available_bytes(self.folder).ok())??;
-        (free < self.free_bytes_min.min(grown)).then_some(Shortage { grown, free })
+        is_short(grown, free, self.limits).then_some(Shortage { grown, free })
     }
+}
+
+/// Whether a copy that has cost `taken_bytes` of disk space must end.
+///
+/// Low free space alone ends no copy, because a full disk is when a backup is needed most. The copy must also have taken
+/// more than is still free.
+pub fn is_short(taken_bytes: u64, free_bytes: u64, limits: CopyLimits) -> bool {
+    free_bytes < limits.free_bytes_min.min(taken_bytes)
 }
 
 /// Starts a copy of the backend's committed data. Dropping the receiver aborts the copy. If the events stop without

@@ -9,6 +9,7 @@
 //! that finds the mark writes the missing record first (see [`crate::start::recovery`]).
 
 mod receiving;
+mod spool;
 
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -24,7 +25,9 @@ use kvorum_node::{LeaseTimers, conf_state};
 use kvorum_replica::durable::{Append, Install};
 use kvorum_store::{Received, membership_v2_json};
 use parking_lot::Mutex;
-use tokio::sync::mpsc::{self, error::TryRecvError};
+use tokio::sync::mpsc::error::TryRecvError;
+
+use self::spool::{DatabaseDisk, OutgoingCopy};
 
 use crate::member::core::Core;
 use crate::member::database_copies::{self, CopyEvent};
@@ -51,6 +54,8 @@ pub struct Snapshots {
     pub history: HistoryKeeper,
     /// Whether a received database is being imported. Only one import runs at a time.
     pub receiving: AtomicBool,
+    /// Whether the last copy for a follower was aborted because it was filling the disk.
+    pub has_filled_disk: Arc<AtomicBool>,
     /// The imported database, from the moment its `MsgSnap` goes to raft until it is installed or refused.
     pub prepared: Mutex<Option<Prepared>>,
 }
@@ -70,6 +75,13 @@ impl Snapshots {
         format: DatabaseFormat,
     ) -> Result<SnapshotSource, String> {
         let wanted_index = index_of(message);
+
+        let disk = DatabaseDisk {
+            backend: Arc::downgrade(&self.backend),
+            folder: self.folder.clone(),
+            limits: core.config.requests.copy_limits,
+        };
+        spool::check_retry(&disk, self.backend.generation().page_bytes(), &self.has_filled_disk)?;
 
         // A copy has only committed data, so first commit everything that is applied.
         if !core.backend.wait_for_commit_blocking(|| core.is_stopping()) {
@@ -105,9 +117,8 @@ impl Snapshots {
         let reader = CopyReader {
             core: Arc::downgrade(core),
             term: Term(message.term()),
-            events,
+            copy: OutgoingCopy::guarded(events, exported.file_bytes, disk, Arc::clone(&self.has_filled_disk)),
             piece: Bytes::new(),
-            has_ended: false,
             // Progress is shown only for bbolt's format. The size of compressed records is unknown in advance, and
             // their receiver shows its own progress.
             task: (format == DatabaseFormat::Bolt).then(|| core.records.tasks.begin(TaskKind::Sending)),
@@ -208,10 +219,9 @@ struct CopyReader {
     /// The term in which the transfer began. The transfer is aborted when the term changes: the follower would ignore
     /// this database, and the new leader sends its own.
     term: Term,
-    events: mpsc::Receiver<CopyEvent>,
+    copy: OutgoingCopy,
     /// The unread rest of the last piece.
     piece: Bytes,
-    has_ended: bool,
     task: Option<Task>,
     sent_bytes: u64,
     total_bytes: u64,
@@ -223,16 +233,9 @@ impl Read for CopyReader {
             return Err(io::Error::other("the leader has changed"));
         }
 
-        if self.piece.is_empty() && !self.has_ended {
-            self.piece = match self.events.blocking_recv() {
-                Some(CopyEvent::Piece(piece)) => piece,
-                Some(CopyEvent::Ended) => {
-                    self.has_ended = true;
-                    return Ok(0);
-                }
-                Some(CopyEvent::Failed(reason)) => return Err(io::Error::other(reason)),
-                Some(CopyEvent::Begun(_)) | None => return Err(io::Error::other(INTERRUPTED)),
-            };
+        if self.piece.is_empty() {
+            let Some(piece) = self.copy.next_piece().map_err(io::Error::other)? else { return Ok(0) };
+            self.piece = piece;
         }
 
         let length = buffer.len().min(self.piece.len());
