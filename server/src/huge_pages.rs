@@ -21,8 +21,8 @@ pub fn allow() {
     }
 }
 
-/// Allows huge pages while a start builds the index, which has `index_bytes` so far. The size of the file alone does not
-/// tell, because old revisions take almost no memory.
+/// Allows huge pages while a start builds the index, which has `index_bytes` so far. The size of the file alone does
+/// not tell, because old revisions take almost no memory.
 pub(crate) fn allow_for_index(index_bytes: u64, file_bytes: u64) {
     allow_if_large(file_bytes.min(4 * index_bytes));
 }

@@ -150,8 +150,8 @@ impl<'a> Growth<'a> {
 
 /// Whether a copy that has cost `taken_bytes` of disk space must end.
 ///
-/// Low free space alone ends no copy, because a full disk is when a backup is needed most. The copy must also have taken
-/// more than is still free.
+/// Low free space alone ends no copy, because a full disk is when a backup is needed most. The copy must also have
+/// taken more than is still free.
 pub fn is_short(taken_bytes: u64, free_bytes: u64, limits: CopyLimits) -> bool {
     free_bytes < limits.free_bytes_min.min(taken_bytes)
 }

@@ -29,8 +29,8 @@ const NOTE: &str = "repair";
 /// The pause between two rounds of questions to the other members.
 pub const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The pauses while a repair waits for the cluster. They begin short, because a healthy cluster applies a proposal within
-/// milliseconds, and double up to [`ROUND_INTERVAL`].
+/// The pauses while a repair waits for the cluster. They begin short, because a healthy cluster applies a proposal
+/// within milliseconds, and double up to [`ROUND_INTERVAL`].
 pub struct Pauses(Duration);
 
 impl Default for Pauses {

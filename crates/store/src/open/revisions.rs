@@ -26,7 +26,8 @@ const STEP_RECORDS: usize = 10_000;
 /// The size at which a [`Batch`] of parsed revisions goes to a worker, which turns it into index entries.
 const BATCH_BYTES: usize = if cfg!(test) { 500 } else { 256 * 1024 };
 
-/// Revisions that share their keys may take this many bytes, plus a share of what the keys need, before they are merged.
+/// Revisions that share their keys may take this many bytes, plus a share of what the keys need, before they are
+/// merged.
 const WASTE_BYTES_MIN: u64 = if cfg!(test) { 1_000 } else { 2 * 1024 * 1024 };
 const WASTE_SHARE: u64 = 5;
 

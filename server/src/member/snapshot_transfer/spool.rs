@@ -1,9 +1,9 @@
 //! Keeps a slow follower from filling the disk of the leader that sends it the database.
 //!
-//! A copy is read from one transaction. While that is open, writes cannot reuse freed pages, so the database file grows.
-//! Aborting the copy would not help a follower whose link is always slow. So once the file has grown noticeably, the rest
-//! of the copy goes to a temporary file, the *spool*, as fast as the disk allows. That ends the transaction, and the
-//! follower reads the spool at its own pace. Only if the disk has no room for a spool is the copy aborted.
+//! A copy is read from one transaction. While that is open, writes cannot reuse freed pages, so the database file
+//! grows. Aborting the copy would not help a follower whose link is always slow. So once the file has grown noticeably,
+//! the rest of the copy goes to a temporary file, the *spool*, as fast as the disk allows. That ends the transaction,
+//! and the follower reads the spool at its own pace. Only if the disk has no room for a spool is the copy aborted.
 
 use std::collections::VecDeque;
 use std::fs::File;
