@@ -23,6 +23,7 @@ mod checksums;
 mod damage;
 mod exchange;
 mod finding;
+mod folders;
 pub(crate) mod format_record;
 mod generations;
 mod long_keys;
@@ -59,7 +60,8 @@ use crate::{DiskError, FileSystem};
 
 pub use exchange::{ExchangeError, Exported, ImportStep, Records, import};
 pub use finding::{Damage, Flaw};
-pub(crate) use generations::{GivenBackBackend, is_generation};
+pub(crate) use folders::is_generation;
+pub(crate) use generations::GivenBackBackend;
 pub use generations::{LiveDatabase, PreparedGeneration, ReclaimStatus, RemovedGeneration, RetiredGeneration};
 pub use map_size::ADDRESS_SPACE_SHARES;
 pub use record_stream::RecordStream;
@@ -185,7 +187,7 @@ impl LmdbBackend {
         let directory = directory.as_path();
         let newest = generations::clean_up(directory)?;
         let current = RwLock::new(Arc::new(Generation::open_counted(&newest, options, record_bytes)?));
-        let next_number = AtomicU64::new(generations::number_of(directory, &newest).unwrap_or_default() + 1);
+        let next_number = AtomicU64::new(folders::number_of(directory, &newest).unwrap_or_default() + 1);
         let open_reads = Arc::clone(current.read().open_reads.get_or_init(Arc::default));
         Ok(Self {
             current,
@@ -533,7 +535,7 @@ fn check_and_count(file: PathBuf, report: &mut dyn FnMut(OpenStep<'_>)) -> Resul
 /// removed.
 fn create(directory: &Path, options: LmdbOptions) -> Result<(), BackendError> {
     let disk_error = |error: DiskError| BackendError(error.to_string());
-    let temporary = generations::temporary_directory(directory, 0);
+    let temporary = folders::temporary_directory(directory, 0);
     let remove = || generations::remove_if_present(&temporary);
     remove()?;
     RealFileSystem.create_directories(&temporary).map_err(DiskError::at("create", &temporary)).map_err(disk_error)?;

@@ -13,7 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::DATA_FILE;
-use super::generations::newest;
+use super::folders::newest;
 use crate::DiskError;
 use crate::error::REPLACE;
 use kvorum_store::backend::BackendError;
