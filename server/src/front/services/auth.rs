@@ -63,8 +63,8 @@ pub async fn answer(core: &Core, method: AuthMethod, call: &Call, message: Bytes
 /// Refuses a grant after which a member of etcd might keep a right that this member removes. Members that disagree
 /// about a right to write would apply different writes.
 fn check_unambiguous(core: &Core, grant: &AuthRoleGrantPermissionRequest) -> Result<(), Status> {
-    const REFUSAL: &str = "the members of etcd in this cluster might keep the former rights for this range, because the \
-        role has more than 12 permissions; revoke the permission first, and then grant it again";
+    const REFUSAL: &str = "the members of etcd in this cluster might keep the former rights for this range, because \
+        the role has more than 12 permissions; revoke the permission first, and then grant it again";
     if core.has_etcd_peer() && core.reader.auth().is_ambiguous(grant) {
         return Err(Status::new(Code::FailedPrecondition, REFUSAL));
     }
