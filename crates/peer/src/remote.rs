@@ -41,7 +41,7 @@ const POST_TIMEOUT: Duration = Duration::from_secs(10);
 const POST_IDLE_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The text by which a peer's 403 response says that the message's sender was removed from the cluster.
-const REMOVED_TEXT: &str = "removed member";
+pub(crate) const REMOVED_TEXT: &str = "removed member";
 
 pub(crate) struct Remote {
     member_id: MemberId,

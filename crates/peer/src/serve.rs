@@ -36,7 +36,7 @@ const STREAM_PREFIX: &str = "/raft/stream/";
 const BOLT_PATH: &str = DatabaseFormat::Bolt.path();
 const RECORDS_PATH: &str = DatabaseFormat::Records.path();
 
-/// Why a raft message is refused. Each reason has a text for the 403 response, which is etcd's text where etcd has one.
+/// Why a raft message is refused. Each reason has a text for the response, which is etcd's text where etcd has one.
 pub(crate) enum Refusal {
     RemovedSender,
     OtherMember,
@@ -51,6 +51,14 @@ impl Refusal {
             Self::OtherMember => "cannot process message to mismatch member",
             Self::NoDatabase => "cannot process snapshot without its database",
         }
+    }
+
+    /// etcd answers every refusal with 403. But it also takes every 403 for its own removal, and exits. So a member that
+    /// starts from an outdated disk, under a former id, would end its healthy peers.
+    fn reply(&self) -> Reply {
+        let is_removed = matches!(self, Self::RemovedSender);
+        let status = if is_removed { StatusCode::FORBIDDEN } else { StatusCode::PRECONDITION_FAILED };
+        answer(status, "application/json", format!(r#"{{"message":"{}"}}"#, self.text()))
     }
 }
 
@@ -239,7 +247,7 @@ async fn receive_body(shared: &Arc<SharedTransport>, dialect: Dialect, body: &mu
             shared.events.receive(vec![message], Arrival::Post);
             no_content()
         }
-        Err(refusal) => forbidden(&refusal),
+        Err(refusal) => refusal.reply(),
     }
 }
 
@@ -296,7 +304,7 @@ async fn receive_database(
 
     // Check the message before receiving the database, so that a snapshot that will be refused cannot fill the disk.
     // etcd checks only afterwards.
-    shared.check(&message).map_err(|refusal| Box::new(forbidden(&refusal)))?;
+    shared.check(&message).map_err(|refusal| Box::new(refusal.reply()))?;
     if shared.events.is_importing() {
         return Err(Box::new(failure(StatusCode::SERVICE_UNAVAILABLE, "another database snapshot is being applied")));
     }
@@ -477,8 +485,4 @@ fn no_content() -> Reply {
     let mut response = Response::new(ResponseBody::Short(Full::default()));
     *response.status_mut() = StatusCode::NO_CONTENT;
     response
-}
-
-fn forbidden(refusal: &Refusal) -> Reply {
-    answer(StatusCode::FORBIDDEN, "application/json", format!(r#"{{"message":"{}"}}"#, refusal.text()))
 }

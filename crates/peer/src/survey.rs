@@ -16,6 +16,7 @@ use crate::answers::STANDING;
 use crate::dialer::Dialer;
 use crate::identity;
 use crate::questions::{self, PeerRequest, Unanswered, send_request};
+use crate::remote::REMOVED_TEXT;
 
 /// How long a member may take for one answer. Without a quorum, a linearizable read takes all of this time.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
@@ -66,7 +67,9 @@ pub async fn propose(dialer: &Dialer, proposal: &Proposal) -> Result<(), NotTake
 
         last = match send_request(dialer, &url, request, ANSWER_TIME_MAX).await {
             Ok(answer) if answer.status.is_success() => return Ok(()),
-            Ok(answer) if answer.status == StatusCode::FORBIDDEN => return Err(NotTaken::Removed),
+            Ok(answer) if answer.status == StatusCode::FORBIDDEN && answer.text().contains(REMOVED_TEXT) => {
+                return Err(NotTaken::Removed);
+            }
             Ok(answer) => Unanswered::Unclear(answer.text()),
             Err(unanswered) => unanswered,
         };

@@ -83,7 +83,8 @@ fn etcd_3_5_14_messages_for_others_are_refused() {
     let headers = [cluster.as_str(), "X-Server-Version: 3.7.1", "X-Min-Cluster-Version: 3.0.0"];
     for (from, to) in [(2, 7), (2, 0), (1, 2), (5, 1), (u64::MAX, u64::MAX)] {
         let answer = ask(node.address, "POST", "/raft", &headers, &heartbeat(from, to, 1).encode_to_vec());
-        assert_eq!(answer.status, 403, "from {from} to {to}");
+        // etcd exits when it gets 403, so only a removed member may get that.
+        assert_eq!(answer.status, if from == 5 { 403 } else { 412 }, "from {from} to {to}");
     }
     let other_cluster = ["X-Etcd-Cluster-ID: 1", "X-Server-Version: 3.7.1", "X-Min-Cluster-Version: 3.0.0"];
     let answer = ask(node.address, "POST", "/raft", &other_cluster, &heartbeat(2, 1, 1).encode_to_vec());
@@ -110,10 +111,10 @@ fn messages_are_refused_with_etcds_texts() {
     assert_eq!(seen(&removed), (403, text, true, false));
     assert_eq!(removed.header("Content-Type"), Some("application/json"));
     let text = r#"{"message":"cannot process message to mismatch member"}"#;
-    assert_eq!(seen(&post(&good, &heartbeat(2, 7, 1).encode_to_vec())), (403, text, true, false));
+    assert_eq!(seen(&post(&good, &heartbeat(2, 7, 1).encode_to_vec())), (412, text, true, false));
     let mut snapshot = heartbeat(2, 1, 1);
     snapshot.set_type(MessageType::MsgSnap);
-    assert_eq!(post(&good, &snapshot.encode_to_vec()).status, 403, "a snapshot must come with its database");
+    assert_eq!(post(&good, &snapshot.encode_to_vec()).status, 412, "a snapshot must come with its database");
     assert_eq!(seen(&post(&good, &heartbeat(2, 1, 1).encode_to_vec())), (204, "", true, false));
     // The request has etcd's headers.
     let history = Some(History { not_kept: Some(true), unverified: Some(true), ..History::default() });

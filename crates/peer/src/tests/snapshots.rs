@@ -144,6 +144,6 @@ fn malformed_snapshots_are_refused_with_etcds_texts() {
     assert_eq!(post(&[0, 0, 0, 0, 0, 0, 0, 1, 0xff]).0, 400);
     let mut other = BytesMut::new();
     encode_message(&snapshot(1, 7, 5), &mut other);
-    assert_eq!(post(&other), (403, r#"{"message":"cannot process message to mismatch member"}"#.to_owned()));
+    assert_eq!(post(&other), (412, r#"{"message":"cannot process message to mismatch member"}"#.to_owned()));
     assert!(two.recorder.wait("the current notes", |notes| Some(notes.snapshots.is_empty())));
 }
