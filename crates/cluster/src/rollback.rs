@@ -12,7 +12,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use kvorum_api::{LogIndex, MemberId, Position};
+use kvorum_api::{LogIndex, MemberId, Position, raftpb};
 use kvorum_node::bootstrap::BOOTSTRAP_TERM;
 use kvorum_store::Member;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::PeerMembers;
 use crate::reconfiguration::majority;
 use crate::survey::{Resumption, Standing, Survey, Ticket};
-use crate::verdict::{LATE_CALLS_TIME, PeerPort};
+use crate::verdict::{LATE_CALLS_TIME, PeerPort, Report};
 
 /// What a member keeps on disk from the moment when it finds that its disk is an older copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +28,6 @@ pub enum Note {
     /// The member stays out of raft. `reason` says what it has found, for the operator.
     Waiting {
         ticket: Ticket,
-        accuser: Option<MemberId>,
         reason: String,
     },
     Resumed(Resumption),
@@ -102,7 +101,7 @@ pub fn next_step(own: &Standing, cluster: &PeerMembers, survey: &Survey, port: &
         Step::Wait(Obstacle::Election)
     } else if let Some(resumption) = invitation {
         Step::Resume(resumption.clone())
-    } else if is_superseded(own, list, survey) {
+    } else if is_superseded(own, list, survey, port) {
         Step::Replace
     } else {
         Step::Wait(Obstacle::Unproven)
@@ -110,19 +109,40 @@ pub fn next_step(own: &Standing, cluster: &PeerMembers, survey: &Survey, port: &
 }
 
 /// Whether the working quorum, whose member list is `list`, is known to need none of this member's data.
-fn is_superseded(own: &Standing, list: &PeerMembers, survey: &Survey) -> bool {
+///
+/// The report that revealed the loss does not count, because its sender may have gone back to an older copy since.
+fn is_superseded(own: &Standing, list: &PeerMembers, survey: &Survey, port: &PeerPort) -> bool {
     let is_removed = list.members.iter().all(|member| member.id != own.member_id);
-    // The accuser knows of more entries than this member has, and could not follow a leader that lacks them.
-    let has_accuser = own.accuser.is_some_and(|id| survey.current_witness(list.cluster_id, id).is_some());
-    is_removed || has_accuser || survey.current_standings(list.cluster_id).any(|other| other.has_entries_of(own))
+
+    // A member that knows of more entries than this one has could not follow a leader that lacks them.
+    let is_reported = port.report.is_some_and(|report| {
+        report.confirmed > own.last.index && survey.current_witness(list.cluster_id, report.sender).is_some()
+    });
+    let knows_more = |other: &Standing| other.has_entries_of(own) || own.loss_known_to(other).is_some();
+    is_removed || is_reported || survey.current_standings(list.cluster_id).any(knows_more)
 }
 
-/// Checks a report of lost entries that anybody could have sent in the name of `sender`. Returns the index up to which
-/// that member really knows this one to have confirmed entries that it lacks. `own` must have been read after the
-/// survey, and `cluster` is this member's view.
-pub fn confirmed_loss(own: &Standing, cluster: &PeerMembers, sender: MemberId, survey: &Survey) -> Option<LogIndex> {
-    let witness = survey.current_witness(cluster.cluster_id, sender)?;
-    own.loss_known_to(witness.standing.as_ref().filter(|_| witness.cluster.history == cluster.history)?)
+/// What a heartbeat says about how far its recipient has stored the log. This is all that a leader tells which runs etcd
+/// or an earlier release. `None` for any other message.
+pub fn report_in(message: &raftpb::Message) -> Option<Report> {
+    let sender = MemberId(message.from());
+    let history = Standing::of_history(sender, message.history.as_ref().unwrap_or(&raftpb::History::default()));
+    let remembered = history.confirmed.get(&MemberId(message.to())).copied().unwrap_or_default();
+    let confirmed = remembered.max(LogIndex(message.commit()));
+    (message.r#type() == raftpb::MessageType::MsgHeartbeat).then_some(Report { sender, confirmed })
+}
+
+/// Checks a report of lost entries that anybody could have sent. Returns the index up to which its sender really knows
+/// this member to have confirmed entries that it lacks. `own` must have been read after the survey, and `cluster` is
+/// this member's view.
+pub fn confirmed_loss(own: &Standing, cluster: &PeerMembers, report: Report, survey: &Survey) -> Option<LogIndex> {
+    let witness = survey.current_witness(cluster.cluster_id, report.sender)?;
+    let Some(standing) = &witness.standing else {
+        // etcd cannot be asked. But it has joined without this member knowing, so this member is far behind anyway.
+        return Some(report.confirmed).filter(|confirmed| *confirmed > own.last.index);
+    };
+    let is_other_history = cluster.history.is_some_and(|own| witness.cluster.history != Some(own));
+    own.loss_known_to(standing).filter(|_| !is_other_history)
 }
 
 /// Makes the terms for all waiting members, while no quorum works. `is_invited` says that other members have resumed
@@ -205,8 +225,9 @@ fn all_voters<'a>(own: &'a Standing, cluster: &'a PeerMembers, survey: &'a Surve
     let standings = witnesses.flat_map(|witness| &witness.standing).chain([own]);
     members.retain(|id, _| standings.clone().all(|standing| !standing.removed.contains(id)));
 
-    // A learner, or a member that was removed, waits for the voters' decision.
-    if !members.contains_key(&own.member_id) {
+    // A learner, or a member that was removed or replaced, waits for the voters' decision.
+    let own_entry = members.get(&own.member_id).ok_or(Obstacle::Election)?;
+    if members.values().any(|other| other.id != own.member_id && other.peer_urls == own_entry.peer_urls) {
         return Err(Obstacle::Election);
     }
 

@@ -50,8 +50,6 @@ pub struct Standing {
     pub removed: BTreeSet<MemberId>,
     /// Set while the member stays out of raft because its disk is an older copy.
     pub ticket: Option<Ticket>,
-    /// The member that has shown this member's disk to be an older copy.
-    pub accuser: Option<MemberId>,
     /// The terms on which the member has last returned from an older copy.
     pub resumption: Option<Resumption>,
 }

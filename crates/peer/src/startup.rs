@@ -17,19 +17,22 @@ use http::{HeaderValue, Request, StatusCode};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use kvorum_api::MemberId;
+use kvorum_api::{MemberId, raftpb};
+use kvorum_cluster::rollback;
 use kvorum_cluster::survey::Standing;
-use kvorum_cluster::verdict::PeerPort;
+use kvorum_cluster::verdict::{PeerPort, Report};
 use kvorum_cluster::{MEMBERS_PATH, PeerMembers};
 use kvorum_net::listener::{Acceptor, Listener};
 use kvorum_net::origins::ForeignPage;
 use kvorum_net::pages::HEAD_BYTES_MAX;
 use kvorum_net::tls::IncomingTls;
 use parking_lot::Mutex;
+use prost::Message as _;
 use tokio::net::TcpStream;
 
 use super::answers::{STANDING, members_reply, standing_reply};
 use super::callers::Callers;
+use super::http_client::collect;
 use super::identity::{self, CLUSTER_ID, EMPTY_DISK, RAFT_TO};
 use super::reply::{Reply, failure};
 use super::timed;
@@ -42,6 +45,9 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The most addressees that are remembered. Everybody who connects can name further ones.
 const ADDRESSEES_MAX: usize = 64;
+
+/// A longer raft message is no heartbeat, and is not read.
+const HEARTBEAT_BYTES_MAX: usize = 64 * 1024;
 
 /// What a starting member tells others about its disk.
 pub enum StartupDisk {
@@ -63,11 +69,12 @@ pub struct StartupPort {
     disk: StartupDisk,
     callers: Callers,
     addressees: Mutex<BTreeSet<(u64, MemberId)>>,
+    report: Mutex<Option<Report>>,
 }
 
 impl StartupPort {
     pub fn new(disk: StartupDisk) -> Self {
-        Self { disk, callers: Callers::default(), addressees: Mutex::default() }
+        Self { disk, callers: Callers::default(), addressees: Mutex::default(), report: Mutex::default() }
     }
 
     /// The cluster ids and member ids to which requests were addressed. Their peer URLs lead to this process.
@@ -78,7 +85,12 @@ impl StartupPort {
     /// Reports who has connected so far. `listened`, the time for which the port has been recording callers, is passed
     /// through into the report.
     pub fn evidence(&self, listened: Duration) -> PeerPort {
-        self.callers.evidence(listened)
+        PeerPort { report: *self.report.lock(), ..self.callers.evidence(listened) }
+    }
+
+    /// Makes [`Self::evidence`] show only heartbeats that arrive from now on.
+    pub fn forget_report(&self) {
+        *self.report.lock() = None;
     }
 
     /// Answers requests until the future is dropped. The listeners stay open, so that the transport can take them over.
@@ -109,14 +121,29 @@ impl StartupPort {
 
     async fn answer(&self, stream: TcpStream, tls: Option<&IncomingTls>) {
         let Some(stream) = timed::accepted(stream, tls, CONNECTION_TIME_MAX).await else { return };
-        let service = service_fn(|request| {
+        let service = service_fn(|request| async move {
             let mut reply = self.respond(&request);
             reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-            std::future::ready(Ok::<_, Infallible>(reply))
+            self.record_heartbeat(request).await;
+            Ok::<_, Infallible>(reply)
         });
         let mut http = hyper::server::conn::http1::Builder::new();
         // Ignore an error: it ends only this connection, and members retry.
         drop(http.max_header_size(HEAD_BYTES_MAX).serve_connection(TokioIo::new(stream), service).await);
+    }
+
+    /// A leader posts its heartbeats while this member has no stream to it.
+    async fn record_heartbeat(&self, mut request: Request<Incoming>) -> Option<()> {
+        let StartupDisk::OlderCopy { standing, cluster } = &self.disk else { return None };
+        let cluster_id = identity::text(request.headers(), &CLUSTER_ID).and_then(identity::parse_id);
+        if request.uri().path() != "/raft" || cluster_id != Some(cluster.cluster_id) {
+            return None;
+        }
+
+        let body = collect(request.body_mut(), HEARTBEAT_BYTES_MAX, CONNECTION_TIME_MAX).await.ok()?;
+        let message = raftpb::Message::decode(body).ok().filter(|message| message.to() == standing.member_id.0)?;
+        *self.report.lock() = Some(rollback::report_in(&message)?);
+        Some(())
     }
 
     fn respond(&self, request: &Request<Incoming>) -> Reply {

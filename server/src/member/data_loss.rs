@@ -73,19 +73,18 @@ pub fn stop(core: &Core, verdict: &Verdict, evidence: &Evidence) {
     // Stop first, because writing the file waits for the disk. The file still gets written: the member's shutdown waits
     // for the calling thread.
     core.fail(description.clone());
-    if let Verdict::Replace(Loss::EndOfLog { witness, .. }) = verdict {
-        record_older_copy(core, &directory, Some(*witness), &description);
+    if matches!(verdict, Verdict::Replace(Loss::EndOfLog { .. })) {
+        record_older_copy(core, &directory, &description);
     } else if verdict.must_outlast_restart() {
         refuse_later_starts(&directory, &description);
     }
 }
 
 /// Records that the member's disk is an older copy, and asks for the restart that finds out how it can return.
-/// `accuser` is the member that knows of the lost entries.
-pub fn record_older_copy(core: &Core, member_directory: &Path, accuser: Option<MemberId>, reason: &str) {
+pub fn record_older_copy(core: &Core, member_directory: &Path, reason: &str) {
     // This note comes first, because the file `data-loss` alone would keep the member out for good.
     let ticket = Ticket(RandomState::new().hash_one(SystemTime::now()));
-    let note = rollback::Note::Waiting { ticket, accuser, reason: reason.to_owned() };
+    let note = rollback::Note::Waiting { ticket, reason: reason.to_owned() };
     let written = write_rollback_note(member_directory, &note);
     refuse_later_starts(member_directory, reason);
     match written {

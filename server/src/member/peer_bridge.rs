@@ -34,7 +34,7 @@ use kvorum_auth::{Credentials, Identity};
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::rollback;
 use kvorum_cluster::survey::{Resumption, Standing};
-use kvorum_cluster::verdict::{self, Flags};
+use kvorum_cluster::verdict::{self, Flags, Report};
 use kvorum_cluster::versions::Versions;
 use kvorum_peer::contract::HashRefusal;
 use kvorum_peer::metrics::PeerMetrics;
@@ -190,12 +190,12 @@ impl PeerBridge {
         let body = move || {
             let may_be_copy = flags.repairs_itself && !core.lifecycle.is_ready();
             let transport = bridge.upgrade().filter(|_| may_be_copy).and_then(|bridge| bridge.transport());
-            let successor = transport.and_then(|transport| repair::find_successor(&core, transport.dialer(), &flags));
+            let successor = transport.and_then(|transport| repair::find_successor(&core, &transport, &flags));
             if let Some(successor) = successor {
                 let found =
                     format!("data loss: {} is from before the repair that added {successor}", directory.display());
                 // No stop waits for this thread, so the notes must be on the disk before the member stops.
-                data_loss::record_older_copy(&core, &directory, None, &found);
+                data_loss::record_older_copy(&core, &directory, &found);
                 return core.fail(found);
             }
 
@@ -224,34 +224,36 @@ impl PeerBridge {
                 "ignored an unconfirmed report of data loss; if the leader confirms it, this member stops and says \
                  what to do"
             );
-            if matches!(loss, DataLoss::Here { .. }) && !core.reader.members().members.contains_key(&sender) {
-                self.check_report(sender);
+            if let DataLoss::Here { confirmed, .. } = loss
+                && !core.reader.members().members.contains_key(&sender)
+            {
+                self.check_report(Report { sender, confirmed });
             }
             return;
         }
         data_loss::stop(core, &verdict, &evidence);
     }
 
-    /// Asks `sender` whether this member has really lost entries, and stops the member if so. A member that joined
-    /// after this member's disk was copied has no stream to it, so its address must come from the other members.
-    fn check_report(&self, sender: MemberId) {
+    /// Asks the other members whether this member has really lost entries, and stops the member if so. A member that
+    /// joined after this member's disk was copied has no stream to it, and so can only post its report.
+    fn check_report(&self, report: Report) {
         let (Some(core), Some(bridge)) = (self.core.upgrade(), self.weak_self.upgrade()) else { return };
         if self.is_checking_report.swap(true, Ordering::AcqRel) {
             return;
         }
 
         let body = move || {
-            let answers = bridge.transport().and_then(|transport| repair::ask_all(&core, transport.dialer()));
+            let answers = bridge.transport().and_then(|transport| repair::ask_all(&core, &transport));
             let own = bridge.standing();
             let confirmed =
-                answers.and_then(|(cluster, survey)| rollback::confirmed_loss(&own, &cluster, sender, &survey));
+                answers.and_then(|(cluster, survey)| rollback::confirmed_loss(&own, &cluster, report, &survey));
             if let Some(confirmed) = confirmed {
                 let loss = DataLoss::Here { confirmed, last: own.last.index };
-                let evidence = data_loss::evidence_of_loss(&core, bridge.flags.clone(), sender, loss);
+                let evidence = data_loss::evidence_of_loss(&core, bridge.flags.clone(), report.sender, loss);
                 let found = verdict::decide(&evidence).explain(&evidence);
                 let directory = MemberPaths::new(&bridge.flags.data_dir, None).member;
                 // No stop waits for this thread, so the notes must be on the disk before the member stops.
-                data_loss::record_older_copy(&core, &directory, Some(sender), &found);
+                data_loss::record_older_copy(&core, &directory, &found);
                 return core.fail(found);
             }
             std::thread::sleep(repair::ROUND_INTERVAL);

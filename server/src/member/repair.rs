@@ -18,7 +18,7 @@ use kvorum_config::machine::nearest_existing;
 use kvorum_disk::directory::{MemberPaths, aside};
 use kvorum_disk::file::available_bytes;
 use kvorum_disk::{DiskError, LmdbBackend, RealFileSystem, note};
-use kvorum_peer::{Dialer, survey};
+use kvorum_peer::{Dialer, PeerTransport, survey};
 use kvorum_store::Member;
 
 use crate::member::core::Core;
@@ -152,16 +152,24 @@ async fn propose_promotion(core: &Core, dialer: &Dialer) -> anyhow::Result<()> {
 
 /// Asks whether this member was removed by a repair of its own, so that its disk is a copy from before that repair.
 /// Returns the member that has its place now. Blocks until the others have answered.
-pub fn find_successor(core: &Core, dialer: &Dialer, flags: &Flags) -> Option<Member> {
-    let (cluster, survey) = ask_all(core, dialer)?;
+pub fn find_successor(core: &Core, transport: &PeerTransport, flags: &Flags) -> Option<Member> {
+    let (cluster, survey) = ask_all(core, transport)?;
     repair::find_successor(cluster.cluster_id, core.config.member_id, flags, &survey).cloned()
 }
 
 /// Returns this member's own list, and the answers of the members that it or the others list. Blocks until they have
 /// answered.
-pub fn ask_all(core: &Core, dialer: &Dialer) -> Option<(PeerMembers, Survey)> {
+pub fn ask_all(core: &Core, transport: &PeerTransport) -> Option<(PeerMembers, Survey)> {
+    let dialer = transport.dialer();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let (cluster, mut survey) = runtime.block_on(ask_others(core, dialer));
+
+    // All other members may have joined after this member's disk was copied. Anybody can call, so callers come last.
+    if survey.current_list(cluster.cluster_id).is_none() {
+        let callers = transport.peer_port(Duration::ZERO).strangers;
+        let urls = callers.iter().flat_map(|caller| caller.peer_urls.split(',')).map(str::to_owned).collect();
+        survey.0.extend(runtime.block_on(survey::ask(dialer, &urls)).0);
+    }
 
     let is_unknown = |url: &&String| cluster.members.iter().all(|member| !member.peer_urls.contains(url));
     let unknown = survey.listed_urls().filter(is_unknown).cloned().collect();

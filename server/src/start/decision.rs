@@ -85,9 +85,9 @@ fn judge(
 ) -> Result<Allowed, StartError> {
     let stored = stored?;
     let rollback = data_loss::read_rollback_note(&config.member_dir()).map_err(StartError::of)?;
-    if let Some(Note::Waiting { ticket, accuser, reason }) = rollback.filter(|_| !config.cluster.force_new_cluster) {
+    if let Some(Note::Waiting { ticket, reason }) = rollback.filter(|_| !config.cluster.force_new_cluster) {
         let StoredData::Own(OwnData { log: Some((_, log)), .. }) = &stored else { return Err(StartError::of(reason)) };
-        rollback::wait_for_others(config, network, log, ticket, accuser, &reason)?;
+        rollback::wait_for_others(config, network, log, ticket, &reason)?;
     }
 
     let disk = stored.evidence();

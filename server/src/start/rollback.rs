@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use kvorum_api::{HistoryName, MemberId};
+use kvorum_api::HistoryName;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::rollback::{self, Obstacle, Step};
@@ -28,7 +28,6 @@ pub fn wait_for_others(
     network: &Network<'_>,
     judged: &JudgedLog,
     ticket: Ticket,
-    accuser: Option<MemberId>,
     reason: &str,
 ) -> Result<(), StartError> {
     let JudgedLog { log, data, .. } = judged;
@@ -39,7 +38,6 @@ pub fn wait_for_others(
         committed: log.committed_position(),
         removed: data.removed.clone(),
         ticket: Some(ticket),
-        accuser,
         ..Standing::of_history(data.member_id, &history)
     };
     let cluster = PeerMembers {
@@ -74,8 +72,14 @@ async fn decide(own: &Standing, cluster: &PeerMembers, port: &StartupPort, netwo
     let mut urls: BTreeSet<String> = others.flat_map(|member| member.peer_urls.clone()).collect();
     let began = Instant::now();
     let lines = RepeatLimit::per_minute(2);
+    let changes = RepeatLimit::per_minute(10);
+    let mut last_obstacle = Obstacle::Callers;
     loop {
         let survey = survey::ask(network.dialer, &urls).await;
+
+        // Only a heartbeat from after the survey shows what its sender has now.
+        port.forget_report();
+        tokio::time::sleep(ROUND_INTERVAL).await;
         let peer_port = port.evidence(began.elapsed());
         let obstacle = match rollback::next_step(own, cluster, &survey, &peer_port) {
             Step::Wait(obstacle) => obstacle,
@@ -90,11 +94,14 @@ async fn decide(own: &Standing, cluster: &PeerMembers, port: &StartupPort, netwo
         urls.extend(unknown.into_iter().take(URLS_MAX.saturating_sub(known)));
 
         let reason = format!("the disk of this member is an older copy, and it cannot return yet: {obstacle}");
-        if obstacle != Obstacle::Callers {
-            lines.report(|_| tracing::warn!(reason, "this member waits, and serves nothing"));
+        let warn = || tracing::warn!(reason, "this member waits, and serves nothing");
+        if obstacle != last_obstacle {
+            changes.report(|_| warn());
+        } else if obstacle != Obstacle::Callers {
+            lines.report(|_| warn());
         }
+        last_obstacle = obstacle;
         network.wait_reason.set(Some(reason));
-        tokio::time::sleep(ROUND_INTERVAL).await;
     }
 }
 

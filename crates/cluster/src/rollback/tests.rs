@@ -37,7 +37,11 @@ fn step_with(port: &PeerPort, change: impl FnOnce(&mut Witness, &mut Witness)) -
     let (mut second, mut third) = (witness(standing(2, 2, 40, true)), witness(standing(3, 3, 30, false)));
     change(&mut second, &mut third);
     let survey = Survey([("http://m2:2380".to_owned(), second), ("http://m3:2380".to_owned(), third)].into());
-    next_step(&Standing { accuser: Some(MemberId(2)), ..standing(1, 2, 10, true) }, &cluster(), &survey, port)
+    next_step(&standing(1, 2, 10, true), &cluster(), &survey, port)
+}
+
+fn report(sender: u64, confirmed: u64) -> Report {
+    Report { sender: MemberId(sender), confirmed: LogIndex(confirmed) }
 }
 
 fn of(witness: &mut Witness) -> &mut Standing {
@@ -62,6 +66,12 @@ fn nobody_resumes_while_a_voter_may_have_newer_data() {
     assert_eq!(step_after(|_, third| third.cluster.members.push(member(4))), Step::Wait(Obstacle::Silent(member(4))));
     let other_history = step_after(|_, third| third.cluster.history = Some(HistoryName(5)));
     assert_eq!(other_history, Step::Wait(Obstacle::OtherHistory(member(3))));
+}
+
+#[test]
+fn a_member_does_not_wait_for_its_own_successor() {
+    let step = step_after(|_, third| third.cluster.members[0].id = MemberId(9));
+    assert_eq!(step, Step::Wait(Obstacle::Election));
 }
 
 #[test]
@@ -97,7 +107,7 @@ fn terms_from_another_member_do_not_replace_the_answer_of_a_silent_voter() {
 fn a_voter_that_no_list_has_is_found_by_its_calls() {
     assert_eq!(step_with(&PeerPort::default(), |_, _| {}), Step::Wait(Obstacle::Callers));
     let caller = Caller { cluster_id: 77, member_id: MemberId(4), peer_urls: "http://m4:2380".to_owned() };
-    let port = PeerPort { listened: LATE_CALLS_TIME, is_reached: true, strangers: vec![caller] };
+    let port = PeerPort { listened: LATE_CALLS_TIME, strangers: vec![caller], ..PeerPort::default() };
     assert_eq!(step_with(&port, |_, _| {}), Step::Wait(Obstacle::Silent(member(4))));
 }
 
@@ -123,7 +133,13 @@ fn a_member_stays_out_if_the_quorum_went_on_without_its_entries() {
 fn a_member_is_replaced_only_if_the_quorum_is_known_to_have_its_entries() {
     let runs_etcd = |witness: &mut Witness| (witness.is_current, witness.standing) = (true, None);
     assert_eq!(step_after(|_, third| runs_etcd(third)), Step::Wait(Obstacle::Unproven));
-    assert_eq!(step_after(|accuser, _| runs_etcd(accuser)), Step::Replace);
+    let with_report = |sender, confirmed| {
+        let port = PeerPort { report: Some(report(sender, confirmed)), ..PeerPort::default() };
+        step_with(&port, |_, third| runs_etcd(third))
+    };
+    assert_eq!(with_report(3, 11), Step::Replace);
+    assert_eq!(with_report(3, 10), Step::Wait(Obstacle::Unproven));
+    assert_eq!(with_report(2, 11), Step::Wait(Obstacle::Unproven));
 
     let has_forgotten_the_term = step_after(|_, third| {
         third.is_current = true;
@@ -140,7 +156,13 @@ fn a_report_of_loss_counts_only_if_a_listed_member_repeats_it() {
         let standing = Some(Standing { confirmed, ..standing(3, 3, 30, false) });
         Survey([("http://m3:2380".to_owned(), Witness { cluster: cluster(), is_current: true, standing })].into())
     };
-    assert_eq!(confirmed_loss(&own, &cluster(), MemberId(3), &survey(11)), Some(LogIndex(11)));
-    assert_eq!(confirmed_loss(&own, &cluster(), MemberId(3), &survey(10)), None);
-    assert_eq!(confirmed_loss(&own, &cluster(), MemberId(4), &survey(11)), None);
+    assert_eq!(confirmed_loss(&own, &cluster(), report(3, 99), &survey(11)), Some(LogIndex(11)));
+    assert_eq!(confirmed_loss(&own, &cluster(), report(3, 99), &survey(10)), None);
+    assert_eq!(confirmed_loss(&own, &cluster(), report(4, 99), &survey(11)), None);
+
+    let mut with_etcd = survey(0);
+    with_etcd.0.values_mut().for_each(|witness| witness.standing = None);
+    assert_eq!(confirmed_loss(&own, &cluster(), report(3, 11), &with_etcd), Some(LogIndex(11)));
+    assert_eq!(confirmed_loss(&own, &cluster(), report(3, 10), &with_etcd), None);
+    assert_eq!(confirmed_loss(&own, &cluster(), report(4, 11), &with_etcd), None);
 }

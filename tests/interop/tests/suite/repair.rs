@@ -171,6 +171,80 @@ fn a_member_replaces_itself_among_members_of_etcd_with_tls_and_authentication() 
     });
 }
 
+fn copy_disk(member: &mut Member, name: &str) {
+    member.stop();
+    tools::run(Command::new("cp").arg("-R").args([data(member), member.folder().join(name)])).expect("it is copied");
+    member.restart().expect("it starts");
+}
+
+fn put_back(member: &mut Member, name: &str) {
+    lose_disk(member);
+    std::fs::rename(member.folder().join(name), data(member)).expect("the copy exists");
+}
+
+/// Writes through `member`, which then has stored the write.
+async fn write(member: &Member, key: &str) {
+    until("a write succeeds", async || member.client().try_put(put(key, "written")).await).await;
+}
+
+/// One member of Kvorum with `--auto-repair`, and two of etcd, of which the first leads.
+async fn cluster_with_etcd() -> Option<Cluster> {
+    let etcd = Program::new("etcd", &tools::or_skip(tools::etcd())?);
+    let mut cluster = Cluster::bootstrap(&[&kvorum(), &etcd, &etcd], &[]).await;
+    cluster.members[0].set_flags(vec![REPAIR.to_owned()]);
+    cluster.move_leader(1).await;
+    Some(cluster)
+}
+
+#[test]
+fn an_older_copy_among_members_of_etcd_is_repaired_and_ends_none_of_them() {
+    run(async {
+        let Some(mut cluster) = cluster_with_etcd().await else { return };
+        let victim = &mut cluster.members[0];
+        copy_disk(victim, "first");
+        copy_disk(victim, "second");
+        write(victim, "later").await;
+
+        // The second copy is from before the first repair, so the member starts under an id that was removed.
+        for (repairs, copy) in [(1, "first"), (2, "second")] {
+            put_back(victim, copy);
+            victim.launch().expect("it starts");
+            until_value("it is repaired", || victim.log().matches("it votes again").count(), |n| *n == repairs).await;
+        }
+        for member in &cluster.members {
+            assert_eq!(read(member, "later").await.1.as_deref(), Some("written"));
+        }
+    });
+}
+
+#[test]
+fn the_newest_copy_is_kept_when_the_member_that_reported_its_loss_goes_back_too() {
+    run(async {
+        let Some(mut cluster) = cluster_with_etcd().await else { return };
+        cluster.members[1..].iter_mut().for_each(|member| copy_disk(member, "copy"));
+        write(&cluster.members[0], "only in the newest copy").await;
+        cluster.move_leader(1).await;
+        let [newest, leader, third] = &mut cluster.members[..] else { unreachable!() };
+        copy_disk(newest, "copy");
+        write(newest, "lost").await;
+
+        // Without the flag, the member notices its loss and exits.
+        newest.set_flags(Vec::new());
+        put_back(newest, "copy");
+        newest.launch().expect("it starts");
+        newest.until_logged("repair itself, run").await;
+        newest.kill();
+
+        put_back(leader, "copy");
+        put_back(third, "copy");
+        newest.set_flags(vec![REPAIR.to_owned()]);
+        cluster.members.iter_mut().for_each(|member| member.launch().expect("it starts"));
+        read(&cluster.members[1], "any").await;
+        cluster.members[0].until_logged("nothing shows that they have this member's data").await;
+        assert!(kept_folders(&cluster.members[0]).is_empty());
+    });
+}
+
 #[test]
 fn a_repair_changes_nothing_until_the_others_have_a_quorum() {
     run(async {
@@ -317,17 +391,11 @@ async fn roll_back_all(size: usize) -> Cluster {
         })
         .await;
 
-        member.stop();
-        let copy = member.folder().join("copy");
-        tools::run(Command::new("cp").arg("-R").args([data(member), copy])).expect("the folder is copied");
-        member.restart().expect("it starts");
+        copy_disk(member, "copy");
     }
 
     until("a write succeeds", async || cluster.client(0).try_put(put("counter", "lost")).await).await;
-    cluster.members.iter_mut().for_each(lose_disk);
-    for member in &cluster.members {
-        std::fs::rename(member.folder().join("copy"), data(member)).expect("the copy exists");
-    }
+    cluster.members.iter_mut().for_each(|member| put_back(member, "copy"));
     cluster
 }
 
