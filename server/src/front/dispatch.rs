@@ -378,7 +378,10 @@ fn refusal(core: &Core, call: &Call) -> Option<EtcdError> {
 fn refusal_for_damage(core: &Core, method: GrpcMethod) -> Option<Status> {
     let text = core.damage_text()?;
     let is_for_operators = matches!(method, M::HealthWatch | M::Authenticate | M::MemberList | M::MoveLeader);
-    (!is_for_operators && !tells_state(method)).then(|| Status::new(Code::Unavailable, text))
+    // Clients repeat an unavailable call until its timeout, which these calls hardly have.
+    let is_about_database = matches!(method, M::Snapshot | M::Defragment | M::Hash | M::HashKv);
+    let code = if is_about_database { Code::DataLoss } else { Code::Unavailable };
+    (!is_for_operators && !tells_state(method)).then(|| Status::new(code, text))
 }
 
 /// Whether a call fails because the member refuses clients: its cluster was replaced, or it has lost its files. Such a

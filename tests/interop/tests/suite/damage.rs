@@ -81,6 +81,9 @@ async fn a_damaged_leader_withdraws_and_keeps_the_quorum() {
     assert_eq!(watch.end().await.code(), Code::Unavailable);
     let refused = victim.client().try_put(put("other", "")).await.expect_err("the member has withdrawn");
     assert!(refused.code() == Code::Unavailable && refused.message().contains("is damaged"), "{refused}");
+    let mut backup = command::kvorumctl();
+    backup.args(["--endpoints", victim.url(), "snapshot", "save"]).arg(victim.folder().join("backup.db"));
+    command::finish(backup, "").check(5, &["is damaged"]);
 
     // Everything that an operator looks at says so, but nothing restarts the member.
     for page in ["/readyz", "/health"] {
