@@ -167,6 +167,11 @@ impl LmdbBackend {
     /// Makes the checks of [`Self::open`], and changes nothing. The checks read the whole file, so each revision is
     /// passed to `report`, which saves the caller a second pass.
     pub fn examine(directory: &Path, report: &mut dyn FnMut(OpenStep<'_>)) -> Result<ExaminedBackend, ExamineError> {
+        if let Some(missing) = generations::find_missing_file(directory)?
+            && !folders::has_any_data_file(directory)?
+        {
+            return Err(ExamineError::Damaged(missing));
+        }
         let file = live_file(directory)?;
         if let Some(file) = &file {
             format_record::check(file).map_err(|error| match error.is_damage() {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use kvorum_store::backend::BackendError;
 
+use super::DATA_FILE;
 use crate::file::RealFileSystem;
 use crate::{DiskError, FileSystem};
 
@@ -16,6 +17,12 @@ pub(super) const TEMPORARY_SUFFIX: &str = ".kvorum.tmp";
 /// Finds the live environment's folder, which has the highest number. `None` if there is no folder. Changes nothing.
 pub(super) fn newest(first: &Path) -> Result<Option<PathBuf>, BackendError> {
     newest_in(&RealFileSystem, first)
+}
+
+/// Whether any environment has a data file. If the newest has none, it may then be just a folder of the operator's.
+pub(super) fn has_any_data_file(first: &Path) -> Result<bool, BackendError> {
+    let folders = siblings(&RealFileSystem, first)?;
+    Ok(folders.iter().any(|folder| is_generation(first, folder) && folder.join(DATA_FILE).exists()))
 }
 
 pub(super) fn newest_in(file_system: &dyn FileSystem, first: &Path) -> Result<Option<PathBuf>, BackendError> {
@@ -70,6 +77,7 @@ pub(super) fn has_number_and(ending: &str, first: &Path, path: &Path) -> bool {
     number.is_some_and(|number| number.parse::<u64>().is_ok())
 }
 
+/// The part of `path` after `<first>.`, or `None` if `path` does not begin with that.
 fn suffix<'p>(first: &Path, path: &'p Path) -> Option<&'p str> {
     path.to_str()?.strip_prefix(first.to_str()?)?.strip_prefix('.')
 }

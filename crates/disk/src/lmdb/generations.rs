@@ -410,14 +410,17 @@ pub(super) fn clean_up(first: &Path) -> Result<PathBuf, BackendError> {
     Ok(live)
 }
 
+/// Says so if the live environment has lost its data file. A numbered folder gets its name only when it is complete.
+pub(super) fn find_missing_file(first: &Path) -> Result<Option<String>, BackendError> {
+    let folder = newest(first)?.filter(|folder| number_of(first, folder) > Some(0) && !folder.join(DATA_FILE).exists());
+    Ok(folder.map(|folder| format!("{} has no {DATA_FILE}", folder.display())))
+}
+
 fn checked_live_folder(first: &Path) -> Result<PathBuf, BackendError> {
     let numbers: Vec<u64> =
         siblings(&RealFileSystem, first)?.iter().filter_map(|path| number_of(first, path)).collect();
     let newest = numbers.iter().copied().max().unwrap_or(0);
-    if newest > 0 && !generation_directory(first, newest).join(DATA_FILE).exists() {
-        // A numbered folder gets its name only when it is complete, so somebody must have removed the data file.
-        return Err(BackendError(format!("{} has no {DATA_FILE}", generation_directory(first, newest).display())));
-    }
+    find_missing_file(first)?.map_or(Ok(()), |missing| Err(BackendError(missing)))?;
     check_succession(first, &numbers, newest)?;
     Ok(generation_directory(first, newest))
 }
@@ -448,7 +451,6 @@ fn check_succession(first: &Path, numbers: &[u64], newest: u64) -> Result<(), Ba
     Ok(())
 }
 
-/// The part of `path` after `<first>.`, or `None` if `path` does not begin with that.
 pub(super) fn remove_if_present(directory: &Path) -> Result<(), BackendError> {
     remove_from(&RealFileSystem, directory)
 }

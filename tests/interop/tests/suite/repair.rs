@@ -109,6 +109,19 @@ fn a_running_leader_with_damage_replaces_itself_and_keeps_its_files() {
 }
 
 #[test]
+fn a_member_whose_database_file_is_missing_is_repaired() {
+    run(async {
+        let mut cluster = cluster_with(&[REPAIR]).await;
+        let victim = &mut cluster.members[2];
+        victim.client().maintenance().defragment(pb::DefragmentRequest {}).await.expect("it is defragmented");
+        victim.stop();
+        std::fs::remove_file(data(victim).join("member/backend.1/data.mdb")).expect("it exists");
+        victim.launch().expect("it starts");
+        assert_replaced(victim).await;
+    });
+}
+
+#[test]
 fn a_second_repair_within_a_day_waits_for_the_operator() {
     run(async {
         let mut cluster = cluster_with(&[REPAIR]).await;
