@@ -122,8 +122,8 @@ fn is_superseded(own: &Standing, list: &PeerMembers, survey: &Survey, port: &Pee
     is_removed || is_reported || survey.current_standings(list.cluster_id).any(knows_more)
 }
 
-/// What a heartbeat says about how far its recipient has stored the log. This is all that a leader tells which runs etcd
-/// or an earlier release. `None` for any other message.
+/// What a heartbeat says about how far its recipient has stored the log. This is all that a leader tells which runs
+/// etcd or an earlier release. `None` for any other message.
 pub fn report_in(message: &raftpb::Message) -> Option<Report> {
     let sender = MemberId(message.from());
     let history = Standing::of_history(sender, message.history.as_ref().unwrap_or(&raftpb::History::default()));

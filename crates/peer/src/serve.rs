@@ -53,8 +53,8 @@ impl Refusal {
         }
     }
 
-    /// etcd answers every refusal with 403. But it also takes every 403 for its own removal, and exits. So a member that
-    /// starts from an outdated disk, under a former id, would end its healthy peers.
+    /// etcd answers every refusal with 403. But it also takes every 403 for its own removal, and exits. So a member
+    /// that starts from an outdated disk, under a former id, would end its healthy peers.
     fn reply(&self) -> Reply {
         let is_removed = matches!(self, Self::RemovedSender);
         let status = if is_removed { StatusCode::FORBIDDEN } else { StatusCode::PRECONDITION_FAILED };
