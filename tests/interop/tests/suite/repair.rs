@@ -9,10 +9,11 @@ use kvorum_interop::damage_trial;
 use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS, initial_cluster};
 use kvorum_testkit::wait::{run, until, until_value};
-use kvorum_testkit::{Client, command, damage, tools};
+use kvorum_testkit::{Client, command, damage, http, tools};
 
 const VALUE: &str = "balance=1000";
 const REPAIR: &str = "--auto-repair";
+const SLOW_ELECTIONS: &str = "--election-timeout=5000";
 
 /// With these flags a log soon loses its beginning, so that it cannot rebuild the database. A new member gets a
 /// database.
@@ -195,16 +196,23 @@ fn put_back(member: &mut Member, name: &str) {
     std::fs::rename(member.folder().join(name), data(member)).expect("the copy exists");
 }
 
-/// Writes through `member`, which then has stored the write.
+/// Writes through `member`, and waits until that member has synced its log, which it confirms to the leader.
 async fn write(member: &Member, key: &str) {
-    until("a write succeeds", async || member.client().try_put(put(key, "written")).await).await;
+    let syncs = || http::metric(member.url(), "etcd_disk_wal_fsync_duration_seconds_count").expect("a metric");
+    // The first sync may be one for earlier entries.
+    for _ in 0..3 {
+        let before = syncs();
+        until("a write succeeds", async || member.client().try_put(put(key, "written")).await).await;
+        until_value("the log is synced", syncs, |count| *count > before).await;
+    }
 }
 
-/// One member of Kvorum with `--auto-repair`, and two of etcd, of which the first leads.
+/// One member of Kvorum with `--auto-repair`, and two of etcd, of which the first leads. Elections are rare, because a
+/// new leader of etcd does not know how far the others had stored the log.
 async fn cluster_with_etcd() -> Option<Cluster> {
     let etcd = Program::new("etcd", &tools::or_skip(tools::etcd())?);
-    let mut cluster = Cluster::bootstrap(&[&kvorum(), &etcd, &etcd], &[]).await;
-    cluster.members[0].set_flags(vec![REPAIR.to_owned()]);
+    let mut cluster = Cluster::bootstrap(&[&kvorum(), &etcd, &etcd], &[SLOW_ELECTIONS]).await;
+    cluster.members[0].set_flags(vec![SLOW_ELECTIONS.to_owned(), REPAIR.to_owned()]);
     cluster.move_leader(1).await;
     Some(cluster)
 }
@@ -242,7 +250,7 @@ fn the_newest_copy_is_kept_when_the_member_that_reported_its_loss_goes_back_too(
         write(newest, "lost").await;
 
         // Without the flag, the member notices its loss and exits.
-        newest.set_flags(Vec::new());
+        newest.set_flags(vec![SLOW_ELECTIONS.to_owned()]);
         put_back(newest, "copy");
         newest.launch().expect("it starts");
         newest.until_logged("repair itself, run").await;
