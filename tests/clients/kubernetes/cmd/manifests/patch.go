@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"reflect"
+	"slices"
 
 	jsonpatch "gopkg.in/evanphx/json-patch.v4"
 	corev1 "k8s.io/api/core/v1"
@@ -27,6 +28,8 @@ func checkPatch(path string, ours *corev1.Pod) error {
 	theirs := ours.DeepCopy()
 	theirs.Spec.Containers[0].Image = "registry.k8s.io/etcd:3.7.0-0"
 	theirs.Spec.Containers[0].Command[0] = "etcd"
+	isOwnFlag := func(argument string) bool { return argument == "--auto-repair" }
+	theirs.Spec.Containers[0].Command = slices.DeleteFunc(theirs.Spec.Containers[0].Command, isOwnFlag)
 	before, err := json.Marshal(theirs)
 	if err != nil {
 		return err
