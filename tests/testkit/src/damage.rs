@@ -34,7 +34,12 @@ pub fn change_keeping_checksum(data_dir: &Path, value: &[u8]) -> Vec<u8> {
             sum_change = correct_checksum(&mut file, place as usize + value.len()).unwrap_or(sum_change);
         }
         for place in places(&path, TOTALS) {
-            let (totals, checksum) = file[place as usize + TOTALS.len()..].split_at_mut(TOTALS_BYTES);
+            // The unused part of a page may have the beginning of an old record. What follows that is live data.
+            let record = file[place as usize + TOTALS.len()..].split_at_mut_checked(TOTALS_BYTES);
+            let Some((totals, checksum)) = record else { continue };
+            if !checksum.starts_with(&crc32c::crc32c(totals).to_le_bytes()) {
+                continue;
+            }
             let sum = totals[16 * REVISIONS + 8..].first_chunk_mut().expect("a sum");
             *sum = u64::from_le_bytes(*sum).wrapping_add_signed(sum_change).to_le_bytes();
             checksum[..4].copy_from_slice(&crc32c::crc32c(totals).to_le_bytes());
