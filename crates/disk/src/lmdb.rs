@@ -170,7 +170,7 @@ impl LmdbBackend {
         if let Some(missing) = generations::find_missing_file(directory)?
             && !folders::has_any_data_file(directory)?
         {
-            return Err(ExamineError::Damaged(missing));
+            return Err(ExamineError::Damaged(format!("{missing}. {}", crate::REPLACE)));
         }
         let file = live_file(directory)?;
         if let Some(file) = &file {
