@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::PeerMembers;
 use crate::reconfiguration::majority;
 use crate::survey::{Resumption, Standing, Survey, Ticket};
-use crate::verdict::{LATE_CALLS_TIME, PeerPort, Report};
+use crate::verdict::{LATE_CALLS_TIME, PeerPort};
 
 /// What a member keeps on disk from the moment when it finds that its disk is an older copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,26 +110,35 @@ pub fn next_step(own: &Standing, cluster: &PeerMembers, survey: &Survey, port: &
 
 /// Whether the working quorum, whose member list is `list`, is known to need none of this member's data.
 ///
-/// The report that revealed the loss does not count, because its sender may have gone back to an older copy since.
+/// The report that revealed the loss does not count, because its sender may have gone back to an older copy since. Nor
+/// does it count that a member knows of more entries than this one has: a lagging member knows that without having
+/// them.
 fn is_superseded(own: &Standing, list: &PeerMembers, survey: &Survey, port: &PeerPort) -> bool {
     let is_removed = list.members.iter().all(|member| member.id != own.member_id);
 
-    // A member that knows of more entries than this one has could not follow a leader that lacks them.
-    let is_reported = port.report.is_some_and(|report| {
-        report.confirmed > own.last.index && survey.current_witness(list.cluster_id, report.sender).is_some()
-    });
-    let knows_more = |other: &Standing| other.has_entries_of(own) || own.loss_known_to(other).is_some();
-    is_removed || is_reported || survey.current_standings(list.cluster_id).any(knows_more)
+    // A heartbeat's commit index is at most what this member has confirmed to that leader, in the leader's own log.
+    let leader =
+        port.leader.as_ref().filter(|leader| survey.current_witness(list.cluster_id, leader.member_id).is_some());
+    let has_led_later_entries = leader.is_some_and(|leader| leader.committed.index > own.last.index);
+
+    let mut others = survey.current_standings(list.cluster_id).chain(leader);
+    is_removed || has_led_later_entries || others.any(|other| other.has_entries_of(own))
 }
 
-/// What a heartbeat says about how far its recipient has stored the log. This is all that a leader tells which runs
-/// etcd or an earlier release. `None` for any other message.
-pub fn report_in(message: &raftpb::Message) -> Option<Report> {
-    let sender = MemberId(message.from());
-    let history = Standing::of_history(sender, message.history.as_ref().unwrap_or(&raftpb::History::default()));
-    let remembered = history.confirmed.get(&MemberId(message.to())).copied().unwrap_or_default();
-    let confirmed = remembered.max(LogIndex(message.commit()));
-    (message.r#type() == raftpb::MessageType::MsgHeartbeat).then_some(Report { sender, confirmed })
+/// The part of its sender's standing that a heartbeat shows; `None` for any other message. A leader that runs etcd or
+/// an earlier release tells nothing else.
+pub fn standing_in(message: &raftpb::Message) -> Option<Standing> {
+    let history = message.history.clone().unwrap_or_default();
+    let committed = Position { index: LogIndex(message.commit()), ..Position::default() };
+    let standing = Standing { committed, ..Standing::of_history(MemberId(message.from()), &history) };
+    (message.r#type() == raftpb::MessageType::MsgHeartbeat).then_some(standing)
+}
+
+/// A member's claim that this member has stored the log up to `confirmed`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Report {
+    pub sender: MemberId,
+    pub confirmed: LogIndex,
 }
 
 /// Checks a report of lost entries that anybody could have sent. Returns the index up to which its sender really knows

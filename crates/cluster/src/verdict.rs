@@ -23,7 +23,7 @@ use kvorum_store::Member;
 
 use crate::{PeerMembers, repair};
 pub use evidence::{
-    Answer, Archived, Caller, Data, Disk, Evidence, Exposure, Flags, Founding, Intent, PeerPort, Report, Running,
+    Answer, Archived, Caller, Data, Disk, Evidence, Exposure, Flags, Founding, Intent, PeerPort, Running,
 };
 pub use explanation::REMOVED;
 

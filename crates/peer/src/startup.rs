@@ -20,7 +20,7 @@ use hyper_util::rt::TokioIo;
 use kvorum_api::{MemberId, raftpb};
 use kvorum_cluster::rollback;
 use kvorum_cluster::survey::Standing;
-use kvorum_cluster::verdict::{PeerPort, Report};
+use kvorum_cluster::verdict::PeerPort;
 use kvorum_cluster::{MEMBERS_PATH, PeerMembers};
 use kvorum_net::listener::{Acceptor, Listener};
 use kvorum_net::origins::ForeignPage;
@@ -69,12 +69,12 @@ pub struct StartupPort {
     disk: StartupDisk,
     callers: Callers,
     addressees: Mutex<BTreeSet<(u64, MemberId)>>,
-    report: Mutex<Option<Report>>,
+    leader: Mutex<Option<Standing>>,
 }
 
 impl StartupPort {
     pub fn new(disk: StartupDisk) -> Self {
-        Self { disk, callers: Callers::default(), addressees: Mutex::default(), report: Mutex::default() }
+        Self { disk, callers: Callers::default(), addressees: Mutex::default(), leader: Mutex::default() }
     }
 
     /// The cluster ids and member ids to which requests were addressed. Their peer URLs lead to this process.
@@ -85,12 +85,12 @@ impl StartupPort {
     /// Reports who has connected so far. `listened`, the time for which the port has been recording callers, is passed
     /// through into the report.
     pub fn evidence(&self, listened: Duration) -> PeerPort {
-        PeerPort { report: *self.report.lock(), ..self.callers.evidence(listened) }
+        PeerPort { leader: self.leader.lock().clone(), ..self.callers.evidence(listened) }
     }
 
     /// Makes [`Self::evidence`] show only heartbeats that arrive from now on.
-    pub fn forget_report(&self) {
-        *self.report.lock() = None;
+    pub fn forget_heartbeats(&self) {
+        *self.leader.lock() = None;
     }
 
     /// Answers requests until the future is dropped. The listeners stay open, so that the transport can take them over.
@@ -142,7 +142,7 @@ impl StartupPort {
 
         let body = collect(request.body_mut(), HEARTBEAT_BYTES_MAX, CONNECTION_TIME_MAX).await.ok()?;
         let message = raftpb::Message::decode(body).ok().filter(|message| message.to() == standing.member_id.0)?;
-        *self.report.lock() = Some(rollback::report_in(&message)?);
+        *self.leader.lock() = Some(rollback::standing_in(&message)?);
         Some(())
     }
 

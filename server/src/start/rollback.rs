@@ -78,7 +78,7 @@ async fn decide(own: &Standing, cluster: &PeerMembers, port: &StartupPort, netwo
         let survey = survey::ask(network.dialer, &urls).await;
 
         // Only a heartbeat from after the survey shows what its sender has now.
-        port.forget_report();
+        port.forget_heartbeats();
         tokio::time::sleep(ROUND_INTERVAL).await;
         let peer_port = port.evidence(began.elapsed());
         let obstacle = match rollback::next_step(own, cluster, &survey, &peer_port) {

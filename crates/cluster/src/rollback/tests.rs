@@ -133,13 +133,21 @@ fn a_member_stays_out_if_the_quorum_went_on_without_its_entries() {
 fn a_member_is_replaced_only_if_the_quorum_is_known_to_have_its_entries() {
     let runs_etcd = |witness: &mut Witness| (witness.is_current, witness.standing) = (true, None);
     assert_eq!(step_after(|_, third| runs_etcd(third)), Step::Wait(Obstacle::Unproven));
-    let with_report = |sender, confirmed| {
-        let port = PeerPort { report: Some(report(sender, confirmed)), ..PeerPort::default() };
-        step_with(&port, |_, third| runs_etcd(third))
+    let with_heartbeat = |sender, commit| {
+        let mut heartbeat = raftpb::Message { from: Some(sender), commit: Some(commit), ..Default::default() };
+        heartbeat.set_type(raftpb::MessageType::MsgHeartbeat);
+        step_with(&PeerPort { leader: standing_in(&heartbeat), ..PeerPort::default() }, |_, third| runs_etcd(third))
     };
-    assert_eq!(with_report(3, 11), Step::Replace);
-    assert_eq!(with_report(3, 10), Step::Wait(Obstacle::Unproven));
-    assert_eq!(with_report(2, 11), Step::Wait(Obstacle::Unproven));
+    assert_eq!(with_heartbeat(3, 11), Step::Replace);
+    assert_eq!(with_heartbeat(3, 10), Step::Wait(Obstacle::Unproven));
+    assert_eq!(with_heartbeat(2, 11), Step::Wait(Obstacle::Unproven));
+
+    let has_only_heard_of_the_entries = step_after(|second, third| {
+        runs_etcd(second);
+        third.is_current = true;
+        *of(third) = Standing { confirmed: [(MemberId(1), LogIndex(20))].into(), ..standing(3, 2, 6, false) };
+    });
+    assert_eq!(has_only_heard_of_the_entries, Step::Wait(Obstacle::Unproven));
 
     let has_forgotten_the_term = step_after(|_, third| {
         third.is_current = true;

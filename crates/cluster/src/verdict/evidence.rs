@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kvorum_api::{HistoryName, LogIndex, MemberId};
+use kvorum_api::{HistoryName, MemberId};
 use kvorum_node::DataLoss;
 use kvorum_store::Member;
 
 use crate::PeerMembers;
+use crate::survey::Standing;
 
 /// Everything that a verdict rests on. A program that asks for a verdict leaves out what it cannot know.
 #[derive(Clone, Debug)]
@@ -212,15 +213,9 @@ pub struct PeerPort {
     pub is_reached: bool,
     /// The members, of any cluster, that have connected recently and that are not in this member's member list.
     pub strangers: Vec<Caller>,
-    /// The report in a heartbeat that has just arrived. Only a member whose disk is an older copy records it.
-    pub report: Option<Report>,
-}
-
-/// A member's claim that this member has stored the log up to `confirmed`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Report {
-    pub sender: MemberId,
-    pub confirmed: LogIndex,
+    /// What a heartbeat that has just arrived shows of its sender. Only a member whose disk is an older copy records
+    /// it.
+    pub leader: Option<Standing>,
 }
 
 /// A member that has connected to this member's peer port, because it expects one of its peers there.
