@@ -65,6 +65,8 @@ pub(super) struct KnownHistory {
     confirmed: BTreeMap<MemberId, LogIndex>,
     /// Where each of the most recent terms with a committed entry began.
     terms: BTreeMap<Term, TermStart>,
+    /// The term of the last leader that this member has heard.
+    followed: Term,
     /// The source of the random numbers that identify term starts, and of the history name after `--force-new-cluster`.
     /// It differs at every start of the process.
     seed: u64,
@@ -115,6 +117,7 @@ impl KnownHistory {
             name: None,
             confirmed: BTreeMap::new(),
             terms: BTreeMap::new(),
+            followed: Term::default(),
             seed,
             led: Term::default(),
             uncommitted: None,
@@ -261,7 +264,7 @@ impl Consensus {
         if self.has_committed_in_term()
             && let Some(start) = self.history.uncommitted.take()
         {
-            self.history.terms.retain(|earlier, _| *earlier < term);
+            self.history.terms.retain(|earlier, earlier_start| *earlier < term && earlier_start.index < start.index);
             self.history.add_terms(std::iter::once((term, start)));
         }
     }
@@ -460,6 +463,9 @@ impl Consensus {
         // a database, it is believed about their history: a sender that can supply the data can also name them.
         let carries_data = matches!(message.r#type(), MessageType::MsgApp | MessageType::MsgSnap);
         let is_believed = !sender_history.unverified() || carries_data;
+        if is_believed && is_from_leader(message.r#type()) && Term(message.term()) >= self.term() {
+            self.follow(Term(message.term()));
+        }
         if sender_history.not_kept() {
             if is_believed {
                 self.history.confirmed.retain(|_, index| *index != NO_ENTRY_STORED);
@@ -499,6 +505,15 @@ impl Consensus {
         }
     }
 
+    /// At the first message of a new leader, forgets the term starts whose entries are not committed here. A lagging
+    /// member has only heard of them, and the new leader lacks them if the other disks were rolled back.
+    fn follow(&mut self, term: Term) {
+        if std::mem::replace(&mut self.history.followed, term) != term {
+            let committed = self.commit_index();
+            self.history.terms.retain(|_, start| start.index <= committed);
+        }
+    }
+
     /// Adopts the leader's history name, if this member has no name yet or is an initial member of the leader's
     /// restored cluster that started with an empty store.
     fn take_name(&mut self, message: &raftpb::Message, sender_history: &raftpb::History) {
@@ -532,7 +547,8 @@ pub fn lacks_committed_entry(other: &raftpb::History, own: &raftpb::History, com
 /// Whether another log's start of a term cannot be part of the log that has `own_terms` and is committed up to
 /// `committed`.
 fn contradicts((term, start): (Term, TermStart), own_terms: &BTreeMap<Term, TermStart>, committed: Position) -> bool {
-    let overlapping = own_terms.range(start.previous.next()..).next().filter(|(_, own)| own.previous < term);
+    let next_own = own_terms.range(start.previous.next()..).next();
+    let overlapping = next_own.filter(|(_, own)| own.previous < term && own.index <= committed.index);
     (committed.index >= start.index) != (committed.term >= term)
         || (start.previous < committed.term && committed.term < term)
         || overlapping.is_some_and(|own| own != (&term, &start))

@@ -69,6 +69,21 @@ fn an_emptied_member_of_a_restored_cluster_has_lost_data_and_not_another_history
 }
 
 #[test]
+fn a_lagging_member_does_not_defend_a_term_of_which_it_has_only_heard() {
+    let heartbeat = |term: u64, index: u64| {
+        let row = TermStart { index: LogIndex(index), nonce: term, previous: BOOTSTRAP_TERM }.to_row(Term(term));
+        let history = raftpb::History { name: Some(RESTORED.0), terms: vec![row], ..raftpb::History::default() };
+        raftpb::Message { term: Some(term), ..message(MessageType::MsgHeartbeat, LEADER, Some(history)) }
+    };
+    let mut lagging = restored_founder();
+    lagging.handle_message(heartbeat(2, 50)).expect("a valid heartbeat");
+
+    // The other disks went back to copies from before the term 2.
+    lagging.handle_message(heartbeat(3, 40)).expect("this member has no entry of the term 2");
+    assert_eq!(lagging.history.terms.keys().collect::<Vec<_>>(), [&Term(3)]);
+}
+
+#[test]
 fn old_data_are_refused_under_an_id_that_only_the_old_cluster_knew() {
     assert!(refuses_old_data_of(&mut restored_founder(), 99));
 }
