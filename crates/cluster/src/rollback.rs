@@ -12,14 +12,14 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use kvorum_api::{LogIndex, MemberId, Position, raftpb};
+use kvorum_api::{LogIndex, MemberId, Position};
 use kvorum_node::bootstrap::BOOTSTRAP_TERM;
 use kvorum_store::Member;
 use serde::{Deserialize, Serialize};
 
 use crate::PeerMembers;
 use crate::reconfiguration::majority;
-use crate::survey::{Resumption, Standing, Survey, Ticket};
+use crate::survey::{Report, Resumption, Standing, Survey, Ticket};
 use crate::verdict::{LATE_CALLS_TIME, PeerPort};
 
 /// What a member keeps on disk from the moment when it finds that its disk is an older copy.
@@ -94,10 +94,9 @@ pub fn next_step(own: &Standing, cluster: &PeerMembers, survey: &Survey, port: &
 
     // A member learns where a term began shortly after the election. Under a leader that runs etcd it never does.
     let mut current = survey.current_standings(cluster.cluster_id);
-    let are_all_kvorum = witnesses.clone().all(|witness| witness.standing.is_some());
     if current.clone().any(|standing| standing.lacks_entry_of(own)) {
         Step::StayOut
-    } else if are_all_kvorum && !current.any(Standing::knows_own_term) {
+    } else if survey.are_all_kvorum(cluster.cluster_id) && !current.any(Standing::knows_own_term) {
         Step::Wait(Obstacle::Election)
     } else if let Some(resumption) = invitation {
         Step::Resume(resumption.clone())
@@ -110,35 +109,20 @@ pub fn next_step(own: &Standing, cluster: &PeerMembers, survey: &Survey, port: &
 
 /// Whether the working quorum, whose member list is `list`, is known to need none of this member's data.
 ///
-/// The report that revealed the loss does not count, because its sender may have gone back to an older copy since. Nor
-/// does it count that a member knows of more entries than this one has: a lagging member knows that without having
-/// them.
+/// The report that revealed the loss does not count, because its sender may have gone back to an older copy since.
 fn is_superseded(own: &Standing, list: &PeerMembers, survey: &Survey, port: &PeerPort) -> bool {
     let is_removed = list.members.iter().all(|member| member.id != own.member_id);
+    let is_reported = port.report.is_some_and(|report| {
+        report.confirmed > own.last.index && survey.current_witness(list.cluster_id, report.sender).is_some()
+    });
 
-    // A heartbeat's commit index is at most what this member has confirmed to that leader, in the leader's own log.
-    let leader =
-        port.leader.as_ref().filter(|leader| survey.current_witness(list.cluster_id, leader.member_id).is_some());
-    let has_led_later_entries = leader.is_some_and(|leader| leader.committed.index > own.last.index);
-
-    let mut others = survey.current_standings(list.cluster_id).chain(leader);
-    is_removed || has_led_later_entries || others.any(|other| other.has_entries_of(own))
-}
-
-/// The part of its sender's standing that a heartbeat shows; `None` for any other message. A leader that runs etcd or
-/// an earlier release tells nothing else.
-pub fn standing_in(message: &raftpb::Message) -> Option<Standing> {
-    let history = message.history.clone().unwrap_or_default();
-    let committed = Position { index: LogIndex(message.commit()), ..Position::default() };
-    let standing = Standing { committed, ..Standing::of_history(MemberId(message.from()), &history) };
-    (message.r#type() == raftpb::MessageType::MsgHeartbeat).then_some(standing)
-}
-
-/// A member's claim that this member has stored the log up to `confirmed`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Report {
-    pub sender: MemberId,
-    pub confirmed: LogIndex,
+    // A lagging member knows of entries that it does not have. But it would have shown every member that has lost them
+    // to be an older copy too, and only Kvorum acts on that.
+    let has_quorum_answered = survey.current_standings(list.cluster_id).count() >= majority(list.voters().count());
+    let are_all_kvorum = has_quorum_answered && survey.are_all_kvorum(list.cluster_id);
+    let has_entries =
+        |other: &Standing| other.has_entries_of(own) || (are_all_kvorum && own.loss_known_to(other).is_some());
+    is_removed || is_reported || survey.current_standings(list.cluster_id).any(has_entries)
 }
 
 /// Checks a report of lost entries that anybody could have sent. Returns the index up to which its sender really knows

@@ -69,6 +69,22 @@ pub struct Resumption {
     pub lost_until: LogIndex,
 }
 
+/// A member's claim that this member has stored the log up to `confirmed`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Report {
+    pub sender: MemberId,
+    pub confirmed: LogIndex,
+}
+
+impl Report {
+    /// The report in a heartbeat; `None` for any other message. A heartbeat's commit index is at most what the
+    /// recipient has confirmed to this very leader, so the leader has those entries. etcd tells nothing else.
+    pub fn in_heartbeat(message: &raftpb::Message) -> Option<Self> {
+        let report = Self { sender: MemberId(message.from()), confirmed: LogIndex(message.commit()) };
+        (message.r#type() == raftpb::MessageType::MsgHeartbeat).then_some(report)
+    }
+}
+
 impl Resumption {
     pub fn floor(&self) -> VotingFloor {
         VotingFloor { term: self.term, newest: self.newest, lost_until: self.lost_until }
@@ -132,6 +148,11 @@ impl Survey {
     /// The witnesses of the cluster with this id.
     pub fn of_cluster(&self, cluster_id: u64) -> impl Iterator<Item = &Witness> + Clone {
         self.0.values().filter(move |witness| witness.cluster.cluster_id == cluster_id)
+    }
+
+    /// Whether all members of the cluster with this id that have answered run Kvorum 0.2 or later.
+    pub fn are_all_kvorum(&self, cluster_id: u64) -> bool {
+        self.of_cluster(cluster_id).all(|witness| witness.standing.is_some())
     }
 
     /// The current member list of the cluster with this id; `None` if no answer shows a working quorum.

@@ -59,7 +59,7 @@ impl Callers {
             listened,
             is_reached: self.is_reached.load(Ordering::Relaxed),
             strangers: strangers.values().map(|(caller, _)| caller.clone()).collect(),
-            leader: None,
+            report: None,
         }
     }
 }

@@ -18,8 +18,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use kvorum_api::{MemberId, raftpb};
-use kvorum_cluster::rollback;
-use kvorum_cluster::survey::Standing;
+use kvorum_cluster::survey::{Report, Standing};
 use kvorum_cluster::verdict::PeerPort;
 use kvorum_cluster::{MEMBERS_PATH, PeerMembers};
 use kvorum_net::listener::{Acceptor, Listener};
@@ -69,12 +68,12 @@ pub struct StartupPort {
     disk: StartupDisk,
     callers: Callers,
     addressees: Mutex<BTreeSet<(u64, MemberId)>>,
-    leader: Mutex<Option<Standing>>,
+    report: Mutex<Option<Report>>,
 }
 
 impl StartupPort {
     pub fn new(disk: StartupDisk) -> Self {
-        Self { disk, callers: Callers::default(), addressees: Mutex::default(), leader: Mutex::default() }
+        Self { disk, callers: Callers::default(), addressees: Mutex::default(), report: Mutex::default() }
     }
 
     /// The cluster ids and member ids to which requests were addressed. Their peer URLs lead to this process.
@@ -85,12 +84,12 @@ impl StartupPort {
     /// Reports who has connected so far. `listened`, the time for which the port has been recording callers, is passed
     /// through into the report.
     pub fn evidence(&self, listened: Duration) -> PeerPort {
-        PeerPort { leader: self.leader.lock().clone(), ..self.callers.evidence(listened) }
+        PeerPort { report: *self.report.lock(), ..self.callers.evidence(listened) }
     }
 
     /// Makes [`Self::evidence`] show only heartbeats that arrive from now on.
     pub fn forget_heartbeats(&self) {
-        *self.leader.lock() = None;
+        *self.report.lock() = None;
     }
 
     /// Answers requests until the future is dropped. The listeners stay open, so that the transport can take them over.
@@ -142,7 +141,7 @@ impl StartupPort {
 
         let body = collect(request.body_mut(), HEARTBEAT_BYTES_MAX, CONNECTION_TIME_MAX).await.ok()?;
         let message = raftpb::Message::decode(body).ok().filter(|message| message.to() == standing.member_id.0)?;
-        *self.leader.lock() = Some(rollback::standing_in(&message)?);
+        *self.report.lock() = Some(Report::in_heartbeat(&message)?);
         Some(())
     }
 

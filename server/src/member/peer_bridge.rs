@@ -33,6 +33,7 @@ use kvorum_auth::matrix;
 use kvorum_auth::{Credentials, Identity};
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::rollback;
+use kvorum_cluster::survey::Report;
 use kvorum_cluster::survey::{Resumption, Standing};
 use kvorum_cluster::verdict::{self, Flags};
 use kvorum_cluster::versions::Versions;
@@ -227,7 +228,7 @@ impl PeerBridge {
             if let DataLoss::Here { confirmed, .. } = loss
                 && !core.reader.members().members.contains_key(&sender)
             {
-                self.check_report(rollback::Report { sender, confirmed });
+                self.check_report(Report { sender, confirmed });
             }
             return;
         }
@@ -236,7 +237,7 @@ impl PeerBridge {
 
     /// Asks the other members whether this member has really lost entries, and stops the member if so. A member that
     /// joined after this member's disk was copied has no stream to it, and so can only post its report.
-    fn check_report(&self, report: rollback::Report) {
+    fn check_report(&self, report: Report) {
         let (Some(core), Some(bridge)) = (self.core.upgrade(), self.weak_self.upgrade()) else { return };
         if self.is_checking_report.swap(true, Ordering::AcqRel) {
             return;

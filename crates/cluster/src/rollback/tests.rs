@@ -1,4 +1,4 @@
-use kvorum_api::{HistoryName, Term};
+use kvorum_api::{HistoryName, Term, raftpb};
 
 use super::*;
 use crate::survey::Witness;
@@ -136,7 +136,9 @@ fn a_member_is_replaced_only_if_the_quorum_is_known_to_have_its_entries() {
     let with_heartbeat = |sender, commit| {
         let mut heartbeat = raftpb::Message { from: Some(sender), commit: Some(commit), ..Default::default() };
         heartbeat.set_type(raftpb::MessageType::MsgHeartbeat);
-        step_with(&PeerPort { leader: standing_in(&heartbeat), ..PeerPort::default() }, |_, third| runs_etcd(third))
+        step_with(&PeerPort { report: Report::in_heartbeat(&heartbeat), ..PeerPort::default() }, |_, third| {
+            runs_etcd(third)
+        })
     };
     assert_eq!(with_heartbeat(3, 11), Step::Replace);
     assert_eq!(with_heartbeat(3, 10), Step::Wait(Obstacle::Unproven));
@@ -154,6 +156,18 @@ fn a_member_is_replaced_only_if_the_quorum_is_known_to_have_its_entries() {
         *of(third) = Standing { terms: vec![[200, 900, 44, 199]], ..standing(3, 200, 950, false) };
     });
     assert_eq!(has_forgotten_the_term, Step::Wait(Obstacle::Unproven));
+}
+
+/// A leader may crash before anybody has recorded its term, and a copy may lack the record of its last term.
+#[test]
+fn among_members_of_kvorum_no_record_of_a_term_is_needed() {
+    let step = step_after(|second, third| {
+        (second.is_current, third.is_current) = (true, true);
+        of(second).terms.clear();
+        let confirmed = [(MemberId(1), LogIndex(20))].into();
+        *of(third) = Standing { confirmed, terms: vec![[4, 25, 44, 3]], ..standing(3, 4, 30, false) };
+    });
+    assert_eq!(step, Step::Replace);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use kvorum_node::DataLoss;
 use kvorum_store::Member;
 
 use crate::PeerMembers;
-use crate::survey::Standing;
+use crate::survey::Report;
 
 /// Everything that a verdict rests on. A program that asks for a verdict leaves out what it cannot know.
 #[derive(Clone, Debug)]
@@ -213,9 +213,8 @@ pub struct PeerPort {
     pub is_reached: bool,
     /// The members, of any cluster, that have connected recently and that are not in this member's member list.
     pub strangers: Vec<Caller>,
-    /// What a heartbeat that has just arrived shows of its sender. Only a member whose disk is an older copy records
-    /// it.
-    pub leader: Option<Standing>,
+    /// The report in a heartbeat that has just arrived. Only a member whose disk is an older copy records it.
+    pub report: Option<Report>,
 }
 
 /// A member that has connected to this member's peer port, because it expects one of its peers there.
