@@ -12,12 +12,13 @@ mod pending_changes;
 mod persistence;
 mod replication;
 mod rollback;
+mod stale_tail;
 mod start;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use kvorum_api::{LogIndex, MemberId, Term, raftpb};
+use kvorum_api::{LogIndex, MemberId, Position, Term, raftpb};
 use kvorum_base::random::Random;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{ProgressState, RawNode, StateRole};
@@ -149,6 +150,9 @@ pub struct Consensus {
     rounds: Rounds,
     history: KnownHistory,
     floor: VotingFloor,
+    /// The commit index in the last heartbeat, with its leader's term. This member has confirmed that much to the
+    /// leader.
+    confirmed_to_leader: Position,
     /// On the leader: the flow control of appends, by follower id.
     flows: BTreeMap<u64, Flow>,
     /// The state of database transfers, by follower id.
@@ -225,6 +229,7 @@ impl Consensus {
             rounds: Rounds::default(),
             history: KnownHistory::new(config.seed),
             floor: VotingFloor::default(),
+            confirmed_to_leader: Position::default(),
             flows: BTreeMap::new(),
             transfers: BTreeMap::new(),
             order: None,
@@ -342,6 +347,7 @@ impl Consensus {
     /// The message is invalid, or proves that data was lost. It is dropped and changes nothing.
     pub fn handle_message(&mut self, message: raftpb::Message) -> Result<(), Refusal> {
         let checked = self.check_history(&message).and_then(|()| fences::check_incoming(&message, &self.raw));
+        let checked = checked.and_then(|kind| self.check_tail(&message).map(|()| kind));
         let kind = checked.map_err(|refusal| self.blame_restore(refusal))?;
         if self.is_from_beyond_own_cluster(&message) {
             return Ok(());
@@ -349,7 +355,7 @@ impl Consensus {
 
         self.learn_history(&message);
         let Some(message) = self.force_snapshot(message) else { return Ok(()) };
-        let message = to_raft_message(message, kind);
+        let message = to_raft_message(self.limit_heartbeat(message), kind);
         if self.could_elect_older_log(&message) {
             return Ok(());
         }

@@ -444,9 +444,16 @@ impl Consensus {
             return Some(DataLoss::AtTheLeader { index: committed });
         }
 
-        let last = self.last_index();
-        let own = confirmations_in(sender_history).find(|(member_id, index)| *member_id == self.id() && *index > last);
-        own.filter(|(_, index)| !self.is_given_up(*index)).map(|(_, confirmed)| DataLoss::Here { confirmed, last })
+        let own = confirmations_in(sender_history).find(|(member_id, _)| *member_id == self.id());
+        let (_, confirmed) = own.filter(|(_, index)| *index > committed && !self.is_given_up(*index))?;
+        if confirmed > self.last_index() {
+            return Some(DataLoss::Here { confirmed, last: self.last_index() });
+        }
+
+        // The log is long enough, but may end in entries that a later leader has overwritten.
+        let own_term = self.term_of_entry(confirmed)?;
+        let is_overwritten = terms_in(sender_history).any(|(term, start)| start.index <= confirmed && term > own_term);
+        is_overwritten.then_some(DataLoss::Here { confirmed, last: committed })
     }
 
     /// The confirmations in `history`, without those from before a rollback whose loss was accepted.

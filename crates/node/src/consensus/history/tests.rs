@@ -135,6 +135,52 @@ fn a_copy_of_the_only_voter_stops_when_another_leader_knows_better() {
     assert!(matches!(refusal, Err(Refusal::DataLoss(DataLoss::Here { .. }))), "{refusal:?}");
 }
 
+/// A copy whose entries 11 to 30 are of the term 6, and were overwritten by the leader of the term 7.
+fn copy_with_overwritten_entries() -> Consensus {
+    let entry = |index| kvorum_api::LogEntry {
+        index: LogIndex(index),
+        term: Term(6),
+        kind: raftpb::EntryType::EntryNormal,
+        data: Default::default(),
+    };
+    member(Start::Restart {
+        hard_state: HardState { term: Term(6), vote: None, commit: LogIndex(10) },
+        conf_state: raftpb::ConfState { voters: vec![1, 2, 3], ..raftpb::ConfState::default() },
+        snapshot: kvorum_api::Position { index: LogIndex(10), term: Term(6) },
+        entries: (11..=30).map(entry).collect(),
+        applied: LogIndex(10),
+    })
+}
+
+#[test]
+fn a_heartbeat_of_etcd_commits_no_overwritten_entry_and_the_next_append_shows_the_loss() {
+    let of_etcd = Some(raftpb::History { not_kept: Some(true), ..raftpb::History::default() });
+    let of_leader =
+        |kind| raftpb::Message { term: Some(7), commit: Some(20), ..message(kind, LEADER, of_etcd.clone()) };
+    let append = raftpb::Message { index: Some(20), log_term: Some(7), ..of_leader(MessageType::MsgApp) };
+    let mut copy = copy_with_overwritten_entries();
+    copy.handle_message(append.clone()).expect("a member that has confirmed nothing just rejects the append");
+
+    copy.handle_message(of_leader(MessageType::MsgHeartbeat)).expect("a valid heartbeat");
+    assert_eq!(copy.commit_index(), LogIndex(10));
+    let refusal = copy.handle_message(append);
+    assert!(matches!(refusal, Err(Refusal::DataLoss(DataLoss::Here { .. }))), "{refusal:?}");
+}
+
+#[test]
+fn overwritten_entries_do_not_hide_a_loss_from_a_candidate() {
+    let request = |confirmed| {
+        let row = TermStart { index: LogIndex(11), nonce: 1, previous: Term(6) }.to_row(Term(7));
+        let confirmations = vec![raftpb::Confirmation { member_id: Some(1), index: Some(confirmed) }];
+        let history = raftpb::History { confirmations, terms: vec![row], ..raftpb::History::default() };
+        let request = message(MessageType::MsgPreVote, LEADER, Some(history));
+        raftpb::Message { term: Some(8), index: Some(12), log_term: Some(7), ..request }
+    };
+    assert_eq!(copy_with_overwritten_entries().handle_message(request(10)), Ok(()));
+    let refusal = copy_with_overwritten_entries().handle_message(request(20));
+    assert!(matches!(refusal, Err(Refusal::DataLoss(DataLoss::Here { .. }))), "{refusal:?}");
+}
+
 /// Both logs end in term 6, and only the start of the leader's uncommitted term 7 tells them apart.
 #[test]
 fn newer_data_do_not_follow_a_leader_that_has_committed_nothing_yet() {
