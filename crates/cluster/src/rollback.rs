@@ -113,7 +113,7 @@ pub fn next_step(own: &Standing, cluster: &PeerMembers, survey: &Survey, port: &
 fn is_superseded(own: &Standing, list: &PeerMembers, survey: &Survey, port: &PeerPort) -> bool {
     let is_removed = list.members.iter().all(|member| member.id != own.member_id);
     let is_reported = port.report.is_some_and(|report| {
-        report.confirmed > own.last.index && survey.current_witness(list.cluster_id, report.sender).is_some()
+        report.confirmed > own.committed.index && survey.current_witness(list.cluster_id, report.sender).is_some()
     });
 
     // A lagging member knows of entries that it does not have. But it would have shown every member that has lost them
@@ -132,7 +132,7 @@ pub fn confirmed_loss(own: &Standing, cluster: &PeerMembers, report: Report, sur
     let witness = survey.current_witness(cluster.cluster_id, report.sender)?;
     let Some(standing) = &witness.standing else {
         // etcd cannot be asked. But it has joined without this member knowing, so this member is far behind anyway.
-        return Some(report.confirmed).filter(|confirmed| *confirmed > own.last.index);
+        return Some(report.confirmed).filter(|confirmed| *confirmed > own.committed.index);
     };
     let is_other_history = cluster.history.is_some_and(|own| witness.cluster.history != Some(own));
     own.loss_known_to(standing).filter(|_| !is_other_history)

@@ -128,7 +128,12 @@ impl Standing {
     /// them and that loss was not accepted yet.
     pub fn loss_known_to(&self, other: &Self) -> Option<LogIndex> {
         let accepted = self.resumption.as_ref().map(|made| made.lost_until).unwrap_or_default();
-        other.confirmed.get(&self.member_id).copied().filter(|index| *index > self.last.index.max(accepted))
+        let confirmed = other.confirmed.get(&self.member_id).copied().filter(|index| *index > accepted)?;
+
+        // A log that is long enough may end in entries that a later leader has overwritten.
+        let is_overwritten =
+            other.terms.iter().any(|[term, first, ..]| *first <= confirmed.0 && *term > self.last.term.0);
+        (confirmed > self.last.index || (is_overwritten && confirmed > self.committed.index)).then_some(confirmed)
     }
 
     /// Whether the member knows where its current term began.

@@ -18,7 +18,7 @@ mod start;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use kvorum_api::{LogIndex, MemberId, Position, Term, raftpb};
+use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use kvorum_base::random::Random;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{ProgressState, RawNode, StateRole};
@@ -150,9 +150,7 @@ pub struct Consensus {
     rounds: Rounds,
     history: KnownHistory,
     floor: VotingFloor,
-    /// The commit index in the last heartbeat, with its leader's term. This member has confirmed that much to the
-    /// leader.
-    confirmed_to_leader: Position,
+    leaders_claim: stale_tail::LeadersClaim,
     /// On the leader: the flow control of appends, by follower id.
     flows: BTreeMap<u64, Flow>,
     /// The state of database transfers, by follower id.
@@ -229,7 +227,7 @@ impl Consensus {
             rounds: Rounds::default(),
             history: KnownHistory::new(config.seed),
             floor: VotingFloor::default(),
-            confirmed_to_leader: Position::default(),
+            leaders_claim: stale_tail::LeadersClaim::default(),
             flows: BTreeMap::new(),
             transfers: BTreeMap::new(),
             order: None,

@@ -4,6 +4,7 @@
 //! alarm once there is space, does its part in a repair, and samples counters for `kvorumctl why`. The leader also
 //! maintains the cluster version, completes a downgrade, and checks the members for corruption.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -110,6 +111,17 @@ impl Housekeeping {
         }
     }
 
+    /// Makes the leader send an append if only that can show whether this member's log ends in overwritten entries.
+    /// Until then, the member would vote although it may have lost acknowledged writes.
+    async fn propose_when_log_is_unverified(&self) -> Infallible {
+        while !self.core.raft().consensus().has_unverified_entries() {
+            tokio::time::sleep(CONNECTED_CHECK).await;
+        }
+        // Only the append matters, and not the proposal's result.
+        drop(self.core.propose(self.attributes.clone()).await);
+        std::future::pending().await
+    }
+
     /// Publishes this member's name and client URLs through the log, with retries, and waits until that entry is
     /// applied. If the member list already has the same attributes, as after most restarts, this only waits until the
     /// member has caught up.
@@ -117,7 +129,10 @@ impl Housekeeping {
         let failures = RepeatLimit::per_minute(1);
         loop {
             let published = if self.is_published() {
-                self.core.linearize().await
+                tokio::select! {
+                    caught_up = self.core.linearize() => caught_up,
+                    never = self.propose_when_log_is_unverified() => match never {},
+                }
             } else {
                 // The proposal gets no reply if its entry arrives inside a database snapshot, so also watch the member
                 // list.

@@ -182,6 +182,10 @@ fn a_report_of_loss_counts_only_if_a_listed_member_repeats_it() {
     assert_eq!(confirmed_loss(&own, &cluster(), report(3, 99), &survey(10)), None);
     assert_eq!(confirmed_loss(&own, &cluster(), report(4, 99), &survey(11)), None);
 
+    let with_overwritten_entries = Standing { last: Position { index: LogIndex(90), ..own.last }, ..own.clone() };
+    assert_eq!(confirmed_loss(&with_overwritten_entries, &cluster(), report(3, 99), &survey(24)), None);
+    assert_eq!(confirmed_loss(&with_overwritten_entries, &cluster(), report(3, 99), &survey(25)), Some(LogIndex(25)));
+
     let mut with_etcd = survey(0);
     with_etcd.0.values_mut().for_each(|witness| witness.standing = None);
     assert_eq!(confirmed_loss(&own, &cluster(), report(3, 11), &with_etcd), Some(LogIndex(11)));

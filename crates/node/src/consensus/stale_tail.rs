@@ -5,12 +5,31 @@
 //! the overwritten entries.
 
 use kvorum_api::raftpb::{self, MessageType};
-use kvorum_api::{LogIndex, Position, Term};
+use kvorum_api::{LogIndex, Term};
 
 use super::Consensus;
 use super::fences::{DataLoss, Refusal};
 
+/// How far the last heartbeat says that this member has confirmed the log of the leader of `term`.
+#[derive(Clone, Copy, Default)]
+pub(super) struct LeadersClaim {
+    term: Term,
+    confirmed: LogIndex,
+    /// Anybody can post a heartbeat, so its claim counts only against an append that is posted too.
+    is_posted: bool,
+}
+
+fn is_posted(message: &raftpb::Message) -> bool {
+    message.history.as_ref().is_some_and(raftpb::History::unverified)
+}
+
 impl Consensus {
+    /// Whether the leader believes this member to have committed entries that only an append can verify. An idle leader
+    /// sends none, so the member must then propose something.
+    pub fn has_unverified_entries(&self) -> bool {
+        self.leaders_claim.term == self.term() && self.leaders_claim.confirmed > self.commit_index()
+    }
+
     /// Lets a heartbeat commit entries only if this log ends in the leader's term, and so is part of the leader's log.
     /// Any other log is about to get an append, which compares terms before it commits.
     pub(super) fn limit_heartbeat(&mut self, mut message: raftpb::Message) -> raftpb::Message {
@@ -19,9 +38,8 @@ impl Consensus {
             return message;
         }
 
-        if !message.history.as_ref().is_some_and(raftpb::History::unverified) {
-            self.confirmed_to_leader = Position { index: LogIndex(message.commit()), term };
-        }
+        self.leaders_claim =
+            LeadersClaim { term, confirmed: LogIndex(message.commit()), is_posted: is_posted(&message) };
         if self.last_position().term != term {
             message.commit = Some(message.commit().min(self.commit_index().0));
         }
@@ -31,12 +49,16 @@ impl Consensus {
     /// Refuses an append which shows that this log has another entry in place of one that this member has confirmed to
     /// the same leader. This needs no history, so it also works under a leader that runs etcd.
     pub(super) fn check_tail(&self, message: &raftpb::Message) -> Result<(), Refusal> {
-        let Position { index: confirmed, term } = self.confirmed_to_leader;
+        let LeadersClaim { term, confirmed, is_posted: is_claim_posted } = self.leaders_claim;
+        if message.r#type() != MessageType::MsgApp || (is_claim_posted && !is_posted(message)) {
+            return Ok(());
+        }
+
         let previous = LogIndex(message.index());
         let is_confirmed = Term(message.term()) == term && self.commit_index() < previous && previous <= confirmed;
         let differs = || self.term_of_entry(previous).is_some_and(|own| own != Term(message.log_term()));
 
-        if message.r#type() == MessageType::MsgApp && is_confirmed && differs() {
+        if is_confirmed && differs() {
             return Err(Refusal::DataLoss(DataLoss::Here { confirmed, last: self.commit_index() }));
         }
         Ok(())

@@ -162,7 +162,7 @@ fn a_heartbeat_of_etcd_commits_no_overwritten_entry_and_the_next_append_shows_th
     copy.handle_message(append.clone()).expect("a member that has confirmed nothing just rejects the append");
 
     copy.handle_message(of_leader(MessageType::MsgHeartbeat)).expect("a valid heartbeat");
-    assert_eq!(copy.commit_index(), LogIndex(10));
+    assert_eq!((copy.commit_index(), copy.has_unverified_entries()), (LogIndex(10), true));
     let refusal = copy.handle_message(append);
     assert!(matches!(refusal, Err(Refusal::DataLoss(DataLoss::Here { .. }))), "{refusal:?}");
 }
