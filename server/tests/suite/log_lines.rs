@@ -29,7 +29,10 @@ fn line(text: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn normal_operation_logs_no_warnings() {
-    let mut member = Member::prepare(&tools::kvorum(), &["--snapshot-count=20", "--quota-backend-bytes=40000000000"]);
+    // A warning about a slow request would be right whenever the test machine's disk stalls.
+    let patience = ["--warning-unary-request-duration=1m", "--warning-apply-duration=1m"];
+    let flags = [["--snapshot-count=20", "--quota-backend-bytes=40000000000"], patience].concat();
+    let mut member = Member::prepare(&tools::kvorum(), &flags);
     // A member with the default name logs a warning.
     member.name = "one".to_owned();
     member.restart().expect("the member starts");
