@@ -78,10 +78,15 @@ impl Subject<'_> {
                 replace_member(member.id)
             ),
             (Loss::EndOfLog { witness, confirmed, last }, _) => format!(
-                "data loss: this member confirmed log entries up to {confirmed}, as {} knows, but its log ends at \
-                 {last}: {} was emptied or replaced by an older copy. To continue, {}. If no majority is left, start \
-                 the member with the newest data with --force-new-cluster, and add the others again",
+                "data loss: this member confirmed log entries up to {confirmed}, as {} knows, but its log {}: {} was \
+                 emptied or replaced by an older copy. To continue, {}. If no majority is left, start the member with \
+                 the newest data with --force-new-cluster, and add the others again",
                 self.member(*witness),
+                if last < confirmed {
+                    format!("ends at {last}")
+                } else {
+                    "has older entries in their place".to_owned()
+                },
                 self.member_dir(),
                 replace_member(self.data.member_id)
             ),

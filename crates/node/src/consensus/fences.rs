@@ -27,7 +27,7 @@ pub enum Refusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DataLoss {
     /// This member has lost entries that it had acknowledged.
-    #[error("this member confirmed entries up to {confirmed}, but its log ends at {last}")]
+    #[error("this member confirmed entries up to {confirmed}, but its log, which ends at {last}, lacks some")]
     Here { confirmed: LogIndex, last: LogIndex },
     /// This member lacks entries that it had acknowledged, because it was restored again, and has committed nothing
     /// since. It can start again once the other members are restored too.

@@ -453,7 +453,7 @@ impl Consensus {
         // The log is long enough, but may end in entries that a later leader has overwritten.
         let own_term = self.term_of_entry(confirmed)?;
         let is_overwritten = terms_in(sender_history).any(|(term, start)| start.index <= confirmed && term > own_term);
-        is_overwritten.then_some(DataLoss::Here { confirmed, last: committed })
+        is_overwritten.then_some(DataLoss::Here { confirmed, last: self.last_index() })
     }
 
     /// The confirmations in `history`, without those from before a rollback whose loss was accepted.

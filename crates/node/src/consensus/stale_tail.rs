@@ -59,7 +59,7 @@ impl Consensus {
         let differs = || self.term_of_entry(previous).is_some_and(|own| own != Term(message.log_term()));
 
         if is_confirmed && differs() {
-            return Err(Refusal::DataLoss(DataLoss::Here { confirmed, last: self.commit_index() }));
+            return Err(Refusal::DataLoss(DataLoss::Here { confirmed, last: self.last_index() }));
         }
         Ok(())
     }
