@@ -164,7 +164,8 @@ pub fn ask_all(core: &Core, transport: &PeerTransport) -> Option<(PeerMembers, S
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let (cluster, mut survey) = runtime.block_on(ask_others(core, dialer));
 
-    // All other members may have joined after this member's disk was copied. Anybody can call, so callers come last.
+    // All other members may have joined after this member's disk was copied, so ask those that connect to the peer
+    // port. Anybody can connect, so they are asked only if no known member has a quorum.
     if survey.current_list(cluster.cluster_id).is_none() {
         let callers = transport.peer_port(Duration::ZERO).strangers;
         let urls = callers.iter().flat_map(|caller| caller.peer_urls.split(',')).map(str::to_owned).collect();

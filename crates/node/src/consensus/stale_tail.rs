@@ -31,7 +31,7 @@ impl Consensus {
     }
 
     /// Lets a heartbeat commit entries only if this log ends in the leader's term, and so is part of the leader's log.
-    /// Any other log is about to get an append, which compares terms before it commits.
+    /// In any other log only an append commits entries, because an append compares terms first.
     pub(super) fn limit_heartbeat(&mut self, mut message: raftpb::Message) -> raftpb::Message {
         let term = Term(message.term());
         if message.r#type() != MessageType::MsgHeartbeat || term < self.term() {
