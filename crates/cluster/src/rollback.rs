@@ -116,9 +116,8 @@ fn is_superseded(own: &Standing, list: &PeerMembers, survey: &Survey, port: &Pee
         report.confirmed > own.committed.index && survey.current_witness(list.cluster_id, report.sender).is_some()
     });
 
-    // A lagging member knows of entries that it does not have. If it took part in the election, it has shown every
-    // member of Kvorum that has lost them to be an older copy too. If it joined later, its knowledge is no proof, and
-    // only the caller's comparison of term starts protects this member's data.
+    // A member keeps a confirmation only if its own log or its leader backs it. So the quorum has the entries that it
+    // knows this member to have lost. Only a leader that runs Kvorum tells what it backs.
     let has_quorum_answered = survey.current_standings(list.cluster_id).count() >= majority(list.voters().count());
     let are_all_kvorum = has_quorum_answered && survey.are_all_kvorum(list.cluster_id);
     let has_entries =

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvorum_api::{LogIndex, MemberId, Position, Term, raftpb};
-use kvorum_node::consensus::lacks_committed_entry;
+use kvorum_node::consensus::{lacks_committed_entry, lacks_confirmed_entries};
 use kvorum_node::{Consensus, VotingFloor};
 use kvorum_store::Member;
 use serde::{Deserialize, Serialize};
@@ -129,11 +129,7 @@ impl Standing {
     pub fn loss_known_to(&self, other: &Self) -> Option<LogIndex> {
         let accepted = self.resumption.as_ref().map(|made| made.lost_until).unwrap_or_default();
         let confirmed = other.confirmed.get(&self.member_id).copied().filter(|index| *index > accepted)?;
-
-        // A log that is long enough may end in entries that a later leader has overwritten.
-        let is_overwritten =
-            other.terms.iter().any(|[term, first, ..]| *first <= confirmed.0 && *term > self.last.term.0);
-        (confirmed > self.last.index || (is_overwritten && confirmed > self.committed.index)).then_some(confirmed)
+        lacks_confirmed_entries(self.last, self.committed.index, confirmed, &other.term_starts()).then_some(confirmed)
     }
 
     /// Whether the member knows where its current term began.

@@ -30,7 +30,7 @@ use self::convert::{
 };
 pub use self::fences::{DataLoss, InvalidMessage, Refusal};
 use self::history::KnownHistory;
-pub use self::history::lacks_committed_entry;
+pub use self::history::{lacks_committed_entry, lacks_confirmed_entries};
 use self::pending_changes::PendingChanges;
 pub use self::pending_changes::removed_member;
 use self::persistence::{BOOTSTRAP_NUMBER, Unpersisted};

@@ -444,16 +444,9 @@ impl Consensus {
             return Some(DataLoss::AtTheLeader { index: committed });
         }
 
-        let own = confirmations_in(sender_history).find(|(member_id, _)| *member_id == self.id());
-        let (_, confirmed) = own.filter(|(_, index)| *index > committed && !self.is_given_up(*index))?;
-        if confirmed > self.last_index() {
-            return Some(DataLoss::Here { confirmed, last: self.last_index() });
-        }
-
-        // The log is long enough, but may end in entries that a later leader has overwritten.
-        let own_term = self.term_of_entry(confirmed)?;
-        let is_overwritten = terms_in(sender_history).any(|(term, start)| start.index <= confirmed && term > own_term);
-        is_overwritten.then_some(DataLoss::Here { confirmed, last: self.last_index() })
+        let confirmed = Some(confirmed_in(sender_history, self.id())).filter(|index| !self.is_given_up(*index))?;
+        lacks_confirmed_entries(self.last_position(), committed, confirmed, sender_history)
+            .then_some(DataLoss::Here { confirmed, last: self.last_index() })
     }
 
     /// The confirmations in `history`, without those from before a rollback whose loss was accepted.
@@ -472,6 +465,7 @@ impl Consensus {
         let is_believed = !sender_history.unverified() || carries_data;
         if is_believed && is_from_leader(message.r#type()) && Term(message.term()) >= self.term() {
             self.follow(Term(message.term()));
+            self.drop_unbacked_confirmations(sender_history);
         }
         if sender_history.not_kept() {
             if is_believed {
@@ -491,9 +485,12 @@ impl Consensus {
         // A sender without this member's history name may belong to another history, so the confirmed indexes that it
         // reports count only if it leads.
         if self.history.name.is_none() || self.history.name == name || is_from_leader(message.r#type()) {
+            // A member that does not lead may only have heard of entries, so it counts as far as it has stored them.
+            let stored = confirmed_in(sender_history, message.sender());
+            let limit = if is_from_leader(message.r#type()) { LogIndex::MAX } else { stored };
             for (member_id, index) in self.valid_confirmations(sender_history) {
-                if self.raw.raft.prs().get(member_id.0).is_some() {
-                    self.history.confirm(member_id, index);
+                if self.raw.raft.prs().get(member_id.0).is_some() && !self.is_given_up(index.min(limit)) {
+                    self.history.confirm(member_id, index.min(limit));
                 }
             }
         }
@@ -518,6 +515,20 @@ impl Consensus {
         if std::mem::replace(&mut self.history.followed, term) != term {
             let committed = self.commit_index();
             self.history.terms.retain(|_, start| start.index <= committed);
+        }
+    }
+
+    /// Keeps only the confirmations that this member's committed log or the leader's history backs. A lagging member
+    /// has only heard of the others, and the leader lacks their entries if the other disks were rolled back. If they
+    /// were kept, they would later pass for a proof that the cluster has those entries.
+    fn drop_unbacked_confirmations(&mut self, leaders_history: &raftpb::History) {
+        if leaders_history.confirmations.is_empty() {
+            return;
+        }
+
+        let committed = self.commit_index().max(NO_ENTRY_STORED + 1);
+        for (member_id, index) in &mut self.history.confirmed {
+            *index = (*index).min(committed.max(confirmed_in(leaders_history, *member_id)));
         }
     }
 
@@ -551,6 +562,19 @@ pub fn lacks_committed_entry(other: &raftpb::History, own: &raftpb::History, com
     terms_in(other).any(|start| contradicts(start, &own_terms, committed))
 }
 
+/// Whether the log that ends at `last`, and is committed up to `committed`, lacks entries that its member has confirmed
+/// up to `confirmed`. `other` is the history of the member that remembers the confirmation.
+pub fn lacks_confirmed_entries(
+    last: Position,
+    committed: LogIndex,
+    confirmed: LogIndex,
+    other: &raftpb::History,
+) -> bool {
+    // A log that is long enough may end in entries that a later leader has overwritten.
+    let is_overwritten = || terms_in(other).any(|(term, start)| start.index <= confirmed && term > last.term);
+    confirmed > committed && (confirmed > last.index || is_overwritten())
+}
+
 /// Whether another log's start of a term cannot be part of the log that has `own_terms` and is committed up to
 /// `committed`.
 fn contradicts((term, start): (Term, TermStart), own_terms: &BTreeMap<Term, TermStart>, committed: Position) -> bool {
@@ -574,6 +598,11 @@ fn is_from_leader(kind: MessageType) -> bool {
 
 fn confirmations_in(history: &raftpb::History) -> impl Iterator<Item = (MemberId, LogIndex)> {
     history.confirmations.iter().map(|row| (MemberId(row.member_id()), LogIndex(row.index())))
+}
+
+/// How far `history` knows this member to have stored the log.
+fn confirmed_in(history: &raftpb::History, member_id: MemberId) -> LogIndex {
+    confirmations_in(history).find(|(id, _)| *id == member_id).map_or(NO_ENTRY_STORED, |(_, index)| index)
 }
 
 fn terms_in(history: &raftpb::History) -> impl Iterator<Item = (Term, TermStart)> {

@@ -83,6 +83,33 @@ fn a_lagging_member_does_not_defend_a_term_of_which_it_has_only_heard() {
     assert_eq!(lagging.history.terms.keys().collect::<Vec<_>>(), [&Term(3)]);
 }
 
+fn with_confirmations(kind: MessageType, from: u64, rows: &[(u64, u64)]) -> raftpb::Message {
+    let confirmations =
+        rows.iter().map(|(id, index)| raftpb::Confirmation { member_id: Some(*id), index: Some(*index) }).collect();
+    message(kind, from, Some(raftpb::History { name: Some(RESTORED.0), confirmations, ..raftpb::History::default() }))
+}
+
+#[test]
+fn a_lagging_member_forgets_confirmations_that_its_next_leader_does_not_know() {
+    let heartbeat = |rows: &[(u64, u64)]| with_confirmations(MessageType::MsgHeartbeat, LEADER, rows);
+    let mut lagging = restored_founder();
+    lagging.handle_message(heartbeat(&[(LEADER, 100), (ABSENT, 100)])).expect("a valid heartbeat");
+    lagging.handle_message(heartbeat(&[])).expect("a heartbeat with the name alone");
+    assert_eq!(lagging.history.confirmed[&MemberId(ABSENT)], LogIndex(100));
+
+    // The other disks went back to older copies, whose leader has the same term.
+    lagging.handle_message(heartbeat(&[(LEADER, 20), (ABSENT, 10)])).expect("a valid heartbeat");
+    assert_eq!(lagging.history.confirmed[&MemberId(ABSENT)], LogIndex(10));
+}
+
+#[test]
+fn a_candidate_passes_on_confirmations_only_as_far_as_it_has_stored_the_log() {
+    let mut voter = restored_founder();
+    let request = with_confirmations(MessageType::MsgPreVote, LEADER, &[(LEADER, 10), (ABSENT, 100)]);
+    voter.handle_message(raftpb::Message { log_term: Some(1), index: Some(10), ..request }).expect("a valid request");
+    assert_eq!(voter.history.confirmed[&MemberId(ABSENT)], LogIndex(10));
+}
+
 #[test]
 fn old_data_are_refused_under_an_id_that_only_the_old_cluster_knew() {
     assert!(refuses_old_data_of(&mut restored_founder(), 99));
