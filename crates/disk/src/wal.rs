@@ -17,6 +17,7 @@ mod purge;
 mod read;
 mod record;
 mod scan;
+mod segment_reader;
 #[cfg(test)]
 mod tests;
 mod write;

@@ -48,13 +48,19 @@ impl SimulatedFileSystem {
     }
 
     fn from_nodes(nodes: Vec<Node>) -> Self {
-        let state = DiskState { nodes, calls: 0, fault: None, fault_lasts: false, capacity_bytes: None };
+        let state =
+            DiskState { nodes, calls: 0, longest_read: 0, fault: None, fault_lasts: false, capacity_bytes: None };
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
     /// Number of calls so far that changed something, or tried to.
     pub fn calls(&self) -> u64 {
         self.state.lock().calls
+    }
+
+    /// The size of the largest buffer that was read into so far.
+    pub fn longest_read(&self) -> usize {
+        self.state.lock().longest_read
     }
 
     /// Lets the next `after` calls that change the disk succeed, and makes the following one fail with `kind`. A
@@ -114,6 +120,7 @@ struct DiskState {
     /// All files and folders. A node is never removed, since an open file outlives its name.
     nodes: Vec<Node>,
     calls: u64,
+    longest_read: usize,
     fault: Option<Fault>,
     /// Whether all calls after the first failed call fail as well, as after a power failure.
     fault_lasts: bool,
@@ -442,6 +449,7 @@ impl File for SimulatedFile {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<usize> {
         let mut state = self.state.lock();
+        state.longest_read = state.longest_read.max(buffer.len());
         let contents = &state.file(self.node)?.current;
         let begin = (offset as usize).min(contents.len());
         let length = buffer.len().min(contents.len() - begin);

@@ -3,18 +3,16 @@
 //! verifies checksums.
 
 use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::path::Path;
 
 use kvorum_api::{LogIndex, Term};
 
 use super::open::{decode_entry, segment_files, to_message};
-use super::record::{TYPE_CRC, TYPE_ENTRY};
-use super::scan::{Scanner, Step};
+use super::record::TYPE_ENTRY;
+use super::segment_reader::{Cursor, visit_records};
 use super::{LogEntry, WalOpenError};
-use crate::{DiskError, File, FileSystem, OpenMode};
-
-/// Bytes that are read from a segment at a time, unless a single record is longer.
-const PIECE_BYTES: usize = 1024 * 1024;
+use crate::{DiskError, FileSystem, OpenMode};
 
 /// How many end positions of earlier reads are remembered: one for each follower that may be catching up.
 const POSITIONS_MAX: usize = 8;
@@ -25,12 +23,11 @@ pub struct EntryReader {
     positions: VecDeque<(LogIndex, Position)>,
 }
 
-/// Where a record begins in the log, with the running checksum (`chain`) that is needed to verify the record.
+/// Where a record begins in the log: the sequence number of its segment, and its place in there.
 #[derive(Clone, Copy)]
 struct Position {
     sequence: u64,
-    offset: u64,
-    chain: u32,
+    cursor: Cursor,
 }
 
 impl EntryReader {
@@ -59,7 +56,7 @@ impl EntryReader {
             let mut position = match known {
                 Some(known) if known.sequence > segment.sequence => continue,
                 Some(known) if known.sequence == segment.sequence => known,
-                _ => Position { sequence: segment.sequence, offset: 0, chain: 0 },
+                _ => Position { sequence: segment.sequence, cursor: Cursor::default() },
             };
             let file = match file_system.open(&segment.path, OpenMode::Read) {
                 Ok(file) => file,
@@ -68,55 +65,27 @@ impl EntryReader {
                 Err(error) => return Err(DiskError::at("open", &segment.path)(error).into()),
             };
 
-            let scanned = scan(&*file, &mut position, |data| {
+            let scanned = visit_records(&*file, &mut position.cursor, |record, _| {
                 let next = range.start + entries.len() as u64;
-                let stored = decode_entry(data).filter(|entry| entry.index == next && entry.term == term_of(next));
+                let stored = (record.record_type == TYPE_ENTRY).then(|| decode_entry(record.data)).flatten();
+                let stored = stored.filter(|entry| entry.index == next && entry.term == term_of(next));
                 let Some(entry) = stored.and_then(|entry| LogEntry::from_message(to_message(&entry)).ok()) else {
-                    return false;
+                    return ControlFlow::Continue(());
                 };
                 bytes += entry.data.len() + size_of::<LogEntry>();
                 entries.push(entry);
-                bytes >= bytes_max || next + 1 >= range.end
+                if bytes >= bytes_max || next + 1 >= range.end {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                }
             });
-            if scanned.map_err(DiskError::at("read", &segment.path))? {
+            if scanned.map_err(DiskError::at("read", &segment.path))?.is_some() {
                 self.positions.push_front((range.start + entries.len() as u64, position));
                 self.positions.truncate(POSITIONS_MAX);
                 break;
             }
         }
         Ok(entries)
-    }
-}
-
-/// Passes each entry record from `position` on to `is_last`, and advances `position` past the record. Returns true as
-/// soon as `is_last` does, and false if the readable records end first.
-fn scan(file: &dyn File, position: &mut Position, mut is_last: impl FnMut(&[u8]) -> bool) -> std::io::Result<bool> {
-    let length = usize::try_from(file.length()?).unwrap_or(usize::MAX);
-    let mut piece = vec![0; PIECE_BYTES.min(length)];
-    loop {
-        let read = file.read_at(position.offset, &mut piece)?;
-        let began = position.offset;
-        let mut scanner = Scanner::new(&piece[..read], position.chain, false);
-        let end = loop {
-            let step = scanner.step();
-            let Step::Record { record, .. } = step else { break step };
-            if record.record_type == TYPE_CRC {
-                scanner.chain = record.crc;
-            }
-            position.offset = began + scanner.offset() as u64;
-            position.chain = scanner.chain;
-            if record.record_type == TYPE_ENTRY && is_last(record.data) {
-                return Ok(true);
-            }
-        };
-
-        if position.offset == began {
-            if read < piece.len() || matches!(end, Step::End { .. }) {
-                return Ok(false);
-            }
-            // No record was complete. The next record may be longer than the read buffer, so retry with a larger
-            // buffer.
-            piece.resize(2 * piece.len(), 0);
-        }
     }
 }

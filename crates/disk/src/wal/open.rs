@@ -2,6 +2,7 @@
 //! without changing a byte. Then [`ExaminedWal::open`] repairs a torn tail.
 
 use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,10 +15,10 @@ use prost::encoding::decode_varint;
 use super::record::{
     RawRecord, StoredEntry, TYPE_CRC, TYPE_ENTRY, TYPE_METADATA, TYPE_SNAPSHOT, TYPE_STATE, WalMetadata, WalSnapshot,
 };
-use super::scan::{Scanner, Step, intact_records, is_zero};
+use super::scan::intact_records;
+use super::segment_reader::{self, Cursor, Rest, examine_rest, visit_records};
 use super::write::{Segment, Wal, WalOptions, WalStatistics};
 use super::{CorruptReason, WalOpenError, ZERO_WINDOW_BYTES_MIN, parse_segment_name};
-use crate::file::read_whole;
 use crate::{DiskError, File, FileSystem, OpenMode};
 use kvorum_api::HardState;
 
@@ -108,8 +109,7 @@ impl Wal {
         let mut tail = Tail::default();
         let last = segments.len() - 1;
         for (position, segment) in segments.iter().enumerate() {
-            let contents = read_whole(&*segment.file).map_err(DiskError::at("read", &segment.path))?;
-            tail = reader.read_segment(&segment.path, &contents, position == last)?;
+            tail = reader.read_segment(&segment.path, &*segment.file, position == last)?;
         }
         reader.check_snapshot(from)?;
         let metadata = reader.metadata.expect("every segment that was read has metadata");
@@ -282,9 +282,8 @@ fn sync_recovered_log(file_system: &dyn FileSystem, directory: &Path, last: &Seg
 }
 
 fn copy_segment(file_system: &dyn FileSystem, source: &dyn File, target: &Path) -> std::io::Result<()> {
-    let contents = read_whole(source)?;
     let copy = file_system.open(target, OpenMode::CreateEmpty)?;
-    copy.write_at(0, &contents)?;
+    segment_reader::copy(source, &*copy)?;
     copy.sync_all()?;
     Ok(())
 }
@@ -327,62 +326,66 @@ impl Reader {
     fn read_segments(&mut self, file_system: &dyn FileSystem, segments: &[NamedSegment]) -> Result<(), WalOpenError> {
         for (position, segment) in segments.iter().enumerate() {
             let file = file_system.open(&segment.path, OpenMode::Read).map_err(DiskError::at("open", &segment.path))?;
-            let contents = read_whole(&*file).map_err(DiskError::at("read", &segment.path))?;
-            self.read_segment(&segment.path, &contents, position + 1 == segments.len())?;
+            self.read_segment(&segment.path, &*file, position + 1 == segments.len())?;
         }
         Ok(())
     }
 
-    fn read_segment(&mut self, path: &Path, contents: &[u8], is_last: bool) -> Result<Tail, WalOpenError> {
-        let corrupt =
-            |offset: usize, reason| WalOpenError::Corrupt { path: path.to_owned(), offset: offset as u64, reason };
-        let mut scanner = Scanner::new(contents, self.chain, is_last);
+    fn read_segment(&mut self, path: &Path, file: &dyn File, is_last: bool) -> Result<Tail, WalOpenError> {
+        let corrupt = |offset: u64, reason| WalOpenError::Corrupt { path: path.to_owned(), offset, reason };
+        let mut cursor = Cursor { offset: 0, chain: self.chain };
 
         let mut records = 0u64;
-        let (end, is_zero_after_end) = loop {
-            match scanner.step() {
-                Step::Record { record, offset } => {
-                    let result = match records {
-                        0 => self.begin_segment(&mut scanner, &record),
-                        1 => self.accept_metadata(&record),
-                        _ => self.accept(&record),
-                    };
-                    result.map_err(|reason| corrupt(offset, reason))?;
-                    records += 1;
+        let is_zero_after_end = loop {
+            let refused = visit_records(file, &mut cursor, |record, offset| {
+                let result = match records {
+                    0 => self.begin_segment(record),
+                    1 => self.accept_metadata(record),
+                    _ => self.accept(record),
+                };
+                records += 1;
+                result.map_or_else(|reason| ControlFlow::Break(corrupt(offset, reason)), ControlFlow::Continue)
+            });
+            if let Some(error) = refused.map_err(DiskError::at("read", path))? {
+                return Err(error);
+            }
+
+            match examine_rest(file, cursor, is_last).map_err(DiskError::at("read", path))? {
+                Rest::Record => {}
+                Rest::Empty => break true,
+                Rest::Corrupt(reason) => return Err(corrupt(cursor.offset, reason)),
+                Rest::Leftovers { bytes, end } => {
+                    if is_last {
+                        let states = intact_records(&bytes, end).filter(|record| record.record_type == TYPE_STATE);
+                        let commits = states.filter_map(|record| Some(decode_state(record.data)?.commit));
+                        self.commit_after_end = commits.max().unwrap_or_default();
+                    }
+                    break false;
                 }
-                Step::End { offset } => break (offset, is_zero(&contents[offset..])),
-                Step::Torn { offset } => break (offset, false),
-                Step::Corrupt { offset, reason } => return Err(corrupt(offset, reason)),
             }
         };
 
         // The first two records (checksum and metadata) were synced before the segment got its name, so a crash cannot
         // have torn them.
         if records < 2 {
-            return Err(corrupt(end, CorruptReason::Position));
+            return Err(corrupt(cursor.offset, CorruptReason::Position));
         }
 
-        if is_last && !is_zero_after_end {
-            let states = intact_records(contents, end).filter(|record| record.record_type == TYPE_STATE);
-            let commits = states.filter_map(|record| Some(decode_state(record.data)?.commit));
-            self.commit_after_end = commits.max().unwrap_or_default();
-        }
-
-        self.chain = scanner.chain;
+        self.chain = cursor.chain;
         self.segments_read += 1;
-        Ok(Tail { end: end as u64, length: contents.len() as u64, is_zero_after_end })
+        let length = file.length().map_err(DiskError::at("read", path))?;
+        Ok(Tail { end: cursor.offset, length, is_zero_after_end })
     }
 
     /// Checks a segment's first record, which must repeat the running checksum at the end of the previous segment. If
     /// no previous segment was read, the record's checksum is taken on trust.
-    fn begin_segment(&mut self, scanner: &mut Scanner<'_>, record: &RawRecord<'_>) -> Result<(), CorruptReason> {
+    fn begin_segment(&self, record: &RawRecord<'_>) -> Result<(), CorruptReason> {
         if record.record_type != TYPE_CRC {
             return Err(CorruptReason::Position);
         }
         if self.segments_read > 0 && record.crc != self.chain {
             return Err(CorruptReason::Checksum);
         }
-        scanner.chain = record.crc;
         Ok(())
     }
 

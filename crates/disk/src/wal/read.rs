@@ -1,15 +1,15 @@
 //! Reads entries by index from a log that may be being written. The reader takes no lock and verifies checksums. It
 //! skips the rest of a segment from the first unreadable record on, since a write may be in progress there.
 
+use std::ops::ControlFlow;
 use std::path::Path;
 
 use kvorum_api::{LogIndex, raftpb};
 
 use super::WalOpenError;
 use super::open::{decode_entry, segment_files, to_message};
-use super::record::{TYPE_CRC, TYPE_ENTRY};
-use super::scan::{Scanner, Step};
-use crate::file::read_whole;
+use super::record::TYPE_ENTRY;
+use super::segment_reader::{Cursor, visit_records};
 use crate::{DiskError, FileSystem, OpenMode};
 
 /// Reads consecutive entries from `low` (included) to `high` (excluded), up to about `bytes_max` of data, but at least
@@ -40,19 +40,12 @@ pub fn read_entries(
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(DiskError::at("open", &segment.path)(error).into()),
         };
-        let contents = read_whole(&*file).map_err(DiskError::at("read", &segment.path))?;
 
-        let mut scanner = Scanner::new(&contents, 0, true);
-        while let Step::Record { record, .. } = scanner.step() {
-            if record.record_type == TYPE_CRC {
-                scanner.chain = record.crc;
-            }
-            let Some(entry) = (record.record_type == TYPE_ENTRY).then(|| decode_entry(record.data)).flatten() else {
-                continue;
+        let filled = visit_records(&*file, &mut Cursor::default(), |record, _| {
+            let entry = (record.record_type == TYPE_ENTRY).then(|| decode_entry(record.data)).flatten();
+            let Some(entry) = entry.filter(|entry| (low..high).contains(&entry.index)) else {
+                return ControlFlow::Continue(());
             };
-            if entry.index < low || entry.index >= high {
-                continue;
-            }
 
             // An entry replaces all earlier entries with the same or a higher index.
             let position = usize::try_from(entry.index - low).unwrap_or(usize::MAX);
@@ -64,9 +57,10 @@ pub fn read_entries(
                 entries.push(to_message(&entry));
             }
 
-            if bytes >= bytes_max {
-                return Ok(entries);
-            }
+            if bytes >= bytes_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        if filled.map_err(DiskError::at("read", &segment.path))?.is_some() {
+            break;
         }
     }
     Ok(entries)

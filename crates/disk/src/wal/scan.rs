@@ -51,6 +51,11 @@ impl<'a> Scanner<'a> {
         Self { bytes, offset: 0, chain, is_last_segment }
     }
 
+    /// Makes the scanner begin at `offset`.
+    pub(super) fn at(self, offset: usize) -> Self {
+        Self { offset, ..self }
+    }
+
     /// Where the next record begins.
     pub(super) fn offset(&self) -> usize {
         self.offset
@@ -159,9 +164,9 @@ fn parse_frame(bytes: &[u8], offset: usize) -> Result<(RawRecord<'_>, usize), Fr
         return Err(if is_rest_of_sector_zero { FrameFault::End } else { FrameFault::ZeroWordInSector });
     }
 
-    let length = usize::try_from(word & (u64::MAX >> 8)).map_err(|_| FrameFault::LengthWord)?;
+    let length = record_bytes(word).ok_or(FrameFault::LengthWord)?;
     let padding = padding_of(length);
-    if word != length_word(length) || rest.len() - LENGTH_WORD_BYTES < length + padding {
+    if rest.len() - LENGTH_WORD_BYTES < length + padding {
         return Err(FrameFault::LengthWord);
     }
 
@@ -171,6 +176,17 @@ fn parse_frame(bytes: &[u8], offset: usize) -> Result<(RawRecord<'_>, usize), Fr
         Some((record, parsed)) if parsed == length && is_zero(&bytes[end - padding..end]) => Ok((record, end)),
         _ => Err(FrameFault::Record { end }),
     }
+}
+
+/// The length of the record that a length word announces; `None` if the word is not valid.
+fn record_bytes(word: u64) -> Option<usize> {
+    usize::try_from(word & (u64::MAX >> 8)).ok().filter(|length| word == length_word(*length))
+}
+
+/// The size of the record with which `bytes` begin, including its length word and its padding.
+pub(super) fn frame_bytes(bytes: &[u8]) -> Option<usize> {
+    let length = record_bytes(u64::from_le_bytes(*bytes.first_chunk()?))?;
+    Some(LENGTH_WORD_BYTES + length + padding_of(length))
 }
 
 /// Finds the first offset at or after `from` where two consecutive records have checksums that continue each other.

@@ -172,6 +172,31 @@ fn appended_entries_are_recovered() {
 }
 
 #[test]
+fn a_segment_is_read_in_pieces_that_grow_only_for_a_longer_record() {
+    let piece = segment_reader::PIECE_BYTES;
+    let disk = SimulatedFileSystem::new();
+    let mut wal = create(&disk, WalOptions::default());
+    let sizes = [piece / 3, piece - 40, 1, 2 * piece, piece / 2, piece / 2, piece, 9, piece, piece];
+    let written: Vec<_> = (1..).zip(sizes).map(|(index, size)| (1, index, vec![index as u8; size])).collect();
+    for (_, index, data) in &written {
+        wal.append(&[entry(Term(1), LogIndex(*index), data)], None).unwrap();
+    }
+    let path = wal.segment_path().to_owned();
+    drop(wal);
+
+    let (wal, recovered) = open(&disk, WalOptions::default()).unwrap();
+    assert!(contents(&recovered) == written && recovered.repair.is_none());
+    assert!(disk.longest_read() < 2 * piece + 100, "{}", disk.longest_read());
+    drop(wal);
+
+    // A length word that points beyond the end of the file must not size the buffer, nor pass for a torn tail.
+    let first_entry = read(&disk, &path).windows(64).position(|bytes| bytes == [1; 64]).unwrap();
+    let word = (0..first_entry - 8).step_by(8).rfind(|at| read(&disk, &path)[at + 3..at + 7] == [0; 4]).unwrap();
+    disk.tamper(&path, |bytes| bytes[word + 5] = 1);
+    assert!(matches!(open(&disk, WalOptions::default()), Err(WalOpenError::Corrupt { .. })));
+}
+
+#[test]
 fn only_what_raft_needs_must_be_synced() {
     let disk = SimulatedFileSystem::new();
     let mut wal = create(&disk, WalOptions::default());
