@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use kvorum_api::HistoryName;
+use kvorum_api::{HistoryName, LogIndex};
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::bootstrap::{self, BootstrapPlan};
@@ -18,7 +18,7 @@ use kvorum_cluster::verdict::{Flags, LATE_CALLS_TIME};
 use kvorum_config::Config;
 use kvorum_disk::directory::{MemberPaths, aside, log_id};
 use kvorum_disk::history::HistoryFile;
-use kvorum_disk::{Inspected, LmdbBackend, RealFileSystem};
+use kvorum_disk::{Inspected, LmdbBackend, RealFileSystem, wal};
 use kvorum_node::RecoveredLog;
 use kvorum_node::bootstrap::BOOTSTRAP_TERM;
 use kvorum_node::restart::read_position;
@@ -63,6 +63,11 @@ pub fn may_be_operators_choice(config: &Config) -> bool {
 /// Moves a damaged database aside if the log can rebuild it. Returns whether it did.
 pub fn discard_database(config: &Config, damage: &StartError) -> Result<bool, StartError> {
     let files = RepairFiles::of(config);
+    // Reading the log takes long, and the names of its files tell whether its beginning was purged.
+    if wal::first_index(&RealFileSystem, &files.places.wal).is_ok_and(|first| first > LogIndex(0)) {
+        return Ok(false);
+    }
+
     // Without a database, nothing but the files `log-id` shows that this is the database's log.
     let log = kvorum_disk::inspect(&files.places).ok().filter(|_| log_id::check(&files.places).is_ok());
     if log.is_none_or(|log| stored_log::judge(config, log, &Restored::default(), false).is_err()) {

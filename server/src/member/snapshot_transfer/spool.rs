@@ -85,6 +85,13 @@ fn lack_of_space(disk: &impl Disk, spool_bytes: u64) -> String {
     )
 }
 
+fn spool_failure(action: &str, error: &io::Error) -> String {
+    format!(
+        "failed to {action} the temporary copy of the database that a slow member receives: {error}. Check the disk of \
+         this member's data directory, or move the leadership to another member"
+    )
+}
+
 /// The pieces of a copy for a follower. Dropping this aborts the copy, and removes its spool.
 pub struct OutgoingCopy(Arc<Mutex<Pieces>>);
 
@@ -127,7 +134,7 @@ impl OutgoingCopy {
     pub fn next_piece(&self) -> Result<Option<Bytes>, String> {
         let mut pieces = self.0.lock();
         let spooled = pieces.spool.as_mut().and_then(Spool::pop).transpose();
-        match spooled.map_err(|error| format!("failed to read the temporary copy of the database: {error}"))? {
+        match spooled.map_err(|error| spool_failure("read", &error))? {
             Some(piece) => Ok(Some(piece)),
             None => pieces.receive(),
         }
@@ -197,7 +204,7 @@ impl<D: Disk> Guard<D> {
                 let reason = lack_of_space(&self.disk, pieces.rest_bytes);
                 pieces.abort(reason);
             }
-            Err(error) => pieces.abort(format!("failed to write a temporary copy of the database: {error}")),
+            Err(error) => pieces.abort(spool_failure("write", &error)),
         }
         false
     }
