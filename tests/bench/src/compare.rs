@@ -13,6 +13,7 @@ use crate::cases::{self, Case};
 use crate::extras::Extras;
 use crate::figures::{Figure, Row};
 use crate::report::{self, Report};
+use crate::search::{self, Search};
 use crate::server::Program;
 use crate::start_line::StartLine;
 use crate::trial::Trial;
@@ -35,11 +36,20 @@ pub struct Options {
     differences: bool,
     together: bool,
     others_share_max: f64,
+    /// How many random combinations are tried in place of the cases.
+    search: Option<usize>,
+    seed: u64,
 }
 
 /// Runs the command with the arguments after its name.
 pub fn run(arguments: &[String]) -> Result<(), String> {
     let options = parse(arguments)?;
+    if let Some(combinations) = options.search {
+        let (etcd, kvorum) = (&options.programs[0], &options.programs[1]);
+        return Search { etcd, kvorum, folder: &options.folder, revisions: options.keys }
+            .run(options.seed, combinations);
+    }
+
     println!("{}", describe(&options));
     if options.markdown {
         print!("{}", report::MARKDOWN_HEAD);
@@ -149,7 +159,9 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
     let mut markdown = false;
     let mut seconds = SECONDS_DEFAULT;
     let mut runs = RUNS_DEFAULT;
-    let mut keys = KEYS_DEFAULT;
+    let mut keys = None;
+    let mut search = None;
+    let mut seed = 1;
     let mut before = None;
     let mut extras = Extras::default();
     let mut together = false;
@@ -172,13 +184,19 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
             "--sync-ms" => sync_time = Some(Duration::from_millis(number(flag, value()?)?)),
             "--seconds" => seconds = number(flag, value()?)?,
             "--runs" => runs = number(flag, value()?)?,
-            "--keys" => keys = number(flag, value()?)?,
+            "--keys" => keys = Some(number(flag, value()?)?),
+            "--search" => search = Some(number(flag, value()?)?),
+            "--seed" => seed = number(flag, value()?)?,
             "--others-max" => others_percent_max = number(flag, value()?)?,
             "--together" => together = true,
             "--no-floor" => floor = false,
             "--markdown" => markdown = true,
             _ => return Err(format!("unknown option {flag}\n{}", crate::USAGE)),
         }
+    }
+    let keys = keys.unwrap_or(if search.is_some() { search::REVISIONS_DEFAULT } else { KEYS_DEFAULT });
+    if search.is_some() && etcd.is_none() {
+        return Err("--search needs --etcd PATH".to_owned());
     }
     if runs == 0 || keys == 0 || !(seconds > 0.0 && seconds.is_finite()) {
         return Err("--runs, --keys and --seconds must be above 0".to_owned());
@@ -202,7 +220,20 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
         programs.push(Program { floor: true, ..Program::new("floor", path) });
     }
     let others_share_max = others_percent_max / 100.0;
-    Ok(Options { programs, cases, seconds, runs, keys, folder, markdown, differences, together, others_share_max })
+    Ok(Options {
+        programs,
+        cases,
+        seconds,
+        runs,
+        keys,
+        folder,
+        markdown,
+        differences,
+        together,
+        others_share_max,
+        search,
+        seed,
+    })
 }
 
 fn select(names: &str) -> Result<Vec<&'static Case>, String> {
@@ -230,7 +261,13 @@ mod tests {
         let options = parse_line("--etcd a --kvorum b --only txn,put-1x1 --seconds 0.5 --runs 2").expect("valid");
         let names: Vec<&str> = options.cases.iter().map(|case| case.name).collect();
         assert_eq!((names, options.runs, options.programs.len()), (vec!["txn", "put-1x1"], 2, 3));
-        for wrong in ["--etcd a", "--etcd a --kvorum b --only nothing", "--etcd a --kvorum b --runs 0", "--etcd"] {
+        for wrong in [
+            "--etcd a",
+            "--etcd a --kvorum b --only nothing",
+            "--etcd a --kvorum b --runs 0",
+            "--etcd",
+            "--kvorum b --search 9",
+        ] {
             assert!(parse_line(wrong).is_err(), "{wrong}");
         }
     }

@@ -112,7 +112,7 @@ impl Drop for ControlPlane {
 
 impl Api {
     pub async fn open(address: SocketAddr, tls: &TlsConnector) -> Result<Api, String> {
-        let (sender, connection) = wire::connect(address, Some(tls)).await?;
+        let (sender, connection) = wire::connect(address, Some(tls), wire::WINDOW_BYTES).await?;
         tokio::task::spawn_local(async move { connection.await.ok() });
         Ok(Api { sender, address })
     }

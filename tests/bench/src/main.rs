@@ -33,6 +33,7 @@ mod paced;
 mod page;
 mod report;
 mod requests;
+mod search;
 mod server;
 mod start_line;
 mod streams;
@@ -67,6 +68,9 @@ options of compare:
   --others-max N    repeat a run, up to 8 times, while other processes use more than N percent of the machine
   --no-floor        leave out the empty tonic service
   --markdown        print a Markdown table
+  --search N        in place of the cases, try N random combinations of data and requests, and print those that cost
+                    more than in etcd, or more than their reply justifies. --keys is 32000 then
+  --seed S          the seed of the search's first 25 combinations (default 1); each further 25 have the next seed
 
 options of compare-clients: --only, --seconds (default 3), --runs, --dir, --markdown";
 

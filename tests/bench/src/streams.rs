@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
@@ -19,6 +20,8 @@ pub struct Channel {
     address: SocketAddr,
     /// Sent with each call if set.
     pub token: Option<Rc<str>>,
+    /// Sent with each call as its deadline if set. Only the server acts on it.
+    pub timeout: Option<Duration>,
 }
 
 impl Channel {
@@ -28,16 +31,30 @@ impl Channel {
 
     /// As [`Self::open`], with TLS if there is a connector.
     pub async fn open_over(address: SocketAddr, tls: Option<&TlsConnector>) -> Result<Channel, String> {
-        let (sender, connection) = wire::connect(address, tls).await?;
+        Channel::open_with(address, tls, wire::WINDOW_BYTES).await
+    }
+
+    /// As [`Self::open`], but the server can send little more than was read.
+    pub async fn open_narrow(address: SocketAddr) -> Result<Channel, String> {
+        Channel::open_with(address, None, wire::NARROW_WINDOW_BYTES).await
+    }
+
+    async fn open_with(address: SocketAddr, tls: Option<&TlsConnector>, window_bytes: u32) -> Result<Channel, String> {
+        let (sender, connection) = wire::connect(address, tls, window_bytes).await?;
         // An error of the connection also ends its calls, and is reported by them.
         tokio::task::spawn_local(async move { connection.await.ok() });
-        Ok(Channel { sender, address, token: None })
+        Ok(Channel { sender, address, token: None, timeout: None })
     }
 
     /// Opens a bidirectional stream.
     pub async fn duplex(&self, path: &str) -> Result<Duplex, String> {
         let mut sender = self.sender.clone().ready().await.map_err(|error| format!("open {path}: {error}"))?;
-        let sent = sender.send_request(wire::call_head(self.address, path, self.token.as_deref()), false);
+        let mut head = wire::call_head(self.address, path, self.token.as_deref());
+        if let Some(timeout) = self.timeout {
+            let timeout = format!("{}m", timeout.as_millis()).parse().expect("digits and a letter are a header value");
+            head.headers_mut().insert("grpc-timeout", timeout);
+        }
+        let sent = sender.send_request(head, false);
         let (head, requests) = sent.map_err(|error| format!("open {path}: {error}"))?;
         Ok(Duplex { requests, head: Some(head), body: None, messages: Unframer::default() })
     }

@@ -19,7 +19,9 @@ use tokio_rustls::TlsConnector;
 use crate::tls;
 
 /// Receive windows large enough that the client never slows a server down, as in h2load.
-const WINDOW_BYTES: u32 = (1 << 31) - 1;
+pub const WINDOW_BYTES: u32 = (1 << 31) - 1;
+/// The receive windows with which HTTP/2 begins.
+pub const NARROW_WINDOW_BYTES: u32 = 65_535;
 
 /// How many calls may be open before the server has announced its limit.
 const STREAMS_MAX: usize = 1024;
@@ -29,6 +31,7 @@ const STREAMS_MAX: usize = 1024;
 pub async fn connect(
     address: SocketAddr,
     tls: Option<&TlsConnector>,
+    stream_window_bytes: u32,
 ) -> Result<(SendRequest<Bytes>, Connection<Socket, Bytes>), String> {
     let stream = TcpStream::connect(address).await.map_err(|error| format!("connect to {address}: {error}"))?;
     stream.set_nodelay(true).map_err(|error| error.to_string())?;
@@ -37,7 +40,7 @@ pub async fn connect(
         Some(connector) => tls::connect(connector, stream, address).await?,
     };
     h2::client::Builder::new()
-        .initial_window_size(WINDOW_BYTES)
+        .initial_window_size(stream_window_bytes)
         .initial_connection_window_size(WINDOW_BYTES)
         .initial_max_send_streams(STREAMS_MAX)
         .enable_push(false)
