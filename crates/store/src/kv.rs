@@ -19,6 +19,7 @@ pub mod pending;
 pub mod range;
 pub(crate) mod reader_wait;
 pub(crate) mod records;
+mod selection;
 mod stamps;
 pub(crate) mod txn;
 pub mod usage;

@@ -9,7 +9,7 @@ use kvorum_api::LeaseId;
 
 use super::key_entry::Compacted;
 use super::key_order::key_order;
-use super::key_table::{Counted, Entries, KeyTable, Retention};
+use super::key_table::{Counted, Entries, Group, KeyTable, Retention};
 use crate::keyspace::key_value::put_frame;
 use crate::revision::{KvBytes, Revision};
 
@@ -85,13 +85,13 @@ impl Index {
         }
     }
 
-    /// The keys of an interval in descending order.
-    pub(crate) fn range_backwards<'a>(
+    /// The keys of an interval in groups of neighbours, each of which may have a summary.
+    pub(crate) fn groups<'a, 'k>(
         &'a self,
-        interval: &Interval<'a>,
-    ) -> impl Iterator<Item = &'a KeyEntry> + use<'a> {
-        let from = interval.from;
-        self.keys.backwards_from(interval.end_bound()).take_while(move |entry| entry.key() >= from)
+        interval: &Interval<'k>,
+    ) -> impl DoubleEndedIterator<Item = Group<'a>> + use<'a, 'k> {
+        let is_empty = matches!(interval.end, IntervalEnd::Before(end) if end <= interval.from);
+        (!is_empty).then(|| self.keys.groups(interval.from, interval.end_bound())).into_iter().flatten()
     }
 
     /// Runs one bounded step of counting the keys of `interval` that existed just before revision `before`.

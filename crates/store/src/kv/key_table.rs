@@ -11,6 +11,7 @@
 //! reads more than one whole key.
 
 mod count;
+mod live;
 mod spans;
 
 use std::collections::BTreeMap;
@@ -18,8 +19,8 @@ use std::collections::btree_map;
 use std::ops::{Bound, ControlFlow};
 
 pub(crate) use self::count::Counted;
+pub(crate) use self::live::{Extremes, Group, LiveKeys};
 
-use self::count::LiveKeys;
 use self::spans::Spans;
 use super::key_entry::{KeyEntry, head_of};
 use super::key_order::common_length;
@@ -139,14 +140,15 @@ impl KeyTable {
         match chunk.search(key) {
             Ok(position) => {
                 let entry = &mut chunk.entries[position];
-                let was_live = entry.is_live();
+                let previous = entry.is_live().then(|| entry.latest());
                 let result = change(Some(entry)).1;
 
-                chunk.live.record(was_live, entry);
-                let main = entry.latest().revision.main;
+                let latest = entry.latest();
+                chunk.live.record(previous, latest, &chunk.entries);
+                let main = latest.revision.main;
                 chunk.outdated_from = chunk.outdated_from.min(main);
-                if entry.is_live() != was_live {
-                    self.spans.record(key, main, if was_live { -1 } else { 1 });
+                if latest.is_tombstone() == previous.is_some() {
+                    self.spans.record(key, main, if previous.is_some() { -1 } else { 1 });
                 }
                 result
             }
@@ -180,12 +182,6 @@ impl KeyTable {
             chunks = btree_map::Range::default();
         }
         Entries { entries: entries.iter(), chunks, end }
-    }
-
-    /// The entries up to `end`, in descending order.
-    pub(crate) fn backwards_from<'a>(&'a self, end: Bound<&'a [u8]>) -> impl Iterator<Item = &'a KeyEntry> {
-        let chunks = self.chunks.range::<[u8], _>((Bound::Unbounded, end)).rev();
-        chunks.flat_map(move |(_, chunk)| up_to(&chunk.entries, end).iter().rev())
     }
 
     /// Calls `change` with the entries that [`Self::range`] would yield, one chunk at a time, until `change` breaks,
@@ -285,7 +281,7 @@ impl KeyTable {
         self.spans.chunks_after(key)
     }
 
-    /// Iterates over all entries. The caller must neither create nor delete a key, because the key counts are not
+    /// Iterates over all entries. The caller must not change their revisions, because the chunks' summaries are not
     /// updated.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut KeyEntry> {
         self.chunks.values_mut().flat_map(|chunk| &mut chunk.entries)
@@ -400,7 +396,7 @@ impl Chunk {
 
     fn place(&mut self, position: usize, mut entry: KeyEntry) {
         entry.set_head(self.shared);
-        self.live.record(false, &entry);
+        self.live.record(None, entry.latest(), &self.entries);
         self.outdated_from = self.outdated_from.min(entry.outdated_from());
         let has_shared_prefix =
             self.entries.first().is_some_and(|first| entry.key().starts_with(&first.key()[..self.shared]));
@@ -410,7 +406,7 @@ impl Chunk {
         }
     }
 
-    /// Recomputes everything that the chunk derives from its entries: the number of existing keys, `outdated_from`, the
+    /// Recomputes everything that the chunk derives from its entries: the summary of existing keys, `outdated_from`, the
     /// shared prefix, and each entry's head (the key bytes after that prefix).
     fn summarize(&mut self) {
         self.live = LiveKeys::of(&self.entries);

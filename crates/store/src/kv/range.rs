@@ -2,7 +2,8 @@
 //!
 //! etcd's `txn.Range` makes three passes: fetch, filter and sort, and apply the limit. Here the usual request, in key
 //! order and without filters, takes one pass. So does the reverse key order, which walks the index backwards. Any other
-//! order takes two passes, and with a limit the first pass keeps only the best keys so far.
+//! order takes two passes, and with a limit the first pass keeps only the best keys so far. A walk passes over groups
+//! of keys that are all deleted, or that its [`selection`](super::selection) rules out.
 //!
 //! A cursor reads the backend only if the caller allows it; otherwise the cursor returns [`Progress::NeedsBackend`].
 
@@ -15,7 +16,9 @@ use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::encoded_keys::EncodedKeys;
 use super::index::{Index, Interval, IntervalEnd, KeyEntry, Stamp};
+use super::key_table::Group;
 use super::measure::{RangeMeasurement, RemainingRange};
+use super::selection::{CutOffSearch, Filters, Sort, best_rank, rank};
 use crate::backend::{BackendError, Bucket, ReadTransaction};
 use crate::error::ReadError;
 use crate::keyspace::key_value::{KeyValueParts, put_frame};
@@ -266,18 +269,11 @@ pub(crate) fn resolve_revision(requested: i64, current: i64, compact_revision: i
     if requested < compact_revision { Err(ReadError::Compacted) } else { Ok(requested) }
 }
 
-fn has_filters(request: &RangeRequest) -> bool {
-    request.min_mod_revision != 0
-        || request.max_mod_revision != 0
-        || request.min_create_revision != 0
-        || request.max_create_revision != 0
-}
-
 /// The fast path for reading one key with its value, without filters. Returns `None` for other requests, and if the
 /// value is not in memory or is longer than `bytes_max`.
 #[inline]
 fn read_single_key(index: &Index, request: &RangeRequest, view: View, bytes_max: usize) -> Option<RangeReply> {
-    if !request.range_end.is_empty() || request.keys_only || request.count_only || has_filters(request) {
+    if !request.range_end.is_empty() || request.keys_only || request.count_only || Filters::new(request).is_some() {
         return None;
     }
 
@@ -335,33 +331,19 @@ enum Projection {
     WithoutValue,
 }
 
-#[derive(Clone, Copy)]
-struct Filters {
-    mod_revision: (i64, i64),
-    create_revision: (i64, i64),
-}
-
-impl Filters {
-    fn new(request: &RangeRequest) -> Option<Self> {
-        let bound = |min: i64, max: i64| (if min == 0 { i64::MIN } else { min }, if max == 0 { i64::MAX } else { max });
-        has_filters(request).then(|| Self {
-            mod_revision: bound(request.min_mod_revision, request.max_mod_revision),
-            create_revision: bound(request.min_create_revision, request.max_create_revision),
-        })
-    }
-
-    fn admit(&self, stamp: &Stamp) -> bool {
-        let within = |value: i64, (min, max): (i64, i64)| min <= value && value <= max;
-        within(stamp.revision.main, self.mod_revision) && within(stamp.create_revision, self.create_revision)
-    }
-}
-
 /// A matching key that is not in the reply yet.
 struct Match {
     stamp: Stamp,
     value: Option<KvBytes>,
     /// The key, if the reply needs no values. Otherwise the key is part of `value`.
     key: Option<Box<[u8]>>,
+}
+
+/// The figures of a [`Walk`] at which its current step ends.
+#[derive(Clone, Copy)]
+struct StepEnd {
+    visited_bytes: usize,
+    encoded_bytes: usize,
 }
 
 enum Phase {
@@ -387,7 +369,7 @@ pub(crate) struct Walk {
     count_only: bool,
     projection: Projection,
     /// The order of the reply, unless that is the order in which the keys are visited.
-    sort: Option<(SortTarget, SortOrder)>,
+    sort: Option<Sort>,
     /// Whether the keys are visited in descending order. Each step then lowers `range_end`, and `next_key` stays.
     is_backwards: bool,
     phase: Phase,
@@ -401,8 +383,11 @@ pub(crate) struct Walk {
     visited_bytes: usize,
     /// The matches of a sorted request that may be within its limit. Those with equal sort values are in key order.
     collected: Vec<Match>,
-    /// Once the limit has cut off a match: the rank (see [`rank`]) that a further match must be below to be collected.
+    /// Once the limit is known to cut off a match: the rank (see [`rank`]) that a further match must be below to be
+    /// collected.
     rank_to_beat: Option<i64>,
+    /// Runs before the walk, and may set `rank_to_beat`.
+    cut_off_search: Option<CutOffSearch>,
     sort_value_bytes: usize,
     sorted: std::vec::IntoIter<Match>,
     /// Matches that are next in the reply, in order, and wait until their values are fetched.
@@ -434,6 +419,12 @@ impl Walk {
             _ => usize::MAX,
         };
 
+        let sorts_many = collect_max == usize::MAX && !request.count_only && !request.range_end.is_empty();
+        let cut_off_search = sort
+            .zip(limit)
+            .filter(|_| sorts_many)
+            .and_then(|(sort, limit)| CutOffSearch::new(sort, limit, filters, &request.key));
+
         let projection = match (request.keys_only, target) {
             (false, _) => Projection::Whole,
             (true, SortTarget::Value) => Projection::WithoutValue,
@@ -459,6 +450,7 @@ impl Walk {
             visited_bytes: 0,
             collected: Vec::new(),
             rank_to_beat: None,
+            cut_off_search,
             sort_value_bytes: 0,
             sorted: Vec::new().into_iter(),
             pending: VecDeque::new(),
@@ -518,6 +510,10 @@ impl Walk {
     /// Visits at most [`STEP_KEYS`] further keys. If the reply only lacks its `count`, runs a step of counting keys
     /// instead.
     fn step(&mut self, index: &Index) {
+        if !self.search_cut_off(index) {
+            return;
+        }
+
         let key = self.key.clone();
         let range_end = self.range_end.clone();
         let mut interval = Interval::new(&key, &range_end);
@@ -551,15 +547,31 @@ impl Walk {
         }
     }
 
+    /// Runs a step of the search for a rank to beat, if there is one. Returns whether the walk can go on.
+    fn search_cut_off(&mut self, index: &Index) -> bool {
+        let Some(search) = &mut self.cut_off_search else { return true };
+        let (groups, is_done) = search.step(index, &self.range_end, self.view.before);
+        self.visited_bytes += groups * VISIT_COST_BYTES;
+        if is_done {
+            self.rank_to_beat = self.cut_off_search.take().and_then(CutOffSearch::finish);
+            self.more = self.rank_to_beat.is_some();
+        }
+        is_done
+    }
+
     /// Visits one step's worth of keys. Returns the key to continue with, or `None` at the end of the interval.
     fn visit_some<'a>(&mut self, index: &'a Index, interval: &Interval<'_>) -> Option<&'a [u8]> {
-        let bytes_max = self.kvs.len().saturating_add(STEP_BYTES);
-        for (seen, entry) in index.range(interval).enumerate() {
-            if seen == STEP_KEYS || self.kvs.len() >= bytes_max {
-                return Some(entry.key());
+        let step = self.begin_step();
+        for group in index.groups(interval) {
+            if !self.is_over(step) && self.pass_over(&group) {
+                continue;
             }
-            self.visited_bytes += VISIT_COST_BYTES;
-            self.visit(entry);
+            for entry in group.entries {
+                if self.is_over(step) {
+                    return Some(entry.key());
+                }
+                self.visit(entry);
+            }
         }
         None
     }
@@ -567,22 +579,57 @@ impl Walk {
     /// Visits one step's worth of keys from the end of the interval, and lowers `range_end` to the last of them.
     /// Returns whether any keys are left.
     fn visit_some_backwards(&mut self, index: &Index, interval: &Interval<'_>) -> bool {
-        let bytes_max = self.kvs.len().saturating_add(STEP_BYTES);
-        let mut entries = index.range_backwards(interval).enumerate().peekable();
-        while let Some((seen, entry)) = entries.next() {
-            self.visited_bytes += VISIT_COST_BYTES;
-            self.visit(entry);
-            // A lower key exists, so this key is not the single zero byte that would mean "no end".
-            if (seen + 1 == STEP_KEYS || self.kvs.len() >= bytes_max) && entries.peek().is_some() {
-                self.range_end = Bytes::copy_from_slice(entry.key());
-                return true;
+        let step = self.begin_step();
+        let mut last: Option<&KeyEntry> = None;
+        for group in index.groups(interval).rev() {
+            if !self.is_over(step) && self.pass_over(&group) {
+                last = group.entries.first();
+                continue;
+            }
+            for entry in group.entries.iter().rev() {
+                // A lower key exists, so the last key is not the single zero byte that would mean "no end".
+                if let Some(last) = last.filter(|_| self.is_over(step)) {
+                    self.range_end = Bytes::copy_from_slice(last.key());
+                    return true;
+                }
+                self.visit(entry);
+                last = Some(entry);
             }
         }
         false
     }
 
+    fn begin_step(&self) -> StepEnd {
+        StepEnd {
+            visited_bytes: self.visited_bytes + STEP_KEYS * VISIT_COST_BYTES,
+            encoded_bytes: self.kvs.len().saturating_add(STEP_BYTES),
+        }
+    }
+
+    #[inline]
+    fn is_over(&self, step: StepEnd) -> bool {
+        self.visited_bytes >= step.visited_bytes || self.kvs.len() >= step.encoded_bytes
+    }
+
+    /// Counts the keys of a group without visiting them, if its summary shows that the reply needs none of them.
+    /// Returns whether it did.
+    #[inline]
+    fn pass_over(&mut self, group: &Group<'_>) -> bool {
+        let Some(live) = group.live_before(self.view.before) else { return false };
+        let best = self.sort.and_then(|sort| best_rank(live, sort));
+        let is_unwanted = live.count == 0
+            || self.filters.is_some_and(|filters| filters.exclude_all(live))
+            || best.zip(self.rank_to_beat).is_some_and(|(best, worst)| best >= worst);
+        if is_unwanted {
+            self.count += live.count;
+            self.visited_bytes += VISIT_COST_BYTES;
+        }
+        is_unwanted
+    }
+
     #[inline]
     fn visit(&mut self, entry: &KeyEntry) {
+        self.visited_bytes += VISIT_COST_BYTES;
         let Some(stamp) = entry.live_before(self.view.before) else { return };
         self.count += 1;
         if self.filters.is_some_and(|filters| !filters.admit(&stamp)) {
@@ -700,16 +747,6 @@ impl Walk {
         }
         Ok(fetched > 0)
     }
-}
-
-/// The number by which a request that is sorted by version or revision orders a key: the lowest comes first.
-fn rank(stamp: &Stamp, (target, order): (SortTarget, SortOrder)) -> i64 {
-    let number = match target {
-        SortTarget::Version => stamp.version,
-        SortTarget::Create => stamp.create_revision,
-        _ => stamp.revision.main,
-    };
-    if order == SortOrder::Descend { !number } else { number }
 }
 
 fn sort_value(found: &Match) -> &[u8] {

@@ -75,6 +75,101 @@ fn the_last_key_of_a_prefix_takes_few_steps() {
 }
 
 #[test]
+fn the_oldest_and_the_newest_key_of_a_prefix_take_few_steps() {
+    const KEYS: u64 = 30_000;
+    let mut store = Harness::new(config(u64::MAX), Commits::Eager);
+    for first in (0..KEYS).step_by(10) {
+        put(&mut store, first..first + 10);
+    }
+    let first_found = |store: &Harness, request: RangeRequest| {
+        let mut cursor = store.reader.range(&request).expect("the current revision");
+        let steps = run(&mut cursor);
+        assert!(steps <= 10, "{steps} steps for {request:?}");
+        RangeResponse::decode(&cursor.finish().kvs[..]).expect("encoded keys").kvs.remove(0).key
+    };
+
+    let one = page(&(0..KEYS), 1, 0);
+    for target in [SortTarget::Create, SortTarget::Mod] {
+        assert_eq!(first_found(&store, sorted(one.clone(), target, SortOrder::Ascend)), key(0));
+        assert_eq!(first_found(&store, sorted(one.clone(), target, SortOrder::Descend)), key(KEYS - 10));
+    }
+    // What a lock asks, to find the key before its own.
+    let earlier = RangeRequest { max_create_revision: 2_001, ..one.clone() };
+    assert_eq!(first_found(&store, sorted(earlier, SortTarget::Create, SortOrder::Descend)), key(19_990));
+
+    // A queue whose ends are deleted, but not compacted.
+    delete(&mut store, &(0..14_000));
+    delete(&mut store, &(16_000..KEYS));
+    assert_eq!(first_found(&store, one.clone()), key(14_000));
+    assert_eq!(first_found(&store, sorted(one, SortTarget::Key, SortOrder::Descend)), key(15_999));
+}
+
+#[test]
+fn passing_over_groups_of_keys_changes_no_reply() {
+    const KEYS: u64 = 2_000;
+    for seed in 0..3 {
+        let mut random = Random::new(seed);
+        let mut store = Harness::new(config(u64::MAX), Commits::Eager);
+        for _ in 0..150 {
+            let first = random.below(KEYS);
+            let keys = first..first + [1, 5, 70, 300][random.below(4) as usize];
+            match random.below(5) {
+                0 => delete(&mut store, &keys),
+                1 => keys.take(70).for_each(|number| put(&mut store, number..number + 1)),
+                _ => put(&mut store, keys),
+            }
+
+            let read = |request: &RangeRequest| {
+                let mut cursor = store.reader.range(request).expect("a stored revision");
+                run(&mut cursor);
+                let reply = cursor.finish();
+                (RangeResponse::decode(&reply.kvs[..]).expect("encoded keys").kvs, reply.count, reply.more)
+            };
+            let current = store.reader.revision() as u64;
+            let revision = if random.chance(700) { 0 } else { 1 + random.below(current) as i64 };
+            let keys = random.below(KEYS / 4)..KEYS - random.below(KEYS / 4);
+            let (all, count, _) = read(&page(&keys, 0, revision));
+            assert_eq!(all.len() as i64, count);
+
+            for _ in 0..4 {
+                let target = *random.pick(&[SortTarget::Key, SortTarget::Create, SortTarget::Mod]).expect("a choice");
+                let order = *random.pick(&[SortOrder::Ascend, SortOrder::Descend]).expect("a choice");
+                let limit = *random.pick(&[1, 1, 3, 20]).expect("a choice");
+                let [min_mod_revision, max_mod_revision, min_create_revision, max_create_revision] =
+                    [(); 4].map(|()| if random.chance(200) { 1 + random.below(current) as i64 } else { 0 });
+
+                let within = |value, min, max| min <= value && (max == 0 || value <= max);
+                let mut expected = all.clone();
+                expected.retain(|found| {
+                    within(found.mod_revision, min_mod_revision, max_mod_revision)
+                        && within(found.create_revision, min_create_revision, max_create_revision)
+                });
+                expected.sort_by(|a, b| {
+                    let ordering = match target {
+                        SortTarget::Create => a.create_revision.cmp(&b.create_revision),
+                        SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
+                        _ => a.key.cmp(&b.key),
+                    };
+                    if order == SortOrder::Descend { ordering.reverse() } else { ordering }
+                });
+                let more = expected.len() > limit;
+                expected.truncate(limit);
+
+                let request = RangeRequest {
+                    min_mod_revision,
+                    max_mod_revision,
+                    min_create_revision,
+                    max_create_revision,
+                    ..page(&keys, limit as i64, revision)
+                };
+                let request = sorted(request, target, order);
+                assert_eq!(read(&request), (expected, count, more), "seed {seed}: {request:?}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_sorted_page_is_the_beginning_of_the_whole_sorted_range_and_holds_few_values() {
     const KEYS: u64 = 1_500;
     let mut random = Random::new(1);

@@ -6,33 +6,8 @@
 
 use std::ops::Bound;
 
-use super::{KeyEntry, KeyTable, is_within, up_to};
+use super::{KeyTable, is_within, up_to};
 use crate::revision::Revision;
-
-/// How many keys of a chunk currently exist, and since when that number has been valid.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LiveKeys {
-    pub(super) count: usize,
-    /// No key was created or deleted after this main revision.
-    pub(super) changed: i64,
-}
-
-impl LiveKeys {
-    pub(super) fn of(entries: &[KeyEntry]) -> Self {
-        let count = entries.iter().filter(|entry| entry.is_live()).count();
-        let changed = entries.iter().map(|entry| entry.latest().revision.main).max().unwrap_or_default();
-        Self { count, changed }
-    }
-
-    /// Updates the count after `entry` was added or got a new revision. `was_live` says whether its key existed before.
-    #[inline]
-    pub(super) fn record(&mut self, was_live: bool, entry: &KeyEntry) {
-        if entry.is_live() != was_live {
-            self.count = if was_live { self.count - 1 } else { self.count + 1 };
-            self.changed = self.changed.max(entry.latest().revision.main);
-        }
-    }
-}
 
 /// The result of one step of counting keys.
 #[derive(Default)]
