@@ -17,7 +17,7 @@ use kvorum_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnReq
 use kvorum_api::{EtcdError, LeaseId};
 
 use crate::lease::Leases;
-use permissions::{Keys, Permissions};
+use permissions::{Intervals, Keys, Permissions};
 
 /// The user and the role that may do everything.
 pub const ROOT: &str = "root";
@@ -195,15 +195,15 @@ impl AuthState {
             return true;
         }
         let Some(user) = self.users.get(user) else { return false };
-        if user.is_root {
-            return true;
-        }
+        user.is_root || self.intervals(user, access).cover(Keys::new(key, range_end))
+    }
+
+    fn intervals<'u>(&self, user: &'u User, access: Access) -> &'u Intervals {
         let permissions = user.permissions.get_or_init(|| Arc::new(self.merge(&user.record)));
-        let intervals = match access {
+        match access {
             Access::Read => &permissions.read,
             Access::Write => &permissions.write,
-        };
-        intervals.cover(Keys::new(key, range_end))
+        }
     }
 
     /// Whether a user has the role with this name.
@@ -276,8 +276,12 @@ impl AuthState {
         if self.check_admin(caller).is_ok() {
             return Ok(());
         }
-        for key in leases.keys(id) {
+
+        // One key stands for all keys of the lease in the same permitted interval.
+        let mut from = Some(&[][..]);
+        while let Some(key) = from.and_then(|from| leases.first_key_from(id, from)) {
             self.check_keys(caller, access, key, &[])?;
+            from = self.users.get(caller.user).and_then(|user| self.intervals(user, access).end_around(key));
         }
         Ok(())
     }
@@ -285,4 +289,47 @@ impl AuthState {
 
 fn has_no_password(user: &authpb::User) -> bool {
     user.options.is_some_and(|options| options.no_password)
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_api::authpb::permission::Type;
+    use kvorum_base::random::Random;
+
+    use super::*;
+    use crate::lease::{LeaseInfo, LeaseMove, MovedKeys};
+
+    #[test]
+    fn a_lease_is_permitted_exactly_if_each_of_its_keys_is() {
+        let (id, caller) = (LeaseId(1), Caller { user: "bob", revision: 1 });
+        let mut random = Random::new(1);
+        let mut permitted = 0;
+        for _ in 0..2_000 {
+            let mut key = || vec![b'a' + random.below(8) as u8];
+            let permission = |(key, range_end): (Vec<u8>, Vec<u8>)| authpb::Permission {
+                perm_type: Type::Write.into(),
+                key: key.into(),
+                range_end: range_end.into(),
+            };
+            let ranges = [(key(), key()), (key(), key()), (key(), Vec::new()), (key().max(key()), vec![0])];
+            let permissions = Permissions::merge(ranges.map(permission).iter());
+            let user = User { record: Arc::default(), is_root: false, permissions: Arc::new(permissions).into() };
+            let mut auth = AuthState { enabled: true, revision: 1, ..AuthState::default() };
+            auth.users.insert("bob".into(), user);
+
+            let mut leases = Leases::default();
+            leases.insert(id, LeaseInfo { ttl_seconds: 60, remaining_ttl_seconds: 0 });
+            for _ in 0..3 {
+                leases.attach(id, key().into(), 1);
+            }
+            let moves =
+                [(id, LeaseId::NONE), (LeaseId::NONE, id)].map(|(from, to)| LeaseMove { key: key().into(), from, to });
+            leases.apply_many(MovedKeys::new(moves.into_iter()));
+
+            let expected = leases.keys(id).try_for_each(|key| auth.check_keys(caller, Access::Write, key, &[]));
+            assert_eq!(auth.check_lease(caller, Access::Write, &leases, id), expected);
+            permitted += usize::from(expected.is_ok());
+        }
+        assert!((200..1_800).contains(&permitted), "{permitted}");
+    }
 }

@@ -149,6 +149,18 @@ impl Leases {
         known.filter(move |key| moved.is_none_or(|moved| !moved.contains_key(*key))).chain(attached_keys)
     }
 
+    /// The lowest key of a lease that is not below `from`.
+    pub(crate) fn first_key_from(&self, id: LeaseId, from: &[u8]) -> Option<&[u8]> {
+        let from = Bound::Included(from);
+        let moved = self.unmerged.get(&id);
+        let mut known = self.attached(self.by_id.get(&id)?, from);
+        let known = known.find(|key| moved.is_none_or(|moved| !moved.contains_key(*key)));
+
+        let mut moved = moved.into_iter().flat_map(|moved| moved.range::<[u8], _>((from, Bound::Unbounded)));
+        let attached = moved.find(|(_, attached)| **attached).map(|(key, _)| key);
+        known.into_iter().chain(attached).min().map(|key| &**key)
+    }
+
     /// Up to `limit` keys of a lease, in order, starting at `from`. Only the writer may call this. Other threads could
     /// call it while a large entry's changes are still in `unmerged`, and the method then panics.
     pub(crate) fn keys_from(&self, id: LeaseId, from: Bound<&[u8]>, limit: usize) -> Vec<Box<[u8]>> {

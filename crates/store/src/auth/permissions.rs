@@ -72,6 +72,12 @@ impl Intervals {
         self.cover_counting(keys, &mut || {})
     }
 
+    /// The end of the interval that has `key`, which must be covered. `None` if that interval has no end.
+    pub(super) fn end_around(&self, key: &[u8]) -> Option<&[u8]> {
+        let position = self.begins.partition_point(|begin| **begin <= *key).checked_sub(1)?;
+        self.ends[position].as_deref()
+    }
+
     /// Implements `cover`, and calls `compared` for each comparison of keys, so that tests can count the comparisons.
     fn cover_counting(&self, keys: Keys<'_>, compared: &mut dyn FnMut()) -> bool {
         let (Keys::One(key) | Keys::Range(key, _)) = keys;
