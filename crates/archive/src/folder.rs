@@ -16,8 +16,11 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use kvorum_disk::{DiskError, FileSystem, RealFileSystem, create_durable_directories};
 
+use crate::frame;
 use crate::names::{self, Name};
-use crate::objects::{Creation, FailureKind, ListRequest, Listed, OBJECT_BYTES_MAX, Objects, Page, StoreError};
+use crate::objects::{
+    Creation, FailureKind, KnownObject, ListRequest, Listed, OBJECT_BYTES_MAX, Objects, Page, StoreError,
+};
 
 /// The subfolder that holds objects under temporary names while they are written.
 const INCOMING: &str = ".incoming";
@@ -65,6 +68,15 @@ impl Folder {
         // Sync the folder even if the name already existed: the object's writer may have failed before its own sync.
         RealFileSystem.sync_directory(parent).map_err(DiskError::at("sync", parent))?;
         removed.map(|()| creation)
+    }
+
+    /// False also if the object cannot be read. The caller then reads it, and so gets the error.
+    fn has(&self, object: &KnownObject) -> bool {
+        let path = self.root.join(&object.name);
+        let mut beginning = Vec::new();
+        let read = |file: File| file.take(frame::FIRST_LINE_BYTES_MAX as u64).read_to_end(&mut beginning);
+        // Opening anything but a plain file could block.
+        path.is_file() && File::open(&path).and_then(read).is_ok() && frame::declares(&beginning, &object.hash)
     }
 
     fn open_incoming(&self) -> Result<(PathBuf, File), DiskError> {
@@ -122,6 +134,15 @@ impl Folder {
 impl Objects for Folder {
     fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<Creation, StoreError>> {
         Box::pin(async move { self.create_file(&self.root.join(name), &content).map_err(to_store_error) })
+    }
+
+    fn create_after<'a>(
+        &'a self,
+        previous: &'a KnownObject,
+        name: &'a str,
+        content: Bytes,
+    ) -> BoxFuture<'a, Result<Option<Creation>, StoreError>> {
+        Box::pin(async move { if self.has(previous) { self.create(name, content).await.map(Some) } else { Ok(None) } })
     }
 
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>> {
@@ -217,7 +238,26 @@ fn to_store_error(error: DiskError) -> StoreError {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
+
+    #[test]
+    fn a_folder_that_lacks_the_previous_object_is_not_written_to() {
+        let root = tempfile::tempdir().expect("a folder");
+        let folder = Folder::new(root.path());
+        let (content, hash) = frame::encode(&"ours", b"");
+        let previous = KnownObject { name: "1".to_owned(), hash };
+        let create = || folder.create_after(&previous, "2", Bytes::new()).now_or_never().expect("it blocks");
+
+        assert_eq!(create(), Ok(None));
+        fs::write(root.path().join("1"), frame::encode(&"of another archive", b"").0).expect("written");
+        assert_eq!(create(), Ok(None));
+        assert_eq!(fs::read_dir(root.path()).expect("listed").count(), 1);
+
+        fs::write(root.path().join("1"), content).expect("written");
+        assert_eq!(create(), Ok(Some(Creation::Created)));
+    }
 
     #[test]
     fn errors_of_a_network_file_system_are_worth_waiting_for() {

@@ -16,7 +16,7 @@ use crate::objects::{OBJECT_BYTES_MAX, Objects};
 
 const SIGNATURE: &str = "kvorum-archive";
 const FORMAT: u32 = 1;
-const FIRST_LINE_BYTES_MAX: usize = 256;
+pub(crate) const FIRST_LINE_BYTES_MAX: usize = 256;
 
 /// A frame whose checksum has been verified.
 pub(crate) struct Frame<H> {
@@ -85,6 +85,12 @@ pub(crate) fn split(bytes: &mut Bytes) -> Result<(String, Bytes), Fault> {
         return Err(Fault::damaged("it is cut off"));
     }
     Ok(((*hash).to_owned(), bytes.split_to(length)))
+}
+
+/// Whether `beginning`, the first bytes of an object, declare this checksum.
+pub(crate) fn declares(beginning: &[u8], hash: &str) -> bool {
+    let line = beginning.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    line.rsplit(|byte| *byte == b' ').next() == Some(hash.as_bytes())
 }
 
 /// Compresses a body, and encrypts it if there is a cipher.

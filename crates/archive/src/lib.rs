@@ -63,7 +63,9 @@ pub use fault::{Fault, ObjectError};
 pub use folder::Folder;
 pub use member::{Event, Member, read_logged};
 pub use memory::MemoryObjects;
-pub use objects::{Creation, FailureKind, ListRequest, Listed, OBJECT_BYTES_MAX, Objects, Page, StoreError};
+pub use objects::{
+    Creation, FailureKind, KnownObject, ListRequest, Listed, OBJECT_BYTES_MAX, Objects, Page, StoreError,
+};
 pub use origin::Origin;
 pub use point::{At, Beginning, Gap, Point};
 pub use probe::probe;

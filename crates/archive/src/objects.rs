@@ -51,6 +51,14 @@ pub enum Creation {
     Exists,
 }
 
+/// An object that a writer expects in the store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KnownObject {
+    pub name: String,
+    /// The checksum in the object's first line.
+    pub hash: String,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
     pub name: String,
@@ -90,6 +98,17 @@ impl Page {
 pub trait Objects: Send + Sync {
     /// Stores the object durably unless the name is taken.
     fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<Creation, StoreError>>;
+
+    /// As [`Self::create`], but stores nothing and returns `None` if the store lacks `previous`. Only a folder looks for
+    /// it: a file system may be mounted or unmounted at any moment, while a bucket would need a second request.
+    fn create_after<'a>(
+        &'a self,
+        _previous: &'a KnownObject,
+        name: &'a str,
+        content: Bytes,
+    ) -> BoxFuture<'a, Result<Option<Creation>, StoreError>> {
+        Box::pin(async move { self.create(name, content).await.map(Some) })
+    }
 
     /// Returns the content of an object, or `None` if the object does not exist.
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>>;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use kvorum_archive::{Creation, ListRequest, Objects, Page, StoreError};
+use kvorum_archive::{Creation, KnownObject, ListRequest, Objects, Page, StoreError};
 use tokio::sync::Semaphore;
 
 /// The most threads for each kind of call: create, read, list and remove. A call that hangs keeps its thread even after
@@ -47,6 +47,16 @@ impl Objects for ThreadedFolder {
     fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<Creation, StoreError>> {
         let name = name.to_owned();
         self.call(&self.creations, move |folder| folder.create(&name, content).now_or_never()).boxed()
+    }
+
+    fn create_after<'a>(
+        &'a self,
+        previous: &'a KnownObject,
+        name: &'a str,
+        content: Bytes,
+    ) -> BoxFuture<'a, Result<Option<Creation>, StoreError>> {
+        let (previous, name) = (previous.clone(), name.to_owned());
+        self.call(&self.creations, move |folder| folder.create_after(&previous, &name, content).now_or_never()).boxed()
     }
 
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>> {

@@ -61,8 +61,6 @@ impl Destination {
         let mut config = Config { origin, retention, ..Config::new(core.config.cluster_id) };
         if location.folder().is_some() {
             config.look_interval = FOLDER_LOOK_INTERVAL;
-            // Check before every write that the folder is still the same: it may be mounted or unmounted at any moment.
-            config.check_interval = Duration::ZERO;
             objects = Arc::new(ThreadedFolder::new(objects));
         }
 

@@ -19,7 +19,7 @@ use crate::cipher::Cipher;
 use crate::headers::Witness;
 use crate::member::{Event, Member};
 use crate::names::Listing;
-use crate::objects::{Creation, FailureKind, ListRequest, Objects, Page, StoreError, transfer_time};
+use crate::objects::{Creation, FailureKind, KnownObject, ListRequest, Objects, Page, StoreError, transfer_time};
 use crate::origin::Origin;
 use crate::point::{Gap, Point, from_microseconds, to_microseconds};
 use crate::probe::probe;
@@ -355,6 +355,15 @@ impl Context {
         };
         result.inspect_err(|_| self.update(|status| status.failed_requests += 1))
     }
+
+    fn record_creation(&self, creation: Option<Creation>, bytes: u64) {
+        if creation == Some(Creation::Created) {
+            self.update(|status| {
+                status.written_objects += 1;
+                status.written_bytes += bytes;
+            });
+        }
+    }
 }
 
 impl Objects for Context {
@@ -363,12 +372,22 @@ impl Objects for Context {
             let bytes = content.len() as u64;
             self.largest_bytes.fetch_max(bytes, Ordering::Relaxed);
             let creation = self.request(bytes, self.objects.create(name, content)).await?;
-            if creation == Creation::Created {
-                self.update(|status| {
-                    status.written_objects += 1;
-                    status.written_bytes += bytes;
-                });
-            }
+            self.record_creation(Some(creation), bytes);
+            Ok(creation)
+        })
+    }
+
+    fn create_after<'a>(
+        &'a self,
+        previous: &'a KnownObject,
+        name: &'a str,
+        content: Bytes,
+    ) -> BoxFuture<'a, Result<Option<Creation>, StoreError>> {
+        Box::pin(async move {
+            let bytes = content.len() as u64;
+            self.largest_bytes.fetch_max(bytes, Ordering::Relaxed);
+            let creation = self.request(bytes, self.objects.create_after(previous, name, content)).await?;
+            self.record_creation(creation, bytes);
             Ok(creation)
         })
     }

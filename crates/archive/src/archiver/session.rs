@@ -12,7 +12,7 @@ use crate::frame;
 use crate::hashes::Hashes;
 use crate::headers::{Identity, Link};
 use crate::names;
-use crate::objects::{Creation, Objects};
+use crate::objects::{Creation, KnownObject, Objects};
 
 pub(super) struct Session {
     pub(super) identity: Identity,
@@ -78,17 +78,30 @@ impl Session {
 
     pub(super) async fn try_store(&self, context: &Context, name: &str, content: &Bytes) -> Result<(), Stop> {
         context.probe().await?;
-        let checked_at = self.exchange.lock().checked_at;
-        if checked_at.is_none_or(|time| context.has_passed(context.config.check_interval, time)) {
-            self.check(context).await?;
-        }
-
-        match context.create(name, content.clone()).await? {
+        match self.create(context, name, content).await? {
             Creation::Created => Ok(()),
             // An earlier attempt that seemed to fail may have created the object. Equal content counts as success.
             Creation::Exists if context.read(name).await?.as_ref() == Some(content) => Ok(()),
             Creation::Exists => Err(Stop::Outdated),
         }
+    }
+
+    /// Creates an object. Runs [`Self::check`] first if that is due, or if the store lacks the session's last segment.
+    async fn create(&self, context: &Context, name: &str, content: &Bytes) -> Result<Creation, Stop> {
+        let (checked_at, head) = {
+            let exchange = self.exchange.lock();
+            (exchange.checked_at, exchange.head.clone())
+        };
+        let is_recent = checked_at.is_some_and(|time| !context.has_passed(context.config.check_interval, time));
+        if let Some((sequence, hash)) = head.filter(|_| is_recent) {
+            let previous = KnownObject { name: names::segment(self.timeline(), sequence), hash };
+            if let Some(creation) = context.create_after(&previous, name, content.clone()).await? {
+                return Ok(creation);
+            }
+        }
+
+        self.check(context).await?;
+        Ok(context.create(name, content.clone()).await?)
     }
 
     /// Ends the session unless the object store still holds the session's last segment.
