@@ -146,7 +146,8 @@ async fn call(
 ) -> Result<(), String> {
     let started = Instant::now();
     let recording = control.recording();
-    channel.call(path, body).await?;
+    let call = channel.call(path, body);
+    if recording { control.await_recorded(call).await } else { call.await }?;
     in_flight.set(in_flight.get() - 1);
     if recording {
         let mut tally = tally.borrow_mut();

@@ -106,6 +106,7 @@ impl Trial {
     ) -> Result<(Measured, Done), String> {
         self.program.extras.use_console(server.first_address(), control);
         let window = self.record_window(server, control, work);
+        control.wait_for_last_replies();
         control.stop();
         let mut tallies = Vec::new();
         for thread in running {
