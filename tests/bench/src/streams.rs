@@ -9,6 +9,7 @@ use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use kvorum_api::framing::Unframer;
+use tokio::task::AbortHandle;
 use tokio_rustls::TlsConnector;
 
 use crate::wire;
@@ -18,6 +19,7 @@ use crate::wire;
 pub struct Channel {
     sender: SendRequest<Bytes>,
     address: SocketAddr,
+    connection: AbortHandle,
     /// Sent with each call if set.
     pub token: Option<Rc<str>>,
     /// Sent with each call as its deadline if set. Only the server acts on it.
@@ -42,8 +44,16 @@ impl Channel {
     async fn open_with(address: SocketAddr, tls: Option<&TlsConnector>, window_bytes: u32) -> Result<Channel, String> {
         let (sender, connection) = wire::connect(address, tls, window_bytes).await?;
         // An error of the connection also ends its calls, and is reported by them.
-        tokio::task::spawn_local(async move { connection.await.ok() });
-        Ok(Channel { sender, address, token: None, timeout: None })
+        let connection = tokio::task::spawn_local(async move { connection.await.ok() }).abort_handle();
+        Ok(Channel { sender, address, connection, token: None, timeout: None })
+    }
+
+    /// Closes the socket without ending any call.
+    pub async fn disconnect(&self) {
+        self.connection.abort();
+        while !self.connection.is_finished() {
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Opens a bidirectional stream.

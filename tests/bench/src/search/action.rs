@@ -23,7 +23,7 @@ const REPEAT_TIME: Duration = Duration::from_millis(15);
 const SLOW_READS: usize = 4;
 /// How long a slow client reads nothing.
 const SLOW_PAUSE: Duration = Duration::from_millis(100);
-/// How long a vanishing client stays, and the deadline of a hasty one.
+/// The deadline of a hasty client. A vanishing one stays twice as long.
 const SHORT_TIME: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Copy, Debug)]
@@ -67,53 +67,69 @@ impl Action {
         }
     }
 
-    /// Runs the action, and returns what it has cost the process `pid`.
+    /// Runs the action, and returns what it has cost the process `pid`. An action that changes nothing runs twice, and
+    /// counts with the lower CPU time: a commit of earlier writes may fall into one run.
     pub async fn measure(self, caller: &Caller, pid: u32) -> Result<Cost, String> {
+        let first = self.measure_once(caller, pid).await?;
+        if !matches!(self, Self::Read(..) | Self::Watch(_, Client::Vanishing)) {
+            return Ok(first);
+        }
+        let second = self.measure_once(caller, pid).await?;
+        let is_cheaper = second.cpu_per_call() < first.cpu_per_call();
+        Ok(if is_cheaper { Cost { cpu: second.cpu, work: second.work, ..first } } else { first })
+    }
+
+    async fn measure_once(self, caller: &Caller, pid: u32) -> Result<Cost, String> {
         let client = match self {
             Self::Read(_, client) | Self::Watch(_, client) => client,
             Self::Write(_) => Client::Ordinary,
         };
         let channel = caller.connect(client).await?;
+        let mut meter = Meter::start(pid)?;
+        if matches!(client, Client::Ordinary | Client::Slow) {
+            let work = tokio::time::timeout(ACTION_TIME_MAX, self.run(caller, &channel, client)).await;
+            return meter.finish(work.unwrap_or_else(|_| Err("not finished in time".to_owned()))).await;
+        }
 
-        let meter = Meter::start(pid)?;
-        let work = tokio::time::timeout(ACTION_TIME_MAX, self.run(caller, channel)).await;
-        meter.finish(work.unwrap_or_else(|_| Err("not finished in time".to_owned()))).await
+        // While the client waited, the work was justified. What counts is the CPU time after it has given up.
+        let mut call = Box::pin(self.run(caller, &channel, client));
+        drop(tokio::time::timeout(2 * SHORT_TIME, &mut call).await);
+        if client == Client::Vanishing {
+            channel.disconnect().await;
+        }
+        meter.forget_cpu_time()?;
+        meter.finish(Ok(Work::of_lost_call())).await
     }
 
-    async fn run(self, caller: &Caller, channel: Channel) -> Result<Work, String> {
+    async fn run(self, caller: &Caller, channel: &Channel, client: Client) -> Result<Work, String> {
         match self {
-            Self::Write(write) => write.run(caller, &channel).await,
-            Self::Watch(watch, client) => watch.run(caller, &channel, client).await,
+            Self::Write(write) => write.run(caller, channel).await,
+            Self::Watch(watch, _) => watch.run(caller, channel, client).await,
             Self::Read(read, Client::Ordinary) => {
                 let began = Instant::now();
                 let mut work = Work::default();
                 while work.calls == 0 || began.elapsed() < REPEAT_TIME {
-                    work += read.run(caller, &channel, Client::Ordinary).await?;
+                    work += read.run(caller, channel, client).await?;
                 }
                 Ok(work)
             }
             Self::Read(read, Client::Slow) => {
-                let reads = (0..SLOW_READS).map(|_| read.run(caller, &channel, Client::Slow));
+                let reads = (0..SLOW_READS).map(|_| read.run(caller, channel, client));
                 Ok(try_join_all(reads).await?.into_iter().sum())
             }
-            Self::Read(read, client) => {
-                // Whether the reply or the client's end comes first is chance.
-                drop(read.run(caller, &channel, client).await);
-                Ok(Work::of_lost_call())
-            }
+            Self::Read(read, _) => read.run(caller, channel, client).await,
         }
     }
 }
 
 impl Client {
-    /// Waits between a request and the reading of its reply. Returns false if the client reads nothing.
-    pub async fn stays(self) -> bool {
+    /// Waits between a request and the reading of its reply.
+    pub async fn pause(self) {
         match self {
-            Self::Ordinary | Self::Hasty => {}
+            Self::Ordinary => {}
             Self::Slow => tokio::time::sleep(SLOW_PAUSE).await,
-            Self::Vanishing => tokio::time::sleep(SHORT_TIME).await,
+            Self::Vanishing | Self::Hasty => std::future::pending().await,
         }
-        self != Self::Vanishing
     }
 }
 

@@ -66,7 +66,7 @@ impl Costs<'_> {
 
     fn growth(&self) -> Option<Finding> {
         let [small, large] = self.kvorum;
-        // A client that has left gets no reply to compare with, and how much was done for it until then is chance.
+        // A client that has left gets no reply to compare with.
         if large.work.reply_bytes == 0 {
             return None;
         }
@@ -74,9 +74,13 @@ impl Costs<'_> {
         let growth =
             |of: fn(&Cost) -> u64| per_call(large, of(large) as f64) / per_call(small, of(small) as f64).max(1.0);
         let work = growth(|cost| cost.work.reply_bytes).max(growth(|cost| cost.work.keys)).max(1.0);
-        is_above(large, GROWTH_SLACK * work * cpu(small)).then(|| Finding {
+        is_above(large, GROWTH_SLACK * work * small.cpu_per_call()).then(|| Finding {
             kind: Kind::CpuOutgrowsWork,
-            text: format!("CPU grows from {} to {}, the work {work:.1} times", millis(cpu(small)), millis(cpu(large))),
+            text: format!(
+                "CPU grows from {} to {}, the work {work:.1} times",
+                millis(small.cpu_per_call()),
+                millis(large.cpu_per_call())
+            ),
         })
     }
 }
@@ -87,9 +91,13 @@ fn fails_alone(etcd: &Cost, kvorum: &Cost) -> Option<Finding> {
 }
 
 fn more_cpu(etcd: &Cost, kvorum: &Cost) -> Option<Finding> {
-    is_above(kvorum, cpu(etcd)).then(|| Finding {
+    is_above(kvorum, etcd.cpu_per_call()).then(|| Finding {
         kind: Kind::MoreCpu,
-        text: format!("CPU of a call is {}, and {} in etcd", millis(cpu(kvorum)), millis(cpu(etcd))),
+        text: format!(
+            "CPU of a call is {}, and {} in etcd",
+            millis(kvorum.cpu_per_call()),
+            millis(etcd.cpu_per_call())
+        ),
     })
 }
 
@@ -115,11 +123,6 @@ fn start_outgrows_run(_: &Cost, kvorum: &Cost) -> Option<Finding> {
 /// Whether each call of the action has taken more CPU time than `seconds`, beyond noise.
 fn is_above(cost: &Cost, seconds: f64) -> bool {
     cost.cpu.as_secs_f64() > seconds * cost.work.calls as f64 + CPU_NOISE_SECONDS
-}
-
-/// The CPU time of one call, in seconds.
-fn cpu(cost: &Cost) -> f64 {
-    per_call(cost, cost.cpu.as_secs_f64())
 }
 
 fn per_call(cost: &Cost, total: f64) -> f64 {

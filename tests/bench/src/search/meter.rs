@@ -60,6 +60,13 @@ pub struct Cost {
     pub memory_peak: u64,
 }
 
+impl Cost {
+    /// In seconds.
+    pub fn cpu_per_call(&self) -> f64 {
+        self.cpu.as_secs_f64() / self.work.calls as f64
+    }
+}
+
 pub struct Meter {
     pid: u32,
     cpu_before: Duration,
@@ -83,17 +90,22 @@ impl Meter {
         Ok(Self { pid, cpu_before: usage::cpu_time(pid)?, memory_before, running, sampler })
     }
 
+    /// Counts the CPU time from now on. The peak of memory stays.
+    pub fn forget_cpu_time(&mut self) -> Result<(), String> {
+        self.cpu_before = usage::cpu_time(self.pid)?;
+        Ok(())
+    }
+
     /// Waits until the server is quiet, since it may go on working for a client that has left.
     pub async fn finish(self, work: Result<Work, String>) -> Result<Cost, String> {
         let began = Instant::now();
         let mut cpu = usage::cpu_time(self.pid)?;
         while began.elapsed() < ACTION_TIME_MAX {
             tokio::time::sleep(QUIET_TIME).await;
-            let later = usage::cpu_time(self.pid)?;
-            if later.saturating_sub(cpu) < QUIET_TIME / 10 {
+            let earlier = std::mem::replace(&mut cpu, usage::cpu_time(self.pid)?);
+            if cpu.saturating_sub(earlier) < QUIET_TIME / 10 {
                 break;
             }
-            cpu = later;
         }
         self.into_cost(work, cpu)
     }

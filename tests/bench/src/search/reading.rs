@@ -80,10 +80,9 @@ impl Read {
         call.send_last(request)?;
 
         let mut work = Work { calls: 1, keys: self.keys_to_compare(caller), reply_bytes: 0 };
-        if client.stays().await {
-            while let Some(message) = call.next().await? {
-                work.reply_bytes += message.len() as u64;
-            }
+        client.pause().await;
+        while let Some(message) = call.next().await? {
+            work.reply_bytes += message.len() as u64;
         }
         Ok(work)
     }

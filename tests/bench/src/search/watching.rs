@@ -65,9 +65,7 @@ impl Watch {
             let request_union = Some(RequestUnion::CreateRequest(self.request(caller, watcher)));
             stream.send(wire::frame(&WatchRequest { request_union }))?;
         }
-        if !client.stays().await {
-            return Ok(Work::of_lost_call());
-        }
+        client.pause().await;
 
         // A watch from the past must look at every change since, because no index leads from a range to its history.
         let keys = if self.start == Start::Now { 0 } else { caller.data.keys };
