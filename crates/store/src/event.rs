@@ -13,7 +13,7 @@ pub enum EventKind {
 /// earlier change in the same transaction does not count.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Previous {
-    /// The key did not exist before.
+    /// The key did not exist before, or the event was read from history. For the latter, `Reader::value_before` tells.
     None,
     Known(KvBytes),
     /// The key existed, but the event does not carry its value. `Reader::fetch` reads the value that is stored under

@@ -96,6 +96,7 @@ impl CatchUp {
         loop {
             let position = self.schedule.choose(&state.by_position)?;
             let group = state.by_position.remove(&position).expect("the position was found above");
+            state.park_again_without_read(group);
             if !state.groups[group].registry.is_empty() {
                 return Some(group);
             }

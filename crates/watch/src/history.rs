@@ -4,7 +4,7 @@
 use std::future::Future;
 use std::pin::Pin;
 
-use kvorum_store::{Event, EventBatch, KvBytes, Previous, Revision};
+use kvorum_store::{Event, EventBatch, KvBytes, Previous};
 
 /// A read in progress. It need not be `Send`: it is awaited on the thread that started it.
 pub type HistoryFuture<T> = Pin<Box<dyn Future<Output = Result<T, HistoryFailure>>>>;
@@ -29,14 +29,11 @@ pub struct PreviousRequest {
     pub kv: KvBytes,
     /// The event's main revision. The request is for the key's value at `revision - 1`.
     pub revision: i64,
-    /// The revision under which the previous value is stored, if the event names that revision.
-    pub stored: Option<Revision>,
 }
 
 impl PreviousRequest {
     pub(super) fn of(event: &Event) -> Self {
-        let stored = if let Previous::Stored(revision) = event.previous { Some(revision) } else { None };
-        Self { kv: event.kv.clone(), revision: event.revision.main, stored }
+        Self { kv: event.kv.clone(), revision: event.revision.main }
     }
 }
 

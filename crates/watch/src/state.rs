@@ -68,6 +68,8 @@ pub(super) struct Watcher {
     /// Whether the watcher has ever been synced. Only then does a compaction wait for the watcher, which may read
     /// history below the compact revision meanwhile.
     was_synced: bool,
+    /// The revision of the event at which the watcher last found its outbox full; 0 if it never did.
+    parked_at: i64,
 }
 
 /// What a watch id of a stream refers to.
@@ -366,6 +368,23 @@ impl HubState {
         stream.parked.insert(watcher, (position, watch));
         stream.outbox.notify_when_roomy(index);
         self.watchers[watcher as usize].location = WatcherLocation::Parked;
+        self.watchers[watcher as usize].parked_at = position;
+    }
+
+    /// Parks all watchers of a group again, if each would be parked at its first event after a history read. That is so
+    /// if they were resumed together with other watchers of their stream, which have filled its outbox first.
+    pub(super) fn park_again_without_read(&mut self, group: usize) {
+        let Group { position, registry, .. } = &self.groups[group];
+        let is_blocked = |watch: &Watch| {
+            let watcher = &self.watchers[watch.watcher as usize];
+            watcher.parked_at == *position && self.streams[watcher.stream].outbox.is_full()
+        };
+        if registry.watches().all(is_blocked) {
+            let (position, watchers) = (*position, Vec::from_iter(registry.watches().map(|watch| watch.watcher)));
+            for watcher in watchers {
+                self.park(watcher, group, position);
+            }
+        }
     }
 
     /// Resumes the waiting (parked) watchers of a stream whose outbox has room again. They continue as unsynced
@@ -511,6 +530,7 @@ impl HubState {
             end: watch.end.clone(),
             location: WatcherLocation::Parked,
             was_synced: false,
+            parked_at: 0,
         });
         self.key_bytes += added.key_bytes();
 

@@ -27,8 +27,6 @@ impl HistorySource for StoreHistory {
 }
 
 fn previous_value(reader: &Reader, request: &PreviousRequest) -> Result<Option<KvBytes>, HistoryFailure> {
-    // Do not fetch `request.stored` directly: etcd omits a previous value from before the compact revision, even if it
-    // is still stored.
     let value = reader.value_before(key_of(&request.kv), request.revision);
     // Fail if the event itself was compacted since it was read. Otherwise the key would seem to have had no value.
     reader.check_history(request.revision).map_err(failure)?;

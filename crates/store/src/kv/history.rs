@@ -3,7 +3,6 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::range::STEP_KEYS;
 use super::records::{Gaps, Stored, visit_records};
 use crate::backend::BackendError;
 use crate::error::HistoryError;
@@ -18,7 +17,7 @@ const STEP_RECORDS: usize = 1000;
 /// One call of `history` returns no further revision once its events have reached this size.
 const HISTORY_BYTES_MAX: usize = 4 << 20;
 
-/// Past events: complete revisions in order.
+/// Past events: complete revisions in order. They lack their previous values, which few watchers want.
 #[derive(Clone, Debug, Default)]
 pub struct PastEvents {
     pub batches: Vec<EventBatch>,
@@ -69,7 +68,6 @@ pub(crate) fn history(
         gaps.record(Revision::new(history.next, 0));
     }
 
-    find_previous(shared, &mut history);
     // Check again: a compaction that ran during the read may have removed some of the requested revisions.
     check_not_compacted(shared, pin, from)?;
     match gaps.first {
@@ -104,18 +102,4 @@ fn delete_event_kv(stored: &[u8], revision: Revision) -> KvBytes {
     let parts = KeyValueParts { key: key_of(stored), mod_revision: revision.main, ..KeyValueParts::default() };
     parts.encode(&mut out);
     Arc::from(out)
-}
-
-/// Sets `previous` of each event to the revision that stores the key's preceding value, if the index has that revision.
-fn find_previous(shared: &SharedStore, history: &mut PastEvents) {
-    // Release the index lock after each chunk: one revision may have millions of events, and the writer needs the lock.
-    for events in history.batches.iter_mut().flat_map(|batch| batch.events.chunks_mut(STEP_KEYS)) {
-        let index = shared.index.read();
-        for event in events.iter_mut().filter(|event| !event.created) {
-            let before = index.entry(key_of(&event.kv)).and_then(|entry| entry.live_at(event.revision.main - 1));
-            if let Some(stamp) = before {
-                event.previous = Previous::Stored(stamp.revision);
-            }
-        }
-    }
 }

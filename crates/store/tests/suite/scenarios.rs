@@ -14,7 +14,7 @@ use kvorum_api::etcdserverpb::*;
 use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::ids::bytes_to_hex;
 use kvorum_store::{
-    Access, Bucket, Caller, CompactionStep, EventKind, HistoryError, MemberChange, Previous, ReadError, TokenChange,
+    Access, Bucket, Caller, CompactionStep, EventKind, HistoryError, MemberChange, ReadError, TokenChange,
     check_delete_range, check_put, check_range, check_txn, is_read_only,
 };
 
@@ -291,14 +291,9 @@ impl Scenario {
                 (EventKind::Put, false) => "modify",
                 (EventKind::Delete, _) => "delete",
             };
-            let previous = match &event.previous {
-                Previous::None => String::new(),
-                Previous::Known(kv) => format!(" was {}", text::show_kv(kv)),
-                Previous::Stored(revision) => {
-                    let kv = self.store.reader.fetch(*revision).expect("memory").expect("the index names it");
-                    format!(" was {}", text::show_kv(&kv))
-                }
-            };
+            let previous = self.store.reader.value_before(event.key(), event.revision.main).expect("memory");
+            let previous = previous.filter(|_| !event.created).map(|kv| format!(" was {}", text::show_kv(&kv)));
+            let previous = previous.unwrap_or_default();
             let main = event.revision.main;
             let sub = event.revision.sub;
             writeln!(text, "{main}_{sub} {kind} {}{previous}", text::show_kv(&event.kv)).expect("a string");

@@ -314,6 +314,32 @@ fn watchers_at_many_revisions_share_their_reads() {
     });
 }
 
+#[test]
+fn watchers_of_one_stream_cause_no_reads_while_its_outbox_is_full() {
+    run(|| async {
+        const WATCHERS: usize = 20;
+        let mut config = WatchConfig::default();
+        (config.limits.history_revisions, config.limits.outbox_bytes) = (10, 1_000);
+        let world = World::new(config);
+        for _ in 0..100 {
+            world.put("a", &"x".repeat(200));
+        }
+
+        let mut client = world.client();
+        for number in 0..WATCHERS {
+            client.watch(WatchCreateRequest { start_revision: 2 + number as i64, ..create("a") });
+        }
+        let (mut left, mut responses) = ((0..WATCHERS).map(|number| 100 - number).sum::<usize>(), 0);
+        while left > 0 {
+            let events = client.next().await.events.len();
+            left -= events;
+            responses += usize::from(events > 0);
+        }
+        let reads = world.store.lock().unwrap().reads;
+        assert!(reads <= 2 * responses, "{reads} reads for {responses} responses");
+    });
+}
+
 /// After a restart, clients resume at revisions that are many history reads apart.
 #[test]
 fn watchers_that_are_far_apart_need_few_more_reads_than_one() {
