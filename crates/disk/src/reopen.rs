@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kvorum_api::Position;
 use kvorum_api::raftpb::ConfState;
+use kvorum_api::{LogIndex, Position};
 
 use crate::directory::MemberPaths;
 use crate::wal::{self, ExaminedWal, Recovered, Repair, Wal, WalOpenError, WalOptions, WalSnapshot};
@@ -73,9 +73,10 @@ pub fn reopen(
     file_system: &Arc<dyn FileSystem>,
     directory: &Path,
     snap: &SnapDirectory,
+    applied: LogIndex,
     options: WalOptions,
 ) -> Result<Reopened, ReopenError> {
-    let (unopened, inspected) = examine(file_system, directory, snap.path(), options)?;
+    let (unopened, inspected) = examine(file_system, directory, snap.path(), applied, options)?;
     let Inspected { recovered, snapshot, conf_state } = inspected;
     let is_file_missing = unopened.is_file_missing;
     let (wal, Repairs { torn_tail, broken }) = unopened.open(snap)?;
@@ -83,27 +84,29 @@ pub fn reopen(
     Ok(Reopened { wal, recovered, snapshot, conf_state, broken, is_file_missing })
 }
 
-/// Locks the log in `directory` and reads it, starting at the newest snapshot. Changes nothing.
+/// Locks the log in `directory` and reads it, starting at the newest snapshot. Changes nothing. Normal entries up to
+/// `applied` come without their data.
 pub fn examine(
     file_system: &Arc<dyn FileSystem>,
     directory: &Path,
     snapshots: &Path,
+    applied: LogIndex,
     options: WalOptions,
 ) -> Result<(Unopened, Inspected), ReopenError> {
     let (file, known) = read_snapshots(file_system, directory, snapshots)?;
     let (from, conf_state, is_file_missing) = newest_snapshot(file, &known);
     let (wal, recovered) =
-        Wal::examine(Arc::clone(file_system), directory, &from, options).map_err(ReopenError::Wal)?;
+        Wal::examine(Arc::clone(file_system), directory, &from, applied, options).map_err(ReopenError::Wal)?;
     let snapshot = Position { index: from.index, term: from.term };
     Ok((Unopened { wal, known, is_file_missing }, Inspected { recovered, snapshot, conf_state }))
 }
 
 /// Reads a member's log from the newest snapshot on, like [`examine`], but takes no lock. Changes nothing.
-pub fn inspect(places: &MemberPaths) -> Result<Inspected, ReopenError> {
+pub fn inspect(places: &MemberPaths, applied: LogIndex) -> Result<Inspected, ReopenError> {
     let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
     let (file, known) = read_snapshots(&file_system, &places.wal, &places.snapshots())?;
     let (from, conf_state, _) = newest_snapshot(file, &known);
-    let recovered = wal::read_from(&RealFileSystem, &places.wal, &from).map_err(ReopenError::Wal)?;
+    let recovered = wal::read_from(&RealFileSystem, &places.wal, &from, applied).map_err(ReopenError::Wal)?;
     Ok(Inspected { recovered, snapshot: Position { index: from.index, term: from.term }, conf_state })
 }
 

@@ -247,7 +247,8 @@ impl Consensus {
         consensus.pending_changes.record_appended(&parts.entries);
         consensus.pending_changes.record_applied(parts.applied);
         consensus.raw.raft.skip_bcast_commit(true);
-        consensus.raw.mut_store().trim(parts.applied.0);
+        // Applied entries were read without their data, so a peer must get them from the write-ahead log.
+        consensus.raw.mut_store().unload_until(parts.applied.0);
         consensus.draw_election_timeout();
         Ok(consensus)
     }

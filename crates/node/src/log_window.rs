@@ -90,6 +90,13 @@ impl LogWindow {
         });
     }
 
+    /// Records that the entries up to `applied` are applied, and drops them all from memory. They stay available in the
+    /// write-ahead log.
+    pub(crate) fn unload_until(&mut self, applied: u64) {
+        self.trim(applied);
+        self.drop_while(applied, |_| true);
+    }
+
     /// Counts a tick. Once every `period` ticks, drops the entries that were already applied one period ago, but none
     /// after the index `replicated`.
     pub(crate) fn age(&mut self, period: usize, replicated: u64) {

@@ -66,7 +66,7 @@ pub struct RecoveredLog {
     pub snapshot: Position,
     /// The voters and learners at `snapshot`. [`Self::match_backend`] replaces them by those in the backend.
     pub conf_state: raftpb::ConfState,
-    /// The entries after the snapshot.
+    /// The entries after the snapshot. Normal entries that the backend has applied may lack their data.
     pub entries: Vec<raftpb::Entry>,
 }
 

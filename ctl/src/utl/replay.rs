@@ -110,9 +110,9 @@ fn continued_log(
     database: &Generation,
     is_received: bool,
 ) -> Result<(RecoveredLog, DatabaseAndLog), NoLog> {
-    let Inspected { recovered, snapshot, conf_state } = kvorum_disk::inspect(places)?;
     let restored = restart::read_position(database)?;
     let applied = restored.consistent_index;
+    let Inspected { recovered, snapshot, conf_state } = kvorum_disk::inspect(places, applied)?;
     let owner = recovered.metadata.node_id;
     let mut log = RecoveredLog { hard_state: recovered.hard_state, snapshot, conf_state, entries: recovered.entries };
     if is_received {

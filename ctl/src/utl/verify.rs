@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use kvorum_api::LogIndex;
 use kvorum_disk::bolt::snapshot::append_digest;
 use kvorum_disk::directory::{self, MemberPaths};
 use kvorum_disk::lmdb::{Generation, LmdbBackend};
@@ -58,7 +59,7 @@ fn verify(parsed: &Parsed) -> Result<String, Failure> {
         return Err(Failure::new(EXIT_ERROR, format!("{} is damaged", file.display())).with_detail(detail));
     }
 
-    kvorum_disk::inspect(&paths).map_err(|error| to_failure(&error))?;
+    kvorum_disk::inspect(&paths, LogIndex::MAX).map_err(|error| to_failure(&error))?;
     Ok(match database.has_checksums() {
         true => "The database and the log are intact.\n".to_owned(),
         false => "The database's pages and the log are intact. The records have no checksums yet, so they were not \

@@ -72,7 +72,13 @@ async fn writes_that_another_leader_discarded_are_not_restored() {
     member.stop();
     let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
     let snapshots = SnapDirectory::open(Arc::clone(&file_system), &inside(&member, "snap")).expect("its folder");
-    let log = kvorum_disk::reopen(&file_system, &inside(&member, "wal"), &snapshots, WalOptions::default());
+    let log = kvorum_disk::reopen(
+        &file_system,
+        &inside(&member, "wal"),
+        &snapshots,
+        kvorum_api::LogIndex(0),
+        WalOptions::default(),
+    );
     let mut log = log.expect("an intact log").wal;
     let next = log.last_index() + 1;
     let old = log.hard_state();

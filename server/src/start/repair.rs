@@ -69,7 +69,7 @@ pub fn discard_database(config: &Config, damage: &StartError) -> Result<bool, St
     }
 
     // Without a database, nothing but the files `log-id` shows that this is the database's log.
-    let log = kvorum_disk::inspect(&files.places).ok().filter(|_| log_id::check(&files.places).is_ok());
+    let log = kvorum_disk::inspect(&files.places, LogIndex::MAX).ok().filter(|_| log_id::check(&files.places).is_ok());
     if log.is_none_or(|log| stored_log::judge(config, log, &Restored::default(), false).is_err()) {
         return Ok(false);
     }
@@ -118,7 +118,7 @@ fn origin_of(places: &MemberPaths) -> Origin {
     let history = HistoryFile::new(Arc::new(RealFileSystem), &places.member).read().unwrap_or_default();
     let name = history.name.map(HistoryName);
 
-    let Ok(Inspected { recovered, snapshot, conf_state }) = kvorum_disk::inspect(places) else {
+    let Ok(Inspected { recovered, snapshot, conf_state }) = kvorum_disk::inspect(places, LogIndex::MAX) else {
         // Verifying a database takes long, so it is read only if the log does not tell.
         let read_members = || {
             let database = LmdbBackend::examine(&places.backend(), &mut |_| {}).ok()?.read_only().ok()??;

@@ -84,9 +84,10 @@ pub fn examine_own(config: &Config, tasks: &Tasks) -> Result<OwnData, StartError
     })?;
 
     let mut unopened = None;
-    let judged = judge_own(config, &backend, || {
+    let judged = judge_own(config, &backend, |applied| {
         let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
-        let (log, inspected) = reopen::examine(&file_system, &places.wal, &places.snapshots(), wal_options(config))?;
+        let (log, inspected) =
+            reopen::examine(&file_system, &places.wal, &places.snapshots(), applied, wal_options(config))?;
         unopened = Some(log);
         Ok(inspected)
     })?;
@@ -95,11 +96,11 @@ pub fn examine_own(config: &Config, tasks: &Tasks) -> Result<OwnData, StartError
 }
 
 /// Checks that Kvorum's database, which may be missing, and the log belong together. `read_log` is called only if a log
-/// exists. Returns `None` if the disk is empty.
+/// exists, with the database's applied index. Returns `None` if the disk is empty.
 pub fn judge_own(
     config: &Config,
     backend: &ExaminedBackend,
-    read_log: impl FnOnce() -> Result<Inspected, ReopenError>,
+    read_log: impl FnOnce(LogIndex) -> Result<Inspected, ReopenError>,
 ) -> Result<Option<JudgedLog>, StartError> {
     let restored = match backend.read_only().map_err(|error| StartError::of(format_args!("{error}. {REPLACE}")))? {
         Some(database) => check_database(config, &database, &database.path())?,
@@ -111,7 +112,7 @@ pub fn judge_own(
         return check_without_log(&restored, config).map(|()| None);
     }
 
-    let inspected = read_log().map_err(|error| match &error {
+    let inspected = read_log(restored.consistent_index).map_err(|error| match &error {
         ReopenError::Wal(cause) if cause.is_damage() => {
             StartError::of(format_args!("{error}. {REPLACE}")).caused_by(DataFault::Other)
         }

@@ -146,5 +146,5 @@ pub fn judge(
 /// Checks the log beside a database of etcd, as the start will after the conversion. Takes no lock.
 pub fn check_etcd_log(config: &Config, database: &dyn Backend) -> Result<JudgedLog, Refusal> {
     let restored = kvorum_node::restart::read_position(database)?;
-    judge(config, kvorum_disk::inspect(&config.member_paths())?, &restored, false)
+    judge(config, kvorum_disk::inspect(&config.member_paths(), restored.consistent_index)?, &restored, false)
 }

@@ -29,7 +29,8 @@ pub struct Recovered {
     /// The last hard state in the log; empty if there is none.
     pub hard_state: HardState,
     /// All entries after the snapshot that the log was opened at, with consecutive indexes; type, term and index are
-    /// always set. Entries after `hard_state.commit` may still be replaced.
+    /// always set. Entries after `hard_state.commit` may still be replaced. Normal entries have no data if the reader
+    /// has named them as applied.
     pub entries: Vec<raftpb::Entry>,
     /// The highest commit index in intact records that follow the point where the log became unreadable; 0 if there are
     /// none. A torn write can leave such records, but they can also reveal that the disk has lost a block of synced
@@ -76,17 +77,21 @@ impl Wal {
         from: &WalSnapshot,
         options: WalOptions,
     ) -> Result<(Self, Recovered), WalOpenError> {
-        let (examined, recovered) = Self::examine(file_system, directory, from, options)?;
+        let (examined, recovered) = Self::examine(file_system, directory, from, LogIndex(0), options)?;
         let (wal, repair) = examined.open()?;
         Ok((wal, Recovered { repair, ..recovered }))
     }
 
     /// Locks the log, and reads the entries after the snapshot `from`. The log must record a snapshot with the index
     /// and term of `from`; `from.conf_state` is ignored. Pass the empty snapshot to read from the log's beginning.
+    ///
+    /// The data of normal entries up to `applied` are left out. The database has their effects, and they can take many
+    /// times the memory that the running member needs.
     pub fn examine(
         file_system: Arc<dyn FileSystem>,
         directory: &Path,
         from: &WalSnapshot,
+        applied: LogIndex,
         options: WalOptions,
     ) -> Result<(ExaminedWal, Recovered), WalOpenError> {
         let selected = select_segments(segment_files(&*file_system, directory)?, directory, from.index)?;
@@ -105,7 +110,7 @@ impl Wal {
             });
         }
 
-        let mut reader = Reader::new(from.index);
+        let mut reader = Reader::new(from.index, applied);
         let mut tail = Tail::default();
         let last = segments.len() - 1;
         for (position, segment) in segments.iter().enumerate() {
@@ -147,19 +152,20 @@ pub fn valid_snapshot_entries(
 ) -> Result<Vec<WalSnapshot>, WalOpenError> {
     let named = segment_files(file_system, directory)?;
     check_sequence(&named)?;
-    let mut reader = Reader::new(LogIndex::MAX);
+    let mut reader = Reader::new(LogIndex::MAX, LogIndex::MAX);
     reader.read_segments(file_system, &named)?;
     let commit = reader.hard_state.commit;
     Ok(reader.snapshots.into_iter().filter(|snapshot| snapshot.index <= commit).collect())
 }
 
-/// Returns the state that [`Wal::open`] would recover, but changes nothing and takes no lock.
+/// Returns the state that [`Wal::examine`] would recover, but changes nothing and takes no lock.
 pub(crate) fn read_from(
     file_system: &dyn FileSystem,
     directory: &Path,
     from: &WalSnapshot,
+    applied: LogIndex,
 ) -> Result<Recovered, WalOpenError> {
-    let reader = read_after(file_system, directory, from.index, from.index)?;
+    let reader = read_after(file_system, directory, from.index, Reader::new(from.index, applied))?;
     reader.check_snapshot(from)?;
     Ok(reader.into_recovered())
 }
@@ -180,7 +186,7 @@ pub fn read_since(
     let is_recorded = snapshots.iter().any(|snapshot| snapshot.index == applied);
     let after = if is_recorded { applied } else { LogIndex(applied.0.saturating_sub(1)) };
 
-    match read_after(file_system, directory, after + 1, after) {
+    match read_after(file_system, directory, after + 1, Reader::new(after, after)) {
         Ok(reader) => Ok((snapshots, reader.entries)),
         Err(WalOpenError::NoSegmentFor { .. } | WalOpenError::Corrupt { reason: CorruptReason::EntryOrder, .. }) => {
             Ok((snapshots, Vec::new()))
@@ -189,14 +195,13 @@ pub fn read_since(
     }
 }
 
-/// Reads the segment that holds the entry `first` and all later segments, and collects the entries after `after`.
+/// Reads the segment that holds the entry `first` and all later segments into `reader`.
 fn read_after(
     file_system: &dyn FileSystem,
     directory: &Path,
     first: LogIndex,
-    after: LogIndex,
+    mut reader: Reader,
 ) -> Result<Reader, WalOpenError> {
-    let mut reader = Reader::new(after);
     reader.read_segments(file_system, &select_segments(segment_files(file_system, directory)?, directory, first)?)?;
     Ok(reader)
 }
@@ -291,6 +296,8 @@ fn copy_segment(file_system: &dyn FileSystem, source: &dyn File, target: &Path) 
 /// Collects the contents of the records of all segments.
 struct Reader {
     from_index: LogIndex,
+    /// Normal entries up to this index are collected without their data.
+    applied: LogIndex,
     chain: u32,
     segments_read: u64,
     metadata: Option<WalMetadata>,
@@ -303,9 +310,10 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(from_index: LogIndex) -> Self {
+    fn new(from_index: LogIndex, applied: LogIndex) -> Self {
         Self {
             from_index,
+            applied,
             chain: 0,
             segments_read: 0,
             metadata: None,
@@ -439,7 +447,8 @@ impl Reader {
         if self.entries.last().is_some_and(|before| before.term() > entry.term.0) {
             return Err(CorruptReason::EntryOrder);
         }
-        self.entries.push(to_message(&entry));
+        let is_needed = entry.index > self.applied || entry.entry_type != EntryType::EntryNormal;
+        self.entries.push(to_message(&if is_needed { entry } else { StoredEntry { data: &[], ..entry } }));
         Ok(())
     }
 

@@ -197,6 +197,18 @@ fn a_segment_is_read_in_pieces_that_grow_only_for_a_longer_record() {
 }
 
 #[test]
+fn applied_entries_keep_only_the_data_of_membership_changes() {
+    let disk = SimulatedFileSystem::new();
+    let mut entries = [1, 2, 3, 4].map(|index| entry(Term(1), LogIndex(index), b"data"));
+    entries[1].kind = EntryType::EntryConfChange;
+    create(&disk, WalOptions::default()).append(&entries, None).unwrap();
+
+    let from = WalSnapshot::default();
+    let (_, recovered) = Wal::examine(Arc::new(disk), &directory(), &from, LogIndex(3), WalOptions::default()).unwrap();
+    assert_eq!(contents(&recovered), [(1, 1, vec![]), (1, 2, b"data".into()), (1, 3, vec![]), (1, 4, b"data".into())]);
+}
+
+#[test]
 fn only_what_raft_needs_must_be_synced() {
     let disk = SimulatedFileSystem::new();
     let mut wal = create(&disk, WalOptions::default());
@@ -534,7 +546,8 @@ fn examining_a_log_with_lost_sectors_changes_nothing_and_finds_the_commits_behin
 
     let found = read(&disk, &path);
     let directory = path.parent().unwrap();
-    let examined = Wal::examine(Arc::new(disk.clone()), directory, &WalSnapshot::default(), WalOptions::default());
+    let examined =
+        Wal::examine(Arc::new(disk.clone()), directory, &WalSnapshot::default(), LogIndex(0), WalOptions::default());
     let (_, recovered) = examined.unwrap();
     assert!(recovered.entries.len() < 20, "{}", recovered.entries.len());
     assert_eq!(recovered.commit_after_end, LogIndex(99));

@@ -14,6 +14,7 @@ pub enum Start {
         conf_state: raftpb::ConfState,
         /// The position of the snapshot that `entries` follow.
         snapshot: Position,
+        /// Normal entries up to `applied` may lack their data.
         entries: Vec<LogEntry>,
         /// The last index that the backend holds. Later entries are applied again.
         applied: LogIndex,

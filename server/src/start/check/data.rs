@@ -123,7 +123,7 @@ fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>)
     if let Some(live) = &backend.live {
         [&live.file, &live.lock_file].into_iter().try_for_each(|file| check_writable(file)).map_err(StartError::of)?;
     }
-    let Some(log) = stored_data::judge_own(config, &backend, || kvorum_disk::inspect(places))? else {
+    let Some(log) = stored_data::judge_own(config, &backend, |applied| kvorum_disk::inspect(places, applied))? else {
         findings.warn(match config.cluster.initial_cluster_state {
             ClusterState::Existing => format!("{data_dir} holds no data: the member would join as a new one"),
             ClusterState::New => format!("{data_dir} holds no data: the member would start with an empty store"),

@@ -14,7 +14,8 @@ use super::*;
 fn append(folder: &Path, data: &[(EntryType, Vec<u8>)]) {
     let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
     let snapshots = SnapDirectory::open(Arc::clone(&file_system), &folder.join("member/snap")).expect("its folder");
-    let log = reopen(&file_system, &folder.join("member/wal"), &snapshots, WalOptions::default());
+    let log =
+        reopen(&file_system, &folder.join("member/wal"), &snapshots, kvorum_api::LogIndex(0), WalOptions::default());
     let mut log = log.expect("an intact log");
     let last = log.recovered.entries.last().expect("the log has entries").index();
     let term = log.recovered.hard_state.term;

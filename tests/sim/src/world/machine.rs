@@ -256,19 +256,20 @@ impl Machine {
             return Ok(Disk::Empty);
         }
 
-        let examined = kvorum_disk::reopen::examine(&file_system, directory, snapshots, self.wal_options());
+        let restored = restart::read_position(&*self.backend).map_err(text)?;
+        let applied = restored.consistent_index;
+        let examined = kvorum_disk::reopen::examine(&file_system, directory, snapshots, applied, self.wal_options());
         let (unopened, Inspected { recovered, snapshot, conf_state }) = examined.map_err(text)?;
         if options.bug == Some(Bug::LogOpenedBeforeVerdict) {
             unopened.open(&SnapDirectory::open(Arc::clone(&file_system), snapshots).map_err(text)?).map_err(text)?;
         }
 
-        let restored = restart::read_position(&*self.backend).map_err(text)?;
         let mut log =
             RecoveredLog { hard_state: recovered.hard_state, snapshot, conf_state, entries: recovered.entries };
         if self.has_received_mark {
             log.reset_to_backend(&restored).map_err(text)?;
         }
-        let read = || kvorum_disk::wal::read_since(&*file_system, directory, restored.consistent_index);
+        let read = || kvorum_disk::wal::read_since(&*file_system, directory, applied);
         log.continue_backend(self.id, &restored, read).map_err(text)?;
         Ok(sound_disk(self.id, &restored.membership))
     }
@@ -401,7 +402,8 @@ impl Machine {
             let wal = Wal::create(Arc::clone(file_system), directory, metadata, options).map_err(text)?;
             return Ok(OpenedLog { wal, recovered: None });
         }
-        let mut reopened = kvorum_disk::reopen(file_system, directory, snap, options).map_err(text)?;
+        let applied = restart::read_position(&*self.backend).map_err(text)?.consistent_index;
+        let mut reopened = kvorum_disk::reopen(file_system, directory, snap, applied, options).map_err(text)?;
         if bug == Some(Bug::CommitIndexWrittenLazily) {
             let commit = &mut reopened.recovered.hard_state.commit;
             *commit = self.lazy_commit_index.min(*commit);
