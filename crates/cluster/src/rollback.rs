@@ -116,12 +116,13 @@ fn is_superseded(own: &Standing, list: &PeerMembers, survey: &Survey, port: &Pee
         report.confirmed > own.committed.index && survey.current_witness(list.cluster_id, report.sender).is_some()
     });
 
-    // A member keeps a confirmation only if its own log or its leader backs it. So the quorum has the entries that it
-    // knows this member to have lost. Only a leader that runs Kvorum tells what it backs.
+    // A confirmation up to a member's own commit index is backed by its log or its leader, so the quorum has those
+    // entries. A higher one may be hearsay. Only a leader that runs Kvorum tells what it backs.
     let has_quorum_answered = survey.current_standings(list.cluster_id).count() >= majority(list.voters().count());
     let are_all_kvorum = has_quorum_answered && survey.are_all_kvorum(list.cluster_id);
-    let has_entries =
-        |other: &Standing| other.has_entries_of(own) || (are_all_kvorum && own.loss_known_to(other).is_some());
+    let has_lost_entries =
+        |other: &Standing| own.loss_known_to(other).is_some_and(|lost| lost <= other.committed.index);
+    let has_entries = |other: &Standing| other.has_entries_of(own) || (are_all_kvorum && has_lost_entries(other));
     is_removed || is_reported || survey.current_standings(list.cluster_id).any(has_entries)
 }
 

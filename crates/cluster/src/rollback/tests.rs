@@ -151,6 +151,13 @@ fn a_member_is_replaced_only_if_the_quorum_is_known_to_have_its_entries() {
     });
     assert_eq!(has_only_heard_of_the_entries, Step::Wait(Obstacle::Unproven));
 
+    let has_hearsay_among_members_of_kvorum = step_after(|second, third| {
+        (second.is_current, third.is_current) = (true, true);
+        *of(second) = standing(2, 2, 6, false);
+        *of(third) = Standing { confirmed: [(MemberId(1), LogIndex(20))].into(), ..standing(3, 2, 6, false) };
+    });
+    assert_eq!(has_hearsay_among_members_of_kvorum, Step::Wait(Obstacle::Unproven));
+
     let has_forgotten_the_term = step_after(|_, third| {
         third.is_current = true;
         *of(third) = Standing { terms: vec![[200, 900, 44, 199]], ..standing(3, 200, 950, false) };

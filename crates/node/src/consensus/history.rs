@@ -63,6 +63,12 @@ pub(super) struct KnownHistory {
     /// For each member, the highest committed index that it is known to have stored. [`NO_ENTRY_STORED`] marks a
     /// founder of a restored cluster that has stored no entry of that cluster.
     confirmed: BTreeMap<MemberId, LogIndex>,
+    /// Higher confirmations, which this member has heard of but which neither its own log nor its leader backs. Either
+    /// the leader's record is a little old, or the other disks were rolled back, and the leader lacks those entries.
+    ///
+    /// Such a confirmation still exposes an older copy while this member lags. It ends when this member's commit index
+    /// reaches it: raft then protects the entries if they exist, and otherwise it would pass for a proof that they do.
+    hearsay: BTreeMap<MemberId, LogIndex>,
     /// Where each of the most recent terms with a committed entry began.
     terms: BTreeMap<Term, TermStart>,
     /// The term of the last leader that this member has heard.
@@ -116,6 +122,7 @@ impl KnownHistory {
         Self {
             name: None,
             confirmed: BTreeMap::new(),
+            hearsay: BTreeMap::new(),
             terms: BTreeMap::new(),
             followed: Term::default(),
             seed,
@@ -139,6 +146,11 @@ impl KnownHistory {
         }
     }
 
+    fn hear(&mut self, member_id: MemberId, index: LogIndex) {
+        let heard = self.hearsay.entry(member_id).or_default();
+        *heard = index.max(*heard);
+    }
+
     fn add_terms(&mut self, terms: impl Iterator<Item = (Term, TermStart)>) {
         self.terms.extend(terms);
         while self.terms.len() > TERM_STARTS_MAX {
@@ -151,9 +163,15 @@ impl KnownHistory {
     }
 
     /// Encodes the history's name, how far each member has stored the log, and the starts of the last `terms` terms.
-    fn to_message(&self, terms: usize) -> raftpb::History {
-        let confirmations = self
-            .confirmed
+    /// Includes the [hearsay](Self::hearsay) about entries after `hearsay_after`.
+    fn to_message(&self, terms: usize, hearsay_after: LogIndex) -> raftpb::History {
+        let mut confirmed = self.confirmed.clone();
+        for (member_id, heard) in self.hearsay.iter().filter(|(_, heard)| **heard > hearsay_after) {
+            let index = confirmed.entry(*member_id).or_default();
+            *index = (*index).max(*heard);
+        }
+
+        let confirmations = confirmed
             .iter()
             .map(|(member_id, index)| raftpb::Confirmation { member_id: Some(member_id.0), index: Some(index.0) });
         let terms = self.terms.iter().rev().take(terms).map(|(term, start)| start.to_row(*term));
@@ -208,7 +226,7 @@ impl Consensus {
     /// The history to save for [`Self::resume_history`] at the next start. Saving it late, or losing it, is safe for
     /// raft, but some data loss may then go undetected.
     pub fn history(&self) -> raftpb::History {
-        let mut history = self.history.to_message(TERM_STARTS_MAX);
+        let mut history = self.history.to_message(TERM_STARTS_MAX, self.commit_index());
         // Save only the term starts that are committed here: another program may force a new cluster on this log, and
         // write different entries after the commit index.
         history.terms.retain(|start| LogIndex(start.index()) <= self.commit_index());
@@ -226,6 +244,7 @@ impl Consensus {
         // until it is in that list.
         if members.get(self.raw.raft.id).is_some() {
             self.history.confirmed.retain(|member_id, _| members.get(member_id.0).is_some());
+            self.history.hearsay.retain(|member_id, _| members.get(member_id.0).is_some());
         }
 
         if self.role() == Role::Leader {
@@ -285,6 +304,8 @@ impl Consensus {
     pub(super) fn add_history(&mut self, messages: &mut [raftpb::Message]) {
         self.record_own_term();
         let is_due = std::mem::take(&mut self.history.is_due);
+        // Followers take all that a leader says as backed by its log.
+        let hearsay_after = if self.role() == Role::Leader { LogIndex::MAX } else { self.commit_index() };
 
         for message in messages {
             let progress = self.raw.raft.prs().get(message.recipient().0);
@@ -292,9 +313,9 @@ impl Consensus {
             message.history = match message.r#type() {
                 kind if is_passed_on(kind) => None,
                 MessageType::MsgAppResp | MessageType::MsgHeartbeatResp => Some(self.history.name_only()),
-                MessageType::MsgHeartbeat if keeps_up && is_due => Some(self.history.to_message(1)),
+                MessageType::MsgHeartbeat if keeps_up && is_due => Some(self.history.to_message(1, hearsay_after)),
                 kind if keeps_up && is_from_leader(kind) => Some(self.history.name_only()),
-                _ => Some(self.history.to_message(TERM_STARTS_MAX)),
+                _ => Some(self.history.to_message(TERM_STARTS_MAX, hearsay_after)),
             };
             if let Some(history) = &mut message.history {
                 history.uncommitted_term = self.history.uncommitted.map(|start| start.to_row(self.term()));
@@ -465,7 +486,7 @@ impl Consensus {
         let is_believed = !sender_history.unverified() || carries_data;
         if is_believed && is_from_leader(message.r#type()) && Term(message.term()) >= self.term() {
             self.follow(Term(message.term()));
-            self.drop_unbacked_confirmations(sender_history);
+            self.demote_unbacked_confirmations(sender_history);
         }
         if sender_history.not_kept() {
             if is_believed {
@@ -485,11 +506,17 @@ impl Consensus {
         // A sender without this member's history name may belong to another history, so the confirmed indexes that it
         // reports count only if it leads.
         if self.history.name.is_none() || self.history.name == name || is_from_leader(message.r#type()) {
-            // A member that does not lead may only have heard of entries, so it counts as far as it has stored them.
+            // A member that does not lead may only have heard of entries, so it backs only those that it has stored.
             let stored = confirmed_in(sender_history, message.sender());
             let limit = if is_from_leader(message.r#type()) { LogIndex::MAX } else { stored };
             for (member_id, index) in self.valid_confirmations(sender_history) {
-                if self.raw.raft.prs().get(member_id.0).is_some() && !self.is_given_up(index.min(limit)) {
+                if self.raw.raft.prs().get(member_id.0).is_none() {
+                    continue;
+                }
+                if index > limit {
+                    self.history.hear(member_id, index);
+                }
+                if !self.is_given_up(index.min(limit)) {
                     self.history.confirm(member_id, index.min(limit));
                 }
             }
@@ -518,17 +545,20 @@ impl Consensus {
         }
     }
 
-    /// Keeps only the confirmations that this member's committed log or the leader's history backs. A lagging member
-    /// has only heard of the others, and the leader lacks their entries if the other disks were rolled back. If they
-    /// were kept, they would later pass for a proof that the cluster has those entries.
-    fn drop_unbacked_confirmations(&mut self, leaders_history: &raftpb::History) {
+    /// Turns the confirmations that neither this member's committed log nor the leader's history backs into
+    /// [hearsay](KnownHistory::hearsay).
+    fn demote_unbacked_confirmations(&mut self, leaders_history: &raftpb::History) {
         if leaders_history.confirmations.is_empty() {
             return;
         }
 
         let committed = self.commit_index().max(NO_ENTRY_STORED + 1);
-        for (member_id, index) in &mut self.history.confirmed {
-            *index = (*index).min(committed.max(confirmed_in(leaders_history, *member_id)));
+        for (member_id, index) in self.history.confirmed.clone() {
+            let backed = committed.max(confirmed_in(leaders_history, member_id));
+            if index > backed {
+                self.history.confirmed.insert(member_id, backed);
+                self.history.hear(member_id, index);
+            }
         }
     }
 

@@ -89,25 +89,31 @@ fn with_confirmations(kind: MessageType, from: u64, rows: &[(u64, u64)]) -> raft
     message(kind, from, Some(raftpb::History { name: Some(RESTORED.0), confirmations, ..raftpb::History::default() }))
 }
 
+/// How far `member` says that the absent founder has stored the log, if its own commit index is `committed`.
+fn told_of_absent(member: &Consensus, committed: u64) -> u64 {
+    confirmed_in(&member.history.to_message(0, LogIndex(committed)), MemberId(ABSENT)).0
+}
+
 #[test]
-fn a_lagging_member_forgets_confirmations_that_its_next_leader_does_not_know() {
+fn a_confirmation_that_the_leader_does_not_know_lasts_only_while_this_member_lags() {
     let heartbeat = |rows: &[(u64, u64)]| with_confirmations(MessageType::MsgHeartbeat, LEADER, rows);
     let mut lagging = restored_founder();
     lagging.handle_message(heartbeat(&[(LEADER, 100), (ABSENT, 100)])).expect("a valid heartbeat");
     lagging.handle_message(heartbeat(&[])).expect("a heartbeat with the name alone");
-    assert_eq!(lagging.history.confirmed[&MemberId(ABSENT)], LogIndex(100));
+    assert_eq!(told_of_absent(&lagging, 100), 100);
 
-    // The other disks went back to older copies, whose leader has the same term.
+    // The leader has lost its latest record in a power cut, or all other disks went back to older copies.
     lagging.handle_message(heartbeat(&[(LEADER, 20), (ABSENT, 10)])).expect("a valid heartbeat");
-    assert_eq!(lagging.history.confirmed[&MemberId(ABSENT)], LogIndex(10));
+    assert_eq!(confirmed_in(&lagging.history(), MemberId(ABSENT)), LogIndex(100));
+    assert_eq!([99, 100].map(|committed| told_of_absent(&lagging, committed)), [100, 10]);
 }
 
 #[test]
-fn a_candidate_passes_on_confirmations_only_as_far_as_it_has_stored_the_log() {
+fn a_candidate_backs_confirmations_only_as_far_as_it_has_stored_the_log() {
     let mut voter = restored_founder();
     let request = with_confirmations(MessageType::MsgPreVote, LEADER, &[(LEADER, 10), (ABSENT, 100)]);
     voter.handle_message(raftpb::Message { log_term: Some(1), index: Some(10), ..request }).expect("a valid request");
-    assert_eq!(voter.history.confirmed[&MemberId(ABSENT)], LogIndex(10));
+    assert_eq!([99, 100].map(|committed| told_of_absent(&voter, committed)), [100, 10]);
 }
 
 #[test]
@@ -124,7 +130,7 @@ fn a_new_member_learns_the_name_and_the_absent_founders_from_a_posted_append() {
         entries: Vec::new(),
         applied: LogIndex(0),
     });
-    let posted = raftpb::History { unverified: Some(true), ..restored_founder().history.to_message(0) };
+    let posted = raftpb::History { unverified: Some(true), ..restored_founder().history.to_message(0, LogIndex::MAX) };
 
     joiner.handle_message(message(MessageType::MsgHeartbeat, LEADER, Some(posted.clone()))).expect("a valid heartbeat");
     assert_eq!(joiner.history_name(), None, "a heartbeat brings no data");
