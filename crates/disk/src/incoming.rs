@@ -1,17 +1,26 @@
-//! Stores a bbolt database that is being received from another member, like etcd's `snap.SaveDBFrom`. The file is
-//! written under a temporary name, and renamed only when it is complete and durable.
+//! Stores a bbolt database that is being received from another member, until it is imported. The file is temporary: a
+//! start removes it, and the leader then sends the database again.
+//!
+//! bbolt has no checksums, and the import gives its records valid ones. So the checksums of the file's blocks are kept
+//! in memory, and every read verifies them.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use kvorum_api::LogIndex;
 
+use crate::bolt::{BoltError, BoltFile};
 use crate::{DiskError, File, FileSystem, OpenMode};
 
 const TEMPORARY_PREFIX: &str = "tmp";
 
-/// The path of the database received with the snapshot at `index`.
+/// The bytes that one checksum covers: a page of bbolt. A database of 1 GB takes 1 MB of checksums.
+const BLOCK_BYTES: usize = 4096;
+
+/// The path at which etcd keeps the database that it has received with the snapshot at `index`.
 pub fn database_path(folder: &Path, index: LogIndex) -> PathBuf {
     folder.join(format!("{:016x}.snap.db", index.0))
 }
@@ -40,14 +49,14 @@ pub fn remove_incomplete(file_system: &dyn FileSystem, folder: &Path) -> Result<
     Ok(())
 }
 
-/// A database that is being received from another member. Dropping it before [`Self::finish`] removes its file.
+/// A database that is being received from another member. Dropping it removes its file.
 pub struct IncomingDatabase {
     file_system: Arc<dyn FileSystem>,
-    folder: PathBuf,
-    temporary: PathBuf,
+    path: PathBuf,
     file: Box<dyn File>,
     length: u64,
-    finished: bool,
+    /// The CRC-32C of each block. The last block may be short.
+    checksums: Vec<u32>,
 }
 
 impl IncomingDatabase {
@@ -55,71 +64,155 @@ impl IncomingDatabase {
     pub fn create(file_system: Arc<dyn FileSystem>, folder: &Path) -> Result<IncomingDatabase, DiskError> {
         static CREATED: AtomicU64 = AtomicU64::new(0);
         let number = CREATED.fetch_add(1, Ordering::Relaxed);
-        let temporary = folder.join(format!("{TEMPORARY_PREFIX}{}-{number}", std::process::id()));
-        let file = file_system.open(&temporary, OpenMode::CreateEmpty).map_err(DiskError::at("create", &temporary))?;
-        Ok(IncomingDatabase { file_system, folder: folder.to_owned(), temporary, file, length: 0, finished: false })
+        let path = folder.join(format!("{TEMPORARY_PREFIX}{}-{number}", std::process::id()));
+        let file = file_system.open(&path, OpenMode::CreateEmpty).map_err(DiskError::at("create", &path))?;
+        Ok(IncomingDatabase { file_system, path, file, length: 0, checksums: Vec::new() })
     }
 
     /// Appends a chunk.
     pub fn write(&mut self, chunk: &[u8]) -> Result<(), DiskError> {
-        self.file.write_at(self.length, chunk).map_err(DiskError::at("write", &self.temporary))?;
+        self.file.write_at(self.length, chunk).map_err(DiskError::at("write", &self.path))?;
+
+        let missing = (self.length.next_multiple_of(BLOCK_BYTES as u64) - self.length) as usize;
+        let (end_of_block, rest) = chunk.split_at(missing.min(chunk.len()));
+        if let Some(last) = self.checksums.last_mut() {
+            *last = crc32c::crc32c_append(*last, end_of_block);
+        }
+        self.checksums.extend(rest.chunks(BLOCK_BYTES).map(crc32c::crc32c));
         self.length += chunk.len() as u64;
         Ok(())
     }
 
-    /// Makes the database durable under its final name, and returns its path and the number of bytes received. If the
-    /// file for this index already exists, it is kept, as in etcd.
-    pub fn finish(mut self, index: LogIndex) -> Result<(PathBuf, u64), DiskError> {
-        let path = database_path(&self.folder, index);
-        self.file.sync_all().map_err(DiskError::at("sync", &self.temporary))?;
-        if !self.file_system.exists(&path).map_err(DiskError::at("look for", &path))? {
-            self.file_system.rename(&self.temporary, &path).map_err(DiskError::at("rename", &self.temporary))?;
-            self.finished = true;
-            self.file_system.sync_directory(&self.folder).map_err(DiskError::at("sync", &self.folder))?;
-        }
-        Ok((path, self.length))
+    /// The number of bytes received.
+    pub fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// Opens the complete database. A read fails if the disk returns other bytes than were received.
+    pub fn open(&self) -> Result<BoltFile, BoltError> {
+        BoltFile::of(Box::new(self.verified()?), &self.path)
+    }
+
+    fn verified(&self) -> Result<VerifiedFile, DiskError> {
+        let file = self.file_system.open(&self.path, OpenMode::Read).map_err(DiskError::at("open", &self.path))?;
+        Ok(VerifiedFile { file, length: self.length, checksums: self.checksums.clone() })
     }
 }
 
 impl Drop for IncomingDatabase {
     fn drop(&mut self) {
-        if !self.finished {
-            // If the removal fails, the next start removes the file.
-            drop(self.file_system.remove_file(&self.temporary));
+        // If the removal fails, the next start removes the file.
+        drop(self.file_system.remove_file(&self.path));
+    }
+}
+
+/// A file that can only be read, and that compares each block with its checksum.
+struct VerifiedFile {
+    file: Box<dyn File>,
+    length: u64,
+    checksums: Vec<u32>,
+}
+
+impl File for VerifiedFile {
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let end = self.length.min(offset.saturating_add(buffer.len() as u64));
+        if end <= offset {
+            return Ok(0);
         }
+
+        let block = BLOCK_BYTES as u64;
+        let first = offset / block;
+        let mut blocks = vec![0; (end.next_multiple_of(block).min(self.length) - first * block) as usize];
+        let read = self.file.read_at(first * block, &mut blocks)?;
+        let found = blocks.chunks(BLOCK_BYTES).map(crc32c::crc32c);
+        if read < blocks.len() || found.zip(&self.checksums[first as usize..]).any(|(found, kept)| found != *kept) {
+            let text = "the disk returned other bytes than were received; check the disk";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+
+        let wanted = (end - offset) as usize;
+        buffer[..wanted].copy_from_slice(&blocks[(offset % block) as usize..][..wanted]);
+        Ok(wanted)
+    }
+
+    fn length(&self) -> io::Result<u64> {
+        Ok(self.length)
+    }
+
+    fn write_at(&self, _: u64, _: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn set_length(&self, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn sync_data(&self) -> io::Result<Duration> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn sync_all(&self) -> io::Result<Duration> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn try_lock(&self) -> io::Result<bool> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use kvorum_base::random::Random;
+
     use super::*;
     use crate::RealFileSystem;
+    use crate::file::SimulatedFileSystem;
 
     #[test]
-    fn only_complete_databases_get_their_final_name() {
+    fn no_received_database_outlasts_its_import_or_a_start() {
         let folder = tempfile::tempdir().expect("a folder");
         let files: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
         let names = || RealFileSystem.list(folder.path()).expect("the folder is there");
-        let mut first = IncomingDatabase::create(Arc::clone(&files), folder.path()).expect("created");
+        let first = IncomingDatabase::create(Arc::clone(&files), folder.path()).expect("created");
         let second = IncomingDatabase::create(Arc::clone(&files), folder.path()).expect("created");
-        first.write(b"data").expect("written");
-        first.write(b"base").expect("written");
         assert_eq!(names().len(), 2);
         drop(second);
-        let (path, length) = first.finish(LogIndex(0x1f)).expect("finished");
-        assert_eq!((names(), length), (vec!["000000000000001f.snap.db".to_owned()], 8));
-        assert_eq!(std::fs::read(path).expect("readable"), b"database");
+        assert_eq!(names().len(), 1);
 
-        let mut again = IncomingDatabase::create(Arc::clone(&files), folder.path()).expect("created");
-        again.write(b"other").expect("written");
-        let (path, length) = again.finish(LogIndex(0x1f)).expect("finished");
-        assert_eq!((names().len(), length), (1, 5));
-        assert_eq!(std::fs::read(path).expect("readable"), b"database", "the first one stays");
-
-        for name in ["tmp123", "tmp123-4", "tmp-123-4.db", "tmp-db"] {
+        std::mem::forget(first);
+        for name in ["tmp123", "tmp123-4", "tmp-123-4.db", "tmp-db", "000000000000001f.snap.db"] {
             std::fs::write(folder.path().join(name), b"x").expect("written");
         }
         remove_incomplete(&*files, folder.path()).expect("removed");
-        assert_eq!(names().len(), 1);
+        assert_eq!(names(), ["000000000000001f.snap.db"]);
+    }
+
+    #[test]
+    fn a_read_returns_the_received_bytes_or_fails() {
+        let mut random = Random::new(1);
+        for _ in 0..50 {
+            let disk = SimulatedFileSystem::new();
+            disk.create_directories(Path::new("/snap")).expect("created");
+            let mut incoming = IncomingDatabase::create(Arc::new(disk.clone()), Path::new("/snap")).expect("created");
+            let mut sent = Vec::new();
+            for _ in 0..5 {
+                let length = *random.pick(&[1, 100, 4095, 4096, 10_000]).expect("a choice");
+                let chunk: Vec<u8> = (0..length).map(|_| random.number() as u8).collect();
+                incoming.write(&chunk).expect("written");
+                sent.extend(chunk);
+            }
+
+            let at = random.below(sent.len() as u64) as usize;
+            let read = |from: usize| {
+                let mut bytes = vec![0; 5_000];
+                let count = incoming.verified().expect("opened").read_at(from as u64, &mut bytes)?;
+                io::Result::Ok(bytes[..count].to_vec())
+            };
+            assert_eq!(read(at).expect("intact"), sent[at..sent.len().min(at + 5_000)]);
+            assert!(read(sent.len()).expect("the end").is_empty());
+
+            disk.tamper(&incoming.path, |bytes| bytes[at] ^= 4);
+            assert!(read(at).is_err() && read(at.saturating_sub(4_999)).is_err());
+        }
     }
 }

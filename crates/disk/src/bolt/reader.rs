@@ -77,6 +77,11 @@ impl BoltFile {
     /// Opens a file and uses the newer of its valid meta pages.
     pub fn open(file_system: &dyn FileSystem, path: &Path) -> Result<Self, BoltError> {
         let file = file_system.open(path, OpenMode::Read).map_err(DiskError::at("open", path))?;
+        Self::of(file, path)
+    }
+
+    /// As [`Self::open`], for a file that is open already. `path` names it in errors.
+    pub(crate) fn of(file: Box<dyn File>, path: &Path) -> Result<Self, BoltError> {
         let length = file.length().map_err(DiskError::at("read", path))?;
         let meta = read_meta(&*file, path, length)?;
         Ok(Self { file, path: path.to_owned(), length, meta })

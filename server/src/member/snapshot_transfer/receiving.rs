@@ -4,15 +4,13 @@
 //! disk first.
 
 use std::io::Read;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use kvorum_api::raftpb;
 use kvorum_base::ids::to_hex;
 use kvorum_disk::IncomingDatabase;
-use kvorum_disk::bolt::BoltFile;
 use kvorum_disk::lmdb::{ImportStep, RecordStream, Records, record_bytes};
 use kvorum_peer::limits::PEER_SNAPSHOT_PIECE_BYTES;
 use kvorum_peer::{DatabaseFormat, IncomingSnapshot};
@@ -33,54 +31,28 @@ impl Snapshots {
         if database.format == DatabaseFormat::Records {
             return self.import(core, message, |message| {
                 let records = RecordStream::new(&mut database);
-                let (prepared, sync) = self.prepare(core, &records, TaskKind::Receiving, bytes)?;
-                record_saved(core, message, bytes, began, sync);
+                let prepared = self.prepare(core, &records, TaskKind::Receiving, bytes)?;
+                record_saved(core, message, bytes, began);
                 Ok(prepared)
             });
         }
 
-        let (file, bytes) = self.save(core, &message, &mut database)?;
-        let imported = self.import(core, message, |_| {
-            let records = BoltFile::open(&*self.file_system, &file)?;
-            Ok(self.prepare(core, &records, TaskKind::Importing, bytes)?.0)
-        });
-        self.remove(&file);
-        imported
+        let file = self.save(core, &mut database)?;
+        record_saved(core, &message, file.length(), began);
+        self.import(core, message, |_| self.prepare(core, &file.open()?, TaskKind::Importing, file.length()))
     }
 
-    /// Saves an incoming bbolt file to the snapshot folder. Returns the file's path and length.
-    fn save(
-        &self,
-        core: &Core,
-        message: &raftpb::Message,
-        database: &mut IncomingSnapshot,
-    ) -> anyhow::Result<(PathBuf, u64)> {
-        let began = Instant::now();
+    /// Saves an incoming bbolt file to the snapshot folder.
+    fn save(&self, core: &Core, database: &mut IncomingSnapshot) -> anyhow::Result<IncomingDatabase> {
         let task = core.records.tasks.begin(TaskKind::Receiving);
         let mut file = IncomingDatabase::create(Arc::clone(&self.file_system), &self.folder)?;
 
         let mut piece = vec![0; PEER_SNAPSHOT_PIECE_BYTES];
-        let mut bytes = 0;
         while let count @ 1.. = database.read(&mut piece)? {
             file.write(&piece[..count])?;
-            bytes += count as u64;
-            task.record(bytes, database.length);
+            task.record(file.length(), database.length);
         }
-
-        let written = Instant::now();
-        let saved = file.finish(index_of(message))?;
-        record_saved(core, message, bytes, began, written.elapsed());
-        Ok(saved)
-    }
-
-    fn remove(&self, file: &Path) {
-        if let Err(error) = self.file_system.remove_file(file) {
-            tracing::warn!(
-                path = %file.display(),
-                error = %error,
-                "failed to remove a received database file; delete it to free its space"
-            );
-        }
+        Ok(file)
     }
 
     /// Imports a database with `prepare`, and lets raft install it. Skips the import if raft does not need the
@@ -122,14 +94,8 @@ impl Snapshots {
     }
 
     /// Writes `records`, of about `total` bytes, into a new database. Then reads them back, to verify them and to build
-    /// the key index. Also returns the time between writing and reading, which is the time of the sync.
-    fn prepare(
-        &self,
-        core: &Core,
-        records: &dyn Records,
-        kind: TaskKind,
-        total: u64,
-    ) -> anyhow::Result<(Prepared, Duration)> {
+    /// the key index.
+    fn prepare(&self, core: &Core, records: &dyn Records, kind: TaskKind, total: u64) -> anyhow::Result<Prepared> {
         crate::huge_pages::allow_if_large(total);
         let config = core.machine().writer().config().clone();
         let mut revisions = StoredRevisions::new(config.value_budget_bytes, IndexWorkers::new());
@@ -154,9 +120,10 @@ impl Snapshots {
             }
         })?;
 
-        let sync = sync.unwrap_or_else(|| written.elapsed());
+        // The new database is synced between writing and reading.
+        core.metrics.received_database_fsync_seconds.observe_duration(sync.unwrap_or_else(|| written.elapsed()));
         let received = Received::with(&config, &*generation.received(), revisions)?;
-        Ok((Prepared { generation, received }, sync))
+        Ok(Prepared { generation, received })
     }
 }
 
@@ -169,9 +136,8 @@ impl Drop for Receiving<'_> {
     }
 }
 
-fn record_saved(core: &Core, message: &raftpb::Message, bytes: u64, began: Instant, sync: Duration) {
+fn record_saved(core: &Core, message: &raftpb::Message, bytes: u64, began: Instant) {
     core.metrics.received_database_seconds.observe_duration(began.elapsed());
-    core.metrics.received_database_fsync_seconds.observe_duration(sync);
     tracing::info!(
         local_member_id = to_hex(core.config.member_id),
         remote_snapshot_sender_id = to_hex(message.from()),

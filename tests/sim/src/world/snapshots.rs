@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kvorum_api::{LogIndex, raftpb};
-use kvorum_disk::bolt::{BoltError, BoltFile, BoltWriter, Walk};
+use kvorum_disk::bolt::{BoltError, BoltWriter, Walk};
 use kvorum_disk::file::{SimulatedFileSystem, read_whole};
 use kvorum_disk::{DiskError, FileSystem, IncomingDatabase, OpenMode};
 use kvorum_replica::durable::{Append, Install, SaveFile};
@@ -80,7 +80,7 @@ impl World {
         let accepts = self.machines[receiver].running.is_some() && !self.knows_as_removed(receiver, message.sender());
         let target = accepts.then_some(receiver);
         let received = match target {
-            Some(machine) => receive_database(&self.machines[machine].disk, LogIndex(index), database)?,
+            Some(machine) => receive_database(&self.machines[machine].disk, database)?,
             None => None,
         };
         let step = Step::SnapshotReported { to: message.recipient(), arrived: received.is_some() };
@@ -151,30 +151,23 @@ fn write_database(disk: &SimulatedFileSystem, contents: &MemoryBackend) -> Resul
 }
 
 /// Saves the received file on the receiver's disk, and reads it. Returns `None` if the disk failed.
-fn receive_database(
-    disk: &SimulatedFileSystem,
-    index: LogIndex,
-    file: &[u8],
-) -> Result<Option<MemoryBackend>, Violation> {
+fn receive_database(disk: &SimulatedFileSystem, file: &[u8]) -> Result<Option<MemoryBackend>, Violation> {
     let store = || {
         let mut incoming = IncomingDatabase::create(Arc::new(disk.clone()), Path::new(machine::DATABASE_FOLDER))?;
         for chunk in file.chunks(CHUNK_BYTES) {
             incoming.write(chunk)?;
         }
-        incoming.finish(index)
+        Ok::<_, DiskError>(incoming)
     };
-    let Ok((path, _)) = store() else { return Ok(None) };
-    let read = read_database(disk, &path);
-    // As in the server: a file left behind does no harm, except that the next database with the same index is
-    // discarded.
-    drop(disk.remove_file(&path));
+    let Ok(incoming) = store() else { return Ok(None) };
+    let read = read_database(&incoming);
     read.map(Some).map_err(|error| Violation::new("databases arrive as they were sent", error.to_string()))
 }
 
-fn read_database(disk: &SimulatedFileSystem, path: &Path) -> Result<MemoryBackend, BoltError> {
+fn read_database(incoming: &IncomingDatabase) -> Result<MemoryBackend, BoltError> {
     let contents = MemoryBackend::new();
     let mut bucket = None;
-    BoltFile::open(disk, path)?.walk(true, |step| {
+    incoming.open()?.walk(true, |step| {
         match step {
             Walk::Begin { name, .. } => {
                 bucket = Bucket::ALL.into_iter().find(|bucket| bucket.name().as_bytes() == name)
