@@ -3,8 +3,8 @@
 //! A plain `BTreeMap` of entries would waste memory. It stores each key next to its entry, and its nodes stay about
 //! half empty if keys arrive in ascending order, as they mostly do. Here a `BTreeMap` holds chunks of up to
 //! [`CHUNK_KEYS`] entries. The map key of a chunk is its *bound*, a lower bound for the chunk's keys; the first bound
-//! is the empty key. An insertion behind a full chunk starts a new chunk, and an insertion inside a full chunk splits
-//! it in half.
+//! is the empty key. An insertion behind a full chunk moves its last quarter to a new chunk, and an insertion inside a
+//! full chunk splits it in half.
 //!
 //! A key is stored inside its encoded value, which is often not in the CPU cache. So each entry also holds the key's
 //! *head*: the first few bytes after the prefix that all keys of the chunk share. A search compares heads, and rarely
@@ -378,19 +378,18 @@ impl Chunk {
             return None;
         }
 
-        // An insertion behind the last entry leaves the chunk full and starts a new one: keys mostly arrive in
-        // ascending order.
-        let middle = if position == CHUNK_KEYS { CHUNK_KEYS } else { CHUNK_KEYS / 2 };
+        // Keys mostly arrive in ascending order, so an insertion behind the last entry leaves most entries in this chunk.
+        // If it left all, keys that arrive in descending order would each start a chunk.
+        let is_append = position == CHUNK_KEYS;
+        let middle = if is_append { CHUNK_KEYS / 4 * 3 } else { CHUNK_KEYS / 2 };
         let mut upper = Self { entries: self.entries.split_off(middle), ..Self::default() };
         let (half, position) = if position < middle { (&mut *self, position) } else { (&mut upper, position - middle) };
         half.entries.reserve_exact(CHUNK_GROWTH_KEYS);
         half.entries.insert(position, entry);
 
         upper.summarize();
-        if middle < CHUNK_KEYS {
-            self.entries.shrink_to(middle + CHUNK_GROWTH_KEYS);
-            self.summarize();
-        }
+        self.entries.shrink_to(if is_append { middle } else { middle + CHUNK_GROWTH_KEYS });
+        self.summarize();
         Some(upper)
     }
 
@@ -632,12 +631,17 @@ mod tests {
     }
 
     #[test]
-    fn ascending_keys_fill_their_chunks() {
-        let mut table = KeyTable::new();
-        for number in 0..10_000u32 {
-            let key = format!("{number:08}").into_bytes();
-            table.update(&key, |_| (Some(entry(&key)), ()));
-        }
-        assert_eq!(table.chunks.len(), 10_000usize.div_ceil(CHUNK_KEYS));
+    fn no_order_of_keys_leaves_chunks_nearly_empty() {
+        let keys_per_chunk = |number_of: fn(u32) -> u32| {
+            let mut table = KeyTable::new();
+            for number in (0..CHUNK_KEYS as u32).chain((0..10_000).map(|place| 100 + number_of(place))) {
+                let key = format!("{number:08}").into_bytes();
+                table.update(&key, |_| (Some(entry(&key)), ()));
+            }
+            10_000 / table.chunks.len()
+        };
+        assert!(keys_per_chunk(|place| place) >= 47);
+        assert!(keys_per_chunk(|place| 10_000 - place) >= 30);
+        assert!(keys_per_chunk(|place| 10_001 - (place ^ 1)) >= 16, "descending pairs of ascending keys");
     }
 }
