@@ -460,11 +460,7 @@ impl Generation {
         }
 
         let (page_bytes, record_bytes) = self.write(batch).map_err(|error| {
-            let mut error = self.error("write", error);
-            // LMDB reports a full disk as an input/output error, so the message also states the free space.
-            if let Ok(available) = available_bytes(self.directory()) {
-                error.0 += &format!("; the disk has {available} bytes left");
-            }
+            let error = self.error("write", error);
             *failure = Some(error.clone());
             error
         })?;
@@ -566,7 +562,14 @@ fn open_error(directory: &Path, error: heed::Error) -> BackendError {
 }
 
 fn backend_error(operation: &str, directory: &Path, error: heed::Error) -> BackendError {
-    let advice = map_size::advice(&error);
+    let mut advice = map_size::advice(&error);
+    // LMDB reports a full disk as an input/output error, so the message also states the free space.
+    let code = if let heed::Error::Io(error) = &error { error.raw_os_error() } else { None };
+    if matches!(code, Some(libc::EIO | libc::ENOSPC | libc::EDQUOT | libc::EFBIG))
+        && let Ok(available) = available_bytes(directory)
+    {
+        advice += &format!("; the disk has {available} bytes left");
+    }
     BackendError(format!("cannot {operation} {}: {error}{advice}", directory.join(DATA_FILE).display()))
 }
 
