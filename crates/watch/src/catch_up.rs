@@ -204,7 +204,7 @@ impl CatchUp {
         loop {
             self.inner.state.borrow_mut().cancel_unpinned(group, window.compact_revision);
             let pin = self.pin_of(group);
-            let slice = self.plan(group, window, start);
+            let mut slice = self.plan(group, window, start);
             let history = self.source(pin.as_ref());
             if slice.is_large {
                 let delivered = large::deliver(&self.inner, history, group, &window.batches[start]).await;
@@ -220,7 +220,10 @@ impl CatchUp {
                     Ok(values) => values,
                     Err(failure) => return Err((group, failure)),
                 };
-                assert_eq!(values.len(), places.len(), "every request must get one value");
+                if let Some((unanswered, _)) = places.get(values.len()) {
+                    slice.end = *unanswered as usize;
+                    slice.next = window.batches[slice.end].revision;
+                }
                 // During the read, watchers may have left and their numbers may have been reused, so match the events
                 // again.
                 self.match_batches(group, &window.batches, start, slice.end, usize::MAX);

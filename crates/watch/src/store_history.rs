@@ -5,6 +5,9 @@ use kvorum_store::{HistoryError, KvBytes, Reader};
 
 use super::history::{HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest};
 
+/// One read of previous values begins no further revision once they have reached this size.
+const PREVIOUS_BYTES_MAX: usize = 4 << 20;
+
 /// Reads the store's history on a pool of blocking threads, so that the connection thread does not wait for the
 /// backend.
 #[derive(Clone)]
@@ -22,7 +25,20 @@ impl HistorySource for StoreHistory {
 
     fn previous_values(&self, requests: Vec<PreviousRequest>) -> HistoryFuture<Vec<Option<KvBytes>>> {
         let reader = self.0.clone();
-        read(move || requests.iter().map(|request| previous_value(&reader, request)).collect())
+        read(move || {
+            let (mut values, mut bytes) = (Vec::new(), 0);
+            for revision in requests.chunk_by(|left, right| left.revision == right.revision) {
+                if bytes >= PREVIOUS_BYTES_MAX {
+                    break;
+                }
+                for request in revision {
+                    let value = previous_value(&reader, request)?;
+                    bytes += value.as_ref().map_or(0, |value| value.len());
+                    values.push(value);
+                }
+            }
+            Ok(values)
+        })
     }
 }
 

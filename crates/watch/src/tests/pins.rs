@@ -229,3 +229,28 @@ fn a_compaction_does_not_strip_events_of_their_previous_values() {
         assert_eq!(previous(1).await, Ok(vec![None]), "as in etcd, for the compacted revision itself");
     });
 }
+
+#[test]
+fn large_previous_values_are_read_a_few_revisions_at_a_time() {
+    run(|| async {
+        let mut member = Member::new(usize::MAX, 0, WatchLimits::default());
+        for value in (0..12).flat_map(|_| [vec![0; 1 << 20], Vec::new()]) {
+            let put = PutRequest { key: "big".into(), value: value.into(), ..Default::default() };
+            member.apply(&InternalRaftRequest { put: Some(put), ..Default::default() });
+        }
+
+        let history = StoreHistory(member.writer.reader());
+        let window = history.history(2 + KEYS as i64, 1).await.unwrap();
+        let request = |number: i64| PreviousRequest {
+            kv: window.batches[0].events[0].kv.clone(),
+            revision: window.next + 2 * number,
+        };
+        assert_eq!(history.previous_values((0..12).map(request).collect()).await.unwrap().len(), 4);
+
+        let mut client = member.world.client();
+        client.watched(WatchCreateRequest { start_revision: window.next, prev_kv: true, ..create("big") }).await;
+        let lengths: Vec<_> =
+            client.events(23).await.iter().map(|event| event.prev_kv.as_ref().unwrap().value.len()).collect();
+        assert_eq!(lengths, [1 << 20, 0].repeat(12)[..23]);
+    });
+}

@@ -145,7 +145,9 @@ impl HistorySource for History {
             let answer = |request: &PreviousRequest| {
                 store.value_before(kvorum_store::event::key_of(&request.kv), request.revision)
             };
-            Ok(requests.iter().map(answer).collect())
+            // As a store with large values does, answer only for the first revisions.
+            let revisions = requests.chunk_by(|left, right| left.revision == right.revision).take(3);
+            Ok(revisions.flatten().map(answer).collect())
         })
     }
 }
