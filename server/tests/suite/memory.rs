@@ -1,10 +1,13 @@
 //! The memory of the program `kvorum`, as the kernel counts it.
 
 use kvorum_api::etcdserverpb::{self as pb, request_op::Request};
+use kvorum_api::framing::frame_of;
 use kvorum_testkit::client::put;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::usage::{self, Memory};
 use kvorum_testkit::{run, tools, wait};
+use prost::Message;
+use tokio::net::TcpStream;
 
 /// A start holds the key of each stored revision until it has sorted them. Without requests, nothing else would make
 /// the allocator return that memory.
@@ -27,4 +30,53 @@ fn an_idle_member_returns_the_memory_that_only_its_start_needed() {
         let is_returned = |memory: &Memory| memory.anonymous_bytes < memory.peak_bytes / 2;
         wait::until_value("the memory is less than half of its peak", memory, is_returned).await;
     });
+}
+
+#[test]
+fn a_long_list_is_not_in_memory_as_a_whole_whatever_its_options() {
+    const KEYS: usize = 120;
+    const VALUE_BYTES: usize = 1 << 20;
+    run(async {
+        let member = Member::start(&tools::kvorum(), &["--value-budget-bytes=0"]).expect("the member starts");
+        for number in 0..KEYS {
+            member.client().put(&format!("key-{number:03}"), &"v".repeat(VALUE_BYTES)).await;
+        }
+        let memory = || usage::memory(member.process_id()).expect("the member runs").anonymous_bytes as usize;
+
+        let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+        let filtered = pb::RangeRequest { min_mod_revision: 1, ..all.clone() };
+        let descending = pb::RangeRequest { sort_order: pb::range_request::SortOrder::Descend.into(), ..all.clone() };
+        for request in [all, filtered, descending] {
+            let before = memory();
+            let mut body = begin_range(&member, &request).await;
+            let added = memory().saturating_sub(before);
+            assert!(added < KEYS * VALUE_BYTES / 2, "{added} bytes for {request:?}");
+
+            let mut reply = Vec::new();
+            while let Some(chunk) = body.data().await {
+                let chunk = chunk.expect("a part of the reply");
+                body.flow_control().release_capacity(chunk.len()).expect("the window opens");
+                reply.extend_from_slice(&chunk);
+            }
+            let reply = pb::RangeResponse::decode(&reply[5..]).expect("a whole reply");
+            assert_eq!((reply.kvs.len(), reply.count, reply.more), (KEYS, KEYS as i64, false));
+            assert_eq!(reply.header.expect("a header").revision, 1 + KEYS as i64);
+            assert_eq!(reply.kvs[0].key, if request.sort_order == 0 { "key-000" } else { "key-119" });
+        }
+    });
+}
+
+/// Sends a range, and returns its unread reply once the headers have arrived.
+async fn begin_range(member: &Member, request: &pb::RangeRequest) -> h2::RecvStream {
+    let socket = TcpStream::connect(member.url().trim_start_matches("http://")).await.expect("the port is open");
+    let mut settings = h2::client::Builder::new();
+    settings.initial_window_size(1 << 20).initial_connection_window_size(1 << 20);
+    let (sender, connection) = settings.handshake(socket).await.expect("a handshake");
+    tokio::spawn(connection);
+
+    let head = http::Request::post("http://member/etcdserverpb.KV/Range").header("content-type", "application/grpc");
+    let mut sender = sender.ready().await.expect("a free stream");
+    let (response, mut stream) = sender.send_request(head.body(()).expect("valid"), false).expect("sent");
+    stream.send_data(frame_of(request), true).expect("sent");
+    response.await.expect("a reply").into_body()
 }

@@ -1,4 +1,5 @@
-//! Replies that still need reads: those of read-only transactions, and those of log entries that read too much.
+//! Replies that still need reads: those of read-only transactions, of long ranges, and of log entries that read too
+//! much.
 //!
 //! For example, a transaction puts one key and reads a million. Reading them while the entry is applied would delay all
 //! later entries, so the range is deferred, and a pin keeps its revision from being compacted. Deferred reads run in
@@ -200,6 +201,16 @@ impl PendingReply {
         Self { revision, undecided, ..Self::new(shared, pin, Reply::Empty, Vec::new()) }
     }
 
+    /// Starts a range again, at the same revision, after its reply has turned out too long to be in memory as a whole.
+    ///
+    /// # Panics
+    /// If the cursor was done from the start.
+    pub fn of_range(cursor: RangeCursor, request: RangeRequest) -> Self {
+        let (shared, pin, view) = cursor.into_view().expect("the range has keys left to read");
+        let reply = Reply::DeferredPart(DeferredPart { read: 0, place: ReplyField::Range });
+        Self { revision: view.revision, ..Self::new(&shared, pin, reply, vec![PendingRead::new(request, view)]) }
+    }
+
     fn new(shared: &Arc<SharedStore>, pin: Pin, reply: Reply, reads: Vec<PendingRead>) -> Self {
         Self {
             shared: shared.clone(),
@@ -221,9 +232,10 @@ impl PendingReply {
         self.revision
     }
 
-    /// Bytes of keys and values that the reads have found so far.
+    /// Bytes of keys and values that the reads have found so far, or that the current read holds to sort by them.
     pub fn found_bytes(&self) -> usize {
-        self.found_bytes + self.cursor.as_ref().and_then(RangeCursor::counted_bytes).unwrap_or(0)
+        let found = self.found_bytes + self.cursor.as_ref().and_then(RangeCursor::counted_bytes).unwrap_or(0);
+        found.max(self.cursor.as_ref().map_or(0, RangeCursor::sort_value_bytes))
     }
 
     /// Bytes of read results that this reply currently holds in memory.

@@ -1,10 +1,11 @@
-//! Replies that still need reads: from read-only transactions, and from applied entries that return more than could be
+//! Replies that still need reads: from read-only transactions, from long ranges, and from applied entries that return more than could be
 //! read at once. They are read in slices, so that the thread can serve other calls in between, and are never completely
 //! in memory.
 
 use bytes::Bytes;
 use kvorum_api::EtcdError;
 use kvorum_store::{PendingReply, Progress, ReplyPieces};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::store_reply::StoreReply;
 use crate::front::thread::{on_reader_pool, timed_read};
@@ -30,19 +31,29 @@ pub fn answer(reply: StoreReply, mut pending: PendingReply) {
     }
 }
 
-async fn finish(mut reply: StoreReply, pending: PendingReply, progress: Progress, mut held: BufferedBytesGuard) {
+async fn finish(reply: StoreReply, pending: PendingReply, progress: Progress, held: BufferedBytesGuard) {
     let permit = reply.turn().await;
     // Its own bytes are no reason to refuse a reply.
-    held.set(0);
+    drop(held);
     if reply.is_overloaded() {
         return reply.fail(EtcdError::RequestTooManyRequests.into());
     }
+    read_and_send(reply, pending, progress, permit).await;
+}
+
+/// Finishes a reply that has its turn to be read.
+pub async fn read_and_send(
+    mut reply: StoreReply,
+    pending: PendingReply,
+    progress: Progress,
+    permit: OwnedSemaphorePermit,
+) {
     let pending = match read(&mut reply, pending, progress).await {
         Ok(Some(pending)) => pending,
         Ok(None) => return,
         Err(status) => return reply.fail(status),
     };
-    held.set(pending.held_bytes());
+    let _held = reply.count(pending.held_bytes());
     drop(permit);
     let revision = pending.revision();
     match pending.into_short_reply() {

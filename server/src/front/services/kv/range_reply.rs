@@ -6,13 +6,14 @@ use bytes::Bytes;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::RangeRequest;
 use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
-use kvorum_store::{Progress, RangeCursor, RangeMeasurement, RangeReply};
+use kvorum_store::{PendingReply, Progress, RangeCursor, RangeMeasurement, RangeReply};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::pending_reply;
 use super::store_reply::StoreReply;
 use crate::front::thread::{StreamedCall, on_reader_pool, read_status, timed_read};
 use crate::front::transport::{BufferedBytesGuard, HEAD_BYTES, Status, StreamResponder, begin_frame, finish_head};
-use crate::limits::{BACKEND_SLICE_BYTES, MEASURE_SLICE_KEYS, RANGE_SLICE_BYTES};
+use crate::limits::{BACKEND_SLICE_BYTES, COLLECTED_RANGE_BYTES_MAX, MEASURE_SLICE_KEYS, RANGE_SLICE_BYTES};
 
 pub fn answer(reply: StoreReply, request: &RangeRequest) {
     let cursor = match reply.context.core.reader.range(request) {
@@ -21,14 +22,15 @@ pub fn answer(reply: StoreReply, request: &RangeRequest) {
     };
     // A sorted reply is completely in memory before its first slice is sent, so it needs a permit from the start.
     if request.range_end.is_empty() || is_in_key_order(request) {
-        return advance(reply, cursor, None);
+        return advance(reply, request, cursor, None);
     }
     if let Ok(permit) = Arc::clone(&reply.context.replies.long_turns).try_acquire_owned() {
-        return advance(reply, cursor, Some(permit));
+        return advance(reply, request, cursor, Some(permit));
     }
+    let request = request.clone();
     tokio::task::spawn_local(async move {
         let permit = reply.turn().await;
-        advance(reply, cursor, Some(permit));
+        advance(reply, &request, cursor, Some(permit));
     });
 }
 
@@ -38,7 +40,7 @@ pub fn is_in_key_order(request: &RangeRequest) -> bool {
         || (request.sort_target == i32::from(SortTarget::Key) && request.sort_order == i32::from(SortOrder::Ascend))
 }
 
-fn advance(reply: StoreReply, mut cursor: RangeCursor, permit: Option<OwnedSemaphorePermit>) {
+fn advance(reply: StoreReply, request: &RangeRequest, mut cursor: RangeCursor, permit: Option<OwnedSemaphorePermit>) {
     if reply.is_overloaded() {
         return reply.fail(EtcdError::RequestTooManyRequests.into());
     }
@@ -46,16 +48,17 @@ fn advance(reply: StoreReply, mut cursor: RangeCursor, permit: Option<OwnedSemap
         Ok(Progress::Done) => reply.send_range(Vec::new(), cursor.finish()),
         Ok(progress) => {
             let first_slice = reply.count(cursor.encoded_len());
-            tokio::task::spawn_local(finish(reply, cursor, progress, permit, first_slice));
+            tokio::task::spawn_local(finish(reply, request.clone(), cursor, progress, permit, first_slice));
         }
         Err(error) => reply.fail_to_read(&error),
     }
 }
 
 /// Answers a range that takes more than one slice: streams it if its length can be computed in advance, otherwise
-/// collects it first.
+/// collects it first, unless it turns out too long for that.
 async fn finish(
     mut reply: StoreReply,
+    request: RangeRequest,
     cursor: RangeCursor,
     progress: Progress,
     permit: Option<OwnedSemaphorePermit>,
@@ -78,8 +81,11 @@ async fn finish(
     let collected = collect_range(&mut reply, cursor, progress).await;
     drop(first_slice);
     match collected {
-        Ok(Some((pieces, last))) => reply.send_range(pieces, last),
-        Ok(None) => {}
+        Ok(Collected::Whole(pieces, last)) => reply.send_range(pieces, last),
+        Ok(Collected::TooLong(cursor)) => {
+            pending_reply::read_and_send(reply, PendingReply::of_range(cursor, request), Progress::More, permit).await;
+        }
+        Ok(Collected::Abandoned) => {}
         Err(status) => reply.fail(status),
     }
 }
@@ -104,41 +110,40 @@ async fn stream(reply: StoreReply, mut cursor: RangeCursor, rest_bytes: usize) {
     reply.context.core.header(cursor.revision()).encode_field(&mut head);
     let message_bytes = head.len() - HEAD_BYTES + first.len() + rest_bytes;
     let Some((mut streamed, mut stream)) = reply.stream(message_bytes) else { return };
-    let mut piece = finish_head(head, message_bytes);
-    let mut next = Some(Bytes::from(first));
-    loop {
+    for piece in [finish_head(head, message_bytes), Bytes::from(first)] {
         if !streamed.send(&mut stream, piece).await {
             return;
         }
-        piece = match next.take() {
-            Some(piece) => piece,
-            None => {
-                streamed.reserve(RANGE_SLICE_BYTES).await;
-                match cursor.advance(RANGE_SLICE_BYTES) {
-                    Ok(Progress::More) => Bytes::from(cursor.take_encoded()),
-                    Ok(progress) => break finish_stream(streamed, cursor, progress, stream).await,
-                    Err(_) => break stream.reset(),
-                }
-            }
+    }
+
+    let mut progress = Progress::More;
+    loop {
+        // A value that was in memory when the reply was measured may have been overwritten since.
+        let advanced = if progress == Progress::NeedsBackend {
+            streamed.reserve(BACKEND_SLICE_BYTES).await;
+            let read = on_reader_pool(move || (cursor.advance_slice_with_backend(BACKEND_SLICE_BYTES), cursor)).await;
+            let Ok((advanced, rest)) = read else { return stream.reset() };
+            cursor = rest;
+            advanced
+        } else {
+            streamed.reserve(RANGE_SLICE_BYTES).await;
+            cursor.advance(RANGE_SLICE_BYTES)
         };
+
+        progress = match advanced {
+            Ok(Progress::Done) => return finish_stream(streamed, cursor, stream).await,
+            Ok(progress) => progress,
+            Err(_) => return stream.reset(),
+        };
+        if !streamed.send(&mut stream, Bytes::from(cursor.take_encoded())).await {
+            return;
+        }
     }
 }
 
 /// Sends the last slice of a streamed reply. If the reply does not have the announced length, the stream is reset: the
 /// client already knows the length.
-async fn finish_stream(
-    mut streamed: StreamedCall,
-    mut cursor: RangeCursor,
-    progress: Progress,
-    mut stream: StreamResponder,
-) {
-    if matches!(progress, Progress::NeedsBackend) {
-        let read = on_reader_pool(move || cursor.advance_with_backend().map(|()| cursor)).await;
-        match read {
-            Ok(Ok(finished)) => cursor = finished,
-            Ok(Err(_)) | Err(_) => return stream.reset(),
-        }
-    }
+async fn finish_stream(mut streamed: StreamedCall, cursor: RangeCursor, mut stream: StreamResponder) {
     let rest = Bytes::from(cursor.finish().into_rest());
     if rest.len() != streamed.left {
         tracing::error!(
@@ -154,18 +159,29 @@ async fn finish_stream(
     }
 }
 
+enum Collected {
+    /// The encoded keys of the first slices, and the rest of the reply.
+    Whole(Vec<Bytes>, RangeReply),
+    TooLong(RangeCursor),
+    /// The client has gone.
+    Abandoned,
+}
+
 /// Reads the rest of a range in slices, so that other requests of the thread run in between. Values that are not in
-/// memory are read on the reader pool. Returns the encoded keys so far, and the rest; `None` if the client has gone.
+/// memory are read on the reader pool.
 async fn collect_range(
     reply: &mut StoreReply,
     mut cursor: RangeCursor,
     mut progress: Progress,
-) -> Result<Option<(Vec<Bytes>, RangeReply)>, Status> {
+) -> Result<Collected, Status> {
     let mut pieces = Vec::new();
     let mut pieces_bytes = 0;
     while reply.should_continue(cursor.sort_value_bytes().max(pieces_bytes + cursor.encoded_len()))? {
         match progress {
-            Progress::Done => return Ok(Some((pieces, cursor.finish()))),
+            Progress::Done => return Ok(Collected::Whole(pieces, cursor.finish())),
+            _ if pieces_bytes + cursor.encoded_len() > COLLECTED_RANGE_BYTES_MAX => {
+                return Ok(Collected::TooLong(cursor));
+            }
             Progress::More => {
                 let piece = cursor.take_encoded();
                 if !piece.is_empty() {
@@ -183,5 +199,5 @@ async fn collect_range(
             }
         }
     }
-    Ok(None)
+    Ok(Collected::Abandoned)
 }
