@@ -57,6 +57,7 @@ const CERTS_USER: Flag =
 const AUTH_JWT_TOKEN: Flag = Flag::text("auth-jwt-token", "token to send instead of logging in with --user");
 const USER: Flag = Flag::text("user", "user to log in as, name[:password]; asks for a missing password");
 const PASSWORD: Flag = Flag::text("password", "password of --user");
+const PASSWORD_FILE: Flag = Flag::text("password-file", "file with the password of --user, if no other flag has it");
 const DISCOVERY_SRV: Flag =
     Flag::text("discovery-srv", "find the members in the SRV records of this domain, instead of --endpoints")
         .short('d');
@@ -91,6 +92,7 @@ pub const FLAGS: &[Flag] = &[
     AUTH_JWT_TOKEN,
     USER,
     PASSWORD,
+    PASSWORD_FILE,
     DISCOVERY_SRV,
     DISCOVERY_SRV_NAME,
 ];
@@ -205,7 +207,7 @@ impl Settings {
             },
             credentials: credentials(
                 parsed.value(&USER),
-                parsed.value(&PASSWORD),
+                &password(&parsed)?,
                 parsed.value(&AUTH_JWT_TOKEN),
                 "Password: ",
             )?,
@@ -389,6 +391,25 @@ fn tls_paths(parsed: &Parsed, endpoints: &[String]) -> Result<[String; 3], Failu
     }
     let holder = certs_dir::choose(&folder, user)?;
     Ok([text(folder.certificate(&holder)), text(folder.key(&holder)), authorities])
+}
+
+/// The value of `--password`, or else the text of `--password-file` without the line breaks at its end. The file is not
+/// read if `--user` has the password.
+fn password(parsed: &Parsed) -> Result<String, Failure> {
+    let [user, password, file] = [&USER, &PASSWORD, &PASSWORD_FILE].map(|flag| parsed.value(flag));
+    if file.is_empty() || !password.is_empty() || user.contains(':') {
+        return Ok(password.to_owned());
+    }
+    if user.is_empty() {
+        return Err(Failure::usage("--password-file needs --user"));
+    }
+
+    let refusal = |reason: &str| Failure::usage(format!("--password-file {file}: {reason}"));
+    let text = std::fs::read_to_string(file).map_err(|error| refusal(&golang::io_error_text(&error)))?;
+    match text.trim_end_matches(['\r', '\n']) {
+        "" => Err(refusal("the file has no password")),
+        password => Ok(password.to_owned()),
+    }
 }
 
 /// Credentials from `--user`, `--password` and `--auth-jwt-token`. Asks for a missing password.
