@@ -5,6 +5,7 @@
 //! - [`background`] commits to the backend and takes snapshots. [`compaction`] and [`defragmentation`] free space.
 //!   [`quota_alarm`] and [`quota_recovery`] handle the NOSPACE alarm. [`database_copies`] streams the database.
 //! - [`housekeeping`] publishes the member, and runs periodic checks, most of them only on the leader.
+//!   [`required_auth`] enables authentication before the first client is served.
 //! - [`peer_bridge`] connects raft with the transport to other members. [`outgoing`] keeps raft's messages in order,
 //!   [`snapshot_transfer`] sends and installs databases, and [`unreachable`](mod@unreachable) lists the members without
 //!   a connection.
@@ -59,6 +60,7 @@ pub mod quota_alarm;
 pub mod quota_recovery;
 pub mod repair;
 pub mod reports;
+pub mod required_auth;
 pub mod shared_job;
 pub mod snapshot_transfer;
 pub mod task_waits;

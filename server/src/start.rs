@@ -79,6 +79,7 @@ use crate::member::misplaced_data::MisplacedDataCheck;
 use crate::member::outgoing::Peers;
 use crate::member::peer_bridge::PeerBridge;
 use crate::member::repair::RepairFiles;
+use crate::member::required_auth::RequiredAuth;
 use crate::member::snapshot_transfer::Snapshots;
 use crate::start::client_port::{PendingClientPort, worker_count, worker_options};
 use crate::start::inquiry::Network;
@@ -192,6 +193,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     // Check the settings that need no data. A first start also finds its members in SRV records, if so configured.
     let shares = descriptors::shares().map_err(StartError::of)?;
     let archive = archive_settings::destination(config).map_err(|error| StartError::of(format_args!("{error:#}")))?;
+    let required_auth = required_auth(config).map_err(StartError::of)?;
     let with_members = if is_first_start(config)? {
         // Only a first start checks `--initial-cluster`. As in etcd, an invalid value does not fail a restart.
         config.initial_cluster().named_members().map_err(StartError::of)?;
@@ -328,14 +330,15 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         initial_ticks: (config.cluster.initial_election_tick_advance, config.election_ticks()),
         misplaced_data: MisplacedDataCheck::new(&core, &bridge, opened.inquiry, is_first_run),
         repair_files: RepairFiles::of(config),
+        required_auth,
         bridge,
     };
 
     // The only voter serves clients at once, unless it must first listen on its peer port for members that are missing
     // from its member list, which would show that its data are outdated. In every other case the housekeeping thread
     // opens the client ports, after the member has caught up with the cluster, the member list has its name and URLs,
-    // and no other member contradicts its data.
-    let pending_port = if is_alone && housekeeping.misplaced_data.may_serve_at_once() {
+    // and no other member contradicts its data. With `--require-auth`, that thread first enables authentication.
+    let pending_port = if is_alone && !config.auth.is_required && housekeeping.misplaced_data.may_serve_at_once() {
         client_port.start_serving();
         None
     } else {
@@ -343,6 +346,19 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     };
     running.start_housekeeping(housekeeping, pending_port)?;
     Ok(running)
+}
+
+/// `None` without `--require-auth`. Refuses settings with which nobody could log in as root.
+fn required_auth(config: &Config) -> Result<Option<RequiredAuth>, String> {
+    match (config.auth.is_required, &config.auth.root_password_file) {
+        (false, None) => Ok(None),
+        (false, Some(_)) => Err("--root-password-file needs --require-auth".to_owned()),
+        (true, Some(file)) => RequiredAuth::with_password_of(file).map(Some),
+        (true, None) if config.listen.client_tls.client_cert_auth => Ok(Some(RequiredAuth::WITHOUT_PASSWORD)),
+        (true, None) => Err("--require-auth needs --root-password-file, --certs-dir or --client-cert-auth: \
+            otherwise root could not log in"
+            .to_owned()),
+    }
 }
 
 /// Builds the `Core` around the recovered replica. Starts none of the threads that drive the core.
@@ -415,6 +431,7 @@ fn core_config(config: &Config, member_id: MemberId, cluster_id: u64) -> CoreCon
         requests: config.requests.clone(),
         store: config.store.clone(),
         feature_gates: config.feature_gates,
+        requires_auth: config.auth.is_required,
         request_timeout: config.request_timeout(),
         advertised_peer_urls: config.listen.initial_advertise_peer_urls.iter().map(ToString::to_string).collect(),
         listen_peer_urls: config.listen.listen_peer_urls.iter().map(ToString::to_string).collect(),

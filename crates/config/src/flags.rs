@@ -338,6 +338,12 @@ flags! {
         /// If this member's data are damaged, missing or an older copy, move them aside, and let the member replace
         /// itself with a copy of the other members' data.
         AUTO_REPAIR: Bool = "auto-repair", default "false";
+        /// Serve no client until authentication is enabled, and refuse to disable it. If it is disabled, the member
+        /// adds the user root and enables it. Give all members this flag.
+        REQUIRE_AUTH: Bool = "require-auth", default "false";
+        /// File with the password that root gets when --require-auth enables authentication. Without it, root logs in
+        /// by its client certificate.
+        ROOT_PASSWORD_FILE: Text = "root-password-file", default "";
         /// File in which this member records who changed what: one line of JSON for each entry of the log, without
         /// values and secrets. If empty, there is none.
         AUDIT_LOG: Text = "audit-log", default "";

@@ -332,6 +332,10 @@ impl Config {
                 auth_token: values.get(&flags::AUTH_TOKEN),
                 auth_token_ttl_seconds: values.get(&flags::AUTH_TOKEN_TTL),
                 bcrypt_cost: values.get(&flags::BCRYPT_COST),
+                is_required: values.get(&flags::REQUIRE_AUTH),
+                root_password_file: Some(values.get(&flags::ROOT_PASSWORD_FILE))
+                    .filter(|file| !file.is_empty())
+                    .map(PathBuf::from),
             },
             requests: RequestsConfig {
                 max_txn_ops: values.get(&flags::MAX_TXN_OPS),

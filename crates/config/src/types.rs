@@ -166,6 +166,9 @@ pub struct AuthConfig {
     pub auth_token_ttl_seconds: u64,
     /// The value of `--bcrypt-cost`. An invalid cost is replaced when the member starts.
     pub bcrypt_cost: u64,
+    /// `--require-auth`.
+    pub is_required: bool,
+    pub root_password_file: Option<PathBuf>,
 }
 
 /// Limits for client requests, and settings of client connections.

@@ -34,6 +34,7 @@ mod backup;
 mod bundle;
 mod names;
 mod replace;
+mod required_auth;
 mod restart;
 mod start;
 

@@ -101,6 +101,8 @@ pub struct CoreConfig {
     pub requests: RequestsConfig,
     pub store: StoreConfig,
     pub feature_gates: FeatureGates,
+    /// `--require-auth`.
+    pub requires_auth: bool,
     /// How long a request may take before it times out. It follows from the election timeout.
     pub request_timeout: Duration,
     /// `--initial-advertise-peer-urls`. The cluster's member list may have other URLs for this member.

@@ -19,6 +19,7 @@ use crate::member::misplaced_data::MisplacedDataCheck;
 use crate::member::peer_bridge::PeerBridge;
 use crate::member::quota_recovery;
 use crate::member::repair::{self, RepairFiles};
+use crate::member::required_auth::RequiredAuth;
 
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::bootstrap::ticks_to_skip;
@@ -44,6 +45,7 @@ pub struct Housekeeping {
     pub bridge: Arc<PeerBridge>,
     pub misplaced_data: MisplacedDataCheck,
     pub repair_files: RepairFiles,
+    pub required_auth: Option<RequiredAuth>,
 }
 
 impl Housekeeping {
@@ -72,6 +74,9 @@ impl Housekeeping {
             if let Some(serve) = serve {
                 self.publish().await;
                 if self.misplaced_data.wait_until_expected_here().await {
+                    if let Some(required_auth) = &self.required_auth {
+                        required_auth.enable(&self.core).await;
+                    }
                     serve();
                 }
             }

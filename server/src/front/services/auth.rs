@@ -21,6 +21,8 @@ use crate::member::core::Core;
 /// etcd's error for a password login of a user without a password; it is not in its error table.
 const NO_PASSWORD: &str = "auth: authentication failed, password was given for no password user";
 
+const REQUIRED: &str = "authentication cannot be disabled, because this member runs with --require-auth";
+
 /// Answers a call of the Auth service.
 pub async fn answer(core: &Core, method: AuthMethod, call: &Call, message: Bytes) -> Result<Bytes, Status> {
     use AuthMethod as M;
@@ -33,6 +35,7 @@ pub async fn answer(core: &Core, method: AuthMethod, call: &Call, message: Bytes
         M::Authenticate => return authenticate(core, message).await,
         M::AuthStatus => return status(core, message).await,
         M::AuthEnable => request!(auth_enable),
+        M::AuthDisable if core.config.requires_auth => return Err(Status::new(Code::FailedPrecondition, REQUIRED)),
         M::AuthDisable => request!(auth_disable),
         M::UserAdd => request!(auth_user_add),
         M::UserGet => request!(auth_user_get),

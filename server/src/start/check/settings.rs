@@ -45,6 +45,9 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
     if let Err(error) = Authenticator::new(&auth.auth_token, auth.auth_token_ttl_seconds, auth.bcrypt_cost) {
         findings.refuse(error);
     }
+    if let Err(error) = crate::start::required_auth(config) {
+        findings.refuse(error);
+    }
     if let Err(error) = check_initial_cluster(config) {
         findings.refuse(error);
     }
