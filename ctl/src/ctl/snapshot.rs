@@ -1,14 +1,18 @@
 //! `snapshot save`: saves a member's database to a file. The download is written to a file with the suffix `.part`,
-//! which is renamed when it is complete, its checksum is verified, and it is synced to disk.
+//! which is renamed when it is complete, its checksum is verified, and it is synced to disk. The file name `-`
+//! means standard output.
+
+mod receive;
 
 use std::fs::{File, OpenOptions};
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use kvorum_base::golang::printable;
 use kvorum_client::{Client, Error, ErrorKind, MemberId};
+use tokio::io::AsyncWriteExt as _;
 
 use super::endpoint::client_at;
 use super::global::Settings;
@@ -24,6 +28,9 @@ use kvorum_base::{golang, units};
 /// A snapshot contains every key and the password hashes, so only its owner may read it.
 const FILE_MODE: u32 = 0o600;
 
+/// The file name that means standard output.
+const STANDARD_STREAM: &str = "-";
+
 /// The time for choosing a member, unless `--dial-timeout` is longer. `--command-timeout` must suffice for the
 /// download, and is too long for this.
 const CHOICE_TIME_MAX: Duration = Duration::from_secs(5);
@@ -34,32 +41,45 @@ pub const COMMAND: Command = Command {
     about: "Save a backup of the whole database",
     long: "Save a backup of the whole database. To restore or inspect one, use `kvorumutl snapshot restore` or\n\
            `kvorumutl snapshot status`.",
-    action: Action::Group(&[Command {
-        name: "save",
-        operands: "<filename>",
-        about: "Save all keys, leases, users and roles to a file",
-        long: "Save all keys, leases, users and roles to a file. Of several endpoints, it uses a voter that has all\n\
-               committed writes and no alarm CORRUPT, and tries another if that one fails. A single endpoint is\n\
-               used in any state.\n\
-               To make a new cluster from the file, run `kvorumutl snapshot restore` for each of its members.",
-        examples: &[
-            ("Save a backup", "kvorumctl snapshot save backup.db"),
-            ("Check it", "kvorumutl snapshot status backup.db -w table"),
-            ("Restore it for a new member", "kvorumutl snapshot restore backup.db --data-dir new-data"),
-        ],
-        action: Action::Perform(save),
-        ..Command::EMPTY
-    }]),
+    action: Action::Group(&[SAVE, receive::COMMAND]),
     ..Command::EMPTY
 };
+
+const SAVE: Command = Command {
+    name: "save",
+    operands: "<filename>",
+    about: "Save all keys, leases, users and roles to a file",
+    long: "Save all keys, leases, users and roles to a file. Of several endpoints, it uses a voter that has all\n\
+           committed writes and no alarm CORRUPT, and tries another if that one fails. A single endpoint is\n\
+           used in any state. The file name - means standard output.\n\
+           To make a new cluster from the file, run `kvorumutl snapshot restore` for each of its members.",
+    examples: &[
+        ("Save a backup", "kvorumctl snapshot save backup.db"),
+        ("Check it", "kvorumutl snapshot status backup.db -w table"),
+        ("Restore it for a new member", "kvorumutl snapshot restore backup.db --data-dir new-data"),
+    ],
+    action: Action::Perform(save),
+    ..Command::EMPTY
+};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target<'a> {
+    File(&'a Path),
+    /// Standard output, which gets nothing but the snapshot.
+    Output,
+}
 
 fn save(parsed: &Parsed) -> Result<(), Failure> {
     let [path] = &parsed.operands[..] else {
         return Err(Failure::usage("snapshot save expects one argument <filename>"));
     };
+    let target = if &**path == STANDARD_STREAM { Target::Output } else { Target::File(Path::new(path.os_text())) };
+    if target == Target::Output && std::io::stdout().is_terminal() {
+        let hint = "redirect it to a file, and do not give `kubectl exec` or `docker exec` the flag -t";
+        return Err(Failure::usage("standard output is a terminal").with_detail(hint));
+    }
     let settings = Settings::read(parsed)?;
     session::block_on(async {
-        let target = Path::new(path.os_text());
         let version = match &settings.endpoints[..] {
             [endpoint] => {
                 let client = client_at(&settings, endpoint).await.map_err(interrupted)?;
@@ -67,6 +87,9 @@ fn save(parsed: &Parsed) -> Result<(), Failure> {
             }
             _ => download_from_any(&settings, target).await?,
         };
+        if target == Target::Output {
+            return Ok(());
+        }
         let mut text = format!("Snapshot saved at {path}\n");
         if !version.is_empty() {
             text += &format!("Server version {version}\n");
@@ -77,7 +100,7 @@ fn save(parsed: &Parsed) -> Result<(), Failure> {
 
 /// Downloads a snapshot from a healthy member. If that member fails, for example because it meets damage in its
 /// database, tries the other healthy members.
-async fn download_from_any(settings: &Settings, target: &Path) -> Result<String, Failure> {
+async fn download_from_any(settings: &Settings, target: Target<'_>) -> Result<String, Failure> {
     let mut tried = Vec::new();
     let mut client = healthy_member(settings, &mut tried).await.map_err(interrupted)?;
     loop {
@@ -136,7 +159,8 @@ fn stream_text(error: &Error) -> String {
 enum DownloadError {
     /// The member ended the stream with an error, so another member may succeed.
     Member(Failure),
-    /// The file could not be written, the user was refused, or the time ran out.
+    /// The file could not be written, the user was refused, the time ran out, or standard output has a part of the
+    /// snapshot.
     Other(Failure),
 }
 
@@ -160,7 +184,7 @@ impl From<DownloadError> for Failure {
 }
 
 /// Like [`download`], within the command's timeout.
-async fn download_in_time(settings: &Settings, client: &Client, target: &Path) -> Result<String, DownloadError> {
+async fn download_in_time(settings: &Settings, client: &Client, target: Target<'_>) -> Result<String, DownloadError> {
     let limit = settings.long_command_timeout();
     let saved = tokio::time::timeout(limit, download(settings, client, target, limit)).await;
     saved.unwrap_or_else(|_| Err(failed("context deadline exceeded").into()))
@@ -170,10 +194,10 @@ async fn download_in_time(settings: &Settings, client: &Client, target: &Path) -
 async fn download(
     settings: &Settings,
     client: &Client,
-    target: &Path,
+    target: Target<'_>,
     limit: Duration,
 ) -> Result<String, DownloadError> {
-    let mut part = PartFile::create(target).map_err(failed)?;
+    let mut sink = Sink::open(target).map_err(failed)?;
     if !settings.has_command_timeout() {
         // The download has no timeout, so connecting needs its own.
         let connection = client.connection().with_timeout(settings.dial_timeout);
@@ -191,22 +215,54 @@ async fn download(
             let failure = failed(format!("could not write snapshot: {}", stream_text(&error)));
             if error.kind() == ErrorKind::DeadlineExceeded {
                 DownloadError::Other(failure.with_detail(session::explanation(&error)))
+            } else if target == Target::Output && written > 0 {
+                DownloadError::Other(failure.with_detail("the output is incomplete: discard it"))
             } else {
                 DownloadError::of_stream(&error, failure)
             }
         })?;
         let Some(chunk) = chunk else { break };
-        part.file.write_all(&chunk).map_err(|error| {
-            let path = part.path.display();
-            let error = golang::io_error_text(&error);
-            failed(format!("could not write snapshot: write {path}: {error}"))
-        })?;
+        sink.write(&chunk).await.map_err(failed)?;
         written += chunk.len() as u64;
         progress.set(written, written + snapshot.remaining_bytes().unwrap_or(0));
     }
     drop(progress);
-    part.finish(target).map_err(failed)?;
+    sink.finish().await.map_err(failed)?;
     Ok(snapshot.version().to_owned())
+}
+
+/// An opened [`Target`].
+enum Sink<'a> {
+    File(PartFile, &'a Path),
+    /// Written by another thread, so that the connection stays alive while the reader is slow.
+    Output(tokio::io::Stdout),
+}
+
+impl<'a> Sink<'a> {
+    fn open(target: Target<'a>) -> Result<Self, String> {
+        Ok(match target {
+            Target::File(path) => Self::File(PartFile::create(path)?, path),
+            Target::Output => Self::Output(tokio::io::stdout()),
+        })
+    }
+
+    async fn write(&mut self, bytes: &[u8]) -> Result<(), String> {
+        match self {
+            Self::File(part, _) => part.file.write_all(bytes).map_err(|error| write_error(part.path.display(), &error)),
+            Self::Output(output) => output.write_all(bytes).await.map_err(|error| write_error("/dev/stdout", &error)),
+        }
+    }
+
+    async fn finish(self) -> Result<(), String> {
+        match self {
+            Self::File(part, target) => part.finish(target),
+            Self::Output(mut output) => output.flush().await.map_err(|error| write_error("/dev/stdout", &error)),
+        }
+    }
+}
+
+fn write_error(path: impl std::fmt::Display, error: &std::io::Error) -> String {
+    format!("could not write snapshot: write {path}: {}", golang::io_error_text(error))
 }
 
 /// The incomplete file. It is deleted when dropped, unless [`Self::finish`] succeeded.

@@ -1,6 +1,8 @@
-//! `snapshot save` with several endpoints.
+//! `snapshot save` with several endpoints, and snapshots in pipes.
 
-use kvorum_testkit::command::{finish, kvorumutl};
+use std::fs::{self, File};
+
+use kvorum_testkit::command::{Outcome, finish, kvorumutl};
 use kvorum_testkit::network::Flow;
 use kvorum_testkit::process::Program;
 
@@ -8,6 +10,7 @@ use super::{SILENCE_TIMEOUT, Site};
 
 with_each_server!(
     no_learner_and_no_corrupt_member,
+    a_snapshot_passes_through_standard_output_and_input,
     #[ignore = "long"]
     no_member_that_is_cut_off
 );
@@ -25,6 +28,33 @@ async fn no_learner_and_no_corrupt_member(program: Program) {
     site.run(&format!("snapshot save other --endpoints={},{}", site.endpoints, other.endpoints))
         .check(5, &["different clusters"]);
     assert!(!site.home.join("other").exists());
+}
+
+async fn a_snapshot_passes_through_standard_output_and_input(program: Program) {
+    let site = Site::start(&program, 2, &[]).await;
+    let revision = site.cluster.client(0).put("key", "value").await;
+    let saved = site.command("snapshot save -").output().expect("the tool starts");
+    assert!(saved.status.success() && !site.home.join("-").exists(), "{}", String::from_utf8_lossy(&saved.stderr));
+
+    let receive = |bytes: &[u8]| {
+        fs::write(site.home.join("input"), bytes).expect("the file is written");
+        let input = File::open(site.home.join("input")).expect("the file exists");
+        Outcome::from(site.command("snapshot receive file").stdin(input).output().expect("the tool starts"))
+    };
+    receive(&saved.stdout).check(0, &["Snapshot saved at file\n"]);
+    let mut damaged = saved.stdout.clone();
+    damaged[5000] ^= 1;
+    for bytes in [&[][..], &saved.stdout[..4096], &damaged] {
+        receive(bytes).check(3, &["no complete snapshot"]);
+    }
+    assert!(!site.home.join("file.part").exists());
+    let mut status = kvorumutl();
+    status.args(["snapshot", "status", "-w", "json"]).arg(site.home.join("file"));
+    assert_eq!(finish(status, "").json()["revision"], revision);
+
+    let full = File::create("/dev/full").expect("the device exists");
+    Outcome::from(site.command("snapshot save -").stdout(full).output().expect("the tool starts"))
+        .check(5, &["no space left on device"]);
 }
 
 async fn no_member_that_is_cut_off(program: Program) {
