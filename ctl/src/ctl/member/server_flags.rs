@@ -20,7 +20,7 @@ impl ServerFlags {
         value.filter(|value| !value.is_empty())
     }
 
-    /// Whether one of Kvorum's switches is on.
+    /// Whether a switch is on. Of variables, only those of Kvorum's own switches count.
     pub fn is_on(&self, flag: &str) -> bool {
         let variable = format!("KVORUM_{}", flag.to_uppercase().replace('-', "_"));
         let value = self.0.iter().rev().find_map(|argument| {

@@ -8,10 +8,13 @@
 //!
 //! It never changes or deletes data, and removes only a member at its own peer URLs that runs nowhere.
 
+mod peer_ports;
+mod restore;
+
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvorum_api::LogIndex;
 use kvorum_base::golang::printable;
@@ -24,6 +27,7 @@ use kvorum_disk::wal::Wal;
 use kvorum_disk::{Generation, RealFileSystem};
 use kvorum_node::restart::read_position;
 use kvorum_store::Member;
+use rustix::process::{WaitOptions, wait};
 
 use super::changes::{add_learner, at_urls, is_connected, normal_urls, promote, remove};
 use super::server_flags::ServerFlags;
@@ -34,6 +38,12 @@ use crate::ctl::child::ChildError;
 use crate::ctl::global::Settings;
 use crate::ctl::probe::Roster;
 use crate::ctl::session;
+use peer_ports::PeerPorts;
+use restore::Restore;
+
+/// How long a joining member waits until the voters accept it at their peer ports. After that the server starts, and
+/// reports what is wrong. The DNS servers of Kubernetes remember for 30 s that a name did not exist.
+const ACCEPTANCE_TIME_MAX: Duration = Duration::from_secs(60);
 
 const DATA_DIR: Flag = Flag::text("data-dir", "the member's data directory");
 const FOUNDERS: Flag =
@@ -48,13 +58,25 @@ pub const COMMAND: Command = Command {
     long: "Start a member. If it has no data, first ask the cluster at --endpoints: remove the member that had these \
         peer URLs,\nas soon as that costs no quorum, and add a learner. A second process promotes the learner once it \
         has caught up.\n\nThe server replaces this process. It gets --name, --data-dir and the --initial- flags after \
-        its own, so it cannot\nuse --config-file.",
+        its own, so it cannot\nuse --config-file.\n\nWith --restore-snapshot or --restore-at, the first of the \
+        --founders restores a backup once all others have\nanswered that they have no data, and they join it. If the \
+        cluster exists, nothing is restored.",
     examples: &[(
         "Join a cluster, or continue in it",
         "kvorumctl member start d --endpoints=10.0.0.1:2379 --peer-urls=http://10.0.0.4:2380 --data-dir=d.etcd -- \
          kvorum",
     )],
-    flags: &[PEER_URLS, DATA_DIR, FOUNDERS, PROMOTE_FOR],
+    flags: &[
+        PEER_URLS,
+        DATA_DIR,
+        FOUNDERS,
+        restore::SNAPSHOT,
+        restore::AT,
+        restore::ARCHIVE,
+        restore::TIMELINE,
+        restore::IDENTITY,
+        PROMOTE_FOR,
+    ],
     action: Action::Perform(run),
 };
 
@@ -67,13 +89,24 @@ struct Local<'a> {
     founders: &'a str,
     /// The server has `--auto-repair`.
     repairs_itself: bool,
+    peer_ports: PeerPorts,
 }
 
-enum Start {
+impl Local<'_> {
+    /// The name and the peer URL in each entry of `--founders`.
+    fn founders(&self) -> impl Iterator<Item = (&str, &str)> {
+        let entries = self.founders.split(',').filter(|entry| !entry.is_empty());
+        entries.map(|entry| entry.split_once('=').unwrap_or((entry, "")))
+    }
+}
+
+enum Start<'a> {
     /// With its log, a member knows its cluster.
     Continue,
     /// No cluster answers, so the server asks the other founders.
     AskFounders,
+    /// No cluster exists, and this member brings the data for a new one.
+    Restore(&'a Restore),
     /// With this `--initial-cluster`.
     Join(String),
 }
@@ -90,8 +123,11 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     let places = MemberPaths::new(Path::new(data_dir), given.value("wal-dir").as_deref().map(Path::new));
     let founders = parsed.value(&FOUNDERS);
     let repairs_itself = given.is_on("auto-repair");
-    let local =
-        Local { name, peer_urls: peer_urls(parsed)?, data_dir: Path::new(data_dir), places, founders, repairs_itself };
+    let peer_ports = PeerPorts::new(name, &given);
+    let peer_urls = peer_urls(parsed)?;
+    let local = Local { name, peer_urls, data_dir: Path::new(data_dir), places, founders, repairs_itself, peer_ports };
+    let is_first_founder = local.founders().next().is_some_and(|(first, _)| first == local.name);
+    let restore = Restore::read(parsed, &given)?.filter(|_| is_first_founder);
     if given.value("config-file").is_some() && !matches!(disk(&local)?, Disk::Unread) {
         let failure = Failure::usage("member start cannot start a server that has a configuration file");
         return Err(
@@ -103,7 +139,10 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     if parsed.is_given(&PROMOTE_FOR) {
         return session::block_on(promote_for(&settings, &local, parsed.number(&PROMOTE_FOR)));
     }
-    let start = session::block_on(prepare(&settings, &local))?;
+    let start = session::block_on(prepare(&settings, &local, restore.as_ref()))?;
+    if let Start::Restore(restore) = start {
+        restore.run(&local)?;
+    }
     start_promoter()?;
 
     let peer_urls = local.peer_urls.join(",");
@@ -114,7 +153,9 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     let named = |url: &String| format!("{}={url}", local.name);
     // `existing` also keeps a member whose log has just vanished from forming a cluster of its own.
     let (members, state) = match start {
-        Start::Continue => (local.peer_urls.iter().map(named).collect::<Vec<_>>().join(","), "existing"),
+        Start::Continue | Start::Restore(_) => {
+            (local.peer_urls.iter().map(named).collect::<Vec<_>>().join(","), "existing")
+        }
         Start::AskFounders => {
             // A variable, because etcd and earlier releases refuse flags that they do not know.
             command.env("KVORUM_WAIT_FOR_FOUNDERS", "true");
@@ -126,7 +167,11 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     Err(Failure::new(EXIT_ERROR, ChildError::Start(server.to_string(), command.exec()).to_string()))
 }
 
-async fn prepare(settings: &Settings, local: &Local<'_>) -> Result<Start, Failure> {
+async fn prepare<'a>(
+    settings: &Settings,
+    local: &Local<'_>,
+    restore: Option<&'a Restore>,
+) -> Result<Start<'a>, Failure> {
     if verdict::decide(&evidence(local, None)?) == Verdict::Serve {
         return Ok(Start::Continue);
     }
@@ -134,10 +179,19 @@ async fn prepare(settings: &Settings, local: &Local<'_>) -> Result<Start, Failur
     // The first process of a container ignores the signals that it does not handle.
     let interrupted = session::interrupted()?;
     let mut waiting = Waiting::begin(settings, Duration::ZERO)?;
+    let mut added_at = None;
     let step = async |roster: &Roster| {
         let has_served = roster.members.iter().any(|member| !member.client_urls.is_empty());
         if local.founders.is_empty() || has_served {
-            make_place(settings, roster, local).await
+            let start = make_place(settings, roster, local).await?;
+            if matches!(start, Start::Join(_))
+                && added_at.get_or_insert_with(Instant::now).elapsed() < ACCEPTANCE_TIME_MAX
+            {
+                require_acceptance(roster, local).await?;
+            }
+            Ok(start)
+        } else if let Some(restore) = restore {
+            restore.require_new_cluster(local).await.map(|()| Start::Restore(restore))
         } else {
             Ok(Start::AskFounders)
         }
@@ -148,8 +202,24 @@ async fn prepare(settings: &Settings, local: &Local<'_>) -> Result<Start, Failur
     }
 }
 
+/// Holds while a healthy voter does not answer at its peer port, because a joining server exits if it is refused there.
+async fn require_acceptance(roster: &Roster, local: &Local<'_>) -> Result<(), Hold> {
+    for voter in roster.healthy_voters().filter_map(|seen| roster.member(seen.id()?)) {
+        // The server explains unusable TLS files itself.
+        let Ok(answers) = local.peer_ports.ask(voter.peer_urls.iter().map(String::as_str)).await else { break };
+        if !answers.values().any(|answer| matches!(answer, Answer::Cluster(_))) {
+            return Err(Hold::Wait(format!(
+                "{} does not accept {} at its peer port yet; DNS may still lack this member's address",
+                roster.name(MemberId(voter.id)),
+                printable(local.name)
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Makes at most one change in a round, so that all voters know of the new member when it asks them.
-async fn make_place(settings: &Settings, roster: &Roster, local: &Local<'_>) -> Result<Start, Hold> {
+async fn make_place(settings: &Settings, roster: &Roster, local: &Local<'_>) -> Result<Start<'static>, Hold> {
     require_quorum(roster)?;
     let name = printable(local.name);
     let evidence = evidence(local, Some(roster))?;
@@ -244,7 +314,19 @@ fn start_promoter() -> Result<(), Failure> {
     let separator = arguments.iter().position(|argument| argument == "--").expect("the server follows one");
     arguments.insert(separator, format!("--{}={}", PROMOTE_FOR.name, std::process::id()).into());
     let started = std::env::current_exe().and_then(|tool| std::process::Command::new(tool).args(arguments).spawn());
-    started.map(drop).map_err(|error| Failure::new(EXIT_ERROR, format!("cannot start a second process: {error}")))
+    started.map_err(|error| Failure::new(EXIT_ERROR, format!("cannot start a second process: {error}")))?;
+    prevent_zombies();
+    Ok(())
+}
+
+/// Lets the kernel remove this process's children when they end. The server inherits the setting, and waits for no
+/// child. Detaching the child would not help: in a container the server is process 1, which adopts all orphans.
+#[allow(unsafe_code)]
+fn prevent_zombies() {
+    // SAFETY: ignoring a signal runs no code of this program.
+    unsafe { libc::signal(libc::SIGCHLD, libc::SIG_IGN) };
+    // A child may have ended before that.
+    while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
 }
 
 /// Makes a place for a server that waits for one, and promotes it. Ends when the member votes, or its process has

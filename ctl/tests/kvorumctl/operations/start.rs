@@ -1,6 +1,7 @@
 //! `member start`, `member retire` and `auth enable --add-root`: the commands that a supervisor repeats until they
 //! succeed.
 
+use kvorum_testkit::network::Flow;
 use kvorum_testkit::process::{Member, Program, initial_cluster};
 use kvorum_testkit::tools;
 use kvorum_testkit::wait::{LONG, run, until};
@@ -110,6 +111,111 @@ fn a_founder_without_data_waits_for_its_cluster_and_is_then_replaced() {
         empty.wait_until_ready(LONG).expect("it joins");
         assert_ne!(until_voters(&site, 3).await, before);
         assert_eq!(site.cluster.client(2).get("key").await.as_deref(), Some("value"));
+    });
+}
+
+#[test]
+fn the_second_process_leaves_no_zombie() {
+    run(async {
+        let mut member = Member::prepare(&tools::kvorum(), &[]);
+        launch_as_founder(&mut member, "", None);
+        member.wait_until_ready(LONG).expect("it founds a cluster");
+        let parent = format!("PPid:\t{}\n", member.process_id());
+        until("the server has no child", async || {
+            let processes = std::fs::read_dir("/proc").expect("Linux lists processes").flatten();
+            let mut states = processes.filter_map(|entry| std::fs::read_to_string(entry.path().join("status")).ok());
+            states.find(|state| state.contains(&parent)).map_or(Ok(()), Err)
+        })
+        .await;
+    });
+}
+
+/// Runs `member start` with these flags, as one of these founders or as the only one.
+fn launch_as_founder(member: &mut Member, flags: &str, founders: Option<&str>) {
+    let line = format!(
+        "member start {} --endpoints={} --peer-urls={} --data-dir={} --founders={} {flags} -- {}",
+        member.name,
+        member.url(),
+        member.peer_url(),
+        member.folder().file("data"),
+        founders.map_or_else(|| initial_cluster([&*member]), str::to_owned),
+        tools::kvorum().display()
+    );
+    member.set_program(&tools::kvorumctl(), &line.split_whitespace().collect::<Vec<_>>());
+    member.launch().expect("the tool starts");
+}
+
+/// In Kubernetes, the voters refuse a new pod until DNS has its address.
+#[test]
+#[ignore = "long"]
+fn a_new_member_starts_only_when_the_voters_accept_it() {
+    run(async {
+        let (mut site, network) = Site::with_network(&Program::new("m", &tools::kvorum())).await;
+        site.run("member retire m-3").check(0, &[]);
+        site.cluster.members.truncate(2);
+        site.run("member retire m-2").check(0, &[]);
+        site.cluster.members.truncate(1);
+        network.set_boundary(&[0], Flow::Cut, Flow::Cut);
+
+        let new = Member::prepare(&tools::kvorum(), &[]);
+        let line = format!("{} -- echo", start_line(&site, &new));
+        let waiting = site.spawn_until(&line, "m-1 does not accept");
+        network.set_boundary(&[0], Flow::Open, Flow::Open);
+        waiting.finish().check(0, &["--initial-cluster-state=existing"]);
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn a_snapshot_is_restored_only_if_no_founder_has_data() {
+    run(async {
+        let mut site = Site::start(&Program::new("m", &tools::kvorum()), 3, &[]).await;
+        site.cluster.client(0).put("key", "saved").await;
+        site.run("snapshot save saved.db").check(0, &[]);
+        site.cluster.client(0).put("key", "later").await;
+        site.cluster.agree().await;
+        let founders = initial_cluster(&site.cluster.members);
+        let restore = format!("--restore-snapshot={}", site.home.file("backup.db"));
+        let lose_data = |member: &mut Member| {
+            member.kill();
+            std::fs::remove_dir_all(member.folder().join("data")).expect("the member has data");
+        };
+
+        // The third member still has the cluster's data, but no quorum.
+        for member in &mut site.cluster.members[..2] {
+            lose_data(member);
+        }
+        for member in &mut site.cluster.members[..2] {
+            launch_as_founder(member, &restore, Some(&founders));
+        }
+        let [first, _, third] = &mut site.cluster.members[..] else { unreachable!("there are three") };
+        first.until_logged("backup.db does not exist yet").await;
+        std::fs::rename(site.home.join("saved.db"), site.home.join("backup.db")).expect("the snapshot exists");
+        first.until_logged("no restore until m-3 has answered that it has no data").await;
+        assert!(!first.folder().join("data").exists());
+
+        lose_data(third);
+        launch_as_founder(third, &restore, Some(&founders));
+        for member in &mut site.cluster.members {
+            member.wait_until_ready(LONG).expect("it serves");
+            assert_eq!(member.client().get("key").await.as_deref(), Some("saved"));
+        }
+        assert!(site.cluster.client(0).put("key", "restored").await > 1_000_000_000);
+
+        // The flags stay, and must not bring the old data back.
+        site.cluster.agree().await;
+        site.cluster.members[0].kill();
+        site.cluster.members[0].restart().expect("it continues");
+        assert_eq!(site.cluster.client(0).get("key").await.as_deref(), Some("restored"));
+
+        let line = start_line(&site, &site.cluster.members[0]);
+        for (flags, refusal) in [
+            ("--restore-at=latest", "needs --restore-archive"),
+            ("--restore-timeline=1", "--restore-timeline needs --restore-at"),
+            ("--restore-at=latest --restore-snapshot=file", "either"),
+        ] {
+            site.run(&format!("{line} {flags} -- false")).check(128, &[refusal]);
+        }
     });
 }
 
