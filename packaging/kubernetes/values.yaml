@@ -1,7 +1,10 @@
-# docs/kubernetes.md explains how the cluster starts, recovers and changes its size.
+# docs/kubernetes.md explains how the cluster starts, recovers and changes its size. The chart refuses unknown values.
 
-# Required, such as kvorum:0.2.0. docs/packages.md says how to make the image.
-image: ""
+# Required. Either one text, such as registry.example.org/kvorum:0.2.0, or `registry`, `repository`, `tag`, `digest` and
+# `pullPolicy` below `image`; the tag then defaults to the chart's version. docs/kubernetes.md says how to make it.
+image:
+# Always, IfNotPresent or Never. Empty: the default of Kubernetes.
+imagePullPolicy: ""
 imagePullSecrets: []
 
 # 1, 3 or 5.
@@ -14,28 +17,62 @@ previousMembers: 0
 # Upgrade although so many members are down that the restart of another costs the quorum.
 allowDowntime: false
 
+# The objects are named NAME, NAME-members and so on. NAME is the name of the release. It is RELEASE-kvorum if a parent
+# chart sets `enabled`, for `condition: kvorum.enabled`. NAME and the namespace cannot be changed later.
+#
+# Makes NAME RELEASE-nameOverride.
+nameOverride: ""
+# Replaces NAME.
+fullnameOverride: ""
+namespaceOverride: ""
+
+# The DNS domain of the Kubernetes cluster.
+clusterDomain: cluster.local
+
+# Gives the members the host names that they have in Bitnami's etcd chart, so that they can continue on its claims.
+bitnamiAddresses: false
+
+# Values that a parent chart shares with all its dependencies. This chart uses these four:
+#   imageRegistry                      replaces the registry of `image`
+#   imagePullSecrets                   are added to `imagePullSecrets`
+#   storageClass, defaultStorageClass  apply if `volume.storageClass` is empty
+global: {}
+
 tls:
-  # Mutual TLS for clients and members. It cannot be changed after the installation.
+  # TLS for clients, and mutual TLS between members. It cannot be changed after the installation.
   enabled: true
-  # Who makes the secrets NAME-member and NAME-user-USER, each with tls.crt, tls.key and ca.crt:
-  #   helm          this chart, once, valid for ten years. It needs to ask the cluster: do not use it with `helm template`
+  # With false, clients need only ca.crt, and certificates log nobody in. Use `auth` with a password then.
+  requireClientCertificates: true
+  # Who makes the secrets NAME-member, NAME-user-USER and NAME-client-CLIENT, each with tls.crt, tls.key and ca.crt:
+  #   helm          this chart, valid for ten years. With `helm template`, change it to `existing` after the first start
   #   cert-manager  from an authority of this cluster's own, renewed after 60 days
   #   existing      you. `helm template --set tls.source=cert-manager` shows the names that they must have
   source: helm
-  # Further users besides root who get a certificate. With `auth`, also add them with `kvorumctl user add --no-password`.
+  # Users besides root who get a certificate. With `auth`, also add them with `kvorumctl user add --no-password`.
   users: []
+  # Clients that get a certificate without a user's name, and log in with a password. With `auth`, clients of the JSON
+  # gateway, such as APISIX and Patroni, need one of these.
+  clients: []
+  # Further host names and IP addresses for the members' certificate, such as that of a load balancer.
+  extraHosts: []
 
 auth:
-  # Adds the user root and turns authentication on. Only `kvorumctl auth disable` turns it off again.
+  # No member serves a client before authentication is enabled. To turn it off again, set this to false, wait for the
+  # rollout, and run `kvorumctl auth disable`.
   enabled: false
-  # A secret of yours with the key `password`, for root. Without TLS it is required; with TLS, root has its certificate.
-  # Root gets this password when it is added. To change it, use `kvorumctl user passwd`, and change the secret too.
+  # A secret of yours with root's password. It is required unless root logs in by its client certificate. Root gets this
+  # password when authentication is enabled. To change it, use `kvorumctl user passwd`, and change the secret too.
   rootPasswordSecret: ""
+  # The password's key in that secret. Line breaks at the end of the password are ignored.
+  rootPasswordKey: password
 
+# It cannot be changed after the installation, but docs/kubernetes.md shows how to grow the volumes.
 volume:
+  # With false, a pod keeps its data in an emptyDir, and the cluster's data are lost with the majority of the pods.
+  enabled: true
   # Five times the quota, which is 2 GiB by default, plus the log (docs/size.md).
   size: 12Gi
-  # Empty: the cluster's default.
+  # Empty: the cluster's default. "-": no class.
   storageClass: ""
 
 # Continuous backup (docs/archive.md), to a bucket or to a volume that all members can mount.
@@ -47,31 +84,79 @@ archive:
   # In place of `url`: a claim of yours with the mode ReadWriteMany.
   claim: ""
 
+# Begins a new cluster with the data of a backup. Set `at` or `snapshot` at the installation.
+restore:
+  # A point of the archive, such as latest or 2026-01-02T14:05:00Z (docs/archive.md).
+  at: ""
+  # CLAIM/FILE, on a claim that all members can mount. Or `upload`: the first pod waits until you send it the file.
+  snapshot: ""
+  # With `at`: the URL of another archive than that of `archive`.
+  archive: ""
+  # With `at`: the timeline, if the archive has several.
+  timeline: 0
+  # With `at`, for an encrypted archive: a secret of yours with a private key of age under the key `identity`.
+  identitySecret: ""
+
+# The service for clients.
+service:
+  # ClusterIP, NodePort or LoadBalancer.
+  type: ClusterIP
+  port: 2379
+  # 0: Kubernetes chooses.
+  nodePort: 0
+  annotations: {}
+
 # A PodMonitor, and alerts.yaml as a PrometheusRule, for the Prometheus Operator.
 alerts:
   enabled: false
   # Those by which your Prometheus selects such objects.
   labels: {}
 
-# Further flags of the server (docs/reference/flags.md), and files for them.
+# Further flags of the server (docs/reference/flags.md), and variables and files for it.
 extraFlags: []
+extraEnv: []
+extraEnvFrom: []
 extraVolumes: []
 extraVolumeMounts: []
+
+# For all objects, and for the pods.
+commonLabels: {}
+commonAnnotations: {}
+podLabels: {}
+podAnnotations: {}
 
 resources:
   requests:
     cpu: 200m
     memory: 512Mi
+# Of the job that removes members. Empty: `resources` if those have limits, and otherwise small requests.
+jobResources: {}
 
-# Set it to false only for a trial on fewer nodes than members.
+# Times and thresholds that replace those of the members' probes, such as `periodSeconds`.
+startupProbe: {}
+livenessProbe: {}
+readinessProbe: {}
+
+# Set it to false only for a trial on fewer nodes than members. The rule is added to `affinity`.
 oneMemberPerNode: true
+affinity: {}
+# Empty: the members are spread over zones where possible.
+topologySpreadConstraints: []
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
-# For the credentials of a cloud, with --archive-instance-credentials in `extraFlags`.
+
+# Of the members. For the credentials of a cloud, also put --archive-instance-credentials into `extraFlags`.
+serviceAccount:
+  create: false
+  # Empty: NAME if it is created, and otherwise the namespace's default.
+  name: ""
+  annotations: {}
+  automount: false
+# The same as `serviceAccount.name`.
 serviceAccountName: ""
 
-# Of the members and the jobs. OpenShift chooses the ids itself: set them to null there.
+# Of the members and the job. OpenShift chooses the ids itself: set them to null there.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
@@ -80,3 +165,6 @@ podSecurityContext:
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
     type: RuntimeDefault
+# Of their containers. It changes or adds to these settings: no privilege escalation, no capabilities, and a read-only
+# root file system.
+securityContext: {}

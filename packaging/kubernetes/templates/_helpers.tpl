@@ -1,103 +1,71 @@
-{{/* The labels by which the members are selected. Jobs have another name, so that no service leads to them. */}}
-{{- define "kvorum.labels" -}}
-app.kubernetes.io/name: kvorum
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{/* What follows from the values. `helm upgrade --reuse-values` takes the defaults from the installed chart, so every
+     value that chart 0.1.0 lacks may be missing. A helper that answers a question gives "true" or nothing. */}}
+
+{{- define "kvorum.hasVolume" -}}
+{{ if ne (toJson .Values.volume.enabled) "false" }}true{{ end }}
 {{- end }}
 
-{{- define "kvorum.scheme" -}}
-{{ ternary "https" "http" .Values.tls.enabled }}
+{{- define "kvorum.hasClientCertificates" -}}
+{{ if and .Values.tls.enabled (ne (toJson .Values.tls.requireClientCertificates) "false") }}true{{ end }}
 {{- end }}
 
-{{- define "kvorum.service" -}}
-{{ .Release.Name }}.{{ .Release.Namespace }}.svc
+{{- define "kvorum.image" -}}
+{{- $image := .Values.image }}
+{{- if kindIs "map" $image }}
+  {{- $tag := $image.tag | default (ternary "" .Chart.Version (not (empty $image.digest))) }}
+  {{- $parts := list (and $image.registry (print $image.registry "/")) (required "set image.repository" $image.repository) }}
+  {{- $parts = append $parts (and $tag (print ":" (toJson $tag | trimAll "\""))) }}
+  {{- $image = append $parts (and $image.digest (print "@" $image.digest)) | compact | join "" }}
+{{- end }}
+{{- $image = required "set image to the image of Kvorum that you use, such as kvorum:0.2.0" $image }}
+{{- with (.Values.global).imageRegistry }}
+  {{- /* The first part of an image's name is a registry if it has a dot or a port, or is localhost. */}}
+  {{- $image = printf "%s/%s" (trimSuffix "/" .) (regexReplaceAll "^([^/]*[.:][^/]*|localhost)/" $image "") }}
+{{- end }}
+{{- $image }}
 {{- end }}
 
-{{/* What follows a pod's name in its host name. */}}
-{{- define "kvorum.domain" -}}
-{{ .Release.Name }}-members.{{ .Release.Namespace }}.svc
-{{- end }}
-
-{{/* The ConfigMap of the installed release as JSON: empty before the installation, and if the cluster is not asked. */}}
-{{- define "kvorum.installed" -}}
-{{ (lookup "v1" "ConfigMap" .Release.Namespace .Release.Name).data | default dict | toJson }}
-{{- end }}
-
-{{- define "kvorum.previousMembers" -}}
-{{ (include "kvorum.installed" . | fromJson).members | default .Values.previousMembers | default .Values.members }}
-{{- end }}
-
-{{/* The variables with which kvorumctl is root. */}}
-{{- define "kvorum.rootEnvironment" -}}
-{{- if .Values.tls.enabled }}
-- {name: KVORUMCTL_CACERT, value: /etc/kvorum/root/ca.crt}
-- {name: KVORUMCTL_CERT, value: /etc/kvorum/root/tls.crt}
-- {name: KVORUMCTL_KEY, value: /etc/kvorum/root/tls.key}
+{{/* The storage class of the claims as JSON; null for the cluster's default. The class of an installed StatefulSet
+     cannot change, so the global values apply only to a new one. */}}
+{{- define "kvorum.storageClass" -}}
+{{- $installed := ((include "kvorum.installedSet" . | fromJson).spec).volumeClaimTemplates }}
+{{- $class := coalesce .Values.volume.storageClass (.Values.global).storageClass (.Values.global).defaultStorageClass }}
+{{- if and $installed (not .Values.volume.storageClass) }}
+  {{- toJson (first $installed).spec.storageClassName }}
 {{- else }}
-{{- include "kvorum.rootPassword" . }}
+  {{- toJson (ternary "" $class (eq (toString $class) "-")) }}
 {{- end }}
 {{- end }}
 
-{{- define "kvorum.rootPassword" -}}
-{{- with .Values.auth.rootPasswordSecret }}
-- {name: KVORUMCTL_USER, value: root}
-- name: KVORUMCTL_PASSWORD
-  valueFrom:
-    secretKeyRef: {name: {{ quote . }}, key: password}
+{{- define "kvorum.serviceAccountName" -}}
+{{- $created := and (.Values.serviceAccount).create (include "kvorum.fullname" .) }}
+{{- coalesce (.Values.serviceAccount).name .Values.serviceAccountName $created | default "" }}
+{{- end }}
+
+{{/* The flags of `member start` that restore a backup, as a list in YAML. */}}
+{{- define "kvorum.restoreFlags" -}}
+{{- with .Values.restore }}
+{{- if eq (toString .snapshot) "upload" }}
+- --restore-snapshot=/tmp/restore.db
+{{- else if .snapshot }}
+- {{ print "--restore-snapshot=/var/lib/restore/" (splitn "/" 2 .snapshot)._1 | quote }}
+{{- end }}
+{{- with .at }}
+- {{ print "--restore-at=" (ternary . (int64 .) (kindIs "string" .)) | quote }}
+{{- end }}
+{{- with .archive }}
+- {{ print "--restore-archive=" . | quote }}
+{{- end }}
+{{- with .timeline }}
+- --restore-timeline={{ int . }}
+{{- end }}
+{{- if .identitySecret }}
+- --restore-identity=/etc/kvorum/restore/identity
+{{- end }}
 {{- end }}
 {{- end }}
 
-{{/* What the pods of members and jobs have in common. */}}
-{{- define "kvorum.pod" -}}
-automountServiceAccountToken: false
-{{- /* Such variables would be taken for settings, if a service is named kvorum or etcd. */}}
-enableServiceLinks: false
-securityContext: {{ toJson .Values.podSecurityContext }}
-imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-nodeSelector: {{ toJson .Values.nodeSelector }}
-tolerations: {{ toJson .Values.tolerations }}
-{{- end }}
-
-{{- define "kvorum.container" -}}
-image: {{ required "set image to the image of Kvorum that you use, such as kvorum:0.2.0" .Values.image | quote }}
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL]}
-{{- end }}
-
-{{/* The `spec` of a job that runs kvorumctl as root until it succeeds. It takes `chart`, `arguments` and `setsPassword`. */}}
-{{- define "kvorum.job" -}}
-{{- $arguments := .arguments }}
-{{- $setsPassword := .setsPassword }}
-{{- with .chart -}}
-backoffLimit: 1000
-template:
-  metadata:
-    labels:
-      app.kubernetes.io/name: kvorumctl
-      app.kubernetes.io/instance: {{ .Release.Name | quote }}
-  spec:
-    {{- include "kvorum.pod" . | nindent 4 }}
-    restartPolicy: OnFailure
-    containers:
-      - name: kvorumctl
-        {{- include "kvorum.container" . | nindent 8 }}
-        command: {{ prepend $arguments "kvorumctl" | toJson }}
-        resources:
-          requests: {cpu: 10m, memory: 32Mi}
-        env:
-          - name: KVORUMCTL_ENDPOINTS
-            value: {{ include "kvorum.scheme" . }}://{{ include "kvorum.service" . }}:2379
-          {{- include "kvorum.rootEnvironment" . | trim | nindent 10 }}
-          {{- if and $setsPassword .Values.tls.enabled }}
-          {{- include "kvorum.rootPassword" . | trim | nindent 10 }}
-          {{- end }}
-        {{- if .Values.tls.enabled }}
-        volumeMounts:
-          - {name: root, mountPath: /etc/kvorum/root, readOnly: true}
-    volumes:
-      - name: root
-        secret: {secretName: {{ .Release.Name }}-user-root, defaultMode: 0440}
-        {{- end }}
-{{- end }}
+{{/* The claim that has the snapshot to restore, if any. */}}
+{{- define "kvorum.restoreClaim" -}}
+{{ regexFind "^[^/]+/" ((.Values.restore).snapshot | default "") | trimSuffix "/" }}
 {{- end }}

@@ -1,23 +1,23 @@
-{{- if .Values.alerts.enabled }}
+{{- if (.Values.alerts).enabled }}
+{{- $name := include "kvorum.fullname" . }}
+{{- $namespace := include "kvorum.namespace" . }}
+{{- $metadata := include "kvorum.metadata" (dict "chart" . "labels" .Values.alerts.labels) -}}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
-metadata:
-  name: {{ .Release.Name }}
-  labels: {{ toJson .Values.alerts.labels }}
+metadata: {{- $metadata | nindent 2 }}
 spec:
-  jobLabel: app.kubernetes.io/instance
   selector:
-    matchLabels: {{- include "kvorum.labels" . | nindent 6 }}
+    matchLabels: {{- include "kvorum.selectorLabels" . | nindent 6 }}
   podMetricsEndpoints:
     - port: metrics
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: {{ quote $name }}}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
-metadata:
-  name: {{ .Release.Name }}
-  labels: {{ toJson .Values.alerts.labels }}
+metadata: {{- $metadata | nindent 2 }}
 spec:
-  {{- $selector := printf "job=%q, namespace=%q" .Release.Name .Release.Namespace }}
+  {{- $selector := printf "job=%q, namespace=%q" $name $namespace }}
   {{- .Files.Get "alerts.yaml" | replace `job="kvorum"` $selector | nindent 2 }}
     - name: kvorum-pods
       rules:
@@ -27,6 +27,6 @@ spec:
           for: 10m
           labels: {severity: ticket}
           annotations:
-            summary: A member of {{ .Release.Name }} in {{ .Release.Namespace }} has no running pod
+            summary: A member of {{ $name }} in {{ $namespace }} has no running pod
             description: kubectl describe pod says what it waits for, such as a node or a volume.
 {{- end }}

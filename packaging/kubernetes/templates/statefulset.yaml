@@ -1,49 +1,59 @@
+{{- $name := include "kvorum.fullname" . }}
 {{- $scheme := include "kvorum.scheme" . }}
 {{- $own := printf "%s://$(POD_NAME).%s" $scheme (include "kvorum.domain" .) }}
+{{- $selector := include "kvorum.selectorLabels" . | fromYaml }}
+{{- $archive := .Values.archive | default dict }}
+{{- $restoreFlags := include "kvorum.restoreFlags" . }}
+{{- $restoreClaim := include "kvorum.restoreClaim" . }}
+{{- /* A pod can mount a claim only as one volume. */}}
+{{- $restoreVolume := ternary "archive" "restore" (eq $restoreClaim (toString $archive.claim)) }}
+
 {{- /* Not the service: it leads nowhere while no member is ready, and may still lead to a pod that is gone. */}}
 {{- $endpoints := list }}
 {{- range until 5 }}
-  {{- $endpoints = append $endpoints (printf "%s://%s-%d.%s:2379" $scheme $.Release.Name . (include "kvorum.domain" $)) }}
+  {{- $endpoints = append $endpoints (print (include "kvorum.memberUrl" (list $ .)) ":2379") }}
 {{- end }}
+
+{{- $affinity := deepCopy (.Values.affinity | default dict) }}
+{{- if .Values.oneMemberPerNode }}
+  {{- $kind := "requiredDuringSchedulingIgnoredDuringExecution" }}
+  {{- $rule := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" $selector) }}
+  {{- $against := $affinity.podAntiAffinity | default dict }}
+  {{- $_ := set $affinity "podAntiAffinity" (set $against $kind (append (get $against $kind | default list) $rule)) }}
+{{- end }}
+{{- $zones := dict "topologyKey" "topology.kubernetes.io/zone" "maxSkew" 1 "whenUnsatisfiable" "ScheduleAnyway" }}
+{{- $_ := set $zones "labelSelector" (dict "matchLabels" $selector) }}
+
+{{- /* A member is not ready without a leader, but restarting it would not help: only /livez restarts it. That page also
+       answers while the member reads or receives a large database, but not during a restore, which gets a day. */}}
+{{- $probes := dict }}
+{{- $_ := set $probes "startupProbe" (list "/livez" 5 5 (ternary 120 17280 (empty $restoreFlags))) }}
+{{- $_ := set $probes "livenessProbe" (list "/livez" 10 10 6) }}
+{{- $_ := set $probes "readinessProbe" (list "/readyz" 5 10 2) -}}
 apiVersion: apps/v1
 kind: StatefulSet
-metadata:
-  name: {{ .Release.Name }}
-  labels: {{- include "kvorum.labels" . | nindent 4 }}
+metadata: {{- include "kvorum.metadata" (dict "chart" .) | nindent 2 }}
 spec:
-  serviceName: {{ .Release.Name }}-members
+  serviceName: {{ $name }}{{ include "kvorum.headlessSuffix" . }}
   replicas: {{ .Values.members }}
   # The first members must start together.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {{- include "kvorum.labels" . | nindent 6 }}
+    matchLabels: {{- toYaml $selector | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "kvorum.labels" . | nindent 8 }}
+    metadata: {{- include "kvorum.podMetadata" (dict "chart" . "labels" $selector) | nindent 6 }}
     spec:
       {{- include "kvorum.pod" . | nindent 6 }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ quote . }}
-      {{- end }}
-      {{- with .Values.serviceAccountName }}
+      {{- with include "kvorum.serviceAccountName" . }}
       serviceAccountName: {{ quote . }}
       {{- end }}
+      automountServiceAccountToken: {{ (.Values.serviceAccount).automount | default false }}
       # A stopping member hands over leadership, and completes what it has begun.
       terminationGracePeriodSeconds: 60
-      {{- if .Values.oneMemberPerNode }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {{- include "kvorum.labels" . | nindent 18 }}
+      {{- with $affinity }}
+      affinity: {{ toJson . }}
       {{- end }}
-      topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {{- include "kvorum.labels" . | nindent 14 }}
+      topologySpreadConstraints: {{ .Values.topologySpreadConstraints | default (list $zones) | toJson }}
       containers:
         - name: kvorum
           {{- include "kvorum.container" . | nindent 10 }}
@@ -56,6 +66,7 @@ spec:
             - --peer-urls={{ $own }}:2380
             - --data-dir=/var/lib/kvorum/data
             - --founders=$(FOUNDERS)
+            {{- $restoreFlags | indent 12 }}
             - --
             - kvorum
             - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
@@ -68,8 +79,10 @@ spec:
             {{- if .Values.tls.enabled }}
             - --cert-file=/etc/kvorum/member/tls.crt
             - --key-file=/etc/kvorum/member/tls.key
+            {{- if include "kvorum.hasClientCertificates" . }}
             - --trusted-ca-file=/etc/kvorum/member/ca.crt
             - --client-cert-auth
+            {{- end }}
             - --peer-cert-file=/etc/kvorum/member/tls.crt
             - --peer-key-file=/etc/kvorum/member/tls.key
             - --peer-trusted-ca-file=/etc/kvorum/member/ca.crt
@@ -77,7 +90,13 @@ spec:
             # No user's certificate has this name, so no client can pose as a member.
             - --peer-cert-allowed-hostname={{ include "kvorum.service" . }}
             {{- end }}
-            {{- with .Values.archive.url | default (and .Values.archive.claim "/var/lib/archive") }}
+            {{- if .Values.auth.enabled }}
+            - --require-auth
+            {{- if .Values.auth.rootPasswordSecret }}
+            - --root-password-file=/etc/kvorum/password/root
+            {{- end }}
+            {{- end }}
+            {{- with $archive.url | default (and $archive.claim "/var/lib/archive") }}
             - {{ printf "--archive=%s" . | quote }}
             {{- end }}
             {{- range .Values.extraFlags }}
@@ -89,46 +108,49 @@ spec:
                 fieldRef: {fieldPath: metadata.name}
             - name: FOUNDERS
               valueFrom:
-                configMapKeyRef: {name: {{ .Release.Name }}, key: founders}
+                configMapKeyRef: {name: {{ quote $name }}, key: founders}
             # For `kubectl exec`.
             - name: KVORUMCTL_ENDPOINTS
               value: {{ $own }}:2379
-            {{- include "kvorum.rootEnvironment" . | trim | nindent 12 }}
-          {{- with .Values.archive.credentialsSecret }}
+            {{- include "kvorum.rootEnvironment" . | indent 12 }}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          {{- if or $archive.credentialsSecret .Values.extraEnvFrom }}
           envFrom:
+            {{- with $archive.credentialsSecret }}
             - secretRef: {name: {{ quote . }}}
+            {{- end }}
+            {{- range .Values.extraEnvFrom }}
+            - {{ toJson . }}
+            {{- end }}
           {{- end }}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          # A member is not ready without a leader, but restarting it would not help: only /livez restarts it. That page also
-          # answers while the member reads or receives a large database.
-          startupProbe:
-            httpGet: {port: metrics, path: /livez}
-            periodSeconds: 5
-            timeoutSeconds: 5
-            failureThreshold: 120
-          livenessProbe:
-            httpGet: {port: metrics, path: /livez}
-            periodSeconds: 10
-            timeoutSeconds: 10
-            failureThreshold: 6
-          readinessProbe:
-            httpGet: {port: metrics, path: /readyz}
-            periodSeconds: 5
-            timeoutSeconds: 10
-            failureThreshold: 2
-          resources: {{ toJson .Values.resources }}
+          {{- range $probe, $default := $probes }}
+          {{- $times := dict "periodSeconds" (index $default 1) "timeoutSeconds" (index $default 2) "failureThreshold" (index $default 3) }}
+          {{ $probe }}:
+            httpGet: {port: metrics, path: {{ first $default }}}
+            {{- mergeOverwrite $times (get $.Values $probe | default dict) | toYaml | nindent 12 }}
+          {{- end }}
+          resources: {{ toJson (.Values.resources | default dict) }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/kvorum}
             - {name: temporary, mountPath: /tmp}
             {{- if .Values.tls.enabled }}
             - {name: member, mountPath: /etc/kvorum/member, readOnly: true}
-            - {name: root, mountPath: /etc/kvorum/root, readOnly: true}
             {{- end }}
-            {{- if .Values.archive.claim }}
+            {{- include "kvorum.rootMounts" . | indent 12 }}
+            {{- if $archive.claim }}
             - {name: archive, mountPath: /var/lib/archive}
+            {{- end }}
+            {{- if $restoreClaim }}
+            - {name: {{ $restoreVolume }}, mountPath: /var/lib/restore, readOnly: true}
+            {{- end }}
+            {{- if (.Values.restore).identitySecret }}
+            - {name: restore-identity, mountPath: /etc/kvorum/restore, readOnly: true}
             {{- end }}
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
@@ -136,27 +158,46 @@ spec:
       volumes:
         - name: temporary
           emptyDir: {}
+        {{- if not (include "kvorum.hasVolume" .) }}
+        - name: data
+          emptyDir: {sizeLimit: {{ quote .Values.volume.size }}}
+        {{- end }}
         {{- if .Values.tls.enabled }}
         - name: member
-          secret: {secretName: {{ .Release.Name }}-member, defaultMode: 0440}
-        - name: root
-          secret: {secretName: {{ .Release.Name }}-user-root, defaultMode: 0440}
+          secret: {secretName: {{ $name }}-member, defaultMode: 0440}
         {{- end }}
-        {{- with .Values.archive.claim }}
+        {{- include "kvorum.rootVolumes" . | indent 8 }}
+        {{- with $archive.claim }}
         - name: archive
           persistentVolumeClaim: {claimName: {{ quote . }}}
+        {{- end }}
+        {{- if and $restoreClaim (eq $restoreVolume "restore") }}
+        - name: restore
+          persistentVolumeClaim: {claimName: {{ quote $restoreClaim }}, readOnly: true}
+        {{- end }}
+        {{- with (.Values.restore).identitySecret }}
+        # Optional, so that the private key can be deleted after the restore.
+        - name: restore-identity
+          secret: {secretName: {{ quote . }}, defaultMode: 0440, optional: true}
         {{- end }}
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}
         {{- end }}
+  {{- if include "kvorum.hasVolume" . }}
+  # Kubernetes refuses every change here, so the claims get no labels or annotations. It adds apiVersion and kind
+  # itself, which Argo CD would show as a difference.
   volumeClaimTemplates:
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with .Values.volume.storageClass }}
-        storageClassName: {{ quote . }}
+        {{- $class := include "kvorum.storageClass" . }}
+        {{- if ne $class "null" }}
+        storageClassName: {{ $class }}
         {{- end }}
         resources:
           requests:
             storage: {{ quote .Values.volume.size }}
+  {{- end }}

@@ -5,11 +5,15 @@
 //! `KVORUM_TEST_SERVER` selects the server: the same test passes on etcd 3.7.
 
 mod api_server;
+mod bitnami;
 mod chart;
 mod manifests;
 mod node;
+mod release;
 mod restore_keys;
 mod split;
+mod upgrades;
+mod values;
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;

@@ -1,117 +1,55 @@
-//! The Helm chart, installed and upgraded by `helm` on a real API server. No kubelet runs it: [`Node`] does.
+//! The life of clusters that the Helm chart runs: first starts, lost volumes, changes of size, and restores.
 
-use std::fs;
-use std::path::PathBuf;
-use std::process::Stdio;
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
 
 use kvorum_testkit::certificates::write;
-use kvorum_testkit::process::Member;
-use kvorum_testkit::wait::{POLL_INTERVAL, until};
-use kvorum_testkit::{command, tools};
+use kvorum_testkit::command::Outcome;
+use kvorum_testkit::tools;
 
-use super::Process;
-use super::api_server::{Kubernetes, wait_for};
-use super::manifests;
 use super::node::Node;
+use super::release::{Release, block_of_manual, id_of};
 
-struct Release {
-    node: Node,
-    helm: PathBuf,
-    _database: Member,
+/// Posts to the JSON gateway of the first member through a forwarded port, with the files in the folder of a secret.
+fn post(node: &Node, secret: &Path, files: &[(&str, &str)], path: &str, body: &str) -> Result<String, String> {
+    let mut curl = Command::new(tools::program("curl").expect("CI has curl"));
+    curl.args(["--silent", "--show-error", "--noproxy", "*", "--data", body]);
+    for (flag, file) in files {
+        curl.arg(flag).arg(secret.join(file));
+    }
+    tools::run(curl.arg(format!("https://127.0.0.1:{}{path}", node.client_port(0))))
 }
 
-impl Release {
-    /// None if the test must be skipped.
-    async fn prepare() -> Option<Release> {
-        let api_server = tools::or_skip(tools::program("kube-apiserver"))?;
-        let kubectl = tools::or_skip(tools::program("kubectl"))?;
-        let helm = tools::or_skip(tools::program("helm"))?;
-        let database = Member::start(&tools::kvorum(), &[]).expect("the member starts");
-        // No controller would let a claim go.
-        let flags = ["--disable-admission-plugins=StorageObjectInUseProtection"];
-        let kubernetes = Kubernetes::start(api_server, kubectl, &database, &flags);
-        wait_for("the API server is ready", || kubernetes.try_kubectl("get --raw /readyz")).await;
-        wait_for("its namespace exists", || kubernetes.try_kubectl("get namespace default")).await;
-        Some(Release { node: Node::new(kubernetes), helm, _database: database })
-    }
+const AUTHORITY: (&str, &str) = ("--cacert", "ca.crt");
+const PUT: &str = r#"{"key": "YQ=="}"#;
+const LOGIN: &str = r#"{"name": "root", "password": "secret"}"#;
 
-    /// Repeats a check while the pods run.
-    async fn until<T>(&mut self, what: &str, mut check: impl FnMut(&Node) -> Result<T, String>) -> T {
-        until(what, async || {
-            // Each attempt starts a large program.
-            tokio::time::sleep(50 * POLL_INTERVAL).await;
-            self.node.reconcile();
-            check(&self.node)
-        })
-        .await
-    }
-
-    /// Installs the release, or changes these values. The error is what Helm printed.
-    async fn try_set(&mut self, values: &str) -> Result<(), String> {
-        let kubernetes = &self.node.kubernetes;
-        let mut helm = kubernetes.client(&self.helm, "upgrade --install --reuse-values --set=image=kvorum db");
-        let errors = kubernetes.folder.join("helm.log");
-        helm.arg(manifests::folder()).arg(format!("--set={values}"));
-        helm.stdout(Stdio::null()).stderr(fs::File::create(&errors).expect("a log file"));
-        let mut helm = Process(helm.spawn().expect("helm starts"));
-        let status = self.until("helm ends", |_| helm.0.try_wait().expect("a child").ok_or("it runs".to_owned())).await;
-        if status.success() { Ok(()) } else { Err(fs::read_to_string(errors).expect("the log exists")) }
-    }
-
-    /// Returns the member list, once all members are ready.
-    async fn set(&mut self, values: &str) -> String {
-        self.try_set(values).await.unwrap_or_else(|error| panic!("{error}"));
-        self.members().await
-    }
-
-    async fn members(&mut self) -> String {
-        self.until("the pods are ready", Node::check_probes).await;
-        let list = self.node.exec("db-0", "kvorumctl member list").check(0, &[]).output;
-        let replicas = &self.node.object("StatefulSet", "db")["spec"]["replicas"];
-        assert!(*replicas == list.lines().count() && list.lines().all(|line| line.ends_with(", false")), "{list}");
-        list
-    }
-
-    fn lose_volume(&mut self, pod: &str) {
-        self.node.kill(pod);
-        fs::remove_dir_all(self.node.volume(&format!("data-{pod}"))).expect("the volume exists");
-    }
-
-    fn check_key(&self, pod: &str) {
-        self.node.exec(pod, "kvorumctl get greeting --consistency=l").check(0, &["hello"]);
-    }
-
-    fn create_claim(&self, name: &str) {
-        let spec = "{accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}";
-        let claim =
-            format!("---\n{{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {{name: {name}}}, spec: {spec}}}");
-        write(self.node.kubernetes.folder.path(), "claim.yaml", claim);
-        self.node.kubernetes.kubectl("create -f claim.yaml");
-    }
-
-    fn report_ready(&self, count: usize) {
-        let status = serde_json::json!({"status": {"replicas": count, "readyReplicas": count}});
-        self.node
-            .kubernetes
-            .kubectl(&format!("patch statefulset db --subresource=status --type=merge --patch={status}"));
-    }
-
-    fn founders(&self) -> &str {
-        self.node.object("ConfigMap", "db")["data"]["founders"].as_str().expect("the key exists")
-    }
-}
-
-fn id_of<'a>(list: &'a str, name: &str) -> &'a str {
-    let line = list.lines().find(|line| line.contains(&format!(", {name}, ")));
-    line.and_then(|line| line.split(',').next()).expect("the member is listed")
+/// The command that a line of the manual runs with `kubectl exec`, without its redirection.
+fn exec_of_manual(text: &str) -> String {
+    let block = block_of_manual("sh", text);
+    let line = block.lines().find(|line| line.contains(text)).expect("the block has the text");
+    let command = line.split_once(" -- ").expect("it runs in a pod").1;
+    command.split(['<', '>']).next().expect("there is a first part").trim().to_owned()
 }
 
 #[tokio::test]
 async fn three_members_with_tls_start_lose_a_volume_grow_and_shrink() {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let Some(mut release) = Release::prepare().await else { return };
-    release.node.kubernetes.kubectl("create secret generic root --from-literal=password=secret");
-    let first = release.set("auth.enabled=true,auth.rootPasswordSecret=root").await;
+    write(release.folder(), "password", "secret\n");
+    release.kubectl("create secret generic root --from-file=password");
+
+    // The very first answer to a client without a login is a refusal.
+    release.start("auth.enabled=true,auth.rootPasswordSecret=root,tls.clients={web}").await;
+    let web = release.node.secret("db-client-web");
+    let files = [AUTHORITY, ("--cert", "tls.crt"), ("--key", "tls.key")];
+    let answer = release.until("a member answers", |node| post(node, &web, &files, "/v3/kv/put", PUT)).await;
+    assert!(answer.contains("user name is empty"), "{answer}");
+    let first = release.members().await;
+    let answer = post(&release.node, &web, &files, "/v3/auth/authenticate", LOGIN).expect("the member answers");
+    assert!(answer.contains("\"token\""), "{answer}");
+    post(&release.node, &web, &[AUTHORITY], "/v3/auth/authenticate", LOGIN).expect_err("a certificate is required");
     release.node.exec("db-0", "kvorumctl --user=root:secret put greeting hello").check(0, &[]);
 
     // While the founders are still named.
@@ -124,23 +62,20 @@ async fn three_members_with_tls_start_lose_a_volume_grow_and_shrink() {
     release.set("members=5,tls.users={app}").await;
     release.check_key("db-4");
     assert_eq!(release.founders(), "");
-    let app = release.node.secret("db-user-app").display().to_string();
-    let as_app = format!("kvorumctl --cert={app}/tls.crt --key={app}/tls.key get greeting");
-    release.node.exec("db-4", &as_app).check(1, &["permission denied"]);
+    let app = release.node.secret("db-user-app");
+    let mut as_app = release.node.command_in("db-4", "kvorumctl get greeting");
+    as_app.env("KVORUMCTL_CERT", app.join("tls.crt")).env("KVORUMCTL_KEY", app.join("tls.key"));
+    Outcome::from(as_app.output().expect("the tool starts")).check(1, &["permission denied"]);
 
+    // Only removed members exit.
+    assert_eq!(release.node.restarts, 0);
     assert_eq!(release.set("members=3").await, second);
     assert_eq!(release.node.process_id("db-1"), process_id, "a change of size restarts no member");
 
     release.create_claim("data-db-3");
-    for (values, refusal) in
-        [("members=5", "data-db-3 is that of a removed member"), ("tls.enabled=false", "cannot be changed")]
-    {
-        let error = release.try_set(values).await.expect_err(values);
-        assert!(error.contains(refusal), "{error}");
-    }
+    release.check_refused("members=5", "data-db-3 is that of a removed member");
     release.report_ready(2);
-    let error = release.try_set("extraFlags={--log-level=warn}").await.expect_err("one member is down");
-    assert!(error.contains("a restart would cost the quorum"), "{error}");
+    release.check_refused("extraFlags={--log-level=warn}", "a restart would cost the quorum");
     release.report_ready(3);
     assert_eq!(release.set("extraFlags={--log-level=warn}").await, second);
     assert_ne!(release.node.process_id("db-1"), process_id);
@@ -148,37 +83,104 @@ async fn three_members_with_tls_start_lose_a_volume_grow_and_shrink() {
 }
 
 #[tokio::test]
-async fn one_member_with_a_password_is_restored_grows_and_shrinks() {
+async fn one_member_with_a_password_is_restored_from_its_archive_as_three_and_shrinks() {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let Some(mut release) = Release::prepare().await else { return };
-    release.node.kubernetes.kubectl("create secret generic root --from-literal=password=se:cret");
+    write(release.folder(), "password", "se:cret\n");
+    release.kubectl("create secret generic root --from-file=password");
+
+    // A failed installation has left an empty claim.
+    release.create_claim("data-db-0");
     let values = "tls.enabled=false,auth.enabled=true,auth.rootPasswordSecret=root,archive.claim=backups";
     release.set(&format!("members=1,{values}")).await;
     release.node.exec("db-0", "kvorumctl put greeting hello").check(0, &[]);
+    release.node.exec("db-0", "kvorumctl --password=se:cret get greeting").check(0, &["hello"]);
     release.node.exec("db-0", "kvorumctl --password=wrong get greeting").check(2, &["authentication failed"]);
 
     release.report_ready(1);
-    let first = release.set("members=1").await;
+    release.set("members=1").await;
     assert_eq!(release.founders(), "");
+    release.check_refused("restore.at=latest", "restore applies only to a new cluster");
 
-    // As docs/kubernetes.md says.
     let diff = "kvorumctl archive diff --archive=/var/lib/archive --from=1 --to=latest greeting";
     let is_archived = |node: &Node| node.exec("db-0", diff).output.contains("hello").then_some(());
     release.until("the archive has the key", |node| is_archived(node).ok_or_else(String::new)).await;
-    let url = first.split(", ").nth(3).expect("the list has the peer URL");
-    tools::run(&mut release.node.kubernetes.client(&release.helm, "uninstall db")).expect("it is uninstalled");
     release.lose_volume("db-0");
-    let mut restore = command::kvorumutl();
-    restore.args(["snapshot", "restore", "--at=latest", "--name=db-0", &format!("--initial-cluster=db-0={url}")]);
-    restore.args(["--initial-advertise-peer-urls", url]).arg("--archive").arg(release.node.volume("backups"));
-    restore.arg("--data-dir").arg(release.node.volume("data-db-0").join("data"));
-    command::finish(restore, "").check(0, &[]);
-    release.create_claim("data-db-0");
-
-    // The two members without data must join, and form no cluster of their own.
-    let grown = release.set(&format!("members=3,{values}")).await;
-    assert_eq!(release.founders(), "");
+    release.uninstall();
+    let restore = format!("members=3,{values},restore.at=latest");
+    release.check_refused(&restore, "a restore overwrites nothing");
+    release.kubectl("delete pvc data-db-0");
+    let restored = release.set(&restore).await;
     release.check_key("db-2");
-    assert_eq!(id_of(&release.set("members=1").await, "db-0"), id_of(&grown, "db-0"));
+
+    // The value stays, but a member that loses its volume gets the cluster's data.
+    release.node.exec("db-0", "kvorumctl put later yes").check(0, &[]);
+    release.lose_volume("db-0");
+    let replaced = release.members().await;
+    assert_ne!(id_of(&replaced, "db-0"), id_of(&restored, "db-0"));
+    assert_eq!(release.node.restarts, 0);
+    assert_eq!(id_of(&release.set("members=1").await, "db-0"), id_of(&replaced, "db-0"));
+    release.node.exec("db-0", "kvorumctl get later").check(0, &["yes"]);
+}
+
+#[tokio::test]
+async fn a_snapshot_leaves_a_pod_and_begins_new_clusters_without_volumes_or_client_certificates() {
+    let _alone = crate::ONE_AT_A_TIME.lock().await;
+    let Some(mut release) = Release::prepare().await else { return };
+    release.kubectl("create secret generic root --from-literal=word=secret");
+    let values = "volume.enabled=false,tls.requireClientCertificates=false,\
+                  auth.enabled=true,auth.rootPasswordSecret=root,auth.rootPasswordKey=word";
+    release.set(&format!("members=1,{values}")).await;
+    let authority = release.folder().to_owned();
+    fs::copy(release.node.secret("db-user-root").join("ca.crt"), authority.join("ca.crt")).expect("the file exists");
+    release.node.exec("db-0", "kvorumctl put greeting hello").check(0, &[]);
+    let backup = release.node.volume("backups").join("backup.db");
+    let mut save = release.node.command_in("db-0", &exec_of_manual("snapshot save -"));
+    Outcome::from(save.stdout(File::create(&backup).expect("a file")).output().expect("it starts")).check(0, &[]);
+
+    // The only member begins anew, also after an upgrade.
+    release.report_ready(1);
+    release.set("members=1").await;
+    release.node.delete("db-0");
+    release.members().await;
+    assert_eq!(release.node.exec("db-0", "kvorumctl get greeting").check(0, &[]).output, "");
+
+    release.uninstall();
+    release.start(&format!("members=3,{values},restore.snapshot=upload")).await;
+    let mut receive = release.node.command_in("db-0", &exec_of_manual("snapshot receive"));
+    Outcome::from(receive.stdin(File::open(&backup).expect("a file")).output().expect("it starts")).check(0, &[]);
+    release.members().await;
+    release.check_key("db-2");
+    release.node.delete("db-0");
+    release.members().await;
     release.check_key("db-0");
+
+    // The authority has outlived the first release.
+    for (path, body, expected) in [("/v3/kv/put", PUT, "user name is empty"), ("/v3/auth/authenticate", LOGIN, "token")]
+    {
+        let answer = post(&release.node, &authority, &[AUTHORITY], path, body).expect("the member answers");
+        assert!(answer.contains(expected), "{answer}");
+    }
+
+    release.uninstall();
+    release.set(&format!("members=1,{values},restore.snapshot=backups/backup.db")).await;
+    release.check_key("db-0");
+    assert_eq!(release.node.restarts, 0);
+}
+
+#[tokio::test]
+async fn authentication_by_certificate_is_turned_off_and_on_again() {
+    let _alone = crate::ONE_AT_A_TIME.lock().await;
+    let Some(mut release) = Release::prepare().await else { return };
+    let check_status =
+        |release: &Release, status| release.node.exec("db-0", "kvorumctl auth status").check(0, &[status]);
+    release.set("members=1,auth.enabled=true").await;
+    release.node.exec("db-0", "kvorumctl auth disable").check(1, &["--require-auth"]);
+
+    release.set("auth.enabled=false").await;
+    check_status(&release, "Status: true");
+    release.node.exec("db-0", "kvorumctl auth disable").check(0, &[]);
+
+    release.set("auth.enabled=true").await;
+    check_status(&release, "Status: true");
 }

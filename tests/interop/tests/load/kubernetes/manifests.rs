@@ -32,7 +32,10 @@ pub fn texts(list: &Value) -> Vec<String> {
 /// Replaces variables and addresses, from first to last.
 pub fn replaced(text: &str, replacements: &[(String, String)]) -> String {
     let replaced = replacements.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to));
-    assert!(!replaced.contains("$(") && !replaced.contains(".svc:"), "{replaced} has an unknown variable or host");
+    assert!(
+        !replaced.contains("$(") && !replaced.contains(".svc:") && !replaced.contains(".local:"),
+        "{replaced} has an unknown variable or host"
+    );
     replaced
 }
 
@@ -45,6 +48,7 @@ fn the_chart_is_valid_with_all_its_options() {
         tools::run(command.env_clear().env("HOME", home.path()).args(arguments.split(' ')).arg(folder()))
     };
     let options = "--set=image=kvorum,previousMembers=5,auth.enabled=true,tls.source=cert-manager,tls.users={app} \
+                   --set=tls.clients={web},tls.extraHosts={192.0.2.1},restore.at=latest,restore.identitySecret=age \
                    --set=archive.url=s3://bucket/prefix,archive.credentialsSecret=s3,volume.storageClass=fast";
     for values in ["--set=image=kvorum", &format!("{options},alerts.enabled=true")] {
         helm(&format!("lint --strict {values}")).expect("the chart is valid");

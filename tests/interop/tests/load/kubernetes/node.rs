@@ -1,10 +1,10 @@
-//! Stands in for the controllers, the kubelet and the service, for the release `db` of the chart: runs the pods of the
+//! Stands in for the controllers, the kubelet and the service, for one release of the chart: runs the pods of the
 //! stateful set and of the jobs that an API server has, as processes. Only addresses and folders are replaced.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use base64::Engine as _;
@@ -23,7 +23,17 @@ const METRICS_PORT: u16 = 2381;
 /// The ports of this machine that stand for those of one member's pod.
 type Ports = BTreeMap<u16, u16>;
 
+/// The host names that exist for a release in the namespace `default`. A pod that uses any other fails the test.
+#[derive(Clone, Copy)]
+pub struct Names {
+    /// Of the stateful set, and of the service for clients.
+    pub set: &'static str,
+    /// What follows a pod's name.
+    pub domain: &'static str,
+}
+
 pub struct Node {
+    pub names: Names,
     pods: BTreeMap<String, Pod>,
     pub kubernetes: Kubernetes,
     /// Has the volumes and the pods' logs.
@@ -31,6 +41,8 @@ pub struct Node {
     ports: Vec<Ports>,
     service_port: u16,
     objects: Vec<Value>,
+    /// How often a member has exited by itself.
+    pub restarts: usize,
 }
 
 struct Pod {
@@ -39,10 +51,19 @@ struct Pod {
 }
 
 impl Node {
-    pub fn new(kubernetes: Kubernetes) -> Node {
+    pub fn new(kubernetes: Kubernetes, names: Names) -> Node {
         let ports: Vec<Ports> = (0..5).map(|_| (2379..=2381).map(|port| (port, free_port())).collect()).collect();
         let service_port = serve(ports.clone());
-        Node { pods: BTreeMap::new(), kubernetes, folder: Folder::new(), ports, service_port, objects: Vec::new() }
+        Node {
+            names,
+            pods: BTreeMap::new(),
+            kubernetes,
+            folder: Folder::new(),
+            ports,
+            service_port,
+            objects: Vec::new(),
+            restarts: 0,
+        }
     }
 
     /// Ends the pods that are gone or have changed, and starts those that do not run.
@@ -50,12 +71,19 @@ impl Node {
         let listed = self.kubernetes.kubectl("get statefulsets,jobs,configmaps,secrets -o json");
         self.objects = list(&serde_json::from_str::<Value>(&listed).expect("kubectl prints JSON")["items"]).to_vec();
         let wanted = self.wanted_pods();
-        self.pods.retain(|name, pod| wanted.get(name) == Some(&pod.template));
+        let outdated = self.pods.iter().filter(|(name, pod)| wanted.get(*name) != Some(&pod.template));
+        for name in outdated.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.delete(&name);
+        }
         for (name, template) in wanted {
             match self.pods.get_mut(&name).map(|pod| pod.process.0.try_wait().expect("it is a child")) {
                 Some(None) => {}
                 Some(Some(status)) if status.success() && template["restartPolicy"] == "OnFailure" => {
                     self.complete(&name)
+                }
+                Some(Some(_)) if template["restartPolicy"] == "Always" => {
+                    self.restarts += 1;
+                    self.start(name, template);
                 }
                 _ => self.start(name, template),
             }
@@ -102,15 +130,23 @@ impl Node {
             environment.push((text(&variable["name"]), value));
         }
         replacements.extend(self.addresses(name));
-        for mount in list(&container["volumeMounts"]) {
-            let folder = self.mount(name, template, text(&mount["name"]));
-            replacements
-                .extend(folder.map(|folder| (text(&mount["mountPath"]).to_owned(), folder.display().to_string())));
-        }
+
+        // Folders come first and once, because those of this machine may begin like a path in the pod.
+        let mounts = list(&container["volumeMounts"]).iter();
+        let mounts: Vec<_> =
+            mounts.map(|mount| (text(&mount["mountPath"]), self.mount(name, template, text(&mount["name"])))).collect();
+        let local = |word: &str| {
+            let (flag, path) = word.split_at(word.find('=').map_or(0, |position| position + 1));
+            let on_volume = mounts
+                .iter()
+                .find_map(|(inner, outer)| Some(format!("{flag}{}{}", outer.display(), path.strip_prefix(inner)?)));
+            replaced(on_volume.as_deref().unwrap_or(word), &replacements)
+        };
+
         let programs = tools::kvorum().with_file_name("");
         let mut command = command::of(&tools::kvorumctl().with_file_name(&words[0]));
-        command.args(words[1..].iter().map(|word| replaced(word, &replacements))).env_clear().env("PATH", programs);
-        command.envs(environment.iter().map(|(name, value)| (name, replaced(value, &replacements))));
+        command.args(words[1..].iter().map(|word| local(word))).env_clear().env("PATH", programs);
+        command.envs(environment.iter().map(|(name, value)| (name, local(value))));
         command
     }
 
@@ -125,12 +161,14 @@ impl Node {
         }
     }
 
-    fn addresses(&self, pod: &str) -> Vec<(String, String)> {
-        let mut addresses = vec![("db.default.svc:2379".to_owned(), format!("localhost:{}", self.service_port))];
+    /// The addresses that a pod may use, each with the one that stands for it on this machine.
+    pub fn addresses(&self, pod: &str) -> Vec<(String, String)> {
+        let Names { set, domain } = self.names;
+        let mut addresses = vec![(format!("{set}.default.svc:2379"), format!("localhost:{}", self.service_port))];
         for (number, ports) in self.ports.iter().enumerate() {
             for (inner, outer) in ports {
-                addresses.push((format!("db-{number}.db-members.default.svc:{inner}"), format!("localhost:{outer}")));
-                if pod == format!("db-{number}") {
+                addresses.push((format!("{set}-{number}.{domain}:{inner}"), format!("localhost:{outer}")));
+                if pod == format!("{set}-{number}") {
                     addresses.push((format!("0.0.0.0:{inner}"), format!("127.0.0.1:{outer}")));
                 }
             }
@@ -138,15 +176,29 @@ impl Node {
         addresses
     }
 
-    /// The folder of a volume; none for an `emptyDir`.
-    fn mount(&self, pod: &str, template: &Value, name: &str) -> Option<PathBuf> {
+    /// The port of this machine at which a member serves clients, as after `kubectl port-forward`.
+    pub fn client_port(&self, number: usize) -> u16 {
+        self.ports[number][&CLIENT_PORT]
+    }
+
+    /// The folder of a volume.
+    fn mount(&self, pod: &str, template: &Value, name: &str) -> PathBuf {
         let Some(volume) = list(&template["volumes"]).iter().find(|volume| volume["name"] == name) else {
-            return Some(self.volume(&format!("{name}-{pod}")));
+            return self.volume(&format!("{name}-{pod}"));
         };
-        let Some(secret) = volume["secret"]["secretName"].as_str() else {
-            return volume["persistentVolumeClaim"]["claimName"].as_str().map(|claim| self.volume(claim));
+        if let Some(claim) = volume["persistentVolumeClaim"]["claimName"].as_str() {
+            return self.volume(claim);
+        }
+        let own = || self.volume(&format!("{pod}/{name}"));
+        let Some(secret) = volume["secret"]["secretName"].as_str().map(|secret| self.secret(secret)) else {
+            return own();
         };
-        Some(self.secret(secret))
+        let items = list(&volume["secret"]["items"]);
+        for item in items {
+            let content = fs::read_to_string(secret.join(text(&item["key"]))).expect("the secret has the key");
+            update(&own().join(text(&item["path"])), &content);
+        }
+        if items.is_empty() { secret } else { own() }
     }
 
     pub fn volume(&self, claim: &str) -> PathBuf {
@@ -155,15 +207,11 @@ impl Node {
         folder
     }
 
-    /// A folder with the files of a secret, which must never change.
+    /// A folder with the files of a secret.
     pub fn secret(&self, name: &str) -> PathBuf {
         let folder = self.volume(name);
         for (file, content) in self.object("Secret", name)["data"].as_object().expect("a secret has data") {
-            let content = decoded(text(content));
-            match fs::read_to_string(folder.join(file)) {
-                Ok(earlier) => assert_eq!(earlier, content, "{file} of {name} has changed"),
-                Err(_) => fs::write(folder.join(file), content).expect("the file is written"),
-            }
+            update(&folder.join(file), &decoded(text(content)));
         }
         folder
     }
@@ -175,24 +223,31 @@ impl Node {
 
     /// Like `kubectl exec`.
     pub fn exec(&self, pod: &str, line: &str) -> command::Outcome {
+        command::finish(self.command_in(pod, line), "")
+    }
+
+    pub fn command_in(&self, pod: &str, line: &str) -> Command {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let mut command = self.command(pod, &self.pods[pod].template, &words);
         command.env("KVORUMCTL_COMMAND_TIMEOUT", "150s").env("KVORUMCTL_DIAL_TIMEOUT", "150s");
-        command::finish(command, "")
+        command
     }
 
     pub fn process_id(&self, pod: &str) -> u32 {
         self.pods[pod].process.0.id()
     }
 
-    pub fn kill(&mut self, pod: &str) {
+    /// Kills a pod, and removes the volumes that end with it.
+    pub fn delete(&mut self, pod: &str) {
         self.pods.remove(pod).expect("the pod runs");
+        fs::remove_dir_all(self.volume(pod)).expect("the folder exists");
     }
 
     /// Succeeds if all jobs are done, and the members pass all their probes.
     pub fn check_probes(&self) -> Result<(), String> {
         for (name, pod) in &self.pods {
-            let number = name.strip_prefix("db-").and_then(|number| number.parse::<usize>().ok());
+            let number =
+                name.strip_prefix(self.names.set).and_then(|rest| rest.strip_prefix('-')?.parse::<usize>().ok());
             let ports = &self.ports[number.ok_or_else(|| format!("the job {name} runs"))?];
             for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
                 if !succeeds(ports, text(&pod.template["containers"][0][probe]["httpGet"]["path"])) {
@@ -201,6 +256,14 @@ impl Node {
             }
         }
         Ok(())
+    }
+}
+
+/// Replaces a file in one step, if its content differs.
+fn update(file: &Path, content: &str) {
+    if fs::read_to_string(file).ok().as_deref() != Some(content) {
+        let new = file.with_extension("new");
+        fs::write(&new, content).and_then(|()| fs::rename(new, file)).expect("the file is written");
     }
 }
 
@@ -241,6 +304,6 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_else(|| panic!("{value} is no text"))
 }
 
-fn decoded(text: &str) -> String {
+pub fn decoded(text: &str) -> String {
     String::from_utf8(STANDARD.decode(text).expect("a secret is in base64")).expect("the secret is text")
 }
