@@ -99,8 +99,8 @@ pub trait Objects: Send + Sync {
     /// Stores the object durably unless the name is taken.
     fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<Creation, StoreError>>;
 
-    /// As [`Self::create`], but stores nothing and returns `None` if the store lacks `previous`. Only a folder looks for
-    /// it: a file system may be mounted or unmounted at any moment, while a bucket would need a second request.
+    /// As [`Self::create`], but stores nothing and returns `None` if the store lacks `previous`. Only a folder looks
+    /// for it: a file system may be mounted or unmounted at any moment, while a bucket would need a second request.
     fn create_after<'a>(
         &'a self,
         _previous: &'a KnownObject,

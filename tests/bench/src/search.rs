@@ -1,8 +1,8 @@
 //! `kvorum-bench compare --search N`: looks for loads on which Kvorum costs more than etcd, or more than the reply
 //! justifies. The fixed cases only measure the loads that somebody has thought of.
 //!
-//! A seed gives one shape of data, and [`ACTIONS_PER_SHAPE`] actions on those data. Each pair of the shape and an action
-//! is a *combination*. Both servers run the actions in the same order, on a small store and on a large one.
+//! A seed gives one shape of data, and [`ACTIONS_PER_SHAPE`] actions on those data. Each pair of the shape and an
+//! action is a *combination*. Both servers run the actions in the same order, on a small store and on a large one.
 
 mod action;
 mod judge;
@@ -46,8 +46,8 @@ pub struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Tries at least `combinations` combinations, from the seed `first_seed` on, and prints the findings. Fails if there
-    /// are any.
+    /// Tries at least `combinations` combinations, from the seed `first_seed` on, and prints the findings. Fails if
+    /// there are any.
     pub fn run(&self, first_seed: u64, combinations: usize) -> Result<(), String> {
         let shapes = combinations.div_ceil(ACTIONS_PER_SHAPE);
         let mut found = 0;

@@ -156,17 +156,14 @@ pub fn etcd() -> Result<PathBuf, String> {
     path_from_env(ETCD).map_or_else(|| released("etcd"), Ok)
 }
 
-/// The root of etcd's source, of the release in `tests/clients/go/go.mod`. Folders that are Go modules of their own may
-/// be missing.
+/// The root of the source of etcd 3.7. Folders that are Go modules of their own may be missing.
 pub fn etcd_source() -> Result<PathBuf, String> {
     if let Some(source) = path_from_env(ETCD_SOURCE) {
         return Ok(source);
     }
-    let go = |folder: &Path, arguments: &[&str]| run(Command::new(program("go")?).current_dir(folder).args(arguments));
-    let version = go(&workspace_root().join(GO_MODULE), &["list", "-m", "-f={{.Version}}", ETCD_SERVER])?;
     // Outside of our modules, so that Go does not change their files.
-    let module =
-        go(&target_folder(), &["mod", "download", "-json", &format!("go.etcd.io/etcd/v3@{}", version.trim())])?;
+    let arguments = ["mod", "download", "-json", ETCD_ROOT];
+    let module = run(Command::new(program("go")?).current_dir(target_folder()).args(arguments))?;
     let module: serde_json::Value = serde_json::from_str(&module).expect("Go prints JSON");
     Ok(module["Dir"].as_str().expect("a downloaded module has a folder").into())
 }
@@ -216,6 +213,10 @@ fn release_on_path(program: &str, release: &str) -> Option<PathBuf> {
 
 /// The Go package of etcd's server.
 const ETCD_SERVER: &str = "go.etcd.io/etcd/server/v3";
+
+/// The Go module at the root of etcd's source. Not every mirror has it for each patch release, so it has its own
+/// version.
+const ETCD_ROOT: &str = "go.etcd.io/etcd/v3@v3.7.1";
 
 /// The module of the Go programs that need only etcd's code.
 const GO_MODULE: &str = "tests/clients/go";

@@ -378,8 +378,8 @@ impl Chunk {
             return None;
         }
 
-        // Keys mostly arrive in ascending order, so an insertion behind the last entry leaves most entries in this chunk.
-        // If it left all, keys that arrive in descending order would each start a chunk.
+        // Keys mostly arrive in ascending order, so an insertion behind the last entry leaves most entries in this
+        // chunk. If it left all, keys that arrive in descending order would each start a chunk.
         let is_append = position == CHUNK_KEYS;
         let middle = if is_append { CHUNK_KEYS / 4 * 3 } else { CHUNK_KEYS / 2 };
         let mut upper = Self { entries: self.entries.split_off(middle), ..Self::default() };
@@ -405,8 +405,8 @@ impl Chunk {
         }
     }
 
-    /// Recomputes everything that the chunk derives from its entries: the summary of existing keys, `outdated_from`, the
-    /// shared prefix, and each entry's head (the key bytes after that prefix).
+    /// Recomputes everything that the chunk derives from its entries: the summary of existing keys, `outdated_from`,
+    /// the shared prefix, and each entry's head (the key bytes after that prefix).
     fn summarize(&mut self) {
         self.live = LiveKeys::of(&self.entries);
         self.find_outdated();

@@ -100,8 +100,8 @@ impl Read {
         }
     }
 
-    /// The keys that the request must look at, however short its reply is. No index has versions or values, and none has
-    /// the order of revisions as it was at an old revision, or under a filter for the other kind of revision.
+    /// The keys that the request must look at, however short its reply is. No index has versions or values, and none
+    /// has the order of revisions as it was at an old revision, or under a filter for the other kind of revision.
     fn keys_to_compare(self, caller: &Caller) -> u64 {
         let (Self::Range(range) | Self::InTxn(range) | Self::Stream(range)) = self else { return 0 };
         let is_indexed = match (range.sort.0, range.filter) {

@@ -1,6 +1,6 @@
-//! Replies that still need reads: from read-only transactions, from long ranges, and from applied entries that return more than could be
-//! read at once. They are read in slices, so that the thread can serve other calls in between, and are never completely
-//! in memory.
+//! Replies that still need reads: from read-only transactions, from long ranges, and from applied entries that return
+//! more than could be read at once. They are read in slices, so that the thread can serve other calls in between, and
+//! are never completely in memory.
 
 use bytes::Bytes;
 use kvorum_api::EtcdError;
