@@ -242,6 +242,8 @@ impl Loaded {
         // The store's revision can be above the last stored revision, if a compaction has removed the newest records.
         let revision = last_revision.max(meta.compact_revision()).max(FIRST_REVISION);
 
+        index.count_changes(meta.compact_revision().max(0));
+
         // Attach the keys to their leases. A stored key may name a lease that does not exist, and then has no lease.
         let mut lease_table = Leases::default();
         for lease in &leases {

@@ -1,6 +1,5 @@
 //! Read access to the store while it changes. A reader is cheap to clone and can be used from any thread.
 
-use std::cell::Cell;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +10,9 @@ use kvorum_api::{EtcdError, LeaseId, LogIndex};
 use crate::auth::{Access, AuthState, Caller};
 use crate::backend::BackendError;
 use crate::error::{HistoryError, ReadError};
+use crate::event::checked_key_of;
 use crate::kv::folder::{Folder, FolderQuery, list_folder};
-use crate::kv::hash::{FinishedHash, HashKv, any_key, hash_all, hash_kv};
+use crate::kv::hash::{FinishedHash, HashKv, count_revisions, hash_all, hash_kv, visit_revisions};
 use crate::kv::history::{PastEvents, check_not_compacted, history};
 use crate::kv::key_entry::KeyRevision;
 use crate::kv::overlay::Chunk;
@@ -141,14 +141,20 @@ impl Reader {
 
     /// How many puts and deletes the index has with a revision in `revisions`. Visits every key.
     pub fn count_revisions(&self, revisions: &RangeInclusive<i64>) -> u64 {
-        let count = Cell::new(0);
-        any_key(&self.shared, |entry| {
-            let stamps = entry.newest_first().map(|stamp| stamp.revision.main);
-            let stamps = stamps.take_while(|main| main >= revisions.start()).filter(|main| revisions.contains(main));
-            count.set(count.get() + stamps.count() as u64);
-            false
-        });
-        count.get()
+        count_revisions(&self.shared, revisions)
+    }
+
+    /// Passes the revisions that the index has for the next keys from `from` on to `visit`. Returns the key to continue
+    /// with, or `None` at the end.
+    pub fn visit_revisions(&self, from: &[u8], visit: &mut dyn FnMut(Revision)) -> Option<Vec<u8>> {
+        visit_revisions(&self.shared, from, visit)
+    }
+
+    /// Whether the index has the record that is stored under `revision`. It lacks those that a compaction has dropped.
+    /// A record that names no key counts as listed.
+    pub fn lists_record(&self, revision: Revision, stored: &[u8]) -> bool {
+        let Some(key) = checked_key_of(stored) else { return true };
+        self.shared.index.read().entry(key).is_some_and(|entry| entry.has_revision(revision))
     }
 
     /// Starts a transaction that satisfies [`crate::is_read_only`], at the current revision.

@@ -1,11 +1,12 @@
 //! Hashes of the stored data, equal to etcd's: CRC-32C over keys and values in order.
 
 use std::cell::Cell;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::Arc;
 
+use super::change_counts::Census;
 use super::index::{Interval, IntervalEnd};
-use super::records::{Gaps, visit_records};
+use super::records::visit_records;
 use crate::backend::{BackendError, Bucket};
 use crate::error::ReadError;
 use crate::event::checked_key_of;
@@ -81,7 +82,7 @@ pub(crate) struct KeyHasher {
     keep_at: i64,
     /// How many of the revisions up to the compact revision were hashed because they are a key's current put.
     kept: u64,
-    gaps: Gaps,
+    census: Census,
 }
 
 impl KeyHasher {
@@ -90,11 +91,14 @@ impl KeyHasher {
     pub(crate) fn new(compact_revision: i64, revision: i64, anything_kept: bool) -> Self {
         let keep_at = if anything_kept { revision } else { compact_revision };
         let crc = crc32c::crc32c(Bucket::Key.name().as_bytes());
-        Self { crc, compact_revision, keep_at, kept: 0, gaps: Gaps::after(compact_revision.max(1)) }
+        Self { crc, compact_revision, keep_at, kept: 0, census: Census::from(compact_revision.max(0) + 1) }
     }
 
     pub(crate) fn add(&mut self, shared: &SharedStore, revision: Revision, tombstone: bool, value: &[u8]) {
-        self.gaps.record(revision);
+        self.census.record(revision, tombstone, value);
+        if self.census.is_due() {
+            self.census.compare(shared.index.read().changes(), revision.main);
+        }
 
         // Skip compacted revisions. Records without a readable key are always hashed: the empty record that
         // `snapshot restore --bump-revision` writes, because etcd never compacts it, and a damaged record, so that the
@@ -118,7 +122,7 @@ impl KeyHasher {
     /// Checks that the hash, which ends at `revision`, has missed no record. A damaged page can hide records, and the
     /// wrong hash would raise the CORRUPT alarm, which stops the writes of the healthy members too.
     pub(crate) fn check_complete(&mut self, shared: &SharedStore, revision: i64) -> Result<(), BackendError> {
-        self.gaps.record(Revision::new(revision + 1, 0));
+        self.census.compare(shared.index.read().changes(), revision + 1);
         let expected = Cell::new(0);
         if self.compact_revision > 0 {
             any_key(shared, |entry| {
@@ -128,11 +132,11 @@ impl KeyHasher {
             });
         }
 
-        let is_complete = self.gaps.first.is_none() && self.kept == expected.get();
+        let is_complete = self.census.first_wrong.is_none() && self.kept == expected.get();
         // A received database replaces the records and the index, so a hash that it has overtaken misses some.
         let is_overtaken = shared.purged_revision() > self.compact_revision.max(0);
         if !is_complete && !is_overtaken && shared.backend.suspect_loss() {
-            return Err(BackendError("the hash has missed revisions that the index lists".to_owned()));
+            return Err(missed_revisions());
         }
         Ok(())
     }
@@ -250,6 +254,7 @@ fn hash_key_bucket(shared: &Arc<SharedStore>, mut crc: u32, is_wanted: &dyn Fn()
         (Pin::hold(shared, compact_revision), compact_revision, shared.revision())
     };
 
+    let mut found = 0;
     let mut position = Some(Revision::default());
     while let Some(from) = position {
         check_wanted(is_wanted)?;
@@ -262,6 +267,7 @@ fn hash_key_bucket(shared: &Arc<SharedStore>, mut crc: u32, is_wanted: &dyn Fn()
                     return ControlFlow::Continue(());
                 }
             }
+            found += u64::from(tombstone || !stored.bytes().is_empty());
             let key = revision.to_tombstone_key();
             let key = if tombstone { &key[..] } else { &key[..key.len() - 1] };
             crc = crc32c::crc32c_append(crc32c::crc32c_append(crc, key), stored.bytes());
@@ -270,7 +276,41 @@ fn hash_key_bucket(shared: &Arc<SharedStore>, mut crc: u32, is_wanted: &dyn Fn()
         pin.check()?;
         pin.record_progress();
     }
+
+    // A compaction that is still running may have dropped revisions since they were read.
+    let expected = count_revisions(shared, &(0..=current));
+    pin.check()?;
+    if found < expected && shared.backend.suspect_loss() {
+        return Err(missed_revisions().into());
+    }
     Ok(crc)
+}
+
+fn missed_revisions() -> BackendError {
+    BackendError("the hash has missed revisions that the index lists".to_owned())
+}
+
+/// How many puts and deletes the index has with a revision in `revisions`. Visits every key.
+pub(crate) fn count_revisions(shared: &SharedStore, revisions: &RangeInclusive<i64>) -> u64 {
+    let count = Cell::new(0);
+    any_key(shared, |entry| {
+        let stamps = entry.newest_first().map(|stamp| stamp.revision.main);
+        let stamps = stamps.take_while(|main| main >= revisions.start()).filter(|main| revisions.contains(main));
+        count.set(count.get() + stamps.count() as u64);
+        false
+    });
+    count.get()
+}
+
+/// Passes all revisions of the next keys from `from` on to `visit`. Returns the key to continue with, or `None` at the
+/// end of the index.
+pub(crate) fn visit_revisions(shared: &SharedStore, from: &[u8], visit: &mut dyn FnMut(Revision)) -> Option<Vec<u8>> {
+    let index = shared.index.read();
+    let mut entries = index.range(&Interval { from, ..ALL_KEYS });
+    for entry in entries.by_ref().take(HASH_STEP_RECORDS) {
+        entry.newest_first().for_each(|stamp| visit(stamp.revision));
+    }
+    entries.next().map(|entry| entry.key().to_vec())
 }
 
 fn hash_small_bucket(shared: &SharedStore, bucket: Bucket, mut crc: u32) -> Result<u32, BackendError> {

@@ -3,7 +3,8 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::records::{Gaps, Stored, visit_records};
+use super::change_counts::Census;
+use super::records::{Stored, visit_records};
 use crate::backend::BackendError;
 use crate::error::HistoryError;
 use crate::event::{Event, EventBatch, EventKind, Previous, key_of};
@@ -35,13 +36,13 @@ pub(crate) fn history(
     check_not_compacted(shared, pin, from)?;
 
     let mut history = PastEvents { batches: Vec::new(), next: from.max(1) };
-    let mut gaps = Gaps::after((from - 1).max(shared.compact_revision_for(pin)).max(1));
+    let mut census = Census::from(history.next);
     let mut bytes = 0;
     let mut full = false;
     let mut position = Some(Revision::new(history.next, 0));
     while let Some(start) = position {
         position = visit_records(shared, start, current, STEP_RECORDS, &mut |revision, tombstone, stored| {
-            gaps.record(revision);
+            census.record(revision, tombstone, stored.bytes());
             if stored.bytes().is_empty() && !tombstone {
                 // The empty record that `snapshot restore --bump-revision` writes is not an event.
                 return ControlFlow::Continue(());
@@ -65,14 +66,14 @@ pub(crate) fn history(
     }
     if !full {
         history.next = current + 1;
-        gaps.record(Revision::new(history.next, 0));
     }
+    census.compare(shared.index.read().changes(), history.next);
 
     // Check again: a compaction that ran during the read may have removed some of the requested revisions.
     check_not_compacted(shared, pin, from)?;
-    match gaps.first {
-        Some(next) if shared.backend.suspect_loss() => {
-            Err(BackendError(format!("the history lacks events before revision {}_{}", next.main, next.sub)).into())
+    match census.first_wrong {
+        Some(revision) if shared.backend.suspect_loss() => {
+            Err(BackendError(format!("the database has other events of revision {revision} than the index")).into())
         }
         _ => Ok(history),
     }

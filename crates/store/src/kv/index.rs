@@ -7,6 +7,7 @@ pub(crate) use super::stamps::Stamp;
 
 use kvorum_api::LeaseId;
 
+use super::change_counts::ChangeCounts;
 use super::key_entry::Compacted;
 use super::key_order::key_order;
 use super::key_table::{Counted, Entries, Group, KeyTable, Retention};
@@ -43,6 +44,7 @@ pub(crate) struct DeletedKeys {
 #[derive(Debug)]
 pub(crate) struct Index {
     keys: KeyTable,
+    changes: ChangeCounts,
     /// The number of existing keys, including the changes of the log entry that is being applied.
     live_keys_so_far: u64,
     /// The number of existing keys at the last complete revision, which readers see.
@@ -53,7 +55,14 @@ pub(crate) struct Index {
 
 impl Index {
     pub(crate) fn new(value_bytes_max: u64) -> Self {
-        Self { keys: KeyTable::new(), live_keys_so_far: 0, live_keys: 0, value_bytes: 0, value_bytes_max }
+        Self {
+            keys: KeyTable::new(),
+            changes: ChangeCounts::default(),
+            live_keys_so_far: 0,
+            live_keys: 0,
+            value_bytes: 0,
+            value_bytes_max,
+        }
     }
 
     pub(crate) fn live_keys(&self) -> u64 {
@@ -122,6 +131,7 @@ impl Index {
         lease: LeaseId,
         encode: impl FnOnce(&Stamp) -> KvBytes,
     ) -> (KvBytes, Option<Overwritten>) {
+        self.changes.add(revision.main, 1);
         let Self { keys, live_keys_so_far, value_bytes, value_bytes_max, .. } = self;
         keys.update(key, |found| {
             let Some(entry) = found else {
@@ -170,6 +180,7 @@ impl Index {
             let lease = entry.lease();
             entry.set_lease(LeaseId::NONE);
             self.live_keys_so_far -= 1;
+            self.changes.add(revision.main, 1);
             (None, Some((tombstone, Overwritten { stamp: previous, value, lease })))
         })
     }
@@ -191,7 +202,7 @@ impl Index {
         deleted.records.clear();
         deleted.leases.clear();
 
-        self.keys.change_slices(interval.from, interval.end_bound(), |entries| {
+        let resume = self.keys.change_slices(interval.from, interval.end_bound(), |entries| {
             KeyEntry::prefetch(&entries[..limit.min(entries.len())]);
             for entry in entries {
                 if limit == 0 {
@@ -219,7 +230,12 @@ impl Index {
                 deleted.count += 1;
             }
             ControlFlow::Continue(())
-        })
+        });
+
+        if deleted.count > 0 {
+            self.changes.add(first.main, deleted.count as u64);
+        }
+        resume
     }
 
     /// Frees the values that [`Self::delete_some`] has left in memory, for the keys from `first` to `last` inclusive.
@@ -241,6 +257,14 @@ impl Index {
         at: i64,
         on_dropped: &mut dyn FnMut(&Stamp),
     ) -> Option<Box<[u8]>> {
+        // The revision `at` keeps all its changes, unless it has changed a key twice.
+        let changes = &mut self.changes;
+        changes.forget_before(at);
+        let on_dropped = &mut |stamp: &Stamp| {
+            changes.forget_before(stamp.revision.main + 1);
+            on_dropped(stamp);
+        };
+
         let mut effort = 0;
         self.keys.retain_from(from, at, |entry| {
             if effort >= limit {
@@ -308,7 +332,27 @@ impl Index {
         let live_keys = parts.iter().map(Self::live_keys).sum();
         let value_bytes = parts.iter().map(Self::value_bytes).sum();
         let keys = KeyTable::join(parts.into_iter().map(|part| part.keys));
-        Self { keys, live_keys_so_far: live_keys, live_keys, value_bytes, value_bytes_max }
+        Self {
+            keys,
+            changes: ChangeCounts::default(),
+            live_keys_so_far: live_keys,
+            live_keys,
+            value_bytes,
+            value_bytes_max,
+        }
+    }
+
+    /// Counts the changes of each revision from `first` on, once the index is built from a database.
+    pub(crate) fn count_changes(&mut self, first: i64) {
+        self.changes.forget_before(first);
+        for entry in self.keys.range(&[], Bound::Unbounded) {
+            let mains = entry.newest_first().map(|stamp| stamp.revision.main);
+            mains.take_while(|main| *main >= first).for_each(|main| self.changes.add(main, 1));
+        }
+    }
+
+    pub(super) fn changes(&self) -> &ChangeCounts {
+        &self.changes
     }
 
     pub(crate) fn entries_mut(&mut self) -> impl Iterator<Item = &mut KeyEntry> {

@@ -83,29 +83,3 @@ pub(crate) fn visit_records(
     }
     Ok(last.map(|revision| Revision::new(revision.main, revision.sub + 1)))
 }
-
-/// Notices missing records. Above the compact revision, every main revision has records, whose sub revisions count up
-/// from 0.
-pub(crate) struct Gaps {
-    /// Records with this main revision or a lower one are not checked.
-    unchecked_through: i64,
-    previous: Revision,
-    /// The record that follows the first gap.
-    pub(crate) first: Option<Revision>,
-}
-
-impl Gaps {
-    pub(crate) fn after(main: i64) -> Self {
-        Self { unchecked_through: main, previous: Revision::new(main, 0), first: None }
-    }
-
-    pub(crate) fn record(&mut self, revision: Revision) {
-        if revision.main <= self.unchecked_through {
-            return;
-        }
-        let Revision { main, sub } = std::mem::replace(&mut self.previous, revision);
-        if revision != Revision::new(main, sub + 1) && revision != Revision::new(main + 1, 0) {
-            self.first.get_or_insert(revision);
-        }
-    }
-}

@@ -219,6 +219,27 @@ async fn no_hash_omits_the_records_of_an_outdated_page() {
 }
 
 #[tokio::test]
+async fn no_watch_and_no_hash_gets_half_a_transaction() {
+    for is_watch in [true, false] {
+        let mut member = Member::start(&tools::server_under_test(), ON_DISK).expect("the member starts");
+        let put = |key: &str| pb::request_op::Request::RequestPut(kvorum_testkit::client::put(key, "third value"));
+        let success = ["debit", "credit"].map(|key| pb::RequestOp { request: Some(put(key)) }).into();
+        member.client().kv().txn(pb::TxnRequest { success, ..Default::default() }).await.expect("a transaction");
+        member.stop();
+        member.restart().expect("the member starts");
+
+        hide_last_revision(&member);
+        if is_watch {
+            let mut watch = member.client().watch(pb::WatchCreateRequest { start_revision: 2, ..watch_all() }).await;
+            assert_eq!(watch.end().await.code(), Code::Unavailable);
+        } else {
+            member.client().maintenance().hash_kv(pb::HashKvRequest::default()).await.expect_err("a record is missing");
+        }
+        wait_until_withdrawn(&member).await;
+    }
+}
+
+#[tokio::test]
 async fn no_event_lacks_a_previous_value_whose_key_is_damaged() {
     let member = member_with_revisions(None).await;
     damage::replace(&data_dir(&member), b"\0\0\x03_\0\0\0\0\0\0\0\0", b"\0\0\x03_\0\0\0\0\0\0\0\x01");
