@@ -310,10 +310,6 @@ pub struct Generation {
     omits_damage: bool,
     /// Whether the store has missed a record since the last scrub began.
     is_loss_suspected: AtomicBool,
-    /// Whether the last scrub found the file intact although the store had missed a record. The history then has gaps
-    /// that no disk caused, for example from a bug in the etcd that wrote it. Until the next regular scrub, further
-    /// gaps are no sign of damage.
-    has_known_gaps: AtomicBool,
 }
 
 impl Generation {
@@ -377,7 +373,6 @@ impl Generation {
             damage: OnceLock::new(),
             omits_damage: false,
             is_loss_suspected: AtomicBool::new(false),
-            has_known_gaps: AtomicBool::new(false),
         };
         generation.refresh_size();
         generation

@@ -179,7 +179,7 @@ pub trait Backend: Send + Sync {
     /// has that effect, although all records that were read are valid.
     ///
     /// Returns whether the record may be lost, so that the read must fail. A backend that can verify itself does so
-    /// soon. If it turns out intact, the gap is part of the stored history, and calls return false for a while.
+    /// soon.
     fn suspect_loss(&self) -> bool {
         false
     }

@@ -41,7 +41,17 @@ impl Generation {
         let path = self.path();
         let failed = |cause| BackendError(DiskError::new("read", &path, cause).to_string());
         let was_loss_suspected = self.is_loss_suspected.swap(false, Ordering::Relaxed);
-        let file = open_uncached(&path).map_err(failed)?;
+        let scrubbed = self.verify_through(open_uncached(&path).map_err(failed)?, pace)?;
+        if was_loss_suspected && scrubbed == Scrubbed::Intact {
+            // The disk may have returned a wrong block only once. The page cache, through which the member reads, then
+            // still has it.
+            return self.verify_through(File::open(&path).map_err(failed)?, pace);
+        }
+        Ok(scrubbed)
+    }
+
+    fn verify_through(&self, file: File, pace: &dyn Fn(u64) -> ControlFlow<()>) -> Result<Scrubbed, BackendError> {
+        let failed = |cause| BackendError(DiskError::new("read", &self.path(), cause).to_string());
         if FileId::of(&file).ok() != self.file_id() {
             return Err(failed(io::Error::other("the path leads to another file than the open database")));
         }
@@ -55,10 +65,7 @@ impl Generation {
         drop(no_commit);
 
         match verify(&Paced { file: &file, pace }, metas, committed, &mut |_| {}) {
-            Ok(None) => {
-                self.has_known_gaps.store(was_loss_suspected, Ordering::Relaxed);
-                Ok(Scrubbed::Intact)
-            }
+            Ok(None) => Ok(Scrubbed::Intact),
             Ok(Some(flaw)) => Err(self.damaged(flaw)),
             Err(error) if error.get_ref().is_some_and(|cause| cause.is::<Cancelled>()) => Ok(Scrubbed::Cancelled),
             Err(error) => Err(failed(error)),
@@ -73,9 +80,8 @@ impl Generation {
 
     /// See [`kvorum_store::Backend::suspect_loss`].
     pub(super) fn suspect_loss(&self) -> bool {
-        let is_unexplained = !self.has_known_gaps.load(Ordering::Relaxed);
-        self.is_loss_suspected.fetch_or(is_unexplained, Ordering::Relaxed);
-        is_unexplained && self.has_checksums()
+        self.is_loss_suspected.store(true, Ordering::Relaxed);
+        self.has_checksums()
     }
 }
 

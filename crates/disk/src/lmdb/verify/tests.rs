@@ -254,13 +254,14 @@ fn a_scrub_beside_commits_finds_no_damage() {
 }
 
 #[test]
-fn a_gap_is_a_suspected_loss_until_a_scrub_finds_the_database_intact() {
+fn every_missed_record_fails_its_read_and_asks_for_a_scrub() {
     let folder = tempfile::tempdir().unwrap();
     let backend = LmdbBackend::open(&folder.path().join("backend"), UNSYNCED).unwrap();
     assert_eq!(scrub(&backend).unwrap(), Scrubbed::Intact);
     assert!(backend.suspect_loss() && backend.generation().wants_scrub());
     assert_eq!(scrub(&backend).unwrap(), Scrubbed::Intact);
-    assert!(!backend.suspect_loss() && !backend.generation().wants_scrub());
+    assert!(!backend.generation().wants_scrub());
+    assert!(backend.suspect_loss() && backend.generation().wants_scrub());
 }
 
 #[test]
