@@ -1,8 +1,10 @@
 //! Reads a member's backend for the archive. Transactions are short, and the member commits and compacts between them.
 
 use std::ops::{ControlFlow, RangeInclusive};
+use std::time::Duration;
 
 use kvorum_api::{LogIndex, Term};
+use kvorum_base::random::mix;
 use kvorum_store::keyspace::meta;
 use kvorum_store::{Backend, BackendError, Bucket, Operation, ReadTransaction, Revision};
 
@@ -15,6 +17,9 @@ const LOCAL: [&[u8]; 3] = [meta::CONSISTENT_INDEX, meta::TERM, meta::FINISHED_CO
 /// The size that a scan counts for each record in addition to its value. This bounds the number of records in one
 /// transaction even if the values are tiny.
 const RECORD_BYTES: usize = 16;
+
+/// The comparison of a full copy with the index lets the archive's other tasks run after this many revisions.
+const COMPARED_REVISIONS_MAX: usize = 20_000;
 
 /// A consistent view of a backend, read in one transaction: its applied index, term and revision, and all buckets
 /// except `Key`.
@@ -122,6 +127,48 @@ pub(crate) fn check_complete(
         return Err(BackendError(format!("the database has only {found} of the {expected} revisions in its index")));
     }
     Ok(())
+}
+
+/// The revisions that a full copy has, as hashes of eight bytes. Their number would not do: a compaction drops revisions
+/// from the index that were copied before, and that would make up for hidden ones.
+#[derive(Default)]
+pub(crate) struct CopiedRevisions(Vec<u64>);
+
+impl CopiedRevisions {
+    fn hash(revision: Revision) -> u64 {
+        mix(mix(revision.main.cast_unsigned()) ^ revision.sub.cast_unsigned())
+    }
+
+    pub(crate) fn add(&mut self, revision: Revision) {
+        self.0.push(Self::hash(revision));
+    }
+
+    /// Checks that the copy has every revision up to `last` that the index lists; see [`check_complete`].
+    pub(crate) async fn check_complete(mut self, member: &dyn Member, last: i64) -> Result<(), BackendError> {
+        self.0.sort_unstable();
+        let mut missing = None;
+        let mut compared = 0;
+        let mut next = Some(Vec::new());
+        while let Some(from) = next.filter(|_| missing.is_none()) {
+            next = member.reader().visit_revisions(&from, &mut |revision| {
+                compared += 1;
+                if revision.main <= last && self.0.binary_search(&Self::hash(revision)).is_err() {
+                    missing = Some(revision.main);
+                }
+            });
+            if compared >= COMPARED_REVISIONS_MAX {
+                compared = 0;
+                member.sleep(Duration::from_millis(1)).await;
+            }
+        }
+
+        match missing {
+            Some(main) if member.backend().suspect_loss() => {
+                Err(BackendError(format!("the database lacks a record of revision {main}, which its index has")))
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 fn in_transaction<T>(

@@ -20,7 +20,7 @@ use crate::headers::{Link, Manifest, Part};
 use crate::member::Event;
 use crate::names;
 use crate::records::{put_operation, put_revision};
-use crate::source::{self, Position, View};
+use crate::source::{self, CopiedRevisions, Position, View};
 
 /// Writes the parts and the manifest of a full copy of `view`. A restore of the copy replays the segments after
 /// `anchor`, so the view must include every entry up to the end of that segment.
@@ -57,12 +57,16 @@ pub(super) async fn write_copy(
     // could leave the copy with a deleted key's value but without its tombstone.
     let first_number = hashes.len();
     hashes.resize(first_number + bounds.len() - 1, String::new());
-    let mut found = 0;
+    let reader = context.member.reader();
+    let mut copied = CopiedRevisions::default();
     for position in (0..bounds.len() - 1).rev() {
         let mut body = Vec::new();
-        let put = |revision, tombstone, value: &[u8]| {
-            found += 1;
-            put_revision(revision, tombstone, value, &mut body);
+        let put = |revision: Revision, tombstone, value: &[u8]| {
+            // An outdated page can have a value whose tombstone a compaction has removed.
+            if revision.main > view.compacted || reader.lists_record(revision, value) {
+                copied.add(revision);
+                put_revision(revision, tombstone, value, &mut body);
+            }
         };
         source::scan(backend, bounds[position], bounds[position + 1], usize::MAX, put)?;
         hashes[first_number + position] = parts.write(first_number + position, body).await?;
@@ -74,8 +78,11 @@ pub(super) async fn write_copy(
     if context.member.leading_term() != Some(session.term) {
         return Err(Stop::Outdated);
     }
-    source::check_complete(&*context.member, &(1..=view.revision), found)?;
-    let usable_index = if after.compacted == view.compacted { view.index } else { after.index };
+    copied.check_complete(&*context.member, view.revision.max(anchor.end.revision)).await?;
+
+    // A later compaction shows in the index before it does in the backend.
+    let is_compacted_further = after.compacted != view.compacted || reader.compact_revision() > view.compacted;
+    let usable_index = if is_compacted_further { after.index.max(reader.applied_index()) } else { view.index };
 
     let reached = record_hashes(context, session, usable_index).await?;
     let manifest = Manifest {

@@ -245,6 +245,29 @@ fn no_full_copy_omits_a_hidden_record() {
 }
 
 #[test]
+fn no_full_copy_brings_a_deleted_key_back() {
+    use kvorum_store::{Backend as _, Bucket, CommitBatch, Operation};
+    let config = Config { copy_interval: Duration::from_secs(6), ..config() };
+    let mut cluster = Cluster { config, ..Cluster::new(1) }.start(1);
+    cluster.put("deleted", "value");
+    cluster.run(1_000);
+    let backend = cluster.nodes[0].host.backend.clone();
+    let (key, value) = backend.records(Bucket::Key).pop().expect("a revision");
+    cluster.delete_prefix("deleted");
+    cluster.put("other", "value");
+    cluster.compact(cluster.current().revision);
+    cluster.run(2_000);
+    assert_eq!(backend.records(Bucket::Key).len(), 1);
+
+    // An outdated page has the value, but not its tombstone.
+    let operations = vec![Operation::Put { bucket: Bucket::Key, key: key.into(), value: value.into() }];
+    backend.commit(&CommitBatch { operations, ..CommitBatch::default() }).expect("memory does not fail");
+    cluster.run(10_000);
+    assert!(cluster.names("manifest").len() > 1);
+    cluster.check_latest(1);
+}
+
+#[test]
 fn no_catch_up_omits_a_hidden_record_of_a_transaction() {
     let mut cluster = Cluster { tail_bytes: 4_000, ..Cluster::new(1) }.start(1);
     cluster.run(2_000);
