@@ -120,6 +120,11 @@ impl DatabaseFile {
         Ok(Self { format: Format::Lmdb(generation), member, _lock: lock })
     }
 
+    /// Opens a backup whose digest must be right; see [`snapshot::open_verified`].
+    pub fn open_verified(path: &Path) -> Result<Self, BoltError> {
+        Ok(Self { format: Format::Bolt(snapshot::open_verified(&RealFileSystem, path)?), member: None, _lock: None })
+    }
+
     pub fn records(&self) -> &dyn Records {
         match &self.format {
             Format::Bolt(file) => file,

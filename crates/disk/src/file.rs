@@ -7,6 +7,7 @@
 mod id;
 mod real;
 pub mod simulated;
+mod verified;
 
 use std::io;
 use std::path::Path;
@@ -19,6 +20,7 @@ pub use real::RealFileSystem;
 pub use real::{available_bytes, sync_written};
 pub(crate) use real::{begin_write_out, write_out};
 pub use simulated::SimulatedFileSystem;
+pub(crate) use verified::{BlockChecksums, VerifiedFile};
 
 /// How to open a file. Files are created with mode 0600, folders with 0700, as in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

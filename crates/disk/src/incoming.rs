@@ -4,21 +4,17 @@
 //! bbolt has no checksums, and the import gives its records valid ones. So the checksums of the file's blocks are kept
 //! in memory, and every read verifies them.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use kvorum_api::LogIndex;
 
 use crate::bolt::{BoltError, BoltFile};
+use crate::file::{BlockChecksums, VerifiedFile};
 use crate::{DiskError, File, FileSystem, OpenMode};
 
 const TEMPORARY_PREFIX: &str = "tmp";
-
-/// The bytes that one checksum covers: a page of bbolt. A database of 1 GB takes 1 MB of checksums.
-const BLOCK_BYTES: usize = 4096;
 
 /// The path at which etcd keeps the database that it has received with the snapshot at `index`.
 pub fn database_path(folder: &Path, index: LogIndex) -> PathBuf {
@@ -54,9 +50,7 @@ pub struct IncomingDatabase {
     file_system: Arc<dyn FileSystem>,
     path: PathBuf,
     file: Box<dyn File>,
-    length: u64,
-    /// The CRC-32C of each block. The last block may be short.
-    checksums: Vec<u32>,
+    received: BlockChecksums,
 }
 
 impl IncomingDatabase {
@@ -66,26 +60,19 @@ impl IncomingDatabase {
         let number = CREATED.fetch_add(1, Ordering::Relaxed);
         let path = folder.join(format!("{TEMPORARY_PREFIX}{}-{number}", std::process::id()));
         let file = file_system.open(&path, OpenMode::CreateEmpty).map_err(DiskError::at("create", &path))?;
-        Ok(IncomingDatabase { file_system, path, file, length: 0, checksums: Vec::new() })
+        Ok(IncomingDatabase { file_system, path, file, received: BlockChecksums::default() })
     }
 
     /// Appends a chunk.
     pub fn write(&mut self, chunk: &[u8]) -> Result<(), DiskError> {
-        self.file.write_at(self.length, chunk).map_err(DiskError::at("write", &self.path))?;
-
-        let missing = (self.length.next_multiple_of(BLOCK_BYTES as u64) - self.length) as usize;
-        let (end_of_block, rest) = chunk.split_at(missing.min(chunk.len()));
-        if let Some(last) = self.checksums.last_mut() {
-            *last = crc32c::crc32c_append(*last, end_of_block);
-        }
-        self.checksums.extend(rest.chunks(BLOCK_BYTES).map(crc32c::crc32c));
-        self.length += chunk.len() as u64;
+        self.file.write_at(self.length(), chunk).map_err(DiskError::at("write", &self.path))?;
+        self.received.add(chunk);
         Ok(())
     }
 
     /// The number of bytes received.
     pub fn length(&self) -> u64 {
-        self.length
+        self.received.length()
     }
 
     /// Opens the complete database. A read fails if the disk returns other bytes than were received.
@@ -95,7 +82,7 @@ impl IncomingDatabase {
 
     fn verified(&self) -> Result<VerifiedFile, DiskError> {
         let file = self.file_system.open(&self.path, OpenMode::Read).map_err(DiskError::at("open", &self.path))?;
-        Ok(VerifiedFile { file, length: self.length, checksums: self.checksums.clone() })
+        Ok(VerifiedFile { file, expected: self.received.clone() })
     }
 }
 
@@ -103,60 +90,6 @@ impl Drop for IncomingDatabase {
     fn drop(&mut self) {
         // If the removal fails, the next start removes the file.
         drop(self.file_system.remove_file(&self.path));
-    }
-}
-
-/// A file that can only be read, and that compares each block with its checksum.
-struct VerifiedFile {
-    file: Box<dyn File>,
-    length: u64,
-    checksums: Vec<u32>,
-}
-
-impl File for VerifiedFile {
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let end = self.length.min(offset.saturating_add(buffer.len() as u64));
-        if end <= offset {
-            return Ok(0);
-        }
-
-        let block = BLOCK_BYTES as u64;
-        let first = offset / block;
-        let mut blocks = vec![0; (end.next_multiple_of(block).min(self.length) - first * block) as usize];
-        let read = self.file.read_at(first * block, &mut blocks)?;
-        let found = blocks.chunks(BLOCK_BYTES).map(crc32c::crc32c);
-        if read < blocks.len() || found.zip(&self.checksums[first as usize..]).any(|(found, kept)| found != *kept) {
-            let text = "the disk returned other bytes than were received; check the disk";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
-        }
-
-        let wanted = (end - offset) as usize;
-        buffer[..wanted].copy_from_slice(&blocks[(offset % block) as usize..][..wanted]);
-        Ok(wanted)
-    }
-
-    fn length(&self) -> io::Result<u64> {
-        Ok(self.length)
-    }
-
-    fn write_at(&self, _: u64, _: &[u8]) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn set_length(&self, _: u64) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn sync_data(&self) -> io::Result<Duration> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn sync_all(&self) -> io::Result<Duration> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn try_lock(&self) -> io::Result<bool> {
-        Err(io::ErrorKind::Unsupported.into())
     }
 }
 
@@ -206,7 +139,7 @@ mod tests {
             let read = |from: usize| {
                 let mut bytes = vec![0; 5_000];
                 let count = incoming.verified().expect("opened").read_at(from as u64, &mut bytes)?;
-                io::Result::Ok(bytes[..count].to_vec())
+                std::io::Result::Ok(bytes[..count].to_vec())
             };
             assert_eq!(read(at).expect("intact"), sent[at..sent.len().min(at + 5_000)]);
             assert!(read(sent.len()).expect("the end").is_empty());

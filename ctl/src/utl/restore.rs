@@ -7,7 +7,6 @@ use std::path::Path;
 use kvorum_api::raftpb::Entry;
 use kvorum_archive::Origin;
 use kvorum_base::golang;
-use kvorum_disk::RealFileSystem;
 use kvorum_disk::bolt::{BoltError, snapshot};
 use kvorum_disk::database_file::{self, DatabaseFile, DatabaseFileError};
 use kvorum_disk::directory::MemberPaths;
@@ -109,28 +108,29 @@ fn open_snapshot(file: &Path, skip_hash: bool) -> Result<DatabaseFile, Failure> 
     let failed = |error| Failure::new(EXIT_ERROR, format!("open {path}: {}", golang::io_error_text(&error)));
     let length = std::fs::metadata(file).map_err(failed)?.len();
     database_file::refuse_packed(file).map_err(|error| to_failure(&error))?;
+    let invalid = |error: &dyn std::fmt::Display| Failure {
+        detail: "The file is no snapshot, or damaged or cut off: take another one.".to_owned(),
+        ..to_failure(error)
+    };
     if skip_hash {
         super::snapshot::warn_of_wrong_checksum(file);
-    } else {
-        if !snapshot::has_digest(length) {
-            let detail =
-                format!("{path} is cut off, or is no backup. For the database of a member, add --skip-hash-check.");
-            return Err(Failure { detail, ..to_failure("snapshot missing hash but --skip-hash-check=false") });
-        }
-        snapshot::verify_digest(&RealFileSystem, file).map_err(|error| match error {
-            BoltError::Checksum { reason, .. } => Failure {
-                detail: format!("{path} is damaged or cut off: take another snapshot."),
-                ..to_failure(&reason)
-            },
+        return DatabaseFile::open(file).map_err(|error| match error {
+            DatabaseFileError::Invalid(_) => invalid(&error),
             error => to_failure(&error),
-        })?;
+        });
     }
-    DatabaseFile::open(file).map_err(|error| match error {
-        DatabaseFileError::Invalid(_) => Failure {
-            detail: "The file is no snapshot, or damaged or cut off: take another one.".to_owned(),
-            ..to_failure(&error)
-        },
-        error => to_failure(&error),
+
+    if !snapshot::has_digest(length) {
+        let detail =
+            format!("{path} is cut off, or is no backup. For the database of a member, add --skip-hash-check.");
+        return Err(Failure { detail, ..to_failure("snapshot missing hash but --skip-hash-check=false") });
+    }
+    DatabaseFile::open_verified(file).map_err(|error| match error {
+        BoltError::Checksum { reason, .. } => {
+            Failure { detail: format!("{path} is damaged or cut off: take another snapshot."), ..to_failure(&reason) }
+        }
+        BoltError::Disk(error) => to_failure(&error),
+        error => invalid(&DatabaseFileError::Invalid(error.into())),
     })
 }
 

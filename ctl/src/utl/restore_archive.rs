@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use kvorum_archive::{Origin, Point, Step, remove_compacted};
 use kvorum_base::{golang, ids, units};
-use kvorum_disk::bolt::snapshot;
 use kvorum_disk::directory::{INCOMPLETE_SUFFIX, StagedMember};
 use kvorum_disk::file::sync_name;
 use kvorum_disk::{Generation, LmdbOptions, RealFileSystem};
@@ -113,8 +112,7 @@ impl Restore<'_> {
         let folder = Unfinished::new(folder)?;
         let generation = self.write_database(&backend).await?;
         eprintln!("Writing {}", file.display());
-        generation.write_bolt(part.path(), false).map_err(|error| to_failure(&error))?;
-        snapshot::append_digest(&RealFileSystem, part.path()).map_err(|error| to_failure(&error))?;
+        generation.write_snapshot(part.path()).map_err(|error| to_failure(&error))?;
         folder.finish(|_folder| part.persist_noclobber(file)).map_err(|refused| failed(refused.error))?;
         sync_name(&RealFileSystem, file).map_err(|error| to_failure(&error))
     }

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use kvorum_api::LogIndex;
-use kvorum_disk::bolt::snapshot::append_digest;
 use kvorum_disk::directory::{self, MemberPaths};
 use kvorum_disk::lmdb::{Generation, LmdbBackend};
 use kvorum_disk::{REPLACE, RealFileSystem};
@@ -73,8 +72,7 @@ fn salvage(database: &Generation, target: &Path) -> Result<String, Failure> {
     if target.symlink_metadata().is_ok() {
         return Err(Failure::new(EXIT_ERROR, format!("{} exists already", target.display())));
     }
-    let exported = database.write_bolt(target, true).map_err(|error| to_failure(&error))?;
-    append_digest(&RealFileSystem, target).map_err(|error| to_failure(&error))?;
+    let exported = database.write_snapshot(target).map_err(|error| to_failure(&error))?;
     kvorum_disk::file::sync_name(&RealFileSystem, target).map_err(|error| to_failure(&error))?;
 
     Ok(format!(

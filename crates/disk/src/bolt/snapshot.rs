@@ -2,6 +2,7 @@
 //! Also computes the output of `snapshot status`.
 
 use std::collections::HashSet;
+use std::io::{self, Write};
 use std::path::Path;
 
 use kvorum_base::ids::bytes_to_hex;
@@ -10,6 +11,7 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::{BoltError, BoltFile, Walk};
+use crate::file::{BlockChecksums, VerifiedFile};
 use crate::{DiskError, File, FileSystem, OpenMode};
 
 pub const DIGEST_BYTES: usize = 32;
@@ -39,8 +41,33 @@ impl RunningDigest {
     }
 }
 
+/// Passes bytes on to `inner`, and computes their digest.
+pub(crate) struct Digesting<W> {
+    pub(crate) inner: W,
+    pub(crate) digest: RunningDigest,
+}
+
+impl<W: Write> Write for Digesting<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.inner.write(bytes).inspect(|written| self.digest.update(&bytes[..*written]))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner.flush()
+    }
+}
+
 /// The SHA-256 of the first `count` bytes of a file.
 pub fn digest(file: &dyn File, path: &Path, count: u64) -> Result<[u8; DIGEST_BYTES], DiskError> {
+    digest_and_visit(file, path, count, |_| {})
+}
+
+fn digest_and_visit(
+    file: &dyn File,
+    path: &Path,
+    count: u64,
+    mut visit: impl FnMut(&[u8]),
+) -> Result<[u8; DIGEST_BYTES], DiskError> {
     let mut hash = Sha256::new();
     let mut buffer = vec![0; STEP_BYTES];
     let mut offset = 0;
@@ -48,9 +75,10 @@ pub fn digest(file: &dyn File, path: &Path, count: u64) -> Result<[u8; DIGEST_BY
         let wanted = usize::try_from(count - offset).map_or(STEP_BYTES, |rest| rest.min(STEP_BYTES));
         let read = file.read_at(offset, &mut buffer[..wanted]).map_err(DiskError::at("read", path))?;
         if read == 0 {
-            return Err(DiskError::new("read", path, std::io::ErrorKind::UnexpectedEof.into()));
+            return Err(DiskError::new("read", path, io::ErrorKind::UnexpectedEof.into()));
         }
         hash.update(&buffer[..read]);
+        visit(&buffer[..read]);
         offset += read as u64;
     }
     Ok(hash.finalize().into())
@@ -69,6 +97,16 @@ pub fn append_digest(file_system: &dyn FileSystem, path: &Path) -> Result<(), Bo
 
 /// Checks the SHA-256 at the end of a snapshot against the bytes before it. Also fails if the file has no digest.
 pub fn verify_digest(file_system: &dyn FileSystem, path: &Path) -> Result<(), BoltError> {
+    verified(file_system, path).map(drop)
+}
+
+/// Checks a snapshot like [`verify_digest`], and opens it. A later read fails if the disk returns other bytes than those
+/// that were checked.
+pub fn open_verified(file_system: &dyn FileSystem, path: &Path) -> Result<BoltFile, BoltError> {
+    BoltFile::of(Box::new(verified(file_system, path)?), path)
+}
+
+fn verified(file_system: &dyn FileSystem, path: &Path) -> Result<VerifiedFile, BoltError> {
     let fail = |reason: String| BoltError::Checksum { path: path.to_owned(), reason };
     let file = file_system.open(path, OpenMode::Read).map_err(DiskError::at("open", path))?;
     let length = file.length().map_err(DiskError::at("read", path))?;
@@ -79,13 +117,15 @@ pub fn verify_digest(file_system: &dyn FileSystem, path: &Path) -> Result<(), Bo
     let count = length - DIGEST_BYTES as u64;
     let mut stored = [0; DIGEST_BYTES];
     let read = file.read_at(count, &mut stored).map_err(DiskError::at("read", path))?;
-    let computed = digest(&*file, path, count)?;
+    let mut expected = BlockChecksums::default();
+    let computed = digest_and_visit(&*file, path, count, |bytes| expected.add(bytes))?;
     if read < DIGEST_BYTES || computed != stored {
         // Print the digests as Go prints a byte slice, such as `[1 2 3]`.
         let text = |bytes: &[u8]| format!("{bytes:?}").replace(',', "");
         return Err(fail(format!("expected sha256 {}, got {}", text(&stored), text(&computed))));
     }
-    Ok(())
+    expected.add(&stored);
+    Ok(VerifiedFile { file, expected })
 }
 
 /// The output of `snapshot status`.

@@ -265,6 +265,13 @@ fn a_snapshot_ends_with_its_digest() {
     snapshot::append_digest(&file_system, path).unwrap();
     assert!(snapshot::has_digest(contents(&file_system).len() as u64));
     snapshot::verify_digest(&file_system, path).unwrap();
+
+    let verified = snapshot::open_verified(&file_system, path).unwrap();
+    let flip_pages = |bytes: &mut Vec<u8>| bytes.iter_mut().skip(4095).step_by(4096).for_each(|byte| *byte ^= 1);
+    snapshot::status(&verified).unwrap();
+    file_system.tamper(path, flip_pages);
+    assert!(snapshot::status(&verified).unwrap_err().to_string().contains("other bytes than before"));
+    file_system.tamper(path, flip_pages);
     assert!(read(&file_system).is_ok());
     let mut bytes = contents(&file_system);
     bytes[5_000] ^= 1;

@@ -5,6 +5,7 @@
 //! during a copy are soon released, so that the process's resident memory does not grow to the size of the store.
 
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use heed::{Env, RoTxn, WithoutTls};
@@ -19,6 +20,7 @@ use super::mapped_pages::{MappedRange, release_appended};
 use super::reading::{ALL_KEYS, Reader};
 use super::trees::{Trees, Writing};
 use super::{Generation, LmdbOptions, backend_error, open_environment};
+use crate::bolt::snapshot::{Digesting, RunningDigest};
 use crate::bolt::{BoltError, BoltFile, BoltWriter, Layout, Walk};
 use crate::file::{RealFileSystem, begin_write_out, create_durable_directories};
 use crate::format::DataFormat;
@@ -84,6 +86,20 @@ impl Generation {
     pub fn write_bolt(&self, target: &Path, sync: bool) -> Result<Exported, ExchangeError> {
         let writer = BoltWriter::create(&RealFileSystem, target)?;
         self.write_into(&self.reader()?, writer, sync, &mut |_| Ok(())).map(|(_, exported)| exported)
+    }
+
+    /// Exports a single commit as a backup, and syncs it. The digest is computed from the bytes that are written, so it
+    /// also reveals what the disk changes.
+    pub fn write_snapshot(&self, target: &Path) -> Result<Exported, ExchangeError> {
+        let failed = |cause| DiskError::new("write", target, cause);
+        let file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(target);
+        let mut stream = Digesting { inner: file.map_err(failed)?, digest: RunningDigest::default() };
+        let mut exported = None;
+        self.stream_bolt(&|| false, &mut |begun| exported = Some(begun), &mut stream)?;
+
+        let Digesting { inner: mut file, digest } = stream;
+        file.write_all(&digest.finish()).and_then(|()| file.sync_all()).map_err(failed)?;
+        Ok(exported.expect("a stream that has ended has begun"))
     }
 
     /// Like [`Self::write_bolt`], but always syncs the file, and then reads it back and compares it with the
