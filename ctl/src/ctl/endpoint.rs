@@ -355,7 +355,6 @@ impl Answer for Statuses {
             text.field("Leader", status.leader);
             text.field("IsLearner", status.is_learner);
             text.field("RaftIndex", status.raft_index);
-            text.field("RaftTerm", status.raft_term);
             text.field("RaftAppliedIndex", status.raft_applied_index);
             text.field("Errors", format_args!("[{}]", status.errors.join(" ")));
             text.quoted_field("Endpoint", endpoint.as_bytes());

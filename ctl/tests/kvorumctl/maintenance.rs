@@ -24,6 +24,7 @@ fn member_list_and_endpoint_status() {
     let status = server.output("endpoint status --cluster");
     assert_eq!(status.split(", ").count(), 16, "{status}");
     assert_eq!(status.split(", ").nth(1), Some(cells[0]), "{status}");
+    assert_eq!(server.output("endpoint status -w fields").matches("RaftTerm").count(), 1);
     let health = server.output("endpoint health");
     assert!(health.contains(" is healthy: successfully committed proposal: took = "), "{health}");
     assert_eq!(server.output(&format!("move-leader {}", cells[0])).split(' ').count(), 6);
