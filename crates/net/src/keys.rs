@@ -1,7 +1,7 @@
 //! Reads keys as Go does, for TLS and for tokens: by their content, whatever the label of their PEM block says. Errors
 //! name cause and remedy, and never quote a key.
 
-pub use crate::aws_lc::key::{Curve, Hash, Key, KeyKind, Signing};
+pub use crate::aws_lc::key::{Curve, Hash, Key, KeyKind, MlDsa, Signing};
 pub use crate::aws_lc::ml_kem::MlKemKey;
 use crate::aws_lc::{key::KeyFault, x509::X509};
 use crate::pem::{Block, blocks, diagnose};
@@ -24,15 +24,15 @@ pub enum KeyError {
     #[error("the key is encrypted: decrypt it with `openssl pkey -in FILE`")]
     Encrypted,
     #[error(
-        "the key is damaged or of an unsupported kind: use an RSA, ECDSA or Ed25519 key in PKCS #1, PKCS #8 or SEC 1, \
-         as `openssl genpkey` writes it"
+        "the key is damaged or of an unsupported kind: use an RSA, ECDSA, Ed25519 or ML-DSA key in PKCS #1, PKCS #8 or \
+         SEC 1, as `openssl genpkey` writes it"
     )]
     Malformed,
     #[error(
         "unsupported elliptic curve: use a key on P-256, P-384 or P-521, with a named curve and an uncompressed point"
     )]
     UnsupportedCurve,
-    #[error("unsupported key algorithm: use an RSA (not RSA-PSS), ECDSA or Ed25519 key")]
+    #[error("unsupported key algorithm: use an RSA (not RSA-PSS), ECDSA, Ed25519 or ML-DSA key")]
     UnsupportedAlgorithm,
     #[error(
         "the RSA key is too {} ({bits} bits): use one of 2048 to {TLS_RSA_BITS_MAX} bits",
@@ -91,7 +91,8 @@ pub(crate) fn check(key: &Key) -> Result<(), KeyError> {
 
 /// Checks the length of a key in any certificate that the other side of a handshake sends.
 pub(crate) fn check_tls_length(key: &Key) -> Result<(), KeyError> {
-    if key.bits() > TLS_RSA_BITS_MAX { Err(KeyError::RsaBits(key.bits())) } else { Ok(()) }
+    let is_too_long = key.kind() == KeyKind::Rsa && key.bits() > TLS_RSA_BITS_MAX;
+    if is_too_long { Err(KeyError::RsaBits(key.bits())) } else { Ok(()) }
 }
 
 /// Checks that a handshake can be signed with this key.

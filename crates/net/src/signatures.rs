@@ -9,10 +9,10 @@ use tokio_rustls::rustls::{
     SignatureScheme,
 };
 
-use crate::keys::{Curve, Hash, Key, KeyKind, Signing};
+use crate::keys::{Curve, Hash, Key, KeyKind, MlDsa, Signing};
 
 /// The signature schemes, in order of preference.
-const SCHEMES: [(SignatureScheme, Signing); 10] = [
+const SCHEMES: [(SignatureScheme, Signing); 13] = [
     (SignatureScheme::ECDSA_NISTP256_SHA256, Signing::Ecdsa(Hash::Sha256)),
     (SignatureScheme::ECDSA_NISTP384_SHA384, Signing::Ecdsa(Hash::Sha384)),
     (SignatureScheme::ECDSA_NISTP521_SHA512, Signing::Ecdsa(Hash::Sha512)),
@@ -23,6 +23,9 @@ const SCHEMES: [(SignatureScheme, Signing); 10] = [
     (SignatureScheme::RSA_PKCS1_SHA256, Signing::RsaPkcs1(Hash::Sha256)),
     (SignatureScheme::RSA_PKCS1_SHA384, Signing::RsaPkcs1(Hash::Sha384)),
     (SignatureScheme::RSA_PKCS1_SHA512, Signing::RsaPkcs1(Hash::Sha512)),
+    (SignatureScheme::ML_DSA_44, Signing::MlDsa(MlDsa::Dsa44)),
+    (SignatureScheme::ML_DSA_65, Signing::MlDsa(MlDsa::Dsa65)),
+    (SignatureScheme::ML_DSA_87, Signing::MlDsa(MlDsa::Dsa87)),
 ];
 
 pub fn schemes() -> Vec<SignatureScheme> {
@@ -36,9 +39,10 @@ pub fn verify(
     message: &[u8],
     signed: &DigitallySignedStruct,
 ) -> Result<(), TlsError> {
-    // TLS 1.3 forbids PKCS #1, and ties each curve to one hash.
-    let is_allowed = |signing: Signing| {
-        version == ProtocolVersion::TLSv1_2 || (suits(key, signing) && !matches!(signing, Signing::RsaPkcs1(_)))
+    // TLS 1.3 forbids PKCS #1, and ties each curve to one hash. TLS 1.2 has no ML-DSA.
+    let is_allowed = |signing: Signing| match version {
+        ProtocolVersion::TLSv1_2 => !matches!(signing, Signing::MlDsa(_)),
+        _ => suits(key, signing) && !matches!(signing, Signing::RsaPkcs1(_)),
     };
     let (_, signing) = SCHEMES
         .into_iter()
@@ -57,6 +61,7 @@ fn suits(key: &Key, signing: Signing) -> bool {
         | (KeyKind::Elliptic(Curve::P384), Signing::Ecdsa(Hash::Sha384))
         | (KeyKind::Elliptic(Curve::P521), Signing::Ecdsa(Hash::Sha512))
         | (KeyKind::Ed25519, Signing::Ed25519) => true,
+        (KeyKind::MlDsa(own), Signing::MlDsa(wanted)) => own == wanted,
         _ => false,
     }
 }
@@ -77,6 +82,8 @@ impl SigningKey for HandshakeKey {
             KeyKind::Rsa => SignatureAlgorithm::RSA,
             KeyKind::Elliptic(_) => SignatureAlgorithm::ECDSA,
             KeyKind::Ed25519 => SignatureAlgorithm::ED25519,
+            // This number selects the cipher suites of TLS 1.2, and none of those is for ML-DSA.
+            KeyKind::MlDsa(_) => SignatureAlgorithm::Unknown(0),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Decides whether to trust a certificate, for servers and clients alike. The verdict is Go's, and so etcd's:
-//! `tests/interop/tests/suite/certificates/verdicts.rs` compares them.
+//! `tests/interop/tests/suite/certificates/verdicts.rs` compares them. Beyond that, ML-DSA keys and signatures are
+//! accepted.
 //!
 //! In reading order: paths to a trusted authority (`chain`), name constraints (`constraints`), and the texts of
 //! refusals (`refusal`).

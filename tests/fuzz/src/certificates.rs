@@ -110,6 +110,7 @@ fn check_key(key: &[u8], certificate: &[u8]) {
         KeyKind::Rsa => Signing::RsaPss(Hash::Sha256),
         KeyKind::Elliptic(_) => Signing::EcdsaFixed(Hash::Sha256),
         KeyKind::Ed25519 => Signing::Ed25519,
+        KeyKind::MlDsa(parameters) => Signing::MlDsa(parameters),
     };
     let signature = private.sign(signing, b"message").expect("an accepted key signs");
     assert!(public.verify(signing, b"message", &signature) && !public.verify(signing, b"other", &signature));

@@ -60,6 +60,10 @@ static SERIAL: AtomicU64 = AtomicU64::new(1000);
 
 impl Authority {
     pub fn new(name: &str) -> Self {
+        Self::with_algorithm(name, &PKCS_ECDSA_P256_SHA256)
+    }
+
+    pub fn with_algorithm(name: &str, algorithm: &'static SignatureAlgorithm) -> Self {
         let mut parameters = CertificateParams::default();
         parameters.distinguished_name = DistinguishedName::new();
         parameters.distinguished_name.push(DnType::CommonName, name);
@@ -67,7 +71,7 @@ impl Authority {
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         parameters.not_before = date_time_ymd(2000, 1, 1);
         parameters.not_after = date_time_ymd(2999, 1, 1);
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(algorithm).expect("a key");
         let pem = parameters.self_signed(&key).expect("an authority").pem();
         Self { issuer: Issuer::new(parameters, key), pem }
     }

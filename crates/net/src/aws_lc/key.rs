@@ -16,12 +16,21 @@ pub enum Curve {
     P521,
 }
 
+/// The parameter sets of ML-DSA, the post-quantum signatures of FIPS 204.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MlDsa {
+    Dsa44,
+    Dsa65,
+    Dsa87,
+}
+
 /// The algorithm that a key is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyKind {
     Rsa,
     Elliptic(Curve),
     Ed25519,
+    MlDsa(MlDsa),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +53,8 @@ pub enum Signing {
     /// The signature is two numbers of fixed length, as in JSON Web Tokens.
     EcdsaFixed(Hash),
     Ed25519,
+    /// Of the message itself, with an empty context, as in TLS and in certificates.
+    MlDsa(MlDsa),
 }
 
 /// Why bytes are no [`Key`].
@@ -133,6 +144,12 @@ impl Key {
                         _ => return Err(KeyFault::UnsupportedCurve),
                     })
                 }
+                sys::EVP_PKEY_PQDSA => KeyKind::MlDsa(match sys::EVP_PKEY_pqdsa_get_type(key.as_ptr()) {
+                    sys::NID_MLDSA44 => MlDsa::Dsa44,
+                    sys::NID_MLDSA65 => MlDsa::Dsa65,
+                    sys::NID_MLDSA87 => MlDsa::Dsa87,
+                    _ => return Err(KeyFault::UnsupportedAlgorithm),
+                }),
                 _ => return Err(KeyFault::UnsupportedAlgorithm),
             }
         };
@@ -148,7 +165,7 @@ impl Key {
         self.kind
     }
 
-    /// The length of the modulus, or of the curve's order.
+    /// The length of the modulus, of the curve's order, or of an ML-DSA public key.
     #[must_use]
     pub fn bits(&self) -> usize {
         // SAFETY: the key is live.
@@ -225,6 +242,7 @@ impl Key {
             (KeyKind::Rsa, Signing::RsaPss(hash) | Signing::RsaPssAnySalt(hash)) => (Some(hash), true),
             (KeyKind::Elliptic(_), Signing::Ecdsa(hash) | Signing::EcdsaFixed(hash)) => (Some(hash), false),
             (KeyKind::Ed25519, Signing::Ed25519) => (None, false),
+            (KeyKind::MlDsa(own), Signing::MlDsa(wanted)) if own == wanted => (None, false),
             _ => return None,
         };
         // SAFETY: the context takes a reference to the key, and owns the parameters that `begin` returns.

@@ -155,7 +155,9 @@ impl X509 {
             let first_byte = bytes(start, length.try_into().unwrap_or(0)).first();
             let fault = match sys::OBJ_obj2nid(id) {
                 sys::NID_rsaEncryption if parameters != sys::V_ASN1_NULL => return Err(KeyFault::Malformed),
-                sys::NID_rsaEncryption | sys::NID_ED25519 => KeyFault::Malformed,
+                sys::NID_rsaEncryption | sys::NID_ED25519 | sys::NID_MLDSA44 | sys::NID_MLDSA65 | sys::NID_MLDSA87 => {
+                    KeyFault::Malformed
+                }
                 sys::NID_X9_62_id_ecPublicKey
                     if parameters == sys::V_ASN1_OBJECT && first_byte == Some(&UNCOMPRESSED) =>
                 {

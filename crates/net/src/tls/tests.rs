@@ -90,6 +90,38 @@ async fn members_accept_only_certificates_of_their_authority() {
 }
 
 #[tokio::test]
+async fn ml_dsa_works_for_keys_and_authorities_but_not_in_tls_1_2() {
+    use rcgen::{PKCS_ECDSA_P256_SHA256, PKCS_ML_DSA_44, PKCS_ML_DSA_65, PKCS_ML_DSA_87};
+
+    let pki_with = |signer, curve| {
+        let pki = TestPki { folder: Folder::new(), authority: Authority::with_algorithm("authority", signer) };
+        write(pki.folder.path(), "ca.crt", pki.authority.pem());
+        let spec = CertificateSpec { common_name: "member", names: &["127.0.0.1"], curve, ..Default::default() };
+        pki.install("member", &pki.authority.issue(spec));
+        pki
+    };
+    for (signer, key) in [
+        (&PKCS_ML_DSA_44, &PKCS_ML_DSA_44),
+        (&PKCS_ML_DSA_87, &PKCS_ML_DSA_65),
+        (&PKCS_ECDSA_P256_SHA256, &PKCS_ML_DSA_87),
+        (&PKCS_ML_DSA_65, &PKCS_ECDSA_P256_SHA256),
+    ] {
+        let pki = pki_with(signer, key);
+        let incoming = IncomingTls::new(pki.options(), CHECKS).expect("usable TLS files");
+        assert_eq!(handshake(&incoming, &outgoing(pki.options())).await.as_deref(), Some("member"), "{key:?}");
+
+        // Its authority has the same name, and another key.
+        let foreign = pki_with(signer, key);
+        let forged = TlsOptions { trusted_ca_file: pki.file("ca.crt"), ..foreign.options() };
+        assert_eq!(handshake(&incoming, &outgoing(forged)).await, None, "{key:?}");
+
+        let versions = Versions { max: Some(TlsVersion::Tls12), ..Versions::default() };
+        let old = handshake(&incoming, &outgoing(TlsOptions { versions, ..pki.options() })).await;
+        assert_eq!(old.is_some(), key == &PKCS_ECDSA_P256_SHA256, "{key:?}");
+    }
+}
+
+#[tokio::test]
 async fn the_dialed_member_must_have_an_allowed_name() {
     let pki = TestPki::new();
     let incoming = IncomingTls::new(pki.options(), CHECKS).expect("usable TLS files");

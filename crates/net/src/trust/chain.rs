@@ -21,8 +21,8 @@ const ISSUERS_TRIED_MAX: usize = 100;
 
 const NAME_CONSTRAINTS: &str = "2.5.29.30";
 
-/// The algorithms that Go accepts in a chain besides RSA-PSS, by OpenSSL's names.
-const SIGNATURE_ALGORITHMS: [&str; 7] = [
+/// The algorithms that Go accepts in a chain besides RSA-PSS, and ML-DSA, by OpenSSL's names.
+const SIGNATURE_ALGORITHMS: [&str; 10] = [
     "sha256WithRSAEncryption",
     "sha384WithRSAEncryption",
     "sha512WithRSAEncryption",
@@ -30,6 +30,9 @@ const SIGNATURE_ALGORITHMS: [&str; 7] = [
     "ecdsa-with-SHA384",
     "ecdsa-with-SHA512",
     "ED25519",
+    "ML-DSA-44",
+    "ML-DSA-65",
+    "ML-DSA-87",
 ];
 
 /// Verifies a peer's certificate. One that is itself trusted needs no issuer.
