@@ -1,7 +1,7 @@
 //! Flags of command lines, as etcd's tools accept them: `--flag=value` and `--flag value`, `-f value`, `-fvalue`, and
 //! `--` before operands that begin with a dash. Which flags there are is defined elsewhere.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::golang::{self, NumberError};
@@ -33,6 +33,12 @@ impl Flag {
     #[must_use]
     pub const fn text(name: &'static str, about: &'static str) -> Self {
         Self { name, short: None, value: Some("string"), default: "", about }
+    }
+
+    /// A list of strings, separated by commas. A repetition of the flag adds to the list.
+    #[must_use]
+    pub const fn list(name: &'static str, about: &'static str) -> Self {
+        Self { name, short: None, value: Some("strings"), default: "", about }
     }
 
     /// An integer flag, 0 by default.
@@ -131,6 +137,7 @@ impl Word {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Parsed {
     values: BTreeMap<&'static str, String>,
+    overridden: BTreeSet<&'static str>,
     pub operands: Vec<Word>,
     /// The number of operands before `--`, if there was one.
     pub separator: Option<usize>,
@@ -150,6 +157,16 @@ impl Parsed {
     /// Whether a flag was given, with any value.
     pub fn is_given(&self, flag: &Flag) -> bool {
         self.values.contains_key(flag.name)
+    }
+
+    /// Whether a repetition of a flag has replaced its value by another one.
+    pub fn is_overridden(&self, flag: &Flag) -> bool {
+        self.overridden.contains(flag.name)
+    }
+
+    /// The items of a list flag, as [`list_items`] gives them.
+    pub fn items(&self, flag: &Flag) -> impl Iterator<Item = &str> {
+        list_items(self.value(flag))
     }
 
     /// The value of an `int` flag; 0 if it has none.
@@ -175,6 +192,12 @@ impl Parsed {
         self.values.insert(flag.name, flag.check(value)?);
         Ok(())
     }
+}
+
+/// The items of a list with commas, without empty ones, and without spaces or quotes around them.
+pub fn list_items(list: &str) -> impl Iterator<Item = &str> {
+    let is_padding = |character: char| character.is_whitespace() || "\"'".contains(character);
+    list.split(',').map(move |item| item.trim_matches(is_padding)).filter(|item| !item.is_empty())
 }
 
 /// Why a value does not have the type of its flag, in Go's words.
@@ -265,6 +288,10 @@ fn set_flag(flag: &Flag, value: &str, parsed: &mut Parsed) -> Result<(), FlagErr
         Some(list) if flag.value == Some("strings") => {
             list.push(',');
             list.push_str(&checked);
+        }
+        Some(earlier) if *earlier != checked => {
+            *earlier = checked;
+            parsed.overridden.insert(flag.name);
         }
         _ => drop(parsed.values.insert(flag.name, checked)),
     }
