@@ -77,7 +77,7 @@ impl Diagnostics {
     /// The errors common to all calls.
     #[doc(hidden)]
     pub async fn report(&self) -> Result<ReportResponse> {
-        self.connection.call(method::REPORT, &ReportRequest {}).await
+        self.connection.call(method::REPORT, &ReportRequest::default()).await
     }
 
     /// Like [`Self::diagnose`], but also returns which members reach each other, which leader each follows, and what

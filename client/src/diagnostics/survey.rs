@@ -39,7 +39,7 @@ impl Survey {
         let mut asked = FuturesUnordered::new();
         for (index, (_, diagnostics)) in endpoints.iter().enumerate() {
             let connection = diagnostics.connection.clone();
-            asked.push(async move { (index, connection.call(method::REPORT, &ReportRequest {}).await) });
+            asked.push(async move { (index, connection.call(method::REPORT, &ReportRequest::default()).await) });
         }
 
         let mut deadline = (!self.0.is_empty()).then(|| Instant::now() + STRAGGLERS_TIME_MAX);

@@ -24,7 +24,7 @@ pub async fn call(path: &'static str, connection: &Connection, message: Bytes) -
     let endpoints = connection.endpoints().into_iter().map(|endpoint| (diagnostics.at(&endpoint), endpoint));
     survey.ask(endpoints.map(|(diagnostics, endpoint)| (endpoint, diagnostics)).collect()).await;
     if method == "Report" && survey.examiner().is_some() {
-        return Ok(encode(&ReportResponse { header: None, reports: survey.reports(), settings: Vec::new() }));
+        return Ok(encode(&ReportResponse { reports: survey.reports(), ..ReportResponse::default() }));
     }
     // The request of Diagnose has a part of these fields.
     let request = ExamineRequest::decode(message.clone());

@@ -260,7 +260,7 @@ impl Dispatcher {
             T::SlowRequests => diagnostics.slow_requests(message).await,
             T::Diagnose => diagnostics.diagnose(message).await,
             T::Examine => diagnostics.examine(message).await,
-            T::Report => diagnostics.report().await,
+            T::Report => diagnostics.report(message).await,
         }
     }
 

@@ -223,7 +223,7 @@ async fn ask_any_way(core: &Core, dialer: &Dialer, member: &Member, others: &[&M
 /// Fetches a member's report directly. Fails only if the member cannot be reached, or another member answers at its
 /// URL.
 async fn ask(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberReport, NoAnswer> {
-    let report = match diagnostics::ask(core, dialer, member, "Report", &ReportRequest {}).await {
+    let report = match diagnostics::ask(core, dialer, member, "Report", &ReportRequest::default()).await {
         Ok(ReportResponse { mut reports, .. }) => reports.pop().unwrap_or_default(),
         Err(NoAnswer::NoDiagnostics) => ask_older(core, dialer, member).await?,
         Err(reason) => return Err(reason),
@@ -287,5 +287,5 @@ pub async fn answer(core: &Core, dialer: Option<&Dialer>, method: &str, request:
         }
         _ => return diagnostics::answer(core, method, request).await,
     };
-    Some(ReportResponse { header: core.current_header(), reports, settings: Vec::new() }.encode_to_vec())
+    Some(ReportResponse { header: core.current_header(), reports, ..ReportResponse::default() }.encode_to_vec())
 }

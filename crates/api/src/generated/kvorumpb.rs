@@ -672,7 +672,11 @@ pub struct Contact {
     pub delayed_probes: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReportRequest {}
+pub struct ReportRequest {
+    /// For a caller at a port that serves only gRPC.
+    #[prost(bool, tag = "1")]
+    pub wants_metrics: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportResponse {
     #[prost(message, optional, tag = "1")]
@@ -682,6 +686,9 @@ pub struct ReportResponse {
     /// The settings of the member that answers, without secrets, such as `max-wals=5`. The values are JSON.
     #[prost(string, repeated, tag = "3")]
     pub settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The page /metrics of the member that answers, if the request wants it.
+    #[prost(string, tag = "4")]
+    pub metrics: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberReport {

@@ -4,11 +4,18 @@ use kvorum_api::etcdserverpb::{AlarmMember, AlarmType};
 use kvorum_base::ids::to_hex;
 use kvorum_telemetry::metrics::{Labels, Metrics};
 
-use super::pages::{HealthSource, Unhealthy};
+use super::pages::{HealthSource, Unhealthy, metrics_page};
 use super::variables;
 use crate::front::thread::linearize;
 use crate::member::core::Core;
 use kvorum_telemetry::unix_now;
+
+impl Core {
+    /// The text of the page `/metrics`.
+    pub(crate) fn metrics_page(&self) -> String {
+        metrics_page(self, &self.metrics)
+    }
+}
 
 impl HealthSource for Core {
     fn has_leader(&self) -> bool {

@@ -91,6 +91,12 @@ impl Check {
     }
 }
 
+/// The text of the page `/metrics`.
+pub fn metrics_page(source: &impl HealthSource, metrics: &Metrics) -> String {
+    source.refresh_metrics(metrics);
+    metrics.render(&source.metric_labels())
+}
+
 /// Answers one request on a port of `--listen-metrics-urls`, which has fewer pages.
 pub async fn respond_to_metrics_port(
     source: &impl HealthSource,
@@ -112,10 +118,7 @@ pub async fn respond(source: &impl HealthSource, metrics: &Metrics, method: &Met
         "/health" | "/version" | "/debug/vars" => Page::Single,
         "/livez" => Page::Checks("livez", LIVEZ),
         "/readyz" => Page::Checks("readyz", READYZ),
-        "/metrics" => {
-            source.refresh_metrics(metrics);
-            return answer(StatusCode::OK, METRICS_TEXT, metrics.render(&source.metric_labels()));
-        }
+        "/metrics" => return answer(StatusCode::OK, METRICS_TEXT, metrics_page(source, metrics)),
         _ => match sub_page(path) {
             Some(page) => page,
             None => return failure(StatusCode::NOT_FOUND, "404 page not found"),

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use kvorum_api::kvorumpb::{
     ActivityRequest, ActivityResponse, DiagnoseRequest, DiagnoseResponse, ExamineRequest, ExamineResponse,
-    MemberActivity, MemberReport, ReportResponse, SlowRequest, SlowRequestsRequest, SlowRequestsResponse,
+    MemberActivity, MemberReport, ReportRequest, ReportResponse, SlowRequest, SlowRequestsRequest,
+    SlowRequestsResponse,
 };
 use kvorum_api::{Code, GrpcMethod};
 use kvorum_peer::Dialer;
@@ -64,10 +65,12 @@ impl Diagnostics<'_> {
         self.answers.get(question, async { Ok(frame_of(&self.examination(request).await?)) }).await
     }
 
-    pub async fn report(&self) -> Result<Bytes, Status> {
+    pub async fn report(&self, message: Bytes) -> Result<Bytes, Status> {
+        let request: ReportRequest = decode(&message)?;
         let reports = vec![reports::own(self.core).await];
         let settings = self.core.config.shown_settings.clone();
-        Ok(frame_of(&ReportResponse { header: self.core.current_header(), reports, settings }))
+        let metrics = if request.wants_metrics { self.core.metrics_page() } else { String::new() };
+        Ok(frame_of(&ReportResponse { header: self.core.current_header(), reports, settings, metrics }))
     }
 
     async fn examination(&self, mut request: ExamineRequest) -> Result<ExamineResponse, Status> {
