@@ -23,6 +23,7 @@ use super::session;
 use crate::command::{Action, Command, EXIT_ERROR, Failure, Flag, Parsed};
 use crate::print;
 use kvorum_base::golang::{self, json};
+use kvorum_base::shell;
 
 const PEER_URLS: Flag = Flag::text("peer-urls", "URLs at which other members reach this one, separated by commas");
 const LEARNER: Flag = Flag::switch("learner", "add it without a vote, until `member promote`");
@@ -120,9 +121,16 @@ fn add(parsed: &Parsed) -> Result<(), Failure> {
             return Ok(());
         }
         let new_id = MemberId(answer.member.map_or(0, |member| member.id));
-        print_bytes(
-            format!("\n{}", start_settings(&name, parsed.value(&PEER_URLS), new_id, &answer.members)).as_bytes(),
-        )
+        let settings = start_settings(&name, parsed.value(&PEER_URLS), new_id, &answer.members);
+        let as_etcdctl = assignments(&settings, |value| golang::quote(value));
+        print_bytes(format!("\n{as_etcdctl}").as_bytes())?;
+
+        // Standard output must be etcdctl's, whose quotes are those of Go.
+        if !settings.iter().all(|(_, value)| survives_go_quotes(value)) {
+            let for_shell = assignments(&settings, shell::variable_value);
+            eprint!("Warning: a shell would misread these settings. In a shell, use:\n{for_shell}");
+        }
+        Ok(())
     })
 }
 
@@ -136,16 +144,24 @@ fn initial_cluster(name: &str, new_id: MemberId, members: &[Member]) -> String {
 }
 
 /// The environment variables with which to start the new member.
-fn start_settings(name: &str, urls: &str, new_id: MemberId, members: &[Member]) -> String {
-    let cluster = initial_cluster(name, new_id, members);
-    let quote = |text: &str| golang::quote(text.as_bytes());
-    format!(
-        "ETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
-         ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
-        quote(name),
-        quote(&cluster),
-        quote(urls)
-    )
+fn start_settings(name: &str, urls: &str, new_id: MemberId, members: &[Member]) -> [(&'static str, String); 4] {
+    [
+        ("ETCD_NAME", name.to_owned()),
+        ("ETCD_INITIAL_CLUSTER", initial_cluster(name, new_id, members)),
+        ("ETCD_INITIAL_ADVERTISE_PEER_URLS", urls.to_owned()),
+        ("ETCD_INITIAL_CLUSTER_STATE", "existing".to_owned()),
+    ]
+}
+
+/// Whether a shell reads the value from Go's quoted form. Of Go's escapes, it knows only those of `"` and `\`.
+fn survives_go_quotes(value: &str) -> bool {
+    let escaped = value.replace('\\', r"\\").replace('"', r#"\""#);
+    !value.contains(['$', '`', '!']) && golang::quote(value) == format!("\"{escaped}\"")
+}
+
+/// One line `NAME=value` for each variable.
+fn assignments(variables: &[(&str, String)], quote: fn(&str) -> String) -> String {
+    variables.iter().map(|(name, value)| format!("{name}={}\n", quote(value))).collect()
 }
 
 fn peer_urls(parsed: &Parsed) -> Result<Vec<String>, Failure> {
@@ -202,7 +218,9 @@ fn check_url(url: &str) -> Result<(), String> {
 fn operand(parsed: &Parsed) -> Result<&str, Failure> {
     match &parsed.operands[..] {
         [operand] => Ok(operand),
-        _ => Err(Failure::usage("member ID is not provided")),
+        _ => {
+            Err(Failure::usage("member ID is not provided").with_detail("the command takes one member, by name or id"))
+        }
     }
 }
 

@@ -2,8 +2,11 @@
 
 use std::io;
 
-use kvorum_client::Error;
+use kvorum_api::GrpcMethod;
+use kvorum_api::kvorumpb::{ReportRequest, ReportResponse};
 use kvorum_client::transport::open_socket;
+use kvorum_client::{Client, Error};
+use prost::Message as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -23,6 +26,22 @@ pub async fn body(settings: &Settings, endpoint: &str, path: &str) -> Result<Str
         Some("200") => Ok(body.to_owned()),
         _ => Err(head.lines().next().unwrap_or_default().to_owned()),
     }
+}
+
+/// The page `/metrics` of the member at `endpoint`, to which `client` connects. A port that serves only gRPC has no
+/// pages, but there Kvorum gives the same text to a user with the role root.
+///
+/// # Errors
+/// Why the page cannot be read.
+pub async fn metrics(settings: &Settings, endpoint: &str, client: &Client) -> Result<String, String> {
+    let reason = match body(settings, endpoint, "/metrics").await {
+        Ok(page) => return Ok(page),
+        Err(reason) => reason,
+    };
+    let request = ReportRequest { wants_metrics: true }.encode_to_vec();
+    let answer = client.connection().forward(GrpcMethod::Report.path(), request.into()).await;
+    let page = answer.ok().and_then(|bytes| ReportResponse::decode(bytes).ok()).map(|report| report.metrics);
+    page.filter(|page| !page.is_empty()).ok_or_else(|| format!("{reason}; the port may serve only gRPC"))
 }
 
 /// The labels and value of each sample of a metric on the page `/metrics`.

@@ -198,13 +198,33 @@ impl Seen {
         }
     }
 
-    /// The members with which this one has a connection; `None` if its metrics do not tell.
-    pub async fn peers(&self, settings: &Settings) -> Option<Vec<MemberId>> {
-        let metrics = page::body(settings, &self.endpoint, "/metrics").await.ok()?;
-        let remote = |labels: &str| u64::from_str_radix(labels.split_once("Remote=\"")?.1.split('"').next()?, 16).ok();
-        let active = page::samples(&metrics, "etcd_network_active_peers").filter(|(_, value)| *value > 0.0);
-        active.map(|(labels, _)| remote(labels).map(MemberId)).collect()
+    /// Whether this member takes `other` for the leader.
+    pub fn follows(&self, other: &Self) -> bool {
+        self.status.as_ref().is_some_and(|status| other.id() == Some(MemberId(status.leader)))
     }
+
+    /// The page `/metrics` of this member, or why there is none.
+    pub async fn metrics(&self, settings: &Settings) -> Result<String, String> {
+        let unreadable = |reason: &str| format!("the metrics at {} cannot be read ({reason})", self.shown_endpoint());
+        let metrics = page::metrics(settings, &self.endpoint, &self.client).await.map_err(|text| unreadable(&text))?;
+        // A proxy may answer with a page of its own, which lists no connections.
+        let is_own =
+            page::samples(&metrics, "etcd_server_id").any(|(labels, _)| id_in(labels, "server_id") == self.id());
+        if is_own { Ok(metrics) } else { Err(unreadable("they are not those of the member")) }
+    }
+
+    /// The members with which this one has a connection, or why that is not known.
+    pub async fn peers(&self, settings: &Settings) -> Result<Vec<MemberId>, String> {
+        let metrics = self.metrics(settings).await?;
+        let active = page::samples(&metrics, "etcd_network_active_peers").filter(|(_, value)| *value > 0.0);
+        Ok(active.filter_map(|(labels, _)| id_in(labels, "Remote")).collect())
+    }
+}
+
+/// The member that a label of a metric names.
+fn id_in(labels: &str, name: &str) -> Option<MemberId> {
+    let (_, rest) = labels.split_once(&format!("{name}=\""))?;
+    u64::from_str_radix(rest.split('"').next()?, 16).ok().map(MemberId)
 }
 
 impl Roster {

@@ -20,7 +20,7 @@ use super::line::{Line, Voters};
 use super::output::print_bytes;
 use super::why::asking;
 use super::{page, session};
-use crate::command::{Action, Command, EXIT_ERROR, EXIT_IO, Failure, Parsed};
+use crate::command::{Action, Command, EXIT_ERROR, EXIT_IO, Failure, Parsed, Word};
 use crate::print::write_private_file;
 
 /// The value of a flag of etcd is left out if its name has one of these words. The URL of `--discovery` is a token,
@@ -36,7 +36,7 @@ pub const COMMAND: Command = Command {
         clients. It needs no\nquorum, and says why something is missing. etcd gives its status, command line and \
         metrics.\nWith authentication, this needs the role root.\n\nIf no member answers, the file has the reasons, \
         and the exit code is 1.",
-    examples: &[("Save a bundle", "kvorumctl support-bundle bundle.json")],
+    examples: &[("Save a bundle", "kvorumctl support-bundle bundle.json"), ("Print it", "kvorumctl support-bundle -")],
     action: Action::Perform(run),
     ..Command::EMPTY
 };
@@ -62,10 +62,17 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
         "members": parts.iter().map(Part::json).collect::<Value>(),
     });
     hide_credentials(&mut bundle);
-    write_private_file(Path::new(path.os_text()), format!("{bundle:#}\n").as_bytes())
-        .map_err(|error| Failure::new(EXIT_IO, format!("could not write {path}: {}", io_error_text(&error))))?;
-    print_bytes(format!("Support bundle saved at {path}\n").as_bytes())?;
+    save(path, format!("{bundle:#}\n").as_bytes())?;
     if has_answers { Ok(()) } else { Err(Failure::new(EXIT_ERROR, "no member gave its status; the file says why")) }
+}
+
+fn save(path: &Word, bundle: &[u8]) -> Result<(), Failure> {
+    if &**path == "-" {
+        return print_bytes(bundle);
+    }
+    write_private_file(Path::new(path.os_text()), bundle)
+        .map_err(|error| Failure::new(EXIT_IO, format!("could not write {path}: {}", io_error_text(&error))))?;
+    print_bytes(format!("Support bundle saved at {path}\n").as_bytes())
 }
 
 /// Asks the endpoints, and then the other members that they list.
@@ -164,7 +171,7 @@ impl Part {
 impl Answers {
     async fn ask(settings: &Settings, endpoint: &str, client: &Client, for_reports: &Client) -> Self {
         let members = client.cluster().members().serializable().into_future();
-        let metrics = page::body(settings, endpoint, "/metrics");
+        let metrics = page::metrics(settings, endpoint, for_reports);
         let report = for_reports.connection().forward(GrpcMethod::Report.path(), bytes::Bytes::new());
         let (mut status, members, report, metrics) =
             join4(client.maintenance().status(), members, report, metrics).await;

@@ -32,10 +32,12 @@ macro_rules! with_each_server {
 
 mod backup;
 mod bundle;
+mod guards;
 mod names;
 mod replace;
 mod required_auth;
 mod restart;
+mod retire;
 mod start;
 
 use std::process::Command;

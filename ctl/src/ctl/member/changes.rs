@@ -1,12 +1,12 @@
 //! Changes of the membership that never cost the quorum, as steps for `Waiting::until`. Each may be repeated after a
 //! lost answer.
 
-use futures_util::future::join_all;
 use kvorum_base::urls::Url;
 use kvorum_client::response::Member;
 use kvorum_client::{Client, Error, EtcdError, MemberId};
 use kvorum_cluster::reconfiguration::{healthy_voters_for_promotion, healthy_voters_for_removal};
 
+use super::names;
 use super::waiting::{EXIT_REFUSED, Hold, require_others, require_quorum};
 use crate::command::{EXIT_ERROR, Failure};
 use crate::ctl::global::Settings;
@@ -15,7 +15,12 @@ use crate::ctl::session;
 
 /// In a form that can be compared.
 pub fn normal_urls(urls: &[String]) -> Vec<String> {
-    let normal = |text: &String| Url::parse(text).map_or_else(|_| text.clone(), |url| url.to_string());
+    let normal = |text: &String| match Url::parse(text) {
+        // Host names have no letter case, but the path of a socket has.
+        Ok(url) if url.socket_path().is_none() => url.as_str().to_ascii_lowercase(),
+        Ok(url) => url.to_string(),
+        Err(_) => text.clone(),
+    };
     let mut urls: Vec<String> = urls.iter().map(normal).collect();
     urls.sort();
     urls
@@ -23,11 +28,6 @@ pub fn normal_urls(urls: &[String]) -> Vec<String> {
 
 pub fn at_urls<'a>(roster: &'a Roster, peer_urls: &[String]) -> Option<&'a Member> {
     roster.members.iter().find(|member| normal_urls(&member.peer_urls) == normal_urls(peer_urls))
-}
-
-pub async fn is_connected(settings: &Settings, roster: &Roster, id: MemberId) -> bool {
-    let peers = join_all(roster.healthy_voters().map(|seen| seen.peers(settings))).await;
-    peers.iter().flatten().any(|peers| peers.contains(&id))
 }
 
 pub async fn check_removal(settings: &Settings, roster: &Roster, old: &Member) -> Result<(), Hold> {
@@ -113,6 +113,10 @@ fn hold(roster: &Roster, change: &str, error: Error) -> Hold {
         return Hold::Fail(error.into());
     }
     let cause = match roster.troubles() {
+        _ if error.is(E::TooManyLearners) => {
+            let learners: Vec<_> = roster.members.iter().filter(|member| member.is_learner).collect();
+            format!(": promote or remove a learner: {}", names::with_ids(&learners))
+        }
         troubles if !troubles.is_empty() => format!(": {troubles}"),
         _ if error.is(E::Unhealthy) => ": members must have been connected for five seconds".to_owned(),
         _ => String::new(),

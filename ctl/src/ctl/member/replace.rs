@@ -8,15 +8,14 @@ mod plan;
 use std::time::{Instant, SystemTime};
 
 use kvorum_base::golang::printable;
+use kvorum_base::shell;
 use kvorum_client::MemberId;
 use kvorum_client::response::Member;
 
 use self::plan::Plan;
-use super::changes::{
-    add_learner, check_removal, is_connected, new_member, normal_urls, promote, refusal, remove, require_healthy,
-};
-use super::waiting::{Hold, TIMEOUT, Waiting, require_quorum};
-use super::{PEER_URLS, names, operand, peer_urls, start_settings};
+use super::changes::{add_learner, check_removal, new_member, normal_urls, promote, refusal, remove, require_healthy};
+use super::waiting::{Hold, TIMEOUT, Waiting, require_disconnected, require_quorum, time_limit};
+use super::{PEER_URLS, assignments, names, operand, peer_urls, start_settings};
 use crate::command::{Action, Command, Failure, Flag, Parsed};
 use crate::ctl::global::Settings;
 use crate::ctl::output::print_bytes;
@@ -27,6 +26,8 @@ use crate::ctl::session;
 /// election. One round can take as long as that timeout.
 const PATIENCE_TIMEOUTS: u32 = 3;
 
+/// A repetition of the flag adds URLs. In `member add`, it must replace them, as in etcdctl.
+const ALL_PEER_URLS: Flag = Flag::list(PEER_URLS.name, PEER_URLS.about);
 const LIMIT: Flag = TIMEOUT.or("0s");
 const NO_WAIT: Flag =
     Flag::switch("no-wait", "end when the learner is added; the same command without this flag promotes it");
@@ -45,17 +46,18 @@ pub const COMMAND: Command = Command {
         ("Replace a member that has lost its data", "kvorumctl member replace m1"),
         ("Move one to another machine", "kvorumctl member replace m1 --peer-urls=http://10.0.0.4:2380"),
     ],
-    flags: &[PEER_URLS, NO_WAIT, LIMIT],
+    flags: &[ALL_PEER_URLS, NO_WAIT, LIMIT],
     action: Action::Perform(run),
 };
 
 fn run(parsed: &Parsed) -> Result<(), Failure> {
     let operand = operand(parsed)?;
     let wanted_urls = parsed.is_given(&PEER_URLS).then(|| peer_urls(parsed)).transpose()?;
-    let wanted_urls = wanted_urls.as_deref().map(normal_urls);
+    let wanted_urls: Option<Vec<_>> = wanted_urls.map(|urls| urls.iter().map(|url| url.trim().to_owned()).collect());
+    let limit = time_limit(parsed, &LIMIT)?;
     let settings = Settings::read(parsed)?;
     session::block_on(async {
-        let mut waiting = Waiting::begin(&settings, parsed.duration(&LIMIT))?;
+        let mut waiting = Waiting::begin(&settings, limit)?;
         let began = Instant::now();
         let patience = settings.command_timeout.saturating_mul(PATIENCE_TIMEOUTS);
         let prepare = async |roster: &Roster| match prepare(&settings, roster, operand, wanted_urls.as_deref()).await {
@@ -92,7 +94,7 @@ async fn prepare(
         check_removal(settings, roster, old).await?;
     }
     if let Err(error) = plan.save(roster.cluster_id) {
-        let arguments = format!("{} --peer-urls={}", plan.name, plan.peer_urls.join(","));
+        let arguments = shell::command_line(&[&plan.name, &format!("--peer-urls={}", plan.peer_urls.join(","))]);
         eprintln!(
             "Warning: cannot save the plan ({error}). After an interruption, run `member add {0} --learner`, unless it \
              is listed, and `member replace {0}`",
@@ -110,7 +112,7 @@ async fn choose(
     wanted_urls: Option<&[String]>,
 ) -> Result<Plan, Hold> {
     let earlier = Plan::load(roster.cluster_id, operand, &roster.members);
-    let is_wanted = |urls: &[String]| wanted_urls.is_none_or(|wanted| wanted == normal_urls(urls));
+    let is_wanted = |urls: &[String]| wanted_urls.is_none_or(|wanted| normal_urls(wanted) == normal_urls(urls));
     let is_its_learner = |member: &&Member| {
         let is_planned = earlier.as_ref().is_some_and(|plan| plan.is_met_by(member));
         member.is_learner
@@ -148,11 +150,10 @@ async fn choose(
         None if member.is_learner && (seen.is_some() || member.name.is_empty()) => Ok(Plan { old_id: None, ..begun }),
         None if is_corrupt => Ok(begun),
         None if seen.is_some() => Err(refusal(format!("{name} is running"), by_id)),
-        // The others notice a lost machine only after some seconds.
-        None if is_connected(settings, roster, id).await => {
-            Err(Hold::Wait(format!("{name} does not answer here, but is connected to other members; {by_id}")))
-        }
-        None => Ok(begun),
+        None => match require_disconnected(settings, roster, id).await {
+            Ok(()) => Ok(begun),
+            Err(reason) => Err(Hold::Wait(format!("{reason}; {by_id}"))),
+        },
     }
 }
 
@@ -196,7 +197,8 @@ fn print_start(roster: &Roster, plan: &Plan, id: MemberId) -> Result<(), Hold> {
              --name, --initial-cluster, --initial-advertise-peer-urls and --initial-cluster-state; or give the values \
              to those flags:"
         );
-        print_bytes(start_settings(&plan.name, &member.peer_urls.join(","), id, &roster.members).as_bytes())?;
+        let settings = start_settings(&plan.name, &member.peer_urls.join(","), id, &roster.members);
+        print_bytes(assignments(&settings, shell::variable_value).as_bytes())?;
     }
     Ok(())
 }

@@ -5,12 +5,14 @@ use kvorum_client::MemberId;
 use kvorum_client::response::Member;
 use kvorum_cluster::reconfiguration::majority;
 
-use super::waiting::{EXIT_REFUSED, Hold, TIMEOUT, Waiting, require_others, require_quorum};
+use super::waiting::{
+    EXIT_REFUSED, Hold, TIMEOUT, Waiting, require_disconnected, require_others, require_quorum, time_limit,
+};
 use super::{names, operand};
 use crate::command::{Action, Command, Failure, Flag, Parsed};
 use crate::ctl::global::Settings;
 use crate::ctl::output::print_bytes;
-use crate::ctl::probe::Roster;
+use crate::ctl::probe::{Roster, Seen};
 use crate::ctl::{page, session};
 
 const LIMIT: Flag = TIMEOUT.or("5m");
@@ -19,14 +21,17 @@ const ALLOW_DOWNTIME: Flag =
 const STARTED_AFTER: Flag =
     Flag::text("started-after", "wait for a process that began after this Unix time, which wait-safe-to-stop prints");
 
+/// What `wait-safe-to-stop` prints if it cannot read the start time of a member that may be running.
+const UNKNOWN: &str = "unknown";
+
 pub const WAIT_SAFE_TO_STOP: Command = Command {
     name: "wait-safe-to-stop",
     operands: "<name or ID>",
     about: "Wait until the cluster keeps its quorum without a member",
     long: "Wait until the cluster keeps its quorum without a member: enough other voters have caught up and are \
-        connected.\nThen print when the member's process began, for `member wait-ready --started-after`; 0 if that is \
-        not known.\nIt reserves nothing, so stop one member at a time.\n\nThe exit code is 10 after --timeout, and 11 \
-        if there are only one or two voters.",
+        connected.\nThen print when the member's process began, for `member wait-ready --started-after`; 0 if it is \
+        down, and\n`unknown` if that cannot be found out. It reserves nothing, so stop one member at a time.\n\n\
+        The exit code is 10 after --timeout, and 11 if there are only one or two voters.",
     examples: &[("Before m1 is stopped", "kvorumctl member wait-safe-to-stop m1")],
     flags: &[LIMIT, ALLOW_DOWNTIME],
     action: Action::Perform(wait_safe_to_stop),
@@ -45,6 +50,7 @@ pub const WAIT_READY: Command = Command {
 
 fn wait_safe_to_stop(parsed: &Parsed) -> Result<(), Failure> {
     let operand = operand(parsed)?;
+    let limit = time_limit(parsed, &LIMIT)?;
     let settings = Settings::read(parsed)?;
     let step = async |roster: &Roster| {
         let member = find(roster, operand)?;
@@ -57,14 +63,18 @@ fn wait_safe_to_stop(parsed: &Parsed) -> Result<(), Failure> {
         } else {
             accept_downtime(roster, id, parsed.is_set(&ALLOW_DOWNTIME))?;
         }
-        let started = start_time(&settings, roster, id).await.unwrap_or_else(|reason| {
+        let started = match roster.seen(id) {
+            Some(seen) => start_time(&settings, seen).await,
+            None => require_disconnected(&settings, roster, id).await.map(|()| 0.0),
+        };
+        let started = started.map(|seconds| seconds.to_string()).unwrap_or_else(|reason| {
             eprintln!("Warning: {reason}, so `member wait-ready` cannot tell an old process from a new one");
-            0.0
+            UNKNOWN.to_owned()
         });
         eprintln!("{} may be stopped", roster.name(id));
         Ok(started)
     };
-    let started = session::block_on(async { Waiting::begin(&settings, parsed.duration(&LIMIT))?.until(step).await })?;
+    let started = session::block_on(async { Waiting::begin(&settings, limit)?.until(step).await })?;
     print_bytes(format!("{started}\n").as_bytes())
 }
 
@@ -81,8 +91,13 @@ fn accept_downtime(roster: &Roster, id: MemberId, is_allowed: bool) -> Result<()
 
 fn wait_ready(parsed: &Parsed) -> Result<(), Failure> {
     let operand = operand(parsed)?;
+    let limit = time_limit(parsed, &LIMIT)?;
     // An empty value is what a script has after a failure.
     let after = if parsed.is_given(&STARTED_AFTER) { parsed.value(&STARTED_AFTER).trim() } else { "0" };
+    if after == UNKNOWN {
+        let failure = Failure::new(EXIT_REFUSED, "the start time of the old process is unknown");
+        return Err(failure.with_detail("make sure that the old process has ended, and leave out --started-after"));
+    }
     let after = after.parse::<f64>().ok().filter(|seconds| seconds.is_finite());
     let after =
         after.ok_or_else(|| Failure::usage("--started-after takes the number that wait-safe-to-stop printed"))?;
@@ -98,14 +113,15 @@ fn wait_ready(parsed: &Parsed) -> Result<(), Failure> {
         }
         require_quorum(roster)?;
         if !is_restarted {
-            is_restarted = start_time(&settings, roster, id).await.map_err(Hold::Wait)? > after;
+            let seen = roster.seen(id).expect("a healthy member has answered");
+            is_restarted = start_time(&settings, seen).await.map_err(Hold::Wait)? > after;
             let state = if is_restarted { "has restarted, and is asked once more" } else { "has not restarted yet" };
             return Err(Hold::Wait(format!("{name} {state}")));
         }
         eprintln!("{name} is ready");
         Ok(())
     };
-    session::block_on(async { Waiting::begin(&settings, parsed.duration(&LIMIT))?.until(step).await })
+    session::block_on(async { Waiting::begin(&settings, limit)?.until(step).await })
 }
 
 fn find<'a>(roster: &'a Roster, operand: &str) -> Result<&'a Member, Hold> {
@@ -120,12 +136,9 @@ fn find<'a>(roster: &'a Roster, operand: &str) -> Result<&'a Member, Hold> {
 }
 
 /// In Unix seconds on the member's own clock, so that the clock of this machine does not matter.
-async fn start_time(settings: &Settings, roster: &Roster, id: MemberId) -> Result<f64, String> {
+async fn start_time(settings: &Settings, seen: &Seen) -> Result<f64, String> {
     const METRIC: &str = "process_start_time_seconds";
-    let name = roster.name(id);
-    let seen = roster.seen(id).ok_or_else(|| format!("{name} does not answer"))?;
-    let metrics = page::body(settings, &seen.endpoint, "/metrics").await;
-    let metrics = metrics.map_err(|reason| format!("the metrics of {name} cannot be read ({reason})"))?;
+    let metrics = seen.metrics(settings).await?;
     let sample = page::samples(&metrics, METRIC).next();
-    sample.map(|(_, seconds)| seconds).ok_or_else(|| format!("{name} lacks the metric {METRIC}"))
+    sample.map(|(_, seconds)| seconds).ok_or_else(|| format!("{} lacks the metric {METRIC}", seen.shown_endpoint()))
 }

@@ -1,11 +1,14 @@
 //! `member retire`: removes members for a script, which may be repeated and must not cost the quorum.
 
-use kvorum_base::golang::printable;
+use kvorum_base::flags::list_items;
+use kvorum_base::golang::{parse_uint, printable};
+use kvorum_base::urls::Url;
 use kvorum_client::MemberId;
+use kvorum_client::response::Member;
 
-use super::changes::{at_urls, remove};
+use super::changes::{normal_urls, remove};
 use super::names;
-use super::waiting::{Hold, TIMEOUT, Waiting, require_quorum};
+use super::waiting::{TIMEOUT, Waiting, require_quorum, time_limit};
 use crate::command::{Action, Command, Failure, Flag, Parsed};
 use crate::ctl::global::Settings;
 use crate::ctl::output::print_bytes;
@@ -19,31 +22,59 @@ pub const COMMAND: Command = Command {
     operands: "<name, ID or peer URL>...",
     about: "Remove members, each as soon as the others keep a quorum",
     long: "Remove members one after another, each as soon as the others keep a quorum. A leader first hands over. \
-        Unlike for\n`member remove`, one that is no member any more is no error.",
+        Unlike for\n`member remove`, one that is no member any more is no error, unless the operand resembles a \
+        member, as its host\ndoes, or may be the name of a member that has not started.",
     examples: &[("Shrink from five members to three", "kvorumctl member retire m5 m4")],
     flags: &[LIMIT],
     action: Action::Perform(run),
 };
 
+/// An id has 16 hexadecimal digits, less its leading zeros. A much shorter number is taken for a name, such as `db1`.
+const WHOLE_ID_DIGITS_MIN: usize = 12;
+
 fn run(parsed: &Parsed) -> Result<(), Failure> {
-    if parsed.operands.is_empty() {
+    let operands: Vec<&str> = parsed.operands.iter().flat_map(|operand| list_items(operand)).collect();
+    if operands.is_empty() {
         return Err(Failure::usage("member retire needs the members to remove"));
     }
+    let limit = time_limit(parsed, &LIMIT)?;
     let settings = Settings::read(parsed)?;
+
     session::block_on(async {
-        let mut waiting = Waiting::begin(&settings, parsed.duration(&LIMIT))?;
-        for operand in &parsed.operands {
-            waiting.until(async |roster| retire(&settings, roster, operand).await).await?;
+        let mut waiting = Waiting::begin(&settings, limit)?;
+        // Nobody is removed unless all operands are understood.
+        let find_all = async |roster: &Roster| {
+            require_quorum(roster)?;
+            Ok(operands.iter().map(|operand| find(&roster.members, operand)).collect::<Result<Vec<_>, _>>()?)
+        };
+        let ids = waiting.until(find_all).await?;
+
+        for (operand, id) in operands.iter().zip(ids) {
+            if let Some(id) = id {
+                waiting.until(async |roster| remove(&settings, roster, id).await).await?;
+            }
             print_bytes(format!("{} is not a member\n", printable(operand)).as_bytes())?;
         }
         Ok(())
     })
 }
 
-async fn retire(settings: &Settings, roster: &Roster, operand: &str) -> Result<(), Hold> {
-    require_quorum(roster)?;
-    match names::find(&roster.members, operand)?.or(at_urls(roster, &[operand.to_owned()])) {
-        Some(member) => remove(settings, roster, MemberId(member.id)).await,
-        None => Ok(()),
+/// `None` only if the operand means no member, as after an earlier run.
+fn find(members: &[Member], operand: &str) -> Result<Option<MemberId>, Failure> {
+    let url = normal_urls(&[operand.to_owned()]).remove(0);
+    let is_at_url = |member: &&Member| normal_urls(&member.peer_urls).contains(&url);
+    if let Some(member) = names::find(members, operand)?.or(members.iter().find(is_at_url)) {
+        return Ok(Some(MemberId(member.id)));
     }
+
+    // A member has no name until it has started, so any name may be its name.
+    let is_id = operand.len() >= WHOLE_ID_DIGITS_MIN && parse_uint(operand, 16).is_ok();
+    let may_be_unstarted =
+        !is_id && Url::parse(operand).is_err() && members.iter().any(|member| member.name.is_empty());
+    let has_several = operand.split_whitespace().nth(1).is_some();
+    if may_be_unstarted || has_several || !names::resembling(members, operand).is_empty() {
+        return Err(names::unknown(members, operand));
+    }
+    eprintln!("Nothing to remove for {}; {}", printable(operand), names::listing(members));
+    Ok(None)
 }

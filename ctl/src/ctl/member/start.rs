@@ -29,9 +29,9 @@ use kvorum_node::restart::read_position;
 use kvorum_store::Member;
 use rustix::process::{WaitOptions, wait};
 
-use super::changes::{add_learner, at_urls, is_connected, normal_urls, promote, remove};
+use super::changes::{add_learner, at_urls, normal_urls, promote, remove};
 use super::server_flags::ServerFlags;
-use super::waiting::{Hold, Waiting, require_quorum};
+use super::waiting::{Hold, Waiting, require_disconnected, require_quorum};
 use super::{PEER_URLS, initial_cluster, peer_urls};
 use crate::command::{Action, Command, EXIT_ERROR, EXIT_INTERRUPTED, EXIT_IO, Failure, Flag, Parsed};
 use crate::ctl::child::ChildError;
@@ -241,11 +241,11 @@ async fn make_place(settings: &Settings, roster: &Roster, local: &Local<'_>) -> 
         }
         Verdict::Replace(Loss::Everything { member, .. }) => {
             let id = MemberId(member.id.0);
-            if roster.seen(id).is_some() || is_connected(settings, roster, id).await {
-                return Err(Hold::Wait(format!(
-                    "{name} has no data here, but still runs or is connected to other members"
-                )));
+            if roster.seen(id).is_some() {
+                return Err(Hold::Wait(format!("{name} has no data here, but still runs")));
             }
+            let held = |reason| Hold::Wait(format!("{reason}. If it is lost, run `member remove {id}`"));
+            require_disconnected(settings, roster, id).await.map_err(held)?;
             remove(settings, roster, id).await?;
             Err(Hold::Wait(format!("{name} had lost its data, and is added again")))
         }

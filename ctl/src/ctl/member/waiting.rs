@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvorum_base::golang::parse_duration;
 use kvorum_client::MemberId;
 use tokio::time::{Instant, timeout_at};
 
-use crate::command::{Failure, Flag};
+use crate::command::{Failure, Flag, Parsed};
 use crate::ctl::global::{Settings, UNLIMITED};
 use crate::ctl::probe::{self, Prober, Roster, Seen};
 
@@ -71,6 +72,14 @@ impl<'a> Waiting<'a> {
     }
 }
 
+/// The value of `--timeout`. A negative one would count as 0, and so as no limit.
+pub fn time_limit(parsed: &Parsed, flag: &Flag) -> Result<Duration, Failure> {
+    if parse_duration(parsed.value(flag)).is_ok_and(|nanoseconds| nanoseconds < 0) {
+        return Err(Failure::usage("--timeout is negative: give a time such as 5m, or 0 for no limit"));
+    }
+    Ok(parsed.duration(flag))
+}
+
 /// Without a quorum, the member list may be old, so nothing is decided by it.
 pub fn require_quorum(roster: &Roster) -> Result<(), Hold> {
     if roster.has_quorum() { Ok(()) } else { Err(Hold::Wait(format!("no voter is healthy: {}", roster.troubles()))) }
@@ -88,12 +97,39 @@ pub async fn require_others(settings: &Settings, roster: &Roster, id: MemberId, 
             "without {name}, the quorum needs {needed} healthy voters and has {healthy}: {troubles}"
         )));
     }
+
+    // A leader among them has just committed a request of each member that follows it.
+    let followers = |leader: &Seen| others.iter().filter(|seen| seen.follows(leader)).count();
+    if others.iter().any(|seen| seen.leads() && followers(seen) >= needed) || needed <= 1 {
+        return Ok(());
+    }
+
     let reached = |peers: &Vec<MemberId>| {
         others.iter().filter_map(|seen| seen.id()).filter(|other| peers.contains(other)).count()
     };
     let peers = join_all(others.iter().map(|seen| seen.peers(settings))).await;
-    if peers.iter().any(|peers| peers.as_ref().is_none_or(|peers| 1 + reached(peers) >= needed)) {
+    if peers.iter().flatten().any(|peers| 1 + reached(peers) >= needed) {
         return Ok(());
     }
-    Err(Hold::Wait(format!("without {name} there is no quorum: the other voters are not connected to each other")))
+    Err(Hold::Wait(match peers.into_iter().find_map(Result::err) {
+        Some(reason) => format!(
+            "cannot find out whether the voters besides {name} are connected to each other: {reason}. Make one of them \
+             the leader with `move-leader`"
+        ),
+        None => format!("without {name} there is no quorum: the other voters are not connected to each other"),
+    }))
+}
+
+/// Requires that a member that does not answer here has no connection to a healthy voter either. The voters notice a
+/// lost machine only after some seconds.
+pub async fn require_disconnected(settings: &Settings, roster: &Roster, id: MemberId) -> Result<(), String> {
+    let name = roster.name(id);
+    let peers = join_all(roster.healthy_voters().map(|seen| seen.peers(settings))).await;
+    if peers.iter().flatten().any(|peers| peers.contains(&id)) {
+        return Err(format!("{name} does not answer here, but is connected to other members"));
+    }
+    match peers.into_iter().find_map(Result::err) {
+        Some(reason) => Err(format!("cannot find out whether {name} still runs: {reason}")),
+        None => Ok(()),
+    }
 }

@@ -2,12 +2,15 @@
 
 use kvorum_testkit::Folder;
 use kvorum_testkit::network::Flow;
-use kvorum_testkit::process::{Member, Program};
+use kvorum_testkit::ports::free_url;
+use kvorum_testkit::process::{Cluster, Member, Program};
 
 use super::{SILENCE_TIMEOUT, Site};
 
 with_each_server!(
     a_dead_member_and_repetitions,
+    a_learner_in_the_way_is_named,
+    a_shell_reads_the_settings_as_they_are,
     #[ignore = "long"]
     the_leader_at_the_only_endpoint,
     #[ignore = "long"]
@@ -62,6 +65,36 @@ async fn a_dead_member_and_repetitions(program: Program) {
     assert_eq!(list(&site), after);
 }
 
+async fn a_learner_in_the_way_is_named(program: Program) {
+    let mut site = Site::start(&program, 3, &["--strict-reconfig-check=false"]).await;
+    site.cluster.move_leader(0).await;
+    let forgotten = free_url();
+    site.run(&format!("member add forgotten --learner --peer-urls={forgotten}")).check(0, &[]);
+    site.cluster.members[2].kill();
+
+    let replace = site.spawn_until("member replace m-3 --no-wait", &format!("at {forgotten})"));
+    site.run(&format!("member retire {forgotten}")).check(0, &[]);
+    replace.finish().check(0, &["ETCD_NAME=\"m-3\""]);
+}
+
+async fn a_shell_reads_the_settings_as_they_are(program: Program) {
+    let rename = |members: &mut [Member]| "${HOME}`id`".clone_into(&mut members[1].name);
+    let (cluster, ()) = Cluster::bootstrap_with(&[&program; 2], &["--strict-reconfig-check=false"], rename).await;
+    cluster.move_leader(0).await;
+    let site = Site::of(cluster);
+    let [first, second] = [free_url(), free_url()];
+    let line =
+        format!("member replace {:x} --no-wait --peer-urls={first} --peer-urls={second}", site.cluster.members[1].id);
+
+    let settings = site.run(&line).check(0, &["ETCD_NAME='${HOME}`id`'\n", "ETCD_INITIAL_CLUSTER='"]).output;
+    assert!(settings.contains(&first) && settings.contains(&second), "{settings}");
+
+    // The output of `member add` is etcdctl's.
+    site.run(&format!("member retire {first}")).check(0, &["Removed"]);
+    let added = site.run(&format!("member add $x --learner --peer-urls={first}")).check(0, &[]);
+    assert!(added.output.contains("ETCD_NAME=\"$x\"") && added.errors.contains("ETCD_NAME='$x'"), "{added:?}");
+}
+
 /// As just after the promotion, of which the new member learns last.
 async fn a_repetition_waits_for_a_new_member_that_lags(program: Program) {
     let (mut site, network) = Site::with_network(&program).await;
@@ -99,7 +132,7 @@ async fn a_plan_continues_on_another_machine(program: Program) {
     site.run(&format!("member replace {old_id:x} --no-wait")).check(0, &["Removed m-2"]);
     site.cluster.members[1].wait().expect("the old member stops by itself");
     // A wrong URL can be corrected, too.
-    let wrong = kvorum_testkit::ports::free_url();
+    let wrong = free_url();
     site.run(&format!("member replace m-2 --no-wait --peer-urls={wrong}")).check(0, &[&format!("m-2={wrong}")]);
     let line = format!("member replace m-2 --no-wait --peer-urls={}", site.cluster.members[1].peer_url());
     site.run(&line).check(0, &["Removed"]);
@@ -130,7 +163,7 @@ async fn refusals_change_nothing(program: Program) {
     let taken = site.cluster.members[0].peer_url();
     site.run(&format!("member replace m-2 --peer-urls={taken}")).check(11, &["m-1 has this peer URL"]);
     site.run("member replace m-2 --peer-urls=nonsense").check(1, &["URL scheme"]);
-    site.run(&format!("member replace m-9 --peer-urls={}", kvorum_testkit::ports::free_url())).check(128, &["m-9"]);
+    site.run(&format!("member replace m-9 --peer-urls={}", free_url())).check(128, &["m-9"]);
     site.cluster.members[2].kill();
     site.run(&format!("member replace {:x} {SILENCE_TIMEOUT}", site.cluster.members[1].id))
         .check(11, &["nothing was changed", "needs 2 healthy voters and has 1: m-3 at"]);
