@@ -13,7 +13,7 @@ use kvorum_api::LogIndex;
 use kvorum_archive::encryption::{self, Identities, Recipients};
 use kvorum_archive::location::{Access, Location};
 use kvorum_archive::{Archive, At, CLOCK_TOLERANCE, Chosen, Error, Fault, ObjectError, Point, Timeline};
-use kvorum_base::{golang, ids};
+use kvorum_base::{golang, ids, shell};
 use serde_json::{Value, json};
 
 use crate::command::{EXIT_ERROR, EXIT_INVALID_INPUT, Failure, Flag, Parsed};
@@ -21,10 +21,8 @@ use patient::Patient;
 use when::When;
 
 pub const ARCHIVE: Flag = Flag::text("archive", "the folder or URL that the members have in their --archive");
-pub const IDENTITY: Flag = Flag {
-    value: Some("strings"),
-    ..Flag::text("archive-identity", "files with private keys of an encrypted archive, as age-keygen writes them")
-};
+pub const IDENTITY: Flag =
+    Flag::list("archive-identity", "files with private keys of an encrypted archive, as age-keygen writes them");
 pub const INSTANCE_CREDENTIALS: Flag =
     Flag::switch("archive-instance-credentials", "use the cloud role of this machine, container or pod");
 pub const TIMELINE: Flag = Flag::count("timeline", "number of the timeline, from `kvorumutl archive list`");
@@ -67,10 +65,11 @@ impl Source {
         if parsed.value(&ARCHIVE).is_empty() {
             return Err(Failure::usage(format!("--archive is required: {}", ARCHIVE.about)));
         }
-        let location = Location::parse(parsed.value(&ARCHIVE)).map_err(|error| refused(&ARCHIVE, error.to_string()))?;
+        let location = Location::parse(shell::unquoted(parsed.value(&ARCHIVE)))
+            .map_err(|error| refused(&ARCHIVE, error.to_string()))?;
         let access = Access::from_environment(parsed.is_set(&INSTANCE_CREDENTIALS));
         let objects = location.open(&access).map_err(|error| refused(&ARCHIVE, error.to_string()))?;
-        let files: Vec<&str> = parsed.value(&IDENTITY).split(',').filter(|file| !file.is_empty()).collect();
+        let files: Vec<&str> = parsed.items(&IDENTITY).collect();
         let identities = Identities::load(&files).map_err(|error| refused(&IDENTITY, error.0))?;
         let cipher = encryption::cipher(Recipients::default(), identities);
         Ok(Self { archive: Archive::new(Arc::new(Patient::new(objects)), cipher), location })

@@ -78,6 +78,10 @@ pub struct Program {
     /// Commands that etcd's tool lacks. They have no abbreviations, so that those of etcd's commands keep their
     /// meaning.
     pub own_commands: &'static [&'static str],
+    /// Further commands that etcd's tool lacks, whose abbreviations a release has accepted.
+    pub abbreviated_own_commands: &'static [&'static str],
+    /// Adds to the failure of a command what only the global flags tell.
+    pub explain: fn(&Parsed, Failure) -> Failure,
 }
 
 /// Why a command failed, and its exit code. [`run`] prints `Error: ` and the message, unless the message is empty.

@@ -124,4 +124,6 @@ pub static PROGRAM: Program = Program {
         "wait-safe-to-stop",
         "wait-ready",
     ],
+    abbreviated_own_commands: &[],
+    explain: session::explain_login,
 };

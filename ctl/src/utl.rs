@@ -108,7 +108,7 @@ pub static PROGRAM: Program = Program {
             },
             Command {
                 name: "export",
-                about: "Write the data of a stopped member as a data directory of etcd 3.7",
+                about: "Write the data of a stopped member as a data directory of etcd",
                 examples: &[("Go back to etcd", "kvorumutl export --data-dir data --to etcd-data")],
                 flags: directory::EXPORT_FLAGS,
                 action: Action::Run(directory::export),
@@ -152,6 +152,8 @@ pub static PROGRAM: Program = Program {
     common_flags: &[],
     footer: "",
     own_commands: &["archive", "certs"],
+    abbreviated_own_commands: &["export", "verify"],
+    explain: |_, failure| failure,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,6 +4,7 @@
 use super::help::{help, suggestions, usage};
 use super::{Action, Command, EXIT_ERROR, Failure, Flag, HELP, HELP_COMMAND, Parsed, Program, Word};
 use kvorum_base::flags::{FlagError, parse as parse_words};
+use kvorum_base::golang::quote;
 
 /// Runs a command line. Returns the output that the command has not printed itself.
 ///
@@ -21,13 +22,43 @@ pub fn execute(program: &'static Program, arguments: &[Word]) -> Result<String, 
     if parsed.is_set(&HELP) {
         return Ok(help(program, &path));
     }
-    match command.action {
-        Action::Run(action) => action(&parsed),
-        Action::Perform(action) => action(&parsed).map(|()| String::new()),
+
+    let outcome = match command.action {
+        Action::Run(action) => refuse_unused(program, &path, &parsed).and_then(|()| action(&parsed)),
+        Action::Perform(action) => {
+            refuse_unused(program, &path, &parsed).and_then(|()| action(&parsed)).map(|()| String::new())
+        }
         Action::Group(_) => match parsed.operands.first() {
             Some(word) => Err(unknown_command(&path, word)),
             None => Ok(help(program, &path)),
         },
+    };
+    outcome.map_err(|failure| (program.explain)(&parsed, failure))
+}
+
+/// Refuses arguments that a command would ignore, unless etcd's tool has that command and so ignores them too.
+fn refuse_unused(program: &'static Program, path: &[&'static Command], parsed: &Parsed) -> Result<(), Failure> {
+    let is_own = |name| program.own_commands.contains(name) || program.abbreviated_own_commands.contains(name);
+    if !path.iter().any(|command| is_own(&command.name)) {
+        return Ok(());
+    }
+
+    let command = path.last().expect("the path begins with the root");
+    if let Some(word) = parsed.operands.first().filter(|_| ["", "[options]"].contains(&command.operands)) {
+        let text = format!("unexpected argument {}: {} takes only flags", quote(word.bytes()), command.name);
+        return Err(Failure::usage(text).with_detail(usage(program, path).trim()));
+    }
+
+    // The flags before `--` are also those of the program after it, for which the last value counts.
+    if parsed.separator.is_some() {
+        return Ok(());
+    }
+
+    // A flag with a default is a setting, which a later flag may override. A flag without one says what to work on.
+    let mut subjects = path[1..].iter().flat_map(|command| command.flags);
+    match subjects.find(|flag| flag.value.is_some() && flag.default.is_empty() && parsed.is_overridden(flag)) {
+        Some(flag) => Err(Failure::usage(format!("--{} is given twice, but takes one value", flag.name))),
+        None => Ok(()),
     }
 }
 

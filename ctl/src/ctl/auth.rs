@@ -61,6 +61,9 @@ fn refuse_operands(parsed: &Parsed, name: &str) -> Result<(), Failure> {
 /// Requires the user `root`. If this user lacks the role `root`, creates the role and grants it first.
 fn enable(parsed: &Parsed) -> Result<(), Failure> {
     refuse_operands(parsed, "enable")?;
+    if parsed.is_set(&NO_PASSWORD) && !parsed.is_set(&ADD_ROOT) {
+        return Err(Failure::usage("--no-password needs --add-root"));
+    }
     session::run(parsed, async |session| {
         if parsed.is_set(&ADD_ROOT) {
             add_root(&session, parsed).await?;

@@ -225,6 +225,7 @@ async fn refuse_used_prefix(client: &Client, prefix: &str, quote: &str) -> Resul
         return Ok(());
     }
     let shown = golang::quote(prefix.as_bytes());
+    let prefix = kvorum_base::shell::word(prefix);
     let text = format!("prefix {shown} has keys. Delete with {quote}etcdctl del --prefix {prefix}{quote} first");
     Err(Failure::new(EXIT_INVALID_INPUT, text))
 }

@@ -55,9 +55,6 @@ pub const COMMAND: Command = Command {
 };
 
 fn run(parsed: &Parsed) -> Result<(), Failure> {
-    if !parsed.operands.is_empty() {
-        return Err(Failure::usage("console takes no arguments: name the cluster with --endpoints"));
-    }
     let address = loopback_address(parsed.value(&LISTEN))?;
     let settings = Settings::read(parsed)?;
     let config = settings.config()?;

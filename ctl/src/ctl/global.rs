@@ -5,6 +5,7 @@
 //! cause a warning. A flag that etcdctl lacks has no `ETCDCTL_` name, except for the two in [`BORROWING_FLAGS`].
 
 use std::collections::HashSet;
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use super::discovery::Discovery;
 use super::output::{Format, Printer, Style};
 use super::terminal;
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure, Flag, Parsed};
-use kvorum_base::golang;
+use kvorum_base::{golang, shell};
 
 pub const ENDPOINTS: Flag = Flag {
     name: "endpoints",
@@ -157,10 +158,7 @@ impl Settings {
     /// # Errors
     /// When a flag is invalid or conflicts with a variable, and the errors of [`Self::from_flags`].
     pub fn read(parsed: &Parsed) -> Result<Self, Failure> {
-        let environment: Vec<(String, String)> = std::env::vars_os()
-            .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()))
-            .collect();
-        let (parsed, warnings) = with_environment(parsed, &environment)?;
+        let (parsed, warnings) = with_environment(parsed, &environment())?;
         warnings.iter().for_each(|warning| eprintln!("{warning}"));
         if parsed.is_set(&DEBUG) {
             for flag in FLAGS {
@@ -365,6 +363,18 @@ impl TlsFiles {
     }
 }
 
+/// The file of the client certificate, unless the command logs in with a password or a token.
+pub fn login_certificate(parsed: &Parsed) -> Option<String> {
+    let (parsed, _) = with_environment(parsed, &environment()).ok()?;
+    let [certificate, ..] = tls_paths(&parsed, &[]).ok()?;
+    [&USER, &AUTH_JWT_TOKEN].iter().all(|flag| parsed.value(flag).is_empty()).then_some(certificate)
+}
+
+fn environment() -> Vec<(String, String)> {
+    let text = |text: OsString| text.to_string_lossy().into_owned();
+    std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect()
+}
+
 /// The files of certificate, key and authorities. `--cert`, `--key` and `--cacert` override those in `--certs-dir`.
 fn tls_paths(parsed: &Parsed, endpoints: &[String]) -> Result<[String; 3], Failure> {
     let [certificate, key, authorities] = [&CERT, &KEY, &CACERT].map(|flag| parsed.value(flag).to_owned());
@@ -470,7 +480,7 @@ fn apply_borrowed(parsed: &mut Parsed, environment: &[(String, String)]) -> Vec<
         if parsed.is_given(flag) {
             warnings
                 .push(warning(&name, &format!("--{} or its {KVORUMCTL_PREFIX} variable has precedence", flag.name)));
-        } else if changed.set(flag, value).is_ok() {
+        } else if changed.set(flag, shell::unquoted(value)).is_ok() {
             applied.push(name);
         }
     }
@@ -503,6 +513,14 @@ fn with_environment(parsed: &Parsed, environment: &[(String, String)]) -> Result
             let name = format!("{prefix}{}", variable_name(flag));
             let value = environment.iter().find(|(other, value)| *other == name && !value.is_empty());
             if let Some((_, value)) = value {
+                let value = match shell::between_quotes(value) {
+                    // A password may have quotes, and `ETCDCTL_` variables must mean what they mean to etcdctl.
+                    Some(_) if prefix == ETCDCTL_PREFIX || flag.name == PASSWORD.name => {
+                        warnings.push(format!("Warning: {name}: {}", shell::KEPT_QUOTES));
+                        value
+                    }
+                    unquoted => unquoted.unwrap_or(value),
+                };
                 // Like etcdctl, warn and ignore the value.
                 if let Err(error) = parsed.set(flag, value) {
                     let value = golang::quote(value.as_bytes());
@@ -555,6 +573,15 @@ mod tests {
         let (parsed, _) =
             read_flags(&[(&ENDPOINTS, "d")], &[("KVORUMCTL_ENDPOINTS", "c")]).expect("flag overrides the variable");
         assert_eq!(parsed.value(&ENDPOINTS), "d");
+    }
+
+    #[test]
+    fn quotes_that_an_env_file_has_kept_are_removed_or_named() {
+        let environment = [("KVORUMCTL_CERTS_DIR", "\"certs\""), ("KVORUMCTL_PASSWORD", "'p'"), ("ETCDCTL_KEY", "'k'")];
+        let (parsed, warnings) = read_flags(&[], &environment).expect("only warnings");
+        assert_eq!([&CERTS_DIR, &PASSWORD, &KEY].map(|flag| parsed.value(flag)), ["certs", "'p'", "'k'"]);
+        let warning = |name| format!("Warning: {name}: {}", shell::KEPT_QUOTES);
+        assert_eq!(warnings, ["ETCDCTL_KEY", "KVORUMCTL_PASSWORD"].map(warning));
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! Hints: what an operator can do about an error from the cluster. They are printed to standard error after etcdctl's
 //! error text, which scripts may match.
 
+use kvorum_base::golang::printable;
+use kvorum_base::shell;
 use kvorum_client::EtcdError;
 use kvorum_net::certificate::CertificateFields;
 
@@ -60,14 +62,24 @@ pub fn hint(error: EtcdError) -> Option<&'static str> {
         EtcdError::LearnerNotReady => {
             "it is still copying data: wait until its raft index in `endpoint status --cluster` is near the leader's"
         }
+        EtcdError::TooManyLearners => {
+            "`member list` shows the learners: promote or remove one. The members' flag --max-learners sets the limit"
+        }
+        EtcdError::InvalidDowngradeTargetVersion => {
+            "the target must be one minor version below the cluster version, which is 3.6 as long as a member runs \
+             etcd 3.6. Such a cluster needs no downgrade: to take a member back from Kvorum to etcd 3.6, stop it, run \
+             `kvorumutl export`, and start etcd on the exported directory"
+        }
         EtcdError::RequestTooLarge => "the member's flag --max-request-bytes sets the limit",
         _ => return None,
     })
 }
 
-/// Replaces the [`hint`] if the client has no other login than the certificate in this file.
-pub fn hint_for_certificate(error: EtcdError, path: &str) -> Option<String> {
-    let general = hint(error).filter(|_| matches!(error, EtcdError::PermissionDenied | EtcdError::UserEmpty))?;
+/// Replaces the `general` hint if the client has no other login than the certificate in this file.
+pub fn hint_for_certificate(error: EtcdError, general: &str, path: &str) -> Option<String> {
+    if !matches!(error, EtcdError::PermissionDenied | EtcdError::UserEmpty | EtcdError::UserNotFound) {
+        return None;
+    }
     let chain = kvorum_net::identity::chain(&std::fs::read(path).ok()?).ok()?;
     let name = CertificateFields::parse(chain.first()?).ok()?.common_name;
     Some(match error {
@@ -77,8 +89,9 @@ pub fn hint_for_certificate(error: EtcdError, path: &str) -> Option<String> {
         ),
         EtcdError::UserEmpty => format!("{general}. A certificate logs in only at members with --client-cert-auth"),
         _ => format!(
-            "the client certificate logs in as {name:?}. If that user is missing, root adds it with `user add NAME \
-             --no-password`; otherwise {general}"
+            "the client certificate logs in as {name:?}. If that user is missing, root adds it with `user add {} \
+             --no-password`; otherwise {general}",
+            printable(&shell::word(&name))
         ),
     })
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kvorum_client::{Client, Code, Error, ErrorKind, EtcdError};
 
-use super::global::{Credentials, Settings};
+use super::global::{self, Settings};
 use super::hints;
 use super::output::Printer;
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure, Parsed};
@@ -26,20 +26,22 @@ pub struct Session {
 pub fn run(parsed: &Parsed, work: impl AsyncFnOnce(Session) -> Result<(), Failure>) -> Result<(), Failure> {
     let settings = Settings::read(parsed)?;
     let config = settings.config()?;
-    let certificate = matches!(settings.credentials, Credentials::None).then(|| settings.tls.certificate.clone());
-    let result = block_on(async {
+    block_on(async {
         let client = Client::lazy(config).map_err(|error| failure(EXIT_BAD_ARGUMENTS, &error))?;
         if settings.logs_in() {
             log_in(&client, settings.dial_timeout).await?;
         }
         work(Session { client, printer: settings.printer, settings }).await
-    });
-    result.map_err(|failure| {
-        match failure.cause.zip(certificate).and_then(|(cause, path)| hints::hint_for_certificate(cause, &path)) {
-            Some(hint) => failure.with_detail(hint),
-            None => failure,
-        }
     })
+}
+
+/// Says as whom the client certificate logs in, if the cluster has refused a command that has no other login.
+pub fn explain_login(parsed: &Parsed, failure: Failure) -> Failure {
+    let hint = |cause| hints::hint_for_certificate(cause, &failure.detail, &global::login_certificate(parsed)?);
+    match failure.cause.and_then(hint) {
+        Some(hint) => failure.with_detail(hint),
+        None => failure,
+    }
 }
 
 /// Logs in before the command starts, as clientv3 does when it creates a client, so that a wrong password is reported

@@ -69,10 +69,6 @@ pub(super) const COMMAND: Command = Command {
 
 /// Runs a command on the timeline that the flags name, or on all.
 fn run(parsed: &Parsed, work: impl AsyncFnOnce(&Source, &[Timeline]) -> Result<(), Failure>) -> Result<(), Failure> {
-    if let Some(operand) = parsed.operands.first() {
-        let text = format!("unexpected argument {}: name the archive with --archive", golang::quote(operand.bytes()));
-        return Err(Failure::usage(text));
-    }
     let source = Source::open(parsed)?;
     let only = archive::read_timeline(parsed, &TIMELINE)?;
     block_on(async {

@@ -160,7 +160,7 @@ fn alarms_and_downgrades() {
     assert_eq!(server.output("alarm list"), "");
     assert_eq!(server.output("alarm disarm -w json"), "{}\n");
     let outcome = server.run("downgrade validate 3.2");
-    assert_eq!((outcome.code, outcome.errors.as_str()), (1, "Error: etcdserver: invalid downgrade target version\n"));
+    outcome.check(1, &["Error: etcdserver: invalid downgrade target version\nthe target must be one minor version"]);
     assert_eq!(server.run("downgrade validate").code, 128);
 }
 

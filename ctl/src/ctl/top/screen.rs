@@ -35,7 +35,7 @@ pub struct View {
 
 impl Order {
     pub fn parse(name: &str) -> Option<Self> {
-        [Self::Time, Self::Calls, Self::Bytes].into_iter().find(|order| order.name() == name)
+        [Self::Time, Self::Calls, Self::Bytes].into_iter().find(|order| order.name().eq_ignore_ascii_case(name))
     }
 
     fn name(self) -> &'static str {
