@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::flags::{self, FLAGS, Flag, FromValue, Kind, TypedFlag, Value};
+use super::flags::{self, FLAGS, Flag, FromValue, Group, Kind, TypedFlag, Value};
 use super::old_names::{self, OldName};
 use super::packages::names_package;
 use super::value_error::ValueError;
 use super::variable_names::{BORROWING_FLAGS, etcd_name, is_flag_of_etcd, kvorum_name, variable_of};
 use super::{ConfigError, Failure, Mistake, Notice};
 use kvorum_base::golang::quote;
+use kvorum_base::shell::{KEPT_QUOTES, between_quotes};
 use kvorum_telemetry::log::{Level, Value as LogValue};
 
 const CONFLICT: &str = "conflicting environment variable is shadowed by corresponding command-line flag \
@@ -49,6 +50,8 @@ pub(super) struct Values {
     /// The values of `ETCD_*` variables of flags that etcd lacks, by the name of the flag.
     /// [`borrowed`](super::borrowed) applies them later.
     pub borrowed: BTreeMap<&'static str, String>,
+    /// Kvorum's own flags that name a file or a location, and were given twice with different values.
+    pub overridden: BTreeSet<&'static str>,
     /// The first argument that is not a flag, if any.
     pub stray: Option<String>,
 }
@@ -63,6 +66,7 @@ impl Values {
             old_names: Vec::new(),
             leftovers: Vec::new(),
             borrowed: BTreeMap::new(),
+            overridden: BTreeSet::new(),
             stray: None,
         }
     }
@@ -142,9 +146,16 @@ impl Values {
         for flag in in_name_order {
             let variable = variable_of(flag.name);
             let Some(value) = value_of(&variable).filter(|value| !names_package(flag, value)) else { continue };
+            let has_quotes = is_flag_of_etcd(flag.name) && between_quotes(value).is_some();
             match self.set(flag, value) {
-                Ok(()) => notices.push(used_variable(&variable, flag, value)),
-                Err(reason) => invalid = Some(format!("invalid value {} for {variable}: {reason}", quote(value))),
+                Ok(()) => {
+                    notices.push(used_variable(&variable, flag, value));
+                    notices.extend(has_quotes.then(|| quoted_variable(&variable)));
+                }
+                Err(reason) => {
+                    let cause = if has_quotes { format!("; {KEPT_QUOTES}") } else { String::new() };
+                    invalid = Some(format!("invalid value {} for {variable}: {reason}{cause}", quote(value)));
+                }
             }
             used.insert(variable);
         }
@@ -249,6 +260,10 @@ impl Values {
 
     pub fn set(&mut self, flag: &Flag, text: &str) -> Result<(), ValueError> {
         let value = Value::parse(flag, text, self.value(flag))?;
+        let names_a_place = flag.group == Group::Own && flag.kind == Kind::Text && flag.default.is_empty();
+        if names_a_place && self.is_given(flag) && value != *self.value(flag) {
+            self.overridden.insert(flag.name);
+        }
         self.values.insert(flag.name, value);
         self.given.insert(flag.name);
         Ok(())
@@ -260,6 +275,11 @@ pub(super) fn used_variable(variable: &str, flag: &Flag, value: &str) -> Notice 
     let shown = if SECRETS.iter().any(|secret| secret.is(flag)) { HIDDEN } else { value };
     let fields = vec![("variable-name", LogValue::text(variable)), ("variable-value", LogValue::text(shown))];
     Notice::new(Level::Info, "recognized and used environment variable", fields)
+}
+
+/// The warning about a variable of etcd whose value is in quotes.
+fn quoted_variable(variable: &str) -> Notice {
+    Notice::new(Level::Warn, KEPT_QUOTES, vec![("environment-variable", LogValue::text(variable))])
 }
 
 /// The warning about a `KVORUM_*` variable that is named after a flag but was not used to set the flag.

@@ -4,6 +4,7 @@
 //! it takes effect if the member can start with it, and is otherwise ignored with a warning. The exception is a value
 //! that clearly asks Kvorum to protect data: ignoring it would expose them, so the start is refused.
 
+use kvorum_base::shell::unquoted;
 use kvorum_net::certs_dir::CertsDir;
 use kvorum_telemetry::log::{Level, Value as LogValue};
 
@@ -96,7 +97,7 @@ fn protects_data(values: &Values, flag: &Flag, text: &str) -> bool {
     if flag.is(&flags::ARCHIVE_RECIPIENT) {
         return !values.get(&flags::ARCHIVE).is_empty();
     }
-    flag.is(&flags::CERTS_DIR) && !certs_dir::has_other_tls(values) && CertsDir::new(text).is_from_kvorumutl()
+    flag.is(&flags::CERTS_DIR) && !certs_dir::has_other_tls(values) && CertsDir::new(unquoted(text)).is_from_kvorumutl()
 }
 
 fn warning(flag: &Flag, reason: &Ignored) -> Notice {

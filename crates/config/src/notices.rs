@@ -73,6 +73,7 @@ impl Config {
                 notices.push(Notice::new(Level::Info, &message, Vec::new()));
             }
         }
+        notices.extend(doubtful_values(values));
         notices.extend(adjustments(values));
         if self.requests.enable_pprof {
             notices.push(Notice::new(Level::Info, "pprof is enabled", vec![("path", LogValue::text("/debug/pprof"))]));
@@ -94,6 +95,30 @@ impl Config {
         notices.extend(meaningless(values, &self.feature_gates));
         notices
     }
+}
+
+/// Warnings about values that do not do what they seem to say. They stop no start, because etcd or an earlier release
+/// starts with them.
+fn doubtful_values(values: &Values) -> Vec<Notice> {
+    let repeated = |name| format!("--{name} is given twice, but takes one value: only the last one counts");
+    let mut messages: Vec<String> = values.overridden.iter().map(repeated).collect();
+
+    for flag in [flags::ARCHIVE, flags::AUDIT_LOG] {
+        let path = values.get(&flag);
+        let doubt = match &*path {
+            "-" | "stdout" | "stderr" => "is a name in the working directory, not a stream",
+            _ if path.starts_with(['~', '$']) => "is below the working directory, because no shell has expanded it",
+            _ if path.contains(',') => "is one location: the flag takes no list",
+            _ => continue,
+        };
+        messages.push(format!("the value of --{} {doubt}", flag.name));
+    }
+
+    let metrics = values.get(&flags::METRICS);
+    if !["", "basic", "extensive"].contains(&&*metrics) {
+        messages.push(format!("--metrics {} counts as basic: write basic or extensive", golang::quote(&metrics)));
+    }
+    messages.iter().map(|message| Notice::new(Level::Warn, message, Vec::new())).collect()
 }
 
 /// The lines that etcd logs when it replaces a flag's value, or when a flag overrides a default of its backend.

@@ -16,6 +16,7 @@ use kvorum_telemetry::rotating_file::Rotation;
 mod archive;
 mod files;
 mod reference;
+mod typing;
 mod variables;
 
 use files::from_file;

@@ -14,6 +14,9 @@ pub(super) enum ValueError {
     Url(#[from] UrlError),
     #[error("invalid value")]
     NotAllowed,
+    /// For Kvorum's own flags, with the allowed words.
+    #[error("invalid value: use {}", .0.join(" or "))]
+    NoneOf(&'static [&'static str]),
     #[error("invalid value {}", quote(.0))]
     PartNotAllowed(String),
     #[error("missing bool value for {0}")]

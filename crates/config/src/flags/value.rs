@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use kvorum_base::flags::list_items;
 use kvorum_base::golang::{self, NumberError, NumberErrorReason};
+use kvorum_base::shell;
 use kvorum_base::urls::{self, Url};
 
 use super::{CORS, DISCOVERY_ENDPOINTS, Flag, Group, Kind, LOG_OUTPUTS};
@@ -60,10 +62,14 @@ impl Value {
         Value::parse(flag, flag.default, &empty).expect("the defaults in the table parse; a test parses them all")
     }
 
-    /// Parses `text` as a value of the flag. `old` is the flag's value so far: feature gates add to it, and an empty
-    /// list of URLs keeps it.
+    /// Parses `text` as a value of the flag. `old` is the flag's value so far: feature gates and the lists of
+    /// Kvorum's own flags add to it, and an empty list of URLs keeps it.
     pub fn parse(flag: &Flag, text: &str, old: &Value) -> Result<Value, ValueError> {
         let flag_error = |error: NumberError| ValueError::Unparsable(error.reason);
+        // etcd's flags must mean what they mean to etcd, to which quotes are part of a name or a path.
+        let is_own = flag.group == Group::Own;
+        let text = if is_own { shell::unquoted(text) } else { text };
+
         Ok(match flag.kind {
             Kind::Text => Value::Text(text.to_owned()),
             Kind::Bool => Value::Bool(golang::parse_bool(text).map_err(flag_error)?),
@@ -78,14 +84,22 @@ impl Value {
             }
             Kind::Duration => {
                 // Only Kvorum's own flags accept days, as in `30d`. etcd refuses that unit, so its flags do here too.
-                let parse =
-                    if flag.group == Group::Own { golang::parse_duration_with_days } else { golang::parse_duration };
+                let parse = if is_own { golang::parse_duration_with_days } else { golang::parse_duration };
                 Value::Duration(Nanoseconds(
                     parse(text).map_err(|_| ValueError::Unparsable(NumberErrorReason::Syntax))?,
                 ))
             }
             Kind::Urls if text.is_empty() => old.clone(),
             Kind::Urls => Value::Urls(urls::parse_list(text)?),
+            Kind::TextSet if is_own => {
+                let mut texts: Vec<String> = list_items(text).map(str::to_owned).collect();
+                if let Value::Texts(earlier) = old.clone() {
+                    texts.extend(earlier);
+                }
+                texts.sort();
+                texts.dedup();
+                Value::Texts(texts)
+            }
             Kind::TextSet => {
                 let mut texts: Vec<String> = text.split(',').map(str::to_owned).collect();
                 // Origins are URLs, which may have spaces around them.
@@ -100,6 +114,10 @@ impl Value {
                     texts.clear();
                 }
                 Value::Texts(texts)
+            }
+            Kind::OneOf(allowed) if is_own => {
+                let word = allowed.iter().find(|word| word.eq_ignore_ascii_case(text));
+                Value::Text((*word.ok_or(ValueError::NoneOf(allowed))?).to_owned())
             }
             Kind::OneOf(allowed) if allowed.contains(&text) => Value::Text(text.to_owned()),
             Kind::OneOf(_) => return Err(ValueError::NotAllowed),

@@ -23,6 +23,10 @@ The variables of the flags under [Kvorum](#kvorum), which etcd lacks, begin with
 `--certs-dir`. The flag overrides them.
 Some of these flags [also have an `ETCD_` name](../differences.md#variables-of-flags-that-etcd-lacks).
 
+`docker run --env-file` keeps the quotes around a variable's value. Kvorum removes them for the flags that etcd lacks.
+For etcd's flags they are part of the value, as they are for etcd, and cause a warning. If a flag is given twice, the
+last value counts, but `--archive-recipient` and `--feature-gates` add to their lists.
+
 `kvorum --help` prints this list, `kvorumctl --help` that of the command-line tool.
 ";
 
