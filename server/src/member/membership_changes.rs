@@ -14,8 +14,9 @@ use crate::member::leader::{Leader, ask_leader};
 use crate::member::task_waits;
 use kvorum_base::ids::to_hex;
 use kvorum_cluster::reconfiguration::{self, Connections, Promotion};
+use kvorum_cluster::repair::Proposal;
 use kvorum_cluster::{monitor, versions};
-use kvorum_peer::{Dialer, questions};
+use kvorum_peer::{Dialer, questions, survey};
 
 /// Adds a member. Returns the new member, and the member list afterwards.
 pub async fn add(core: &Core, peer_urls: &[String], learner: bool) -> Result<(Member, Vec<Member>), EtcdError> {
@@ -59,6 +60,13 @@ pub async fn promote(
     token: Option<&str>,
 ) -> Result<Vec<Member>, EtcdError> {
     catch_up(core).await;
+    let other_leader = core.leader().filter(|leader| *leader != core.config.member_id);
+    if let Some(leader) = other_leader.filter(|_| token.is_none() && core.reader.auth().is_enabled()) {
+        let promoted =
+            tokio::time::timeout(core.config.request_timeout, promote_without_token(core, dialer, leader, id));
+        return promoted.await.unwrap_or(Err(EtcdError::Timeout));
+    }
+
     let is_learner = || core.reader.members().members.get(&id).map(|member| member.is_learner);
     let was_voter = is_learner() == Some(false);
 
@@ -89,6 +97,45 @@ pub async fn promote(
         }
         Err(EtcdError::NoLeader) if attempts > 0 => Err(EtcdError::Timeout),
         promoted => promoted?,
+    }
+}
+
+/// Promotes a learner for a caller that has logged in with its certificate, which a follower cannot forward to the
+/// leader. The follower posts the change as a raft proposal instead, as a repair does. No leader checks whether the
+/// learner of such a proposal is ready, so the learner must first complete a linearizable read.
+async fn promote_without_token(
+    core: &Core,
+    dialer: &Dialer,
+    leader: MemberId,
+    id: MemberId,
+) -> Result<Vec<Member>, EtcdError> {
+    let membership = core.reader.members();
+    let learner = membership.members.get(&id).ok_or(EtcdError::MemberNotFound)?;
+    if !learner.is_learner {
+        return Err(EtcdError::MemberNotLearner);
+    }
+    if core.config.cluster.strict_reconfig_check {
+        reconfiguration::check_promote(&membership)?;
+    }
+
+    let survey = survey::ask(dialer, &learner.peer_urls.iter().cloned().collect()).await;
+    if survey.current_list(core.config.cluster_id).is_none() {
+        return Err(EtcdError::LearnerNotReady);
+    }
+
+    let recipient = membership.members.get(&leader).ok_or(EtcdError::NoLeader)?.clone();
+    let proposal =
+        Proposal { cluster_id: core.config.cluster_id, recipient, change: reconfiguration::promote_change(id) };
+    // A proposal whose answer is lost may be committed all the same, so only the member list decides.
+    if let Err(error) = survey::propose(dialer, &proposal).await {
+        tracing::warn!(%error, member = %learner, "the leader did not confirm the receipt of a promotion");
+    }
+    loop {
+        let membership = core.reader.members();
+        if !membership.members.get(&id).ok_or(EtcdError::MemberNotFound)?.is_learner {
+            return Ok(membership.members.values().cloned().collect());
+        }
+        tokio::time::sleep(PROMOTION_CHECK).await;
     }
 }
 
@@ -252,6 +299,9 @@ pub fn wait_for_replies(core: &Arc<Core>) {
 
 /// How long a change of the membership waits at most for this member to apply the earlier changes.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// How often a follower that has posted a promotion looks whether it is applied.
+const PROMOTION_CHECK: Duration = Duration::from_millis(10);
 
 /// How long a shutdown waits at most for the replies to accepted requests. On a busy machine they take a while.
 const REPLIES_TIME_MAX: Duration = Duration::from_secs(5);
