@@ -120,11 +120,7 @@ fn check_certificate_exists(folder: &CertsDir, member: &Holder) -> Result<(), Co
         Err(_) if folder.certificate(member).exists() => return Ok(()),
         Err(reason) => golang::io_error_text(&reason).to_string(),
     };
-    error(format!(
-        "--certs-dir {path}: {problem}. Correct the flags, or make the certificate with `kvorumutl certs create \
-         --certs-dir {path} --members {}=HOST`",
-        member.name()
-    ))
+    error(format!("--certs-dir {path}: {problem}. Correct the flags, or {}", folder.remedy_for_missing(member)))
 }
 
 #[cfg(test)]
@@ -190,10 +186,22 @@ mod tests {
             ("--auto-tls", "replaces --auto-tls"),
             ("--client-cert-auth=false", "remove --client-cert-auth=false"),
             ("--name m2", r#"no member-m2.crt for --name "m2" (it has member-default.crt, member-m1.crt)"#),
-            ("--certs-dir /no/folder", "no such file or directory. Correct the flags, or make the certificate"),
+            ("--certs-dir /no/folder", "no such file or directory. Correct the flags, or copy ca.crt"),
         ] {
             let refusal = with_flags(&folder, flags).expect_err(flags);
             assert!(refusal.contains(reason), "{flags}: {refusal}");
         }
+    }
+
+    #[test]
+    fn only_the_folder_of_the_authority_is_told_to_make_a_certificate() {
+        let folder = folder();
+        let create = format!("certs create --certs-dir {} --members '$m'=HOST`", folder.path().display());
+        let refusal = with_flags(&folder, "--name $m").expect_err("it has no certificate");
+        assert!(refusal.contains("from the folder that has the cluster's ca.key") && !refusal.contains(&create));
+
+        std::fs::write(folder.join("ca.key"), "").expect("a new file");
+        let refusal = with_flags(&folder, "--name $m").expect_err("it has no certificate");
+        assert!(refusal.contains(&create), "{refusal}");
     }
 }

@@ -256,6 +256,22 @@ pub fn revoked_serials(der: &[u8]) -> Result<HashSet<Vec<u8>>, Malformed> {
     x509::revoked_serials(der).map(HashSet::from_iter).ok_or_else(malformed)
 }
 
+/// The number with which a revocation list of `kvorumutl certs` revokes all certificates of a key, also those whose
+/// serial numbers nobody has recorded. It is the beginning of the key's hash, and longer than the serial numbers that
+/// `certs` issues.
+pub fn serial_of_key(key: &Key) -> Option<Vec<u8>> {
+    /// RFC 5280 allows 20 bytes. The first one keeps the number positive, and without leading zeros.
+    const HASH_BYTES: usize = 19;
+    Some([&[1], &key.fingerprint()?[..HASH_BYTES]].concat())
+}
+
+/// The numbers by which a revocation list can name a certificate: its serial number, and [`serial_of_key`].
+pub fn serials_that_revoke(der: &[u8]) -> Result<Vec<Vec<u8>>, Malformed> {
+    let certificate = Certificate::parse(der)?;
+    let of_key = certificate.key.as_ref().ok().and_then(serial_of_key);
+    Ok([certificate.fields.serial].into_iter().chain(of_key).collect())
+}
+
 /// Quotes text from a certificate for an error.
 pub(crate) fn shown(text: &str) -> String {
     quote(text.chars().take(SHOWN_CHARACTERS_MAX).collect::<String>())

@@ -4,6 +4,8 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kvorum_base::shell;
+
 /// Only certificates of members are valid for this name, and the peer port asks for it. One authority signs for both
 /// ports, so a user could otherwise act as a member.
 pub const MEMBER_MARK: &str = "member.kvorum.invalid";
@@ -60,6 +62,22 @@ impl CertsDir {
         self.0.join("ca.crt")
     }
 
+    /// The key of the authority that signs. Only the folder in which certificates are made has it.
+    pub fn authority_key(&self) -> PathBuf {
+        self.0.join("ca.key")
+    }
+
+    /// The revocation list, which exists once a certificate was revoked.
+    pub fn revocation_list(&self) -> PathBuf {
+        self.0.join("ca.crl")
+    }
+
+    /// The folder of a file of trusted authorities, if that is a `ca.crt` from `kvorumutl certs`.
+    pub fn of_authorities(file: &Path) -> Option<Self> {
+        let folder = Self::new(file.parent()?);
+        (folder.authorities() == file && folder.is_from_kvorumutl()).then_some(folder)
+    }
+
     pub fn certificate(&self, holder: &Holder) -> PathBuf {
         self.0.join(format!("{holder}.crt"))
     }
@@ -76,6 +94,24 @@ impl CertsDir {
             paths.filter_map(|path| std::fs::read(path).ok()).flat_map(|file| crate::pem::blocks(&file));
         certificates
             .any(|block| block.content.windows(AUTHORITY_PREFIX.len()).any(|part| part == AUTHORITY_PREFIX.as_bytes()))
+    }
+
+    /// Says how to get a certificate that this folder lacks. `certs create` in a folder without the authority's key
+    /// would make a second authority, which the cluster does not trust.
+    pub fn remedy_for_missing(&self, holder: &Holder) -> String {
+        let subject = match holder {
+            Holder::Member(name) => format!("--members {}=HOST", shell::word(name)),
+            Holder::User(name) => format!("--users {}", shell::word(name)),
+        };
+        let create = |folder: &str| format!("`kvorumutl certs create --certs-dir {} {subject}`", shell::word(folder));
+        if self.authority_key().exists() {
+            return format!("make the certificate with {}", create(&self.0.to_string_lossy()));
+        }
+        format!(
+            "copy ca.crt, {holder}.crt and {holder}.key here from the folder that has the cluster's ca.key. {} makes \
+             them there; for a new cluster, make the certificates of all members in one folder",
+            create("FOLDER")
+        )
     }
 
     /// Those who have a certificate here, sorted.

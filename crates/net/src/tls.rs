@@ -2,9 +2,9 @@
 //! the curve of etcd's automatic certificates).
 //!
 //! In reading order: configuration ([`TlsOptions`], `versions`), files that are reloaded when they change (`files`,
-//! `own_certificate`), certificate verification (`verify`, `names`, on top of [`crate::trust`]), both sides of a
-//! handshake ([`IncomingTls`], [`OutgoingTls`]), self-signed certificates (`self_signed`), and when certificates end
-//! ([`Lifetimes`]).
+//! `own_certificate`), certificate verification (`verify`, `names`, `revocation`, on top of [`crate::trust`]), both
+//! sides of a handshake ([`IncomingTls`], [`OutgoingTls`]), self-signed certificates (`self_signed`), and when
+//! certificates end ([`Lifetimes`]).
 //!
 //! Every handshake uses the current contents of the files: certificate, key, authorities and revocation list. Sessions
 //! are never resumed, so every connection presents its certificate again. If a file cannot be read, or key and
@@ -20,6 +20,7 @@ mod names;
 mod options;
 mod outgoing;
 mod own_certificate;
+mod revocation;
 mod self_signed;
 #[cfg(test)]
 mod tests;

@@ -9,13 +9,11 @@ use crate::command::Failure;
 /// nobody in.
 pub fn choose(folder: &CertsDir, user: &str) -> Result<Holder, Failure> {
     let path = folder.path().display();
-    let create = |user: &str| format!("`kvorumutl certs create --certs-dir {path} --users {user}`");
+    let wanted = Holder::User(if user.is_empty() { "root" } else { user }.to_owned());
     let holders = folder.holders().map_err(|error| {
         Failure::usage(format!("--certs-dir {path}: {}", golang::io_error_text(&error)))
-            .with_detail(format!("correct the path, or make the folder with {}", create("root")))
+            .with_detail(format!("correct the path, or {}", folder.remedy_for_missing(&wanted)))
     })?;
-    let name = if user.is_empty() { "root" } else { user };
-    let wanted = Holder::User(name.to_owned());
     if holders.contains(&wanted) {
         return Ok(wanted);
     }
@@ -27,5 +25,5 @@ pub fn choose(folder: &CertsDir, user: &str) -> Result<Holder, Failure> {
         "--certs-dir {path} has no {wanted}.crt; its users' certificates: {}",
         files_text(&users)
     ))
-    .with_detail(format!("choose a user with --certs-user, or make the certificate with {}", create(name))))
+    .with_detail(format!("choose a user with --certs-user, or {}", folder.remedy_for_missing(&wanted))))
 }

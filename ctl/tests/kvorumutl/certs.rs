@@ -89,6 +89,139 @@ fn keys_are_private_and_stay_and_every_command_can_be_repeated() {
 }
 
 #[test]
+fn repeated_flags_bare_hosts_spaces_and_quotes_are_understood() {
+    let folder = Folder::new();
+    certs(&folder, "create --members 10.0.0.1,A.example.com --members node3 --users root --users \"app\"")
+        .check(0, &[]);
+    certs(&folder, "create --members \"m4\t=\t10.0.0.4,m4=https://m4.example.com:2380\"").check(0, &[]);
+
+    let listed = certs(&folder, "list -w json").json();
+    let row = |row: &serde_json::Value| {
+        let hosts = row["hosts"].as_array().expect("a list").iter().filter_map(|host| host.as_str());
+        let hosts: Vec<_> = hosts.filter(|host| !["127.0.0.1", "::1", "localhost"].contains(host)).collect();
+        format!("{}:{}", row["name"].as_str().expect("a name"), hosts.join(","))
+    };
+    assert_eq!(
+        listed.as_array().expect("a list").iter().map(row).collect::<Vec<_>>().join(" "),
+        "ca: member-10.0.0.1:10.0.0.1 member-A.example.com:a.example.com member-m4:10.0.0.4,m4.example.com \
+         member-node3:node3 user-app: user-root:"
+    );
+}
+
+#[test]
+fn a_renamed_certificate_keeps_its_user() {
+    let folder = Folder::new();
+    certs(&folder, "create --users ann").check(0, &[]);
+    for ending in ["crt", "key"] {
+        let file = |user: &str| folder.join(format!("certs/user-{user}.{ending}"));
+        fs::rename(file("ann"), file("root")).expect("renamed");
+    }
+    certs(&folder, "renew certs/user-root.crt").check(0, &["wrote"]);
+    certs(&folder, "create --users root").check(1, &["logs in as \"ann\""]);
+}
+
+#[test]
+fn the_hint_for_a_missing_certificate_is_quoted_and_makes_no_second_authority() {
+    let folder = Folder::new();
+    certs(&folder, THREE).check(0, &[]);
+    fs::rename(folder.join("certs"), folder.join("$certs")).expect("renamed");
+    let hint = || ctl(&folder, "127.0.0.1:1", "--certs-dir $certs --certs-user a;b get a");
+    hint().check(128, &["`kvorumutl certs create --certs-dir '$certs' --users 'a;b'`"]);
+    fs::remove_file(folder.join("$certs/ca.key")).expect("removed");
+    hint().check(128, &["from the folder that has the cluster's ca.key"]);
+}
+
+/// Waits until the member has refused the certificate in the folder `holder`. On a busy machine, a command may give up
+/// before its handshake.
+fn assert_revoked(folder: &Folder, member: &Member, holder: &str) {
+    let line = format!("--certs-dir {holder} get a --command-timeout 1s --dial-timeout 1s");
+    let refusal = async || {
+        let outcome = ctl(folder, member.url(), &line).check(1, &[]);
+        if outcome.errors.contains("revoked") { Ok(()) } else { Err(outcome.errors) }
+    };
+    kvorum_testkit::wait::run(kvorum_testkit::wait::until("the member refuses the certificate", refusal));
+}
+
+#[test]
+fn a_running_member_refuses_every_certificate_of_a_revoked_key() {
+    let folder = Folder::new();
+    certs(&folder, "create --members m1 --users root,ann").check(0, &[]);
+    let mut member = member(&folder, "m1");
+    member.restart().expect("it starts");
+    let accept = |holder: &str| drop(ctl(&folder, member.url(), &format!("--certs-dir {holder} get a")).check(0, &[]));
+    let publish = || fs::copy(folder.join("certs/ca.crl"), folder.join("member-m1/ca.crl")).expect("a copy");
+
+    // The leaked certificate was renewed by a release that kept no record of it.
+    hand_out(&folder, "user-ann");
+    certs(&folder, "renew").check(0, &[]);
+    fs::remove_file(folder.join("certs/user-ann.replaced")).expect("removed");
+    accept("user-ann");
+    certs(&folder, "revoke user-ann").check(0, &["wrote certs/ca.crl"]);
+    certs(&folder, "revoke user-ann").check(0, &["kept certs/ca.crl"]);
+    publish();
+    assert_revoked(&folder, &member, "user-ann");
+    accept("certs");
+
+    // Nothing but a new key for this user lets her back in.
+    certs(&folder, "list").check(0, &[", revoked, "]);
+    certs(&folder, "create --users ann").check(1, &["the key of user-ann is revoked"]);
+    certs(&folder, "renew user-ann").check(1, &["--new-keys user-ann"]);
+    let keys = files(&folder, ".key");
+    hand_out(&folder, "user-root");
+    certs(&folder, "renew --new-keys").check(0, &["user-ann is revoked, and is left out"]);
+    let changed: Vec<_> = files(&folder, ".key").into_iter().filter(|(name, key)| keys[name] != *key).collect();
+    assert_eq!(changed.iter().map(|(name, _)| name).collect::<Vec<_>>(), ["member-m1.key", "user-root.key"]);
+    certs(&folder, "renew --new-keys user-ann").check(0, &[]);
+    hand_out(&folder, "user-ann");
+    accept("user-ann");
+
+    // Root's replaced key works until it is revoked.
+    accept("user-root");
+    certs(&folder, "revoke --replaced user-root").check(0, &[]);
+    publish();
+    assert_revoked(&folder, &member, "user-root");
+    accept("certs");
+
+    certs(&folder, "revoke user-ann").check(0, &[]);
+    for step in ["add", "switch", "drop"] {
+        certs(&folder, &format!("authority {step}")).check(0, &[]);
+    }
+    certs(&folder, "list").check(0, &[", revoked, "]);
+}
+
+#[test]
+fn a_follower_promotes_a_learner_for_a_user_with_a_certificate() {
+    let folder = Folder::new();
+    certs(&folder, THREE).check(0, &[]);
+    let [mut m1, mut m2, mut m3] = ["m1", "m2", "m3"].map(|name| {
+        let mut member = member(&folder, name);
+        let certs_dir = format!("--certs-dir={}", folder.file(&format!("member-{name}")));
+        member.set_flags(vec![
+            certs_dir,
+            "--strict-reconfig-check=false".to_owned(),
+            "--election-timeout=5000".to_owned(),
+        ]);
+        member
+    });
+    start_together(&mut [&mut m1, &mut m2]).expect("they start");
+    let both = format!("{},{}", m1.url(), m2.url());
+    let run = |endpoints: &str, line: &str| ctl(&folder, endpoints, &format!("--certs-dir certs {line}"));
+    run(&both, "move-leader m1").check(0, &[]);
+    run(&both, "auth enable --add-root --no-password").check(0, &[]);
+    let added = run(&both, &format!("member add m3 --learner --peer-urls {}", m3.peer_url())).check(0, &[]).output;
+    let id = added.split_whitespace().nth(1).expect("the id of the learner");
+
+    let promote = format!("member promote {id}");
+    run(m2.url(), &promote).check(1, &["in sync with leader"]);
+    m3.set_initial_cluster(kvorum_testkit::process::initial_cluster([&m1, &m2, &m3]), true);
+    m3.restart().expect("the learner starts");
+    run(&both, "member wait-ready m3").check(0, &[]);
+    run(m2.url(), &format!("--certs-user ann {promote}")).check(1, &["user name not found"]);
+    run(m2.url(), &promote).check(0, &["promoted"]);
+    run(m2.url(), &promote).check(1, &["can only promote a learner"]);
+}
+
+#[test]
 fn mistakes_change_nothing() {
     let folder = Folder::new();
     certs(&folder, THREE).check(0, &[]);
@@ -102,6 +235,15 @@ fn mistakes_change_nothing() {
     refused("create m1", 128, "unexpected argument");
     refused("create --users ../x", 128, "is no name");
     refused("create --members m4=host:2380", 128, "without a port");
+    refused("create --members m4=10.0.0.4,m4.example.com", 128, "Write the name before each host");
+    refused("create --members https://10.0.0.4:2380", 128, "has no member's name");
+    refused("create --members 10.0.0.4:2380", 128, "without a port");
+    refused("create --members M1=10.0.0.1", 128, "differ only in letter case");
+    refused("create --users eve,Eve", 128, "differ only in letter case");
+    refused("create --users CN=eve", 128, "is no name");
+    refused("revoke", 128, "name one of the certificates");
+    refused("revoke user-ann user-eve", 128, "has no user-eve.crt");
+    refused("revoke --replaced user-ann", 1, "has no earlier key");
     refused("create --users x --days 0", 128, "at least 1");
     refused("create --clients ann", 1, "the other of --users and --clients");
     refused("create --users bob", 1, "user-bob.key: holds no usable private key");
@@ -128,6 +270,11 @@ fn only_a_users_certificate_logs_in_and_only_a_members_reaches_the_peer_port() {
     run("--certs-dir certs auth enable").check(0, &[]);
     run("--certs-dir certs put a 1").check(0, &["OK"]);
     run("--certs-dir certs --certs-user ann get a").check(1, &["permission denied"]);
+    for (command, code) in [("get a", 1), ("why", 1), ("top", 1), ("support-bundle file", 1), ("snapshot save file", 5)]
+    {
+        let line = format!("--certs-dir certs --certs-user ann {command}");
+        run(&line).check(code, &["the client certificate logs in as \"ann\""]);
+    }
     run("--certs-dir certs --certs-user web get a").check(1, &["permission denied"]);
     run("--certs-dir member-root get a").check(1, &["permission denied"]);
     run("--certs-dir member-root --user root:secret get a").check(0, &["a\n1\n"]);
@@ -209,11 +356,20 @@ fn etcd_and_etcdctl_take_the_certificates() {
         flags.push(format!("--{prefix}trusted-ca-file={}", file("ca.crt")));
         flags.push(format!("--{prefix}client-cert-auth"));
     }
+    // etcd knows only serial numbers, so the list must have that of the replaced certificate.
+    hand_out(&folder, "user-ann");
+    certs(&folder, "renew user-ann").check(0, &[]);
+    certs(&folder, "revoke user-ann").check(0, &[]);
+    flags.push(format!("--client-crl-file={}", file("ca.crl")));
     let mut theirs = Member::prepare(&etcd, &flags.iter().map(String::as_str).collect::<Vec<_>>());
     let mut ours = member(&folder, "m2");
     start_together(&mut [&mut theirs, &mut ours]).expect("they form a cluster");
     ctl(&folder, theirs.url(), "--certs-dir certs user add root --no-password").check(0, &[]);
     ctl(&folder, theirs.url(), "--certs-dir certs auth enable").check(0, &[]);
+    kvorum_testkit::wait::run(kvorum_testkit::wait::until("etcd logs the refusal", async || {
+        ctl(&folder, theirs.url(), "--certs-dir user-ann get a --command-timeout 1s --dial-timeout 1s").check(1, &[]);
+        if theirs.log().contains("revoked") { Ok(()) } else { Err("no such line") }
+    }));
     let put = |etcdctl: &Path, url: &str| {
         let mut command = command::of(etcdctl);
         command.current_dir(folder.join("certs")).args([

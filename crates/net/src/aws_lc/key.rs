@@ -191,6 +191,16 @@ impl Key {
         (unsafe { sys::i2d_PUBKEY(self.as_ptr(), &raw mut end) } > 0).then_some(der)
     }
 
+    /// The SHA-256 hash of [`Self::encode_public`].
+    #[must_use]
+    pub fn fingerprint(&self) -> Option<[u8; 32]> {
+        let der = self.encode_public()?;
+        let mut hash = [0; 32];
+        // SAFETY: the length is that of the input, and the output has room for a SHA-256 hash.
+        unsafe { sys::SHA256(der.as_ptr(), der.len(), hash.as_mut_ptr()) };
+        Some(hash)
+    }
+
     /// Whether both have the same public key.
     #[must_use]
     pub fn matches(&self, other: &Self) -> bool {

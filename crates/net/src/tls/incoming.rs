@@ -23,7 +23,8 @@ use super::lifetimes::Lifetimes;
 use super::names::check_address;
 use super::options::TlsOptions;
 use super::own_certificate::OwnCertificate;
-use super::verify::{ClientVerifier, RevocationList, load_trusted, name_not_allowed};
+use super::revocation::Revocations;
+use super::verify::{ClientVerifier, load_trusted, name_not_allowed};
 use super::{HANDSHAKE_TIMEOUT, SetupError};
 use kvorum_base::repeats::RepeatLimits;
 
@@ -43,7 +44,7 @@ pub struct Checks {
 pub struct IncomingTls {
     options: TlsOptions,
     checks: Checks,
-    revocation_list: Option<Arc<RevocationList>>,
+    revocations: Option<Arc<Revocations>>,
     refused: Arc<super::verify::LastRefused>,
     certificate: Arc<OwnCertificate>,
     /// Holds the authorities.
@@ -70,13 +71,13 @@ pub struct Accepted {
 impl IncomingTls {
     /// Reads all files once, so that startup fails if they are unusable.
     pub fn new(options: TlsOptions, checks: Checks) -> Result<Self, SetupError> {
-        let revocation_list = options.crl_file.as_deref().map(|path| Arc::new(RevocationList::new(path)));
+        let revocations = Revocations::of(&options);
         let tls = Self {
             lifetimes: Arc::new(Lifetimes::new(options.clone())),
             certificate: Arc::new(OwnCertificate::new(options.server_certificate_files()?)?),
             options,
             checks,
-            revocation_list,
+            revocations,
             refused: Arc::default(),
             config: LastGood::new(),
             rejection_log_limits: RepeatLimits::per_minute(1),
@@ -87,6 +88,12 @@ impl IncomingTls {
             load_certified_key(&mut reader, files)?;
         }
         Ok(tls)
+    }
+
+    /// Checks that the revocation lists are usable. As in etcd, a port opens without them, but refuses every handshake.
+    pub fn check_revocation_lists(&self) -> Result<(), SetupError> {
+        self.revocations.iter().try_for_each(|revocations| revocations.serials().map(drop))?;
+        Ok(())
     }
 
     /// Whether a certificate's common name authenticates an etcd user.
@@ -112,7 +119,7 @@ impl IncomingTls {
             let verifier = ClientVerifier::new(
                 trusted,
                 options.allowed_names(),
-                self.revocation_list.clone(),
+                self.revocations.clone(),
                 Arc::clone(&self.refused),
             );
             builder.with_client_cert_verifier(Arc::new(verifier))
@@ -145,8 +152,8 @@ impl IncomingTls {
         let config = self.current().map_err(|error| Rejection::new(io::Error::other(error)))?;
         let mut stream = TlsAcceptor::from(config).accept(ReadAhead::new(socket)).await.map_err(Rejection::new)?;
         let (socket, session) = stream.get_mut();
-        if let Some(list) = &self.revocation_list {
-            list.enforce_on(socket, session);
+        if let Some(revocations) = &self.revocations {
+            revocations.enforce_on(socket, session);
         }
         let protocol = session.alpn_protocol().map(<[u8]>::to_vec);
         let certificate = match session.peer_certificates().and_then(<[_]>::split_first) {
@@ -236,7 +243,8 @@ fn explain_handshake_error(error: &io::Error, endpoint: &str) -> Option<String> 
         TlsError::InvalidCertificate(CertificateError::Revoked) => {
             let list = if endpoint == "peer" { "--peer-crl-file" } else { "--client-crl-file" };
             format!(
-                "transport: certificate revoked: {list} lists a serial number of its chain; issue a new certificate"
+                "transport: certificate revoked: {list} or ca.crl lists a serial number of its chain; issue a new \
+                 certificate"
             )
         }
         TlsError::InvalidCertificate(error) => explain(error, Purpose::Client, authorities)?,

@@ -15,27 +15,28 @@ use tokio_rustls::rustls::{CertificateError, ClientConfig, Error as TlsError, In
 
 use super::options::TlsOptions;
 use super::own_certificate::OwnCertificate;
-use super::verify::{AllowedServerVerifier, RevocationList, name_not_allowed};
+use super::revocation::Revocations;
+use super::verify::{AllowedServerVerifier, name_not_allowed};
 use super::{HANDSHAKE_TIMEOUT, SetupError};
 
 /// TLS for connections to members with `https://` peer URLs. It exists even if no certificate is configured: then this
 /// member presents none, and trusts the system's authorities.
 pub struct OutgoingTls {
-    revocation_list: Option<Arc<RevocationList>>,
+    revocations: Option<Arc<Revocations>>,
     config: Arc<ClientConfig>,
 }
 
 impl OutgoingTls {
     /// Reads the files once if any are configured, so that startup fails if they are unusable.
     pub fn new(options: TlsOptions) -> Result<Self, SetupError> {
-        let revocation_list = options.crl_file.as_deref().map(|path| Arc::new(RevocationList::new(path)));
+        let revocations = Revocations::of(&options);
         let builder = ClientConfig::builder_with_provider(options.versions.provider())
             .with_protocol_versions(&options.versions.protocols())?;
         let builder = builder.dangerous();
         let builder = if options.self_signed {
             builder.with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
         } else {
-            let verifier = AllowedServerVerifier::new(&options, revocation_list.clone())?;
+            let verifier = AllowedServerVerifier::new(&options, revocations.clone())?;
             builder.with_custom_certificate_verifier(Arc::new(verifier))
         };
         let mut config = if options.is_empty() {
@@ -46,7 +47,7 @@ impl OutgoingTls {
             builder.with_client_cert_resolver(Arc::new(OwnCertificate::new(files)?))
         };
         config.resumption = Resumption::disabled();
-        Ok(Self { revocation_list, config: Arc::new(config) })
+        Ok(Self { revocations, config: Arc::new(config) })
     }
 
     /// For callers that do their own handshakes. Each of these uses the current or last good files, too.
@@ -64,9 +65,9 @@ impl OutgoingTls {
             .await
             .map_err(timed_out)?
             .map_err(explain_handshake_error)?;
-        if let Some(list) = &self.revocation_list {
+        if let Some(revocations) = &self.revocations {
             let (socket, session) = stream.get_mut();
-            list.enforce_on(socket, session);
+            revocations.enforce_on(socket, session);
         }
         Ok(Stream::Secured(Box::new(stream.into())))
     }
@@ -91,7 +92,8 @@ fn explain_handshake_error(error: io::Error) -> io::Error {
         }
         Some(TlsError::InvalidCertificate(CertificateError::NotValidForName)) => Some(name_not_allowed("peer")),
         Some(TlsError::InvalidCertificate(CertificateError::Revoked)) => Some(
-            "certificate revoked: --peer-crl-file lists a serial number of the member's chain; issue a new certificate"
+            "certificate revoked: --peer-crl-file or ca.crl lists a serial number of the member's chain; issue a new \
+             certificate"
                 .to_owned(),
         ),
         Some(TlsError::InvalidCertificate(error)) => explain(error, Purpose::Server, "--peer-trusted-ca-file"),

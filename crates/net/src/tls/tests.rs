@@ -454,7 +454,7 @@ fn a_damaged_revocation_list_is_not_skipped() {
     let pki = TestPki::new();
     let first = pki.authority.revoke(&[1]).1;
     let second = pki.authority.revoke(&[2]).1;
-    let serials = |text: String| verify::RevocationList::new(&write(pki.folder.path(), "crl", text)).serials();
+    let serials = |text: String| revocation::RevocationList::new(&write(pki.folder.path(), "crl", text)).serials();
     assert_eq!(serials(format!("Issuer: authority\n{first}{second}")).expect("two lists").len(), 2);
     let error = serials(format!("{first}{}", &second[..100])).expect_err("the second one is cut");
     assert!(error.to_string().ends_with("a certificate revocation list in it is damaged"), "{error}");

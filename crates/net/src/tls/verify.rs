@@ -1,32 +1,24 @@
 //! Certificate verification by the rules of etcd's flags: allowed names and revocation lists, on top of
 //! [`crate::trust`].
 
-use std::collections::HashSet;
 use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use crate::certificate::{CertificateFields, Purpose, revoked_serials};
-use crate::pem::blocks;
-use crate::stream::ReadAhead;
+use crate::certificate::Purpose;
 use crate::trust::{Trusted, check_server_name, refusal, signature_checks};
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{
-    CertificateError, CommonState, DigitallySignedStruct, DistinguishedName, Error as TlsError, ProtocolVersion,
-    SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error as TlsError, ProtocolVersion, SignatureScheme,
 };
 
 use super::SetupError;
 use super::files::{FileError, FileReader, LastGood};
 use super::names::AllowedNames;
 use super::options::TlsOptions;
-
-/// How long open connections use a revocation list without looking at its file.
-const REVOCATION_DELAY_MAX: Duration = Duration::from_secs(1);
+use super::revocation::Revocations;
 
 /// The text for a certificate without an allowed name, which begins with etcd's.
 /// The verifiers here report it as
@@ -54,115 +46,12 @@ pub fn load_trusted(reader: &mut FileReader, file: Option<&Path>) -> Result<Trus
     Ok(trusted)
 }
 
-/// The revocation list of `--client-crl-file` or `--peer-crl-file`, checked for every certificate that is presented.
-pub struct RevocationList {
-    path: PathBuf,
-    serials: LastGood<Serials>,
-    /// What open connections share, and until when.
-    recent: parking_lot::Mutex<(Instant, Arc<Serials>)>,
-}
-
-type Serials = HashSet<Vec<u8>>;
-
-impl RevocationList {
-    pub fn new(path: &Path) -> Self {
-        let recent = (Instant::now(), Arc::default()).into();
-        let list = Self { path: path.to_owned(), serials: LastGood::new(), recent };
-        // Read now, in case the file is gone at the first handshake. That reports an error, too.
-        drop(list.serials());
-        list
-    }
-
-    /// The revoked serial numbers. The file may be DER, which etcd expects, or PEM.
-    pub fn serials(&self) -> Result<Arc<Serials>, FileError> {
-        self.serials.get(|reader| {
-            let content = reader.read(&self.path)?;
-            let malformed = |error: &dyn fmt::Display| FileError::new(&self.path, error);
-            let blocks = blocks(&content);
-            if blocks.is_empty() {
-                return revoked_serials(&content).map_err(|error| malformed(&error));
-            }
-            // A damaged list must not be skipped: its certificates would be accepted again.
-            let lists: Vec<_> = blocks.iter().filter(|block| block.label == "X509 CRL").collect();
-            if lists.len() != String::from_utf8_lossy(&content).matches("-----BEGIN X509 CRL").count() {
-                return Err(malformed(&"a certificate revocation list in it is damaged"));
-            }
-            let mut serials = HashSet::new();
-            for list in &lists {
-                serials.extend(revoked_serials(&list.content).map_err(|error| malformed(&error))?);
-            }
-            if lists.is_empty() {
-                Err(malformed(&"holds no certificate revocation list in PEM format"))
-            } else {
-                Ok(serials)
-            }
-        })
-    }
-
-    /// Rejects a chain that contains a revoked certificate, and every chain until the list has been read once.
-    fn check<'a>(&self, chain: impl Iterator<Item = &'a CertificateDer<'a>>) -> Result<(), TlsError> {
-        let serials = self.serials().map_err(refusal)?;
-        for certificate in chain {
-            let fields = CertificateFields::parse(certificate).map_err(|_| CertificateError::BadEncoding)?;
-            if serials.contains(&fields.serial) {
-                return Err(CertificateError::Revoked.into());
-            }
-        }
-        Ok(())
-    }
-
-    /// Makes the reads and writes of an open connection fail once a certificate of the other side is revoked. Members
-    /// and watches keep their connections for months.
-    pub fn enforce_on(self: &Arc<Self>, socket: &mut ReadAhead, session: &CommonState) {
-        let chain = session.peer_certificates().unwrap_or_default();
-        let chain: Vec<_> = chain.iter().flat_map(|der| CertificateFields::parse(der)).collect();
-        let name = chain.first().map(|leaf| leaf.common_name.clone()).unwrap_or_default();
-        let mut name_to_log = Some(name);
-        let serials: Vec<_> = chain.into_iter().map(|fields| fields.serial).collect();
-        let list = Arc::clone(self);
-        // The shared list may be older than the one that has just admitted this connection.
-        let mut next_check = Instant::now() + REVOCATION_DELAY_MAX;
-        socket.set_check(move || {
-            if Instant::now() < next_check {
-                return Ok(());
-            }
-            let (until, revoked) = list.recent();
-            if !serials.iter().any(|serial| revoked.contains(serial)) {
-                next_check = until;
-                return Ok(());
-            }
-            let text = format!("certificate revoked: {} lists it; issue a new certificate", list.path.display());
-            if let Some(name) = name_to_log.take() {
-                tracing::warn!("common-name" = name, error = text, "closed a connection");
-            }
-            Err(io::Error::new(io::ErrorKind::InvalidData, text))
-        });
-    }
-
-    fn recent(&self) -> (Instant, Arc<Serials>) {
-        let mut recent = self.recent.lock();
-        let now = Instant::now();
-        if recent.0 <= now {
-            // Only a list that was never read fails, and then so have the handshakes that check it.
-            let serials = self.serials().unwrap_or_default();
-            *recent = (now + REVOCATION_DELAY_MAX, serials);
-        }
-        recent.clone()
-    }
-}
-
-impl fmt::Debug for RevocationList {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.path.fmt(formatter)
-    }
-}
-
 /// Verifies the certificates of connecting clients and members.
 pub struct ClientVerifier {
     trusted: Trusted,
     subjects: Vec<DistinguishedName>,
     allowed: AllowedNames,
-    revocation_list: Option<Arc<RevocationList>>,
+    revocations: Option<Arc<Revocations>>,
     refused: Arc<LastRefused>,
 }
 
@@ -173,17 +62,17 @@ impl ClientVerifier {
     pub fn new(
         trusted: Trusted,
         allowed: AllowedNames,
-        revocation_list: Option<Arc<RevocationList>>,
+        revocations: Option<Arc<Revocations>>,
         refused: Arc<LastRefused>,
     ) -> Self {
-        Self { subjects: trusted.subjects(), trusted, allowed, revocation_list, refused }
+        Self { subjects: trusted.subjects(), trusted, allowed, revocations, refused }
     }
 
     fn verify(&self, leaf: &CertificateDer<'_>, others: &[CertificateDer<'_>], now: UnixTime) -> Result<(), TlsError> {
         if !self.allowed.allows(&self.trusted.verify(leaf, others, Purpose::Client, now)?) {
             return Err(CertificateError::NotValidForName.into());
         }
-        self.revocation_list.as_ref().map_or(Ok(()), |list| list.check(std::iter::once(leaf).chain(others)))
+        self.revocations.as_ref().map_or(Ok(()), |list| list.check(std::iter::once(leaf).chain(others)))
     }
 }
 
@@ -221,18 +110,18 @@ pub struct AllowedServerVerifier {
     allowed: AllowedNames,
     /// A name that certificates may have instead of the member's host.
     domain: Option<ServerName<'static>>,
-    revocation_list: Option<Arc<RevocationList>>,
+    revocations: Option<Arc<Revocations>>,
 }
 
 impl AllowedServerVerifier {
     /// Without any TLS file, the system's authorities are read only when a handshake needs them.
-    pub fn new(options: &TlsOptions, revocation_list: Option<Arc<RevocationList>>) -> Result<Self, SetupError> {
+    pub fn new(options: &TlsOptions, revocations: Option<Arc<Revocations>>) -> Result<Self, SetupError> {
         let verifier = Self {
             authorities_file: options.trusted_ca_file.clone(),
             trusted: LastGood::new(),
             allowed: options.allowed_names(),
             domain: options.domain.clone().map(ServerName::try_from).transpose()?,
-            revocation_list,
+            revocations,
         };
         if !options.is_empty() || options.trusted_ca_file.is_some() {
             verifier.trusted()?;
@@ -267,7 +156,7 @@ impl ServerCertVerifier for AllowedServerVerifier {
         if !self.allowed.allows(&fields) {
             return Err(CertificateError::NotValidForName.into());
         }
-        if let Some(list) = &self.revocation_list {
+        if let Some(list) = &self.revocations {
             list.check(std::iter::once(end_entity).chain(intermediates))?;
         }
         Ok(ServerCertVerified::assertion())

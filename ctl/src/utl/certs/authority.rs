@@ -13,7 +13,8 @@ use rcgen::KeyPair;
 
 use super::folder::{self, LockedFolder, Stored, read_certificates, read_key};
 use super::issuing::{Authority, authority_certificate, authority_name};
-use super::{DAYS, certs_dir, refuse_operands, reissue, validity};
+use super::revocation::{Revoked, unrevoked_holders};
+use super::{DAYS, Keys, certs_dir, reissue, validity};
 use crate::command::{Action, Command, EXIT_ERROR, Failure, Parsed};
 
 pub const COMMAND: Command = Command {
@@ -79,7 +80,7 @@ pub fn current_or_first(folder: &LockedFolder) -> Result<Authority, Failure> {
             let remedy = "Restore ca.crt and ca.key, or use an empty folder for a new authority.";
             return Err(refusal(folder.files.path(), "has certificates, but not their authority", remedy));
         }
-        folder.write_certificates(&file, &authority_certificate(&folder.key_or_new(&key_file(folder))?)?)?;
+        folder.write_certificates(&file, authority_certificate(&folder.key_or_new(&key_file(folder))?)?)?;
     }
     current(folder)
 }
@@ -99,7 +100,7 @@ fn add(parsed: &Parsed) -> Result<(), Failure> {
         folder::report("kept", &file)?;
     } else {
         let old: String = trusted.iter().map(|authority| &*authority.pem).collect();
-        folder.write_certificates(&file, &(authority_certificate(&key)? + &old))?;
+        folder.write_certificates(&file, authority_certificate(&key)? + &old)?;
     }
     eprintln!("Next: copy ca.crt to all members and clients, then run `kvorumutl certs authority switch`.");
     Ok(())
@@ -116,9 +117,13 @@ fn switch(parsed: &Parsed) -> Result<(), Failure> {
     }
     if next.is_some() {
         folder.rename(&next_key_file(&folder), &key_file(&folder))?;
+        folder::report("wrote", &key_file(&folder))?;
     }
     let authority = current(&folder)?;
-    reissue(&folder, &authority, &issued_by_others(&folder, &authority)?, validity)?;
+    if next.is_some() {
+        Revoked::read(&folder.files)?.write(&folder, &authority)?;
+    }
+    reissue(&folder, &authority, &issued_by_others(&folder, &authority)?, validity, Keys::Same)?;
     eprintln!("Next: copy each certificate to its member or user, then run `kvorumutl certs authority drop`.");
     Ok(())
 }
@@ -141,14 +146,13 @@ fn drop_old(parsed: &Parsed) -> Result<(), Failure> {
     if old.is_empty() {
         folder::report("kept", &file)?;
     } else {
-        folder.write_certificates(&file, &kept.into_iter().map(|kept| kept.pem).collect::<String>())?;
+        folder.write_certificates(&file, kept.into_iter().map(|kept| kept.pem).collect::<String>())?;
     }
     eprintln!("Last: copy ca.crt to all members and clients.");
     Ok(())
 }
 
 fn open(parsed: &Parsed) -> Result<LockedFolder, Failure> {
-    refuse_operands(parsed)?;
     LockedFolder::open(certs_dir(parsed)?)
 }
 
@@ -159,8 +163,8 @@ fn find<'a>(trusted: &'a [Stored], key: &KeyPair) -> Option<&'a Stored> {
 
 fn issued_by_others(folder: &LockedFolder, authority: &Authority) -> Result<Vec<Holder>, Failure> {
     let mut holders = Vec::new();
-    for holder in folder::holders(&folder.files)? {
-        if !authority.has_issued(&folder::certificate_of(&folder.files, &holder)?) {
+    for holder in unrevoked_holders(&folder.files)? {
+        if !authority.has_issued(&folder::certificate_of(&folder.files, &holder)?.fields) {
             holders.push(holder);
         }
     }
@@ -168,7 +172,7 @@ fn issued_by_others(folder: &LockedFolder, authority: &Authority) -> Result<Vec<
 }
 
 fn key_file(folder: &LockedFolder) -> PathBuf {
-    folder.files.path().join("ca.key")
+    folder.files.authority_key()
 }
 
 fn next_key_file(folder: &LockedFolder) -> PathBuf {

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kvorum_base::golang;
-use kvorum_net::certificate::CertificateFields;
+use kvorum_net::certificate::{CertificateFields, serials_that_revoke};
 use kvorum_net::certs_dir::{CertsDir, Holder};
 use kvorum_net::identity;
 use rcgen::KeyPair;
@@ -33,11 +33,17 @@ const PEM_LINE_BYTES: usize = 48;
 pub struct Stored {
     pub fields: CertificateFields,
     pub pem: String,
+    /// Its serial number, and the number that stands for its key.
+    pub revoking_serials: Vec<Vec<u8>>,
 }
 
 impl Stored {
     pub fn is_for(&self, key: &KeyPair) -> bool {
         identity::certified_key(self.pem.as_bytes(), key.serialize_pem().as_bytes()).is_ok()
+    }
+
+    pub fn has_key_of(&self, other: &Self) -> bool {
+        self.revoking_serials.iter().any(|serial| other.revoking_serials.contains(serial))
     }
 
     pub fn is_expired(&self) -> bool {
@@ -73,27 +79,38 @@ impl LockedFolder {
                 path.display()
             )));
         }
-        let key = KeyPair::generate().map_err(|error| to_failure(&error))?;
-        self.write(path, &key.serialize_pem(), KEY_MODE)?;
+        let key = new_key()?;
+        self.write_key(path, &key)?;
         Ok(key)
     }
 
-    pub fn write_certificates(&self, path: &Path, pem: &str) -> Result<(), Failure> {
-        self.write(path, pem, CERTIFICATE_MODE)
+    pub fn write_key(&self, path: &Path, key: &KeyPair) -> Result<(), Failure> {
+        self.write(path, key.serialize_pem().as_bytes(), KEY_MODE)?;
+        report("wrote", path)
+    }
+
+    /// Writes certificates, or a revocation list.
+    pub fn write_certificates(&self, path: &Path, content: impl AsRef<[u8]>) -> Result<(), Failure> {
+        self.write(path, content.as_ref(), CERTIFICATE_MODE)?;
+        report("wrote", path)
+    }
+
+    /// Writes a file that only these commands read. It is not reported, because nobody needs a copy.
+    pub fn write_record(&self, path: &Path, pem: &str) -> Result<(), Failure> {
+        self.write(path, pem.as_bytes(), CERTIFICATE_MODE)
     }
 
     pub fn rename(&self, from: &Path, to: &Path) -> Result<(), Failure> {
-        fs::rename(from, to).and_then(|()| self.lock.sync_all()).map_err(|error| file_failure(to, &error))?;
-        report("wrote", to)
+        fs::rename(from, to).and_then(|()| self.lock.sync_all()).map_err(|error| file_failure(to, &error))
     }
 
-    fn write(&self, path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+    fn write(&self, path: &Path, content: &[u8], mode: u32) -> Result<(), Failure> {
         let unfinished = self.files.path().join(UNFINISHED);
         let write = || {
             let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&unfinished)?;
             // Despite the umask: a member may run as another user.
             file.set_permissions(Permissions::from_mode(mode))?;
-            file.write_all(text.as_bytes())?;
+            file.write_all(content)?;
             file.sync_all()
         };
         write().map_err(|error| file_failure(path, &error))?;
@@ -101,14 +118,18 @@ impl LockedFolder {
     }
 }
 
+pub fn new_key() -> Result<KeyPair, Failure> {
+    KeyPair::generate().map_err(|error| to_failure(&error))
+}
+
 pub fn holders(files: &CertsDir) -> Result<Vec<Holder>, Failure> {
     files.holders().map_err(|error| file_failure(files.path(), &error))
 }
 
-pub fn certificate_of(files: &CertsDir, holder: &Holder) -> Result<CertificateFields, Failure> {
+pub fn certificate_of(files: &CertsDir, holder: &Holder) -> Result<Stored, Failure> {
     let path = files.certificate(holder);
     let chain = read_certificates(&path)?.ok_or_else(|| to_failure(&format!("{} is missing", path.display())));
-    Ok(chain?.remove(0).fields)
+    Ok(chain?.remove(0))
 }
 
 /// `None` if the file is missing, otherwise at least one.
@@ -117,7 +138,7 @@ pub fn read_certificates(path: &Path) -> Result<Option<Vec<Stored>>, Failure> {
     let stored = |der: Vec<u8>| {
         let lines: String = der.chunks(PEM_LINE_BYTES).map(|line| STANDARD.encode(line) + "\n").collect();
         let pem = format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n");
-        Ok(Stored { fields: CertificateFields::parse(&der)?, pem })
+        Ok(Stored { fields: CertificateFields::parse(&der)?, pem, revoking_serials: serials_that_revoke(&der)? })
     };
     let certificates = identity::chain(&content).and_then(|chain| chain.into_iter().map(stored).collect());
     certificates.map(Some).map_err(|error| damaged(path, &error.to_string()))
@@ -143,7 +164,8 @@ fn damaged(path: &Path, reason: &str) -> Failure {
         .with_detail("Restore the file, or delete it and run `kvorumutl certs create`.")
 }
 
-fn read(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
+/// `None` if the file is missing.
+pub fn read(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
     match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         content => content.map(Some).map_err(|error| file_failure(path, &error)),

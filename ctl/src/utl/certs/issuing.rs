@@ -11,8 +11,8 @@ use aws_lc_rs::digest::{SHA256, digest};
 use kvorum_net::certificate::CertificateFields;
 use kvorum_net::certs_dir::{AUTHORITY_PREFIX, Holder, MEMBER_MARK};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SerialNumber,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber,
 };
 use tokio_rustls::rustls::pki_types::DnsName;
 
@@ -35,7 +35,10 @@ pub enum Subject {
     Member {
         hosts: BTreeSet<String>,
     },
-    User,
+    /// The name is the common name. It may differ from the name of the file, which anybody can rename.
+    User {
+        name: String,
+    },
     /// A client that logs in with a password or token.
     Anonymous,
 }
@@ -60,7 +63,7 @@ impl Subject {
                 Self::Member { hosts: names.chain(fields.ip_addresses.iter().map(IpAddr::to_string)).collect() }
             }
             Holder::User(_) if fields.common_name.is_empty() => Self::Anonymous,
-            Holder::User(_) => Self::User,
+            Holder::User(_) => Self::User { name: fields.common_name.clone() },
         }
     }
 
@@ -75,7 +78,7 @@ impl Subject {
     pub fn hosts(&self) -> Vec<String> {
         match self {
             Self::Member { hosts } => hosts.iter().cloned().collect(),
-            Self::User | Self::Anonymous => Vec::new(),
+            Self::User { .. } | Self::Anonymous => Vec::new(),
         }
     }
 }
@@ -116,8 +119,10 @@ impl Authority {
         let is_member = matches!(subject, Subject::Member { .. });
         let names: Vec<String> = subject.hosts().into_iter().chain(is_member.then(|| MEMBER_MARK.to_owned())).collect();
         let mut parameters = CertificateParams::new(names).map_err(|error| to_failure(&error))?;
-        let attribute = if *subject == Subject::User { DnType::CommonName } else { DnType::OrganizationalUnitName };
-        parameters.distinguished_name = distinguished_name(attribute, holder.name());
+        parameters.distinguished_name = match subject {
+            Subject::User { name } => distinguished_name(DnType::CommonName, name),
+            _ => distinguished_name(DnType::OrganizationalUnitName, holder.name()),
+        };
         parameters.is_ca = IsCa::ExplicitNoCa;
         parameters.use_authority_key_identifier_extension = true;
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -125,6 +130,27 @@ impl Authority {
         parameters.extended_key_usages.extend(is_member.then_some(ExtendedKeyUsagePurpose::ServerAuth));
         let certificate = dated(parameters, validity.min(authority_validity))?.signed_by(key, &self.issuer);
         Ok(certificate.map_err(|error| to_failure(&error))?.pem())
+    }
+
+    /// Returns a list of these serial numbers in DER, the only form that etcd reads. It ends with the authority.
+    pub fn revocation_list(&self, serials: &BTreeSet<Vec<u8>>) -> Result<Vec<u8>, Failure> {
+        let issued = SystemTime::now() - BACKDATING;
+        let entry = |serial: &Vec<u8>| RevokedCertParams {
+            serial_number: SerialNumber::from_slice(serial),
+            revocation_time: issued.into(),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let parameters = CertificateRevocationListParams {
+            this_update: issued.into(),
+            next_update: self.end.into(),
+            // No entry is ever removed, so each list of an authority has a higher number than the one before.
+            crl_number: SerialNumber::from(serials.len() as u64),
+            issuing_distribution_point: None,
+            revoked_certs: serials.iter().map(entry).collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        Ok(parameters.signed_by(&self.issuer).map_err(|error| to_failure(&error))?.der().to_vec())
     }
 }
 
