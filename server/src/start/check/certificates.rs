@@ -105,6 +105,7 @@ fn effective(config: &Config, options: &TlsOptions, is_auto: bool, side: &str) -
 /// Loads all TLS files, and warns if the certificate has expired or is not valid yet.
 fn load(options: &TlsOptions, findings: &mut Findings<'_>) -> anyhow::Result<IncomingTls> {
     let incoming = IncomingTls::new(options.clone(), CHECKS)?;
+    incoming.check_revocation_lists().map_err(|error| anyhow::anyhow!("{error}; every connection would be refused"))?;
 
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     if let Some(path) = options.cert_file.as_ref().filter(|_| !options.self_signed)

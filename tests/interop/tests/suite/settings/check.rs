@@ -187,7 +187,15 @@ fn the_check_tries_the_certificates() {
         line.split_whitespace().map(|flag| flag.replace('@', &folder.path().display().to_string())).collect::<Vec<_>>()
     };
     let naming_others = |flags: Vec<String>| [flags, vec!["--peer-cert-allowed-cn=other".to_owned()]].concat();
+    write(folder.path(), "good.crl", authority.revoke(&[1]).0);
+    let with_list = |side: &str, flag: &str, file: &str| {
+        [with(side, "member", "member"), vec![format!("--{flag}-crl-file={}", folder.file(file))]].concat()
+    };
     for (flags, code, beginning, part) in [
+        (with_list("", "client", "good.crl"), 0, "ok certificates", "the files for clients are usable"),
+        (with_list("", "client", "none.crl"), 1, "REFUSED certificates", "none.crl"),
+        (with_list("", "client", "ca.crt"), 1, "REFUSED certificates", "holds no certificate revocation list"),
+        (with_list("peer-", "peer", "none.crl"), 1, "REFUSED certificates", "every connection would be refused"),
         (with("", "member", "member"), 0, "ok certificates", "the files for clients are usable"),
         (with("", "member", "expired"), 1, "REFUSED certificates", "for clients"),
         (with("", "none", "member"), 1, "REFUSED certificates", "none.crt"),
