@@ -4,6 +4,7 @@ use std::io::IsTerminal;
 use std::path::absolute;
 use std::sync::Arc;
 
+use kvorum_base::shell;
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_config::{self as config, Config, Mistake};
 use kvorum_net::certs_dir::{CertsDir, Holder};
@@ -46,7 +47,10 @@ fn tls_flags(config: &Config) -> String {
     let Some(certificate) = &tls.cert_file else { return "--insecure-skip-tls-verify".to_owned() };
     let folder = certificate.parent().map(CertsDir::new);
     match folder.filter(|folder| folder.certificate(&Holder::Member(config.name.clone())) == *certificate) {
-        Some(folder) => format!("--certs-dir {}", absolute(folder.path()).unwrap_or_else(|_| ".".into()).display()),
+        Some(folder) => {
+            let path = absolute(folder.path()).unwrap_or_else(|_| ".".into());
+            format!("--certs-dir {}", shell::word(&path.to_string_lossy()))
+        }
         None if tls.demands_certificates() => "--cacert CA.pem --cert CLIENT.pem --key CLIENT-KEY.pem".to_owned(),
         None => "--cacert CA.pem".to_owned(),
     }
@@ -60,8 +64,8 @@ fn instructions(style: Style, url: &Url, tls_flags: &str, has_console: bool) -> 
     };
     let flags = match is_secure(url) {
         false if matches!(&*endpoint, "http://localhost:2379" | "http://127.0.0.1:2379") => String::new(),
-        false => format!("--endpoints {endpoint} "),
-        true => format!("--endpoints {endpoint} {tls_flags} "),
+        false => format!("--endpoints {} ", shell::word(&endpoint)),
+        true => format!("--endpoints {} {tls_flags} ", shell::word(&endpoint)),
     };
     let console =
         if has_console { format!("See it in a browser:         {endpoint}/console\n") } else { String::new() };
@@ -165,6 +169,7 @@ mod tests {
             ("http://0.0.0.0:2379", ""),
             ("http://10.0.0.1:2379", "--endpoints http://10.0.0.1:2379 "),
             ("https://127.0.0.1:2379", "--endpoints https://127.0.0.1:2379 --cacert CA.pem "),
+            ("http://[::1]:2379", "--endpoints 'http://[::1]:2379' "),
             ("unix:///run/kvorum", "--endpoints unix:///run/kvorum "),
         ] {
             let url = Url::parse(url).expect("a valid URL");
@@ -187,6 +192,8 @@ mod tests {
         assert!(tls_flags(&config).contains(" --cert "));
         config.listen.client_tls.cert_file = Some("/certs/member-default.crt".into());
         assert_eq!(tls_flags(&config), "--certs-dir /certs");
+        config.listen.client_tls.cert_file = Some("/my certs/member-default.crt".into());
+        assert_eq!(tls_flags(&config), "--certs-dir '/my certs'");
     }
 
     #[test]

@@ -39,7 +39,7 @@ impl PendingClientPort {
         info!("ready to serve client requests");
         let endpoints = self.urls.clients.iter().map(Url::to_string).collect::<Vec<_>>().join(",");
         info!(
-            example = %format!("kvorumctl --endpoints {endpoints} put greeting hello"),
+            example = %format!("kvorumctl --endpoints {} put greeting hello", kvorum_base::shell::word(&endpoints)),
             "any etcd client can use this member"
         );
 

@@ -3,7 +3,9 @@
 
 use std::net::IpAddr;
 
+use kvorum_base::golang::printable;
 use kvorum_base::ids::to_hex;
+use kvorum_base::shell;
 use kvorum_base::urls::{Scheme, Url};
 
 use super::cluster::{Cluster, Member};
@@ -89,7 +91,7 @@ pub fn moved(cluster: &Cluster, member: &Member) -> Option<Finding> {
         joined(&member.report.advertised_peer_urls),
         joined(&member.report.listen_peer_urls)
     );
-    let new = new.map_or("URL".to_owned(), |url| plain(url.as_str()));
+    let new = new.map_or("URL".to_owned(), |url| printable(&shell::word(url.as_str())).to_string());
     let update = format!("`kvorumctl member update {} --peer-urls={new}`", to_hex(member.id));
     let remedy = match cluster.leader() {
         Some(_) => format!(
