@@ -99,7 +99,7 @@ pub fn hint_for_taken_address(address: &str, config: &Config) -> String {
 }
 
 /// What to do about a mistake.
-pub fn hint(mistake: &Mistake) -> &'static str {
+pub fn hint(mistake: &Mistake) -> &str {
     match mistake {
         Mistake::UnknownFlag(_) | Mistake::StrayArgument => {
             "`kvorum` alone starts a server; `kvorum --help` lists all flags, which begin with --"
@@ -110,6 +110,11 @@ pub fn hint(mistake: &Mistake) -> &'static str {
         Mistake::PeerUrlNotAdvertised => {
             "set --initial-advertise-peer-urls to the URL that --initial-cluster has for this member"
         }
+        Mistake::ForeignListenHost => {
+            "a --listen- flag takes an IP address of this machine, or 0.0.0.0 for all of them. A host name or a public \
+             address belongs in --initial-advertise-peer-urls and --advertise-client-urls"
+        }
+        Mistake::InitialCluster(remedy) => remedy,
         Mistake::TlsFileMissing => {
             "give each flag for a certificate together with that for its key: --cert-file and --key-file, for peers \
              --peer-cert-file and --peer-key-file. Or make both with `kvorumutl certs create`, and give --certs-dir"

@@ -152,11 +152,11 @@ impl StartError {
     }
 
     fn bootstrap(error: BootstrapError) -> Self {
-        let is_unadvertised = matches!(error, BootstrapError::PeerUrlNotAdvertised { .. });
-        Self {
-            mistake: is_unadvertised.then_some(Mistake::PeerUrlNotAdvertised),
-            ..Self::new("discovery failed", error)
-        }
+        let mistake = match &error {
+            BootstrapError::PeerUrlNotAdvertised { .. } => Some(Mistake::PeerUrlNotAdvertised),
+            other => other.remedy().map(|remedy| Mistake::InitialCluster(remedy.to_owned())),
+        };
+        Self { mistake, ..Self::new("discovery failed", error) }
     }
 
     /// The error for a socket that could not be bound, worded as in Go. `network` is `tcp` or `unix`.
@@ -164,7 +164,7 @@ impl StartError {
         Self {
             text: format!("listen {network} {address}: bind: {}", io_error_text(error)),
             address_in_use: (error.kind() == io::ErrorKind::AddrInUse).then(|| address.to_owned()),
-            mistake: None,
+            mistake: (error.kind() == io::ErrorKind::AddrNotAvailable).then_some(Mistake::ForeignListenHost),
             fault: None,
         }
     }

@@ -5,6 +5,8 @@
 //! from the log, and ignore `--initial-*`. Nothing is written here, and the network is reached only through [`Peers`]
 //! and [`Resolve`].
 
+mod remedies;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -48,8 +50,8 @@ impl InitialCluster {
 
         let parsed = texts.into_iter().map(|(name, urls)| {
             let urls = urls.into_iter().map(Url::parse).collect::<Result<Vec<_>, _>>();
-            let mut urls =
-                urls.map_err(|reason| BootstrapError::Other(format!("error setting up initial cluster: {reason}")))?;
+            let mut urls = urls
+                .map_err(|reason| with_remedy(format!("error setting up initial cluster: {reason}"), remedies::FORM))?;
             urls.sort();
             Ok((name.to_owned(), urls))
         });
@@ -101,10 +103,26 @@ pub enum BootstrapError {
     #[error("--initial-cluster has {missing} but missing from --initial-advertise-peer-urls={advertised} ({reason})")]
     PeerUrlNotAdvertised { missing: String, advertised: String, reason: String },
     /// No configured peer answers, or the cluster has other members than the flags name.
-    #[error("{0}")]
-    UnconfirmedMembers(String),
+    #[error("{reason}")]
+    UnconfirmedMembers { reason: String, remedy: String },
+    #[error("{reason}")]
+    WithRemedy { reason: String, remedy: String },
     #[error("{0}")]
     Other(String),
+}
+
+impl BootstrapError {
+    /// What to do, which etcd's text does not say.
+    pub fn remedy(&self) -> Option<&str> {
+        match self {
+            Self::UnconfirmedMembers { remedy, .. } | Self::WithRemedy { remedy, .. } => Some(remedy),
+            Self::PeerUrlNotAdvertised { .. } | Self::Other(_) => None,
+        }
+    }
+}
+
+fn with_remedy(reason: impl Into<String>, remedy: impl Into<String>) -> BootstrapError {
+    BootstrapError::WithRemedy { reason: reason.into(), remedy: remedy.into() }
 }
 
 fn refuse<T>(reason: impl Into<String>) -> Result<T, BootstrapError> {
@@ -126,7 +144,7 @@ pub async fn plan(
 /// Refuses the start if the cluster has more learners than `--max-learners`.
 pub fn check_learners(learners: usize, max_learners: i64) -> Result<(), BootstrapError> {
     if i64::try_from(learners).unwrap_or(i64::MAX) > max_learners {
-        return refuse("membership: too many learner members in cluster");
+        return Err(with_remedy("membership: too many learner members in cluster", remedies::TOO_MANY_LEARNERS));
     }
     Ok(())
 }
@@ -175,7 +193,8 @@ pub fn configured_members(
 }
 
 fn no_local_member(name: &str) -> BootstrapError {
-    BootstrapError::Other(format!("couldn't find local name {} in the initial cluster configuration", quote(name)))
+    let reason = format!("couldn't find local name {} in the initial cluster configuration", quote(name));
+    with_remedy(reason, remedies::UNLISTED_NAME)
 }
 
 fn assign_ids(config: &InitialCluster, members: &[(String, Vec<Url>)]) -> Result<ConfiguredMembers, BootstrapError> {
@@ -203,7 +222,8 @@ fn check_duplicates(members: &[(String, Vec<Url>)]) -> Result<(), BootstrapError
     if members.iter().flat_map(|(_, urls)| urls).all(|url| seen.insert(url.as_str())) {
         return Ok(());
     }
-    refuse(format!("initial cluster {} has duplicate url", format_initial_cluster(members)))
+    let reason = format!("initial cluster {} has duplicate url", format_initial_cluster(members));
+    Err(with_remedy(reason, remedies::DUPLICATE_URL))
 }
 
 /// Members as etcd writes `--initial-cluster`: pairs of name and URL, sorted.
@@ -248,11 +268,18 @@ fn check_advertised_urls(
 }
 
 /// Requests the member list from one URL after the other, and takes the first answer.
-async fn fetch_members(urls: &[String], timeout: Duration, peers: &impl Peers) -> Result<PeerMembers, &'static str> {
+async fn fetch_members(name: &str, urls: &[String], peers: &impl Peers) -> Result<PeerMembers, BootstrapError> {
+    let unconfirmed = |reason: &str, remedy: String| BootstrapError::UnconfirmedMembers {
+        reason: format!("cannot fetch cluster info from peer urls: {reason}"),
+        remedy,
+    };
+
+    let mut failures = Vec::new();
     for url in urls {
-        match peers.members_of(url, timeout).await {
+        match peers.members_of(url, JOIN_TIMEOUT).await {
             Ok(answer) if answer.members.is_empty() => {
-                return Err("failed to get raft cluster member(s) from the given URLs");
+                let reason = "failed to get raft cluster member(s) from the given URLs";
+                return Err(unconfirmed(reason, remedies::for_empty_list(url)));
             }
             Ok(answer) => return Ok(answer),
             Err(error) => {
@@ -261,10 +288,12 @@ async fn fetch_members(urls: &[String], timeout: Duration, peers: &impl Peers) -
                     error = %error,
                     "failed to get cluster response"
                 );
+                failures.push((url.as_str(), error.to_string()));
             }
         }
     }
-    Err("could not retrieve cluster information from the given URLs")
+    let reason = "could not retrieve cluster information from the given URLs";
+    Err(unconfirmed(reason, remedies::for_silence(name, &failures)))
 }
 
 async fn plan_join(
@@ -280,12 +309,13 @@ async fn plan_join(
     let mut local = assign_ids(config, &members)?;
 
     let urls = local.remote_urls(&config.name);
-    let mut existing = fetch_members(&urls, JOIN_TIMEOUT, peers).await.map_err(|reason| {
-        BootstrapError::UnconfirmedMembers(format!("cannot fetch cluster info from peer urls: {reason}"))
-    })?;
+    let mut existing = fetch_members(&config.name, &urls, peers).await?;
     existing.members.sort_by_key(|member| member.id);
     if let Err(reason) = adopt_cluster_ids(&mut local, &existing.members, resolver) {
-        return Err(BootstrapError::UnconfirmedMembers(format!("error validating peerURLs {existing}: {reason}")));
+        return Err(BootstrapError::UnconfirmedMembers {
+            reason: format!("error validating peerURLs {existing}: {reason}"),
+            remedy: remedies::for_other_members(local.own(&config.name)?, &existing.members),
+        });
     }
 
     let member_id = local.own(&config.name)?.id;
@@ -313,7 +343,7 @@ pub async fn check_admission(
     }
 
     if !is_compatible(members, *member_id, config.request_timeout, peers).await {
-        return refuse("incompatible with current running cluster");
+        return Err(with_remedy("incompatible with current running cluster", remedies::INCOMPATIBLE));
     }
     check_learners(remotes.iter().filter(|member| member.is_learner).count(), config.max_learners)
 }

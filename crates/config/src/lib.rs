@@ -102,6 +102,10 @@ pub enum Mistake {
     StrayArgument,
     ClientUrlNotAdvertised,
     PeerUrlNotAdvertised,
+    /// A listen URL has a host name, or an address that this machine lacks.
+    ForeignListenHost,
+    /// The flags do not describe a cluster that this member can found or join. The text says what to do.
+    InitialCluster(String),
     /// A port with TLS lacks its certificate or key.
     TlsFileMissing,
 }

@@ -104,7 +104,8 @@ fn check_listen_urls(flag: &str, listen_urls: &[Url]) -> Result<(), ConfigError>
             continue;
         }
         if !url.is_bindable() {
-            return error(format!("expected IP in URL for binding ({url})"));
+            let message = format!("expected IP in URL for binding ({url})");
+            return Err(ConfigError { message, mistake: Some(Mistake::ForeignListenHost) });
         }
         if url.port().is_none() && !url.port_text().is_empty() {
             return error(format!("listen tcp: address {}: invalid port", url.port_text()));

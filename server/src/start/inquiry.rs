@@ -98,7 +98,7 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
     let decide = async || {
         let plan = bootstrap::plan(&cluster, &peers, &SystemResolver).await.map_err(|error| {
             // The flags of a member that has lost its disk may be older than its cluster. A repair does not need them.
-            let may_be_loss = matches!(error, BootstrapError::UnconfirmedMembers(_)) && config.cluster.auto_repair;
+            let may_be_loss = matches!(error, BootstrapError::UnconfirmedMembers { .. }) && config.cluster.auto_repair;
             StartError::bootstrap(error).caused_by(may_be_loss.then_some(DataFault::Other))
         })?;
         let (mut evidence, others) = evidence_of_plan(config, &plan);

@@ -246,6 +246,27 @@ fn clusters_that_cannot_be_joined() {
 }
 
 #[test]
+fn a_refused_join_names_its_remedy() {
+    let remedy = |line: &str, peers: &Answers| {
+        let error = run(plan(&flags(line), peers, &Names(&[]))).expect_err(line);
+        error.remedy().expect("a remedy").to_owned()
+    };
+    let right = "`--initial-cluster m1=http://127.0.0.1:24512,m0=http://127.0.0.1:24511`";
+    for (line, peers, part) in [
+        (format!("{JOIN},m2=http://127.0.0.1:24513"), cluster(24512), right),
+        (JOIN.to_owned(), cluster(24513), "`kvorumctl member add m1 --learner --peer-urls=http://127.0.0.1:24512`"),
+        (JOIN.to_owned(), Answers::default(), "(http://127.0.0.1:24511: connection refused)"),
+        (JOIN.replace("http:", "https:"), Answers::default(), "--members m1=ADDRESS"),
+        (JOIN.replace("m0=http://127.0.0.1:24511,", ""), Answers::default(), "leave out --initial-cluster-state"),
+        (JOIN.replace("m1=", "M1="), Answers::default(), "set --name"),
+        (JOIN.replace("m0=http://", "m0="), Answers::default(), "with scheme and port"),
+    ] {
+        let remedy = remedy(&line, &peers);
+        assert!(remedy.contains(part), "{line}: {remedy}");
+    }
+}
+
+#[test]
 fn learners_are_limited() {
     assert_eq!((check_learners(2, 2), check_learners(2, 1).is_err()), (Ok(()), true));
 }

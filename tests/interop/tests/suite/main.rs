@@ -28,6 +28,7 @@ mod tls;
 // The machines, certificates and files of etcd's users.
 mod certificates;
 mod containers;
+mod machines;
 mod networks;
 mod settings;
 
