@@ -5,8 +5,10 @@
 #
 #   migrate.sh check                              wait until the cluster is whole
 #   migrate.sh in-place STOP START [CHECK]        stop a member, start the other program on its data
-#   migrate.sh add NAME PEER_URL START [CHECK]    add a member, start it, make it a voter
+#   migrate.sh add NAME PEER_URL START [CHECK]    add a member, start it, make it a voter; repeat it to continue
 #   migrate.sh remove NAME STOP                   hand leadership on if NAME has it, stop it, remove it from the cluster
+#
+# A member that was added but never started has no name: give its peer URL to `remove`.
 #
 # STOP, START and CHECK are shell commands, e.g. "ssh m1 systemctl stop etcd". CHECK runs `kvorum --check` with the member's
 # flags on its machine; if it fails, nothing is changed. On the way back to etcd, CHECK is `true`. START and CHECK of `add`
@@ -34,18 +36,29 @@ ask() {
     env -u ETCDCTL_ENDPOINTS -u KVORUMCTL_ENDPOINTS "$ctl" --endpoints="$endpoints" "$@"
 }
 
-# The client URLs of the members in a list, but for the one called $2.
+# The list of members $1 without the one that has the name or the peer URLs $2.
+without() {
+    awk -F', ' -v member="$2" 'member == "" || ($3 != member && $4 != member)' <<<"$1"
+}
+
+# Column $3 of the member in the list $1 that has the name or the peer URLs $2.
+cell() {
+    awk -F', ' -v member="$2" -v column="$3" 'member != "" && ($3 == member || $4 == member) { print $column }' <<<"$1"
+}
+
+# The client URLs of the members in a list.
 endpoints() {
-    awk -F', ' -v name="$2" '$3 != name { printf "%s%s", comma, $5; comma = "," }' <<<"$1"
+    awk -F', ' '{ printf "%s%s", comma, $5; comma = "," }' <<<"$1"
 }
 
 # Fails and says what is wrong, unless the cluster is whole: every member started, votes, is healthy and without an alarm, all
-# follow one leader, and at the newest revision that any of them knows all of them hold the same. The one called $1 may be
-# stopped.
+# follow one leader, and at the newest revision that any of them knows all of them hold the same. The member with the name or
+# the peer URLs $1 may be in any state.
 whole() {
     local members others statuses revision hashes
     members=$("$ctl" member list 2>&1) || { echo "no list of members: $members"; return 1; }
-    others=$(endpoints "$members" "${1:-}")
+    members=$(without "$members" "${1:-}")
+    others=$(endpoints "$members")
     if grep -q ', unstarted, ' <<<"$members"; then echo "a member was never started: $members"; return 1; fi
     if grep -q ', true$' <<<"$members"; then echo "a member is a learner: $members"; return 1; fi
     statuses=$(ask "$others" endpoint status -w fields 2>&1) || { echo "a member has no status: $statuses"; return 1; }
@@ -104,9 +117,9 @@ members() {
     echo "$answer"
 }
 
-# Column $2 of the member called $1.
+# Column $2 of the member that has the name or the peer URLs $1.
 member() {
-    members | awk -F', ' -v name="$1" -v column="$2" '$3 == name { print $column }'
+    cell "$(members)" "$1" "$2"
 }
 
 # Which program answers at the client URL $1. Both report a version of etcd, but only Kvorum has `top` and metrics of its own.
@@ -133,15 +146,15 @@ programs() {
     done < <(awk -F', ' '{ print $1, $5 }' <<<"$list" | sort)
 }
 
-# Prints the members that run another program than in $1, and fails if there is none.
+# Prints the members that run another program than in $1, and fails if there is none. Another version is no other program.
 changed_programs() {
     local now
     now=$(programs) || return 1
-    grep -vxF "$1" <<<"$now" || { echo "every member runs the same program as before: see STOP and START"; return 1; }
+    grep -vF "$(cut -d' ' -f1-4 <<<"$1")" <<<"$now" || { echo "every member runs the same program as before: see STOP and START"; return 1; }
 }
 
 statuses() {
-    await ask "$(endpoints "$(members)" "")" endpoint status -w fields
+    await ask "$(endpoints "$(members)")" endpoint status -w fields
     echo "$answer"
 }
 
@@ -196,19 +209,35 @@ add_learner() {
     grep -qF ", $1," <<<"$list" || "$ctl" member add "$2" --learner --peer-urls="$1"
 }
 
+# Whether the member with the peer URLs $1 runs. A learner refuses a login, which is an answer too.
+runs() {
+    local urls said
+    urls=$(member "$1" 5)
+    [[ -n $urls ]] || return 1
+    said=$(ask "${urls%%,*}" endpoint status 2>&1) || [[ $said == *"not supported for learner"* ]]
+}
+
+# An earlier run may have ended after any step, so each step first looks whether it is done.
 add() {
-    local name=$1 peer_url=$2 id
-    check
+    local name=$1 peer_url=$2 listed_name listed_url
+    await whole "$peer_url"
+    listed_name=$(member "$peer_url" 3)
+    listed_url=$(member "$name" 4)
+    if [[ ${listed_name:-$name} != "$name" || ${listed_url:-$peer_url} != "$peer_url" ]]; then
+        echo "migrate.sh: another member has the name $name or the peer URL $peer_url; nothing was changed" >&2
+        exit 1
+    fi
     # The new member is not in the list yet, or without its name if an earlier run has added it.
     INITIAL_CLUSTER=$(members | awk -F', ' -v url="$peer_url" -v name="$name" '
         $4 != url { n = split($4, urls, ","); for (i = 1; i <= n; i++) printf "%s=%s,", $3, urls[i] }
         END { n = split(url, urls, ","); for (i = 1; i <= n; i++) printf "%s=%s%s", name, urls[i], i < n ? "," : "" }')
     export NAME=$name INITIAL_CLUSTER
-    check_member "$4"
-    await add_learner "$peer_url" "$name"
-    id=$(members | awk -F', ' -v url="$peer_url" '$4 == url { print $1 }')
-    operate "starting $name" "$3"
-    await promote "$id"
+    if ! runs "$peer_url"; then
+        check_member "$4"
+        await add_learner "$peer_url" "$name"
+        operate "starting $name" "$3"
+    fi
+    await promote "$(member "$peer_url" 1)"
     check
 }
 
@@ -219,12 +248,13 @@ promote() {
     ! grep -q "^$1,.*, true$" <<<"$list" || "$ctl" member promote "$1"
 }
 
-# Hands leadership on if the member called $1 has it.
+# Hands leadership on if the member with the name or the peer URLs $1 has it.
 hand_on_leadership() {
-    local list id statuses heir
+    local list id others statuses heir
     list=$("$ctl" member list 2>&1) || { echo "$list"; return 1; }
-    id=$(awk -F', ' -v name="$1" '$3 == name { print $1 }' <<<"$list")
-    statuses=$(ask "$(endpoints "$list" "$1")" endpoint status -w fields 2>&1) || { echo "no status: $statuses"; return 1; }
+    id=$(cell "$list" "$1" 1)
+    others=$(endpoints "$(without "$list" "$1")")
+    statuses=$(ask "$others" endpoint status -w fields 2>&1) || { echo "no status: $statuses"; return 1; }
     [[ $(printf '%x' "$(values Leader "$statuses")") == "$id" ]] || return 0
     heir=$(awk -F', ' -v id="$id" '$1 != id { print $1; exit }' <<<"$list")
     ask "$(awk -F', ' -v id="$id" '$1 == id { print $5 }' <<<"$list")" move-leader "$heir"
@@ -232,10 +262,10 @@ hand_on_leadership() {
 
 remove() {
     local name=$1 stop=$2 id
-    # It may have been stopped before.
+    # It may have been stopped before, or be the learner of an `add` that is abandoned.
     await whole "$name"
     id=$(member "$name" 1)
-    [[ -n $id ]] || { echo "migrate.sh: no member is called $name" >&2; exit 1; }
+    [[ -n $id ]] || { echo "migrate.sh: no member has the name or the peer URL $name" >&2; exit 1; }
     await hand_on_leadership "$name"
     # A member that stops answers first what it was asked; one that is removed breaks off. But of two, one alone could not
     # remove the other.

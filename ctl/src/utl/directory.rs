@@ -38,7 +38,8 @@ pub(super) const MIGRATE_FLAGS: &[Flag] = &[MIGRATE_DIRECTORY, TARGET_VERSION, F
 
 const EXPORT_DIRECTORY: Flag = Flag::text("data-dir", "data directory of the stopped member (required)");
 const EXPORT_WAL: Flag = Flag::text("wal-dir", "its log directory, if it was started with --wal-dir");
-const EXPORT_TARGET: Flag = Flag::text("to", "new data directory to write, for etcd 3.7 (required)");
+const EXPORT_TARGET: Flag =
+    Flag::text("to", "new data directory to write, for etcd of the cluster's version (required)");
 pub(super) const EXPORT_FLAGS: &[Flag] = &[EXPORT_DIRECTORY, EXPORT_WAL, EXPORT_TARGET];
 
 pub(super) fn required<'p>(parsed: &'p Parsed, flags: &[&Flag]) -> Result<Vec<&'p str>, Failure> {
@@ -161,6 +162,7 @@ pub(super) fn export(parsed: &Parsed) -> Result<String, Failure> {
             ("to", target.to_owned()),
             ("consistent-index", exported.consistent_index.to_string()),
             ("db-size-bytes", exported.file_bytes.to_string()),
+            ("storage-version", exported.storage_version),
         ],
     );
     Ok(String::new())

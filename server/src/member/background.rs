@@ -96,6 +96,10 @@ impl BackendThread {
     fn finish(&mut self) -> Result<(), Fatal> {
         match self.downgrade_at_stop() {
             Downgrade::None => self.commit(),
+            Downgrade::Unneeded { version } => {
+                give_back::mention_export(&version);
+                self.commit()
+            }
             Downgrade::Pending { target } => {
                 give_back::warn_of_pending_downgrade(&target);
                 self.commit()

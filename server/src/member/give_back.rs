@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_disk::directory::{self, GiveBack, MemberPaths};
 use kvorum_disk::{LmdbBackend, RealFileSystem};
+use kvorum_store::version::{CLUSTER_VERSION_MAX, FIRST_STORAGE_VERSION};
 use kvorum_store::{Membership, Version};
 
 use crate::service_manager;
@@ -18,6 +19,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 pub enum Downgrade {
     /// There is no downgrade.
     None,
+    /// There is no downgrade, but the cluster still has this older version, as halfway through a migration. A stop
+    /// converts nothing, because most stops are restarts.
+    Unneeded { version: Version },
     /// The cluster is being downgraded to this version, but still has a newer one, so etcd would refuse the data.
     Pending { target: String },
     /// The cluster version has been lowered to `target`, so members can be replaced by etcd of that version.
@@ -27,10 +31,11 @@ pub enum Downgrade {
 impl Downgrade {
     pub fn of(membership: &Membership) -> Self {
         let downgrade = &membership.downgrade;
-        if !downgrade.enabled {
-            return Self::None;
-        }
         let cluster = membership.cluster_version.as_deref().and_then(|text| text.parse::<Version>().ok());
+        if !downgrade.enabled {
+            let older = cluster.filter(|cluster| (FIRST_STORAGE_VERSION..CLUSTER_VERSION_MAX).contains(cluster));
+            return older.map_or(Self::None, |version| Self::Unneeded { version });
+        }
         match downgrade.target_version.parse::<Version>() {
             Ok(target) if cluster.is_some_and(|cluster| cluster.cluster() == target.cluster()) => {
                 Self::Ready { target }
@@ -82,6 +87,15 @@ pub fn give_back(backend: &LmdbBackend, places: &MemberPaths, target: &Version) 
     }
 }
 
+/// Names the way back to etcd for a cluster that cannot be downgraded, because it has the older version already.
+pub fn mention_export(version: &Version) {
+    tracing::info!(
+        cluster_version = version.major_minor_text(),
+        "the data directory remains Kvorum's: to go back to etcd of the cluster's version, run `kvorumutl export`, and \
+         start etcd on the exported directory"
+    );
+}
+
 /// Explains why a stop did not convert the directory.
 pub fn warn_of_pending_downgrade(target: &str) {
     tracing::warn!(
@@ -106,7 +120,8 @@ mod tests {
         for (membership, expected) in [
             (membership(false, "", Some("3.7.0")), Downgrade::None),
             // Cancelled, or a cluster that also has members of etcd 3.6.
-            (membership(false, "", Some("3.6.0")), Downgrade::None),
+            (membership(false, "", Some("3.6.0")), Downgrade::Unneeded { version: Version::of(3, 6) }),
+            (membership(false, "", Some("3.0.0")), Downgrade::None),
             (membership(true, "3.6.0", Some("3.7.0")), pending("3.6.0")),
             (membership(true, "3.6.0", None), pending("3.6.0")),
             (membership(true, "?", Some("3.6.0")), pending("?")),

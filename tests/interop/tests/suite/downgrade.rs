@@ -10,8 +10,8 @@ use kvorum_client::{Client, Config};
 use kvorum_interop::load;
 use kvorum_testkit::ports::free_url;
 use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS, cluster_version};
-use kvorum_testkit::tools;
 use kvorum_testkit::wait::until;
+use kvorum_testkit::{command, tools};
 
 /// The log line after which members can be replaced, the same as etcd's.
 const READY: &str = "The server is ready to downgrade";
@@ -165,6 +165,51 @@ async fn a_cluster_goes_back_member_by_member() {
         }
     })
     .await;
+}
+
+/// Halfway through a migration from etcd 3.6, the cluster version is still 3.6, so there is nothing to downgrade.
+#[tokio::test]
+async fn a_migration_from_etcd_36_is_abandoned_by_an_export() {
+    let Some([kvorum, etcd_36]) = programs() else { return };
+    let flags = ["--snapshot-count=50", "--snapshot-catchup-entries=10", QUICK_ELECTIONS];
+    let mut cluster = Cluster::bootstrap(&[&etcd_36; 3], &flags).await;
+    wait_for_version(&cluster.members[0], "3.6.0").await;
+    for index in [0, 1] {
+        cluster.members[index].stop();
+        restart_as(&mut cluster.members[index], &kvorum.binary);
+    }
+    // The first member leads, and the second catches up after a stop.
+    cluster.move_leader(0).await;
+    cluster.members[1].stop();
+    load::run(&[cluster.members[0].url().to_owned()], 1, 200).await;
+    restart_as(&mut cluster.members[1], &kvorum.binary);
+    cluster.agree().await;
+
+    for member in &cluster.members {
+        let mut enable = command::kvorumctl();
+        enable.args(["--endpoints", member.url(), "downgrade", "enable", "3.6"]);
+        command::finish_in_background(enable).await.check(1, &["`kvorumutl export`"]);
+    }
+    cluster.members[1].stop();
+    assert!(cluster.members[1].log().contains("run `kvorumutl export`"));
+    go_back_by_export(&mut cluster.members[1], &etcd_36.binary);
+    cluster.agree().await;
+
+    // Neither a crash nor a mistaken start of etcd on Kvorum's directory blocks the way back.
+    cluster.members[0].kill();
+    cluster.members[0].set_program(&etcd_36.binary, &[]);
+    cluster.members[0].restart().expect_err("the directory is Kvorum's");
+    go_back_by_export(&mut cluster.members[0], &etcd_36.binary);
+    cluster.leader().await;
+    load::run(&cluster.urls(), 2, 200).await;
+    cluster.agree().await;
+}
+
+fn go_back_by_export(member: &mut Member, etcd: &Path) {
+    let [data, exported, old] = ["data", "exported", "old"].map(|name| member.folder().file(name));
+    tools::run(command::kvorumutl().args(["export", "--data-dir", &data, "--to", &exported])).expect("an export");
+    std::fs::rename(&data, old).and_then(|()| std::fs::rename(exported, &data)).expect("the folders are renamed");
+    restart_as(member, etcd);
 }
 
 /// A member that survived alone founds a new cluster from its data, and goes back to etcd with the same flags.

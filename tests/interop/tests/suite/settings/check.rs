@@ -321,6 +321,35 @@ fn the_migration_script_runs_the_check_first() {
 }
 
 #[test]
+fn the_migration_script_continues_or_abandons_an_addition() {
+    let Some(_bash) = tools::or_skip(tools::program("bash")) else { return };
+    let member = Member::start(&tools::kvorum(), &["--strict-reconfig-check=false"]).expect("the member starts");
+    let mut new = Member::prepare(&tools::kvorum(), &[]);
+    "new".clone_into(&mut new.name);
+    let url = new.peer_url().to_owned();
+    let run = |arguments: &[&str]| {
+        let mut script = command::of(&tools::workspace_root().join("docs/migrate.sh"));
+        script.args(arguments).env("MIGRATE_CTL", tools::kvorumctl()).env("ETCDCTL_ENDPOINTS", member.url());
+        command::finish(script, "")
+    };
+    let add_with_failing_start = |name: &str| run(&["add", name, &url, "echo STARTED; exit 1", "true"]);
+
+    add_with_failing_start("new").check(1, &["STARTED"]);
+    run(&["remove", &url, "true"]).check(0, &["the cluster is whole"]);
+
+    for _ in 0..2 {
+        add_with_failing_start("new").check(1, &["STARTED"]);
+    }
+    new.set_initial_cluster(kvorum_testkit::process::initial_cluster([&member, &new]), true);
+    new.restart().expect("the learner starts");
+    add_with_failing_start("other").check(1, &["another member has the name"]);
+    // The member runs, first as a learner and then as a voter, so the script does not start it.
+    for _ in 0..2 {
+        add_with_failing_start("new").check(0, &["the cluster is whole"]);
+    }
+}
+
+#[test]
 fn the_migration_script_asks_a_person_before_it_goes_on_without_a_check() {
     let Some(_bash) = tools::or_skip(tools::program("bash")) else { return };
     let member = Member::start(&tools::kvorum(), &[]).expect("the member starts");
@@ -365,6 +394,7 @@ async fn a_migration_step_needs_the_same_member_the_other_program_and_the_data()
     let Some(_tools) = tools::or_skip(tools::program("bash").and(tools::program("curl"))) else { return };
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let Some(etcdctl) = tools::or_skip(tools::etcdctl()) else { return };
+    let Some(older_etcd) = tools::or_skip(tools::previous_etcd()) else { return };
     let kvorum = tools::kvorum();
     for tool in [tools::kvorumctl(), etcdctl] {
         let folder = Folder::new();
@@ -373,6 +403,7 @@ async fn a_migration_step_needs_the_same_member_the_other_program_and_the_data()
         migrate_in_place(&tool, &etcd, &kvorum, &empty).await.check(1, &["went back from 2 to 1"]);
         migrate_in_place(&tool, &etcd, &kvorum, &other).await.check(1, &["not the same members"]);
         migrate_in_place(&tool, &etcd, &etcd, &[]).await.check(1, &["runs the same program as before"]);
+        migrate_in_place(&tool, &older_etcd, &etcd, &[]).await.check(1, &["runs the same program as before"]);
         migrate_in_place(&tool, &etcd, &kvorum, &[]).await.check(0, &["now runs Kvorum"]);
     }
 }
