@@ -86,6 +86,16 @@ impl Source {
         self.choose_for(wanted, None).await
     }
 
+    /// As [`Self::choose`], for a caller that restores the point next, and so finds any damage before it.
+    pub async fn choose_to_restore(&self, wanted: &Wanted) -> Result<Point, Failure> {
+        if wanted.at == At::Latest
+            && let Some(chosen) = self.archive.latest_by_header(wanted.timeline).await
+        {
+            return Ok(announce(&chosen, wanted));
+        }
+        self.choose(wanted).await
+    }
+
     /// If several timelines could be meant, and this cluster wrote one of them, takes that.
     pub async fn choose_for(&self, wanted: &Wanted, cluster_id: Option<u64>) -> Result<Point, Failure> {
         let mut chosen = self.archive.choose(wanted.at, wanted.timeline).await;
@@ -94,13 +104,10 @@ impl Source {
         {
             chosen = self.archive.choose(wanted.at, Some(own.number)).await;
         }
-        let chosen = match chosen {
-            Ok(chosen) => chosen,
-            Err(error) => return Err(self.failure_with(&error, wanted.flags, &self.refused_offers(&error).await)),
-        };
-        eprintln!("--{}: chose {}", wanted.flags.0.name, point_text(&chosen.point));
-        eprint!("{}", warnings(&chosen, wanted, SystemTime::now()));
-        Ok(chosen.point)
+        match chosen {
+            Ok(chosen) => Ok(announce(&chosen, wanted)),
+            Err(error) => Err(self.failure_with(&error, wanted.flags, &self.refused_offers(&error).await)),
+        }
     }
 
     /// The points that an error takes from headers may have been pruned, or lack a full copy.
@@ -174,6 +181,13 @@ impl Source {
 
 fn offer(what: &str, point: &Point, flags: (&Flag, &Flag)) -> String {
     format!("{what} is {}:\n  {}", point_text(point), arguments_with(point, flags))
+}
+
+/// Says on standard error which point was chosen, and what speaks against it.
+fn announce(chosen: &Chosen, wanted: &Wanted) -> Point {
+    eprintln!("--{}: chose {}", wanted.flags.0.name, point_text(&chosen.point));
+    eprint!("{}", warnings(chosen, wanted, SystemTime::now()));
+    chosen.point
 }
 
 /// Lines that say why the point may be another than the wanted one, and name those around it.

@@ -44,7 +44,7 @@ pub(super) fn restore(parsed: &Parsed, bump: Option<u64>) -> Result<String, Fail
     let source = Source::open(parsed)?;
     let wanted = Wanted::read(parsed, &AT, &TIMELINE)?;
     block_on(async {
-        let point = source.choose(&wanted).await?;
+        let point = source.choose_to_restore(&wanted).await?;
         let revision = match bump {
             Some(bump) => new_member::add_to_revision(point.revision, bump)?,
             None => raised_revision(&source).await?,

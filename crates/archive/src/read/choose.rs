@@ -80,6 +80,24 @@ impl Archive {
         }
     }
 
+    /// The point that [`At::Latest`] means, according to the header of the last segment. `None` if anything about the
+    /// archive is unusual, so that only [`Self::choose`] can tell.
+    ///
+    /// This saves a restore from reading and hashing all segments twice. The restore itself still finds any damage.
+    pub async fn latest_by_header(&self, timeline: Option<u32>) -> Option<Chosen> {
+        let all = catalog::describe_all(&*self.objects).await.ok()?;
+        let described = match timeline {
+            Some(number) => all.iter().find(|described| described.timeline.number == number)?,
+            None => select(&all, At::Latest).ok()?,
+        };
+
+        let is_covered = |last: &Point| described.timeline.first.is_some_and(|first| first.rank() <= last.rank());
+        let point =
+            described.timeline.last.filter(|last| is_covered(last) && described.timeline.problems.is_empty())?;
+        let doubts = doubts(At::Latest, &point, None, &described.jumps);
+        Some(Chosen { point, doubts, next: None, others: Vec::new(), last: Some(point) })
+    }
+
     /// Finds the point that `at` means in one timeline.
     ///
     /// After a clock was set back, a time can match several points. The best match is the point that, together with its
