@@ -51,12 +51,15 @@ impl Generation {
         mut seen: Option<&'s mut Totals>,
     ) -> Result<impl Iterator<Item = Result<Record<'t>, BackendError>> + use<'t, 's>, BackendError> {
         let records = self.trees.database(tree).range(transaction, range).map_err(|error| self.error("read", error))?;
+        let lowest =
+            if let (Bound::Included(from) | Bound::Excluded(from), _) = range { from.to_vec() } else { Vec::new() };
         let mut previous_key: Option<&[u8]> = None;
         let mut next = move |record: heed::Result<Record<'t>>| {
             let record @ (key, _) = record.map_err(|error| self.error("read", error))?;
             let Some(value) = self.verified(tree, record, seen.as_deref_mut())? else { return Ok(None) };
             // An outdated page has valid records, but often those of another part of the tree.
-            if previous_key.replace(key).is_some_and(|previous| previous >= key) {
+            let previous = previous_key.replace(key);
+            if previous.map_or_else(|| key < &lowest[..], |previous| previous >= key) {
                 return Err(self.damaged(Flaw::Bucket { name: tree.name() }));
             }
             Ok(Some((key, value)))
