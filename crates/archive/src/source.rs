@@ -1,6 +1,6 @@
 //! Reads a member's backend for the archive. Transactions are short, and the member commits and compacts between them.
 
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use kvorum_api::{LogIndex, Term};
@@ -33,7 +33,17 @@ pub(crate) struct View {
 }
 
 impl View {
-    pub(crate) fn read(backend: &dyn Backend) -> Result<Self, BackendError> {
+    pub(crate) fn read(member: &dyn Member) -> Result<Self, BackendError> {
+        let stored = member.reader().stored_revision();
+        let view = Self::of(member.backend())?;
+        // A damaged last page can hide the newest records.
+        if view.revision < stored && member.backend().suspect_loss() {
+            return Err(BackendError(format!("the database ends at revision {}, but had {stored}", view.revision)));
+        }
+        Ok(view)
+    }
+
+    pub(crate) fn of(backend: &dyn Backend) -> Result<Self, BackendError> {
         in_transaction(backend, |transaction| {
             let Position { index, compacted } = Position::within(transaction)?;
             let term = fetch(transaction, meta::TERM, meta::parse_number)?.unwrap_or(0);
@@ -112,23 +122,6 @@ pub(crate) fn scan(
     })
 }
 
-/// Checks that scans which have found `found` records in `revisions` have missed none. A disk that returns an outdated
-/// page hides records, although all records that were read are valid.
-///
-/// Call this after the scans. A compaction drops revisions from the member's index before it removes their records, so
-/// the index never has more than an earlier scan should have found.
-pub(crate) fn check_complete(
-    member: &dyn Member,
-    revisions: &RangeInclusive<i64>,
-    found: u64,
-) -> Result<(), BackendError> {
-    let expected = member.reader().count_revisions(revisions);
-    if found < expected && member.backend().suspect_loss() {
-        return Err(BackendError(format!("the database has only {found} of the {expected} revisions in its index")));
-    }
-    Ok(())
-}
-
 /// The revisions that a full copy has, as hashes of eight bytes. Their number would not do: a compaction drops revisions
 /// from the index that were copied before, and that would make up for hidden ones.
 #[derive(Default)]
@@ -143,7 +136,11 @@ impl CopiedRevisions {
         self.0.push(Self::hash(revision));
     }
 
-    /// Checks that the copy has every revision up to `last` that the index lists; see [`check_complete`].
+    /// Checks that the copy has every revision up to `last` that the index lists. A disk that returns an outdated
+    /// page hides records, although all records that were read are valid.
+    ///
+    /// Call this after the scans. A compaction drops revisions from the index before it removes their records, so the
+    /// index never has more than an earlier scan should have found.
     pub(crate) async fn check_complete(mut self, member: &dyn Member, last: i64) -> Result<(), BackendError> {
         self.0.sort_unstable();
         let mut missing = None;

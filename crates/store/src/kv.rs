@@ -3,7 +3,7 @@
 //! The index (key → revisions) is in memory. It also holds current values, as far as the memory budget allows. All
 //! other values are read from the overlay of uncommitted changes, or from the backend.
 
-mod change_counts;
+pub mod change_counts;
 pub(crate) mod compaction;
 pub(crate) mod compare;
 mod encoded_keys;

@@ -51,6 +51,7 @@ pub use decode::{
 pub use error::{ApplyError, ApplyFailure, HistoryError, OpenError, ReadError, RecordError};
 pub use event::{Event, EventBatch, EventKind, OmittedDeletions, Previous};
 pub use keyspace::membership_v2::membership_v2_json;
+pub use kv::change_counts::Census;
 pub use kv::compaction::{CompactionStep, HashJob};
 pub use kv::folder::{Folder, FolderItem, FolderQuery};
 pub use kv::hash::{FinishedHash, HASH_STEP_RECORDS, HashKv};

@@ -1,6 +1,5 @@
 //! Read access to the store while it changes. A reader is cheap to clone and can be used from any thread.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +10,9 @@ use crate::auth::{Access, AuthState, Caller};
 use crate::backend::BackendError;
 use crate::error::{HistoryError, ReadError};
 use crate::event::checked_key_of;
+use crate::kv::change_counts::Census;
 use crate::kv::folder::{Folder, FolderQuery, list_folder};
-use crate::kv::hash::{FinishedHash, HashKv, count_revisions, hash_all, hash_kv, visit_revisions};
+use crate::kv::hash::{FinishedHash, HashKv, hash_all, hash_kv, visit_revisions};
 use crate::kv::history::{PastEvents, check_not_compacted, history};
 use crate::kv::key_entry::KeyRevision;
 use crate::kv::overlay::Chunk;
@@ -139,9 +139,18 @@ impl Reader {
         revisions
     }
 
-    /// How many puts and deletes the index has with a revision in `revisions`. Visits every key.
-    pub fn count_revisions(&self, revisions: &RangeInclusive<i64>) -> u64 {
-        count_revisions(&self.shared, revisions)
+    /// Checks that a scan of the backend, which has passed all revisions below `until`, has found exactly the records that
+    /// the index has for them. A damaged or outdated page can hide records, although all that were read are valid.
+    pub fn check_census(&self, census: &mut Census, until: i64) -> Result<(), BackendError> {
+        census.compare(self.shared.index.read().changes(), until);
+        census.check(&*self.shared.backend)
+    }
+
+    /// A revision up to which the backend has certainly committed all changes.
+    pub fn stored_revision(&self) -> i64 {
+        let current = self.revision();
+        let uncommitted = self.shared.overlay.read().from(Revision::default(), 1);
+        uncommitted.first().map_or(current, |first| current.min(first.revision.main - 1))
     }
 
     /// Passes the revisions that the index has for the next keys from `from` on to `visit`. Returns the key to continue

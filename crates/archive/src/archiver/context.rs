@@ -298,7 +298,7 @@ impl Context {
             self.member.request_commit();
             self.member.sleep(PAUSE * 10).await;
         }
-        View::read(self.member.backend())
+        View::read(&*self.member)
     }
 
     /// The term and fingerprint of an applied entry.

@@ -62,8 +62,9 @@ pub(super) async fn write_copy(
     for position in (0..bounds.len() - 1).rev() {
         let mut body = Vec::new();
         let put = |revision: Revision, tombstone, value: &[u8]| {
-            // An outdated page can have a value whose tombstone a compaction has removed.
-            if revision.main > view.compacted || reader.lists_record(revision, value) {
+            // An outdated page can have a value whose tombstone a compaction has removed. Every tombstone is copied: a
+            // running compaction may drop it from the index just after its value was copied.
+            if tombstone || revision.main > view.compacted || reader.lists_record(revision, value) {
                 copied.add(revision);
                 put_revision(revision, tombstone, value, &mut body);
             }
@@ -78,7 +79,7 @@ pub(super) async fn write_copy(
     if context.member.leading_term() != Some(session.term) {
         return Err(Stop::Outdated);
     }
-    copied.check_complete(&*context.member, view.revision.max(anchor.end.revision)).await?;
+    copied.check_complete(&*context.member, view.revision).await?;
 
     // A later compaction shows in the index before it does in the backend.
     let is_compacted_further = after.compacted != view.compacted || reader.compact_revision() > view.compacted;

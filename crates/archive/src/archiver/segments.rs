@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kvorum_api::{LogIndex, Term};
 use kvorum_base::clock::MemberTime;
-use kvorum_store::{Operation, Revision};
+use kvorum_store::{Census, Operation, Revision};
 
 use super::context::{Context, PAUSE, Stop, Task};
 use super::dating::Timestamper;
@@ -170,18 +170,22 @@ impl<'a> SegmentWriter<'a> {
         let before = self.next.end;
         let inexact = Point { time: context.now(), is_exact: false, ..before };
 
-        self.check_complete(before.revision, view.revision).await?;
-
+        let mut census = Census::beginning_at(before.revision + 1);
         let mut from = Some(Revision::after(before.revision));
         let mut main = before.revision;
         while let Some(first) = from.filter(|first| first.main <= view.revision) {
             let mut records = Vec::new();
-            let keep = |revision, tombstone, value: &[u8]| records.push((revision, tombstone, value.into()));
+            let keep = |revision, tombstone, value: &[u8]| {
+                census.record(revision, tombstone, value);
+                records.push((revision, tombstone, value.into()));
+            };
             let until = Revision::after(view.revision);
             let scanned = source::scan(context.member.backend(), first, until, context.config.object_bytes, keep)?;
             if scanned.compacted >= first.main {
                 return Err(self.stop_at_gap().await);
             }
+            // A segment cannot be taken back, so no entry may end before its revision is known to be complete.
+            context.member.reader().check_census(&mut census, scanned.next.unwrap_or(until).main)?;
 
             for (revision, tombstone, value) in records {
                 if revision.main > main + 1 {
@@ -209,20 +213,6 @@ impl<'a> SegmentWriter<'a> {
         self.end_entry(end, true, true).await?;
         context.member.report(Event::CaughtUp { from_revision: before.revision, to_revision: view.revision });
         Ok(())
-    }
-
-    /// Checks that the backend hides no revision above `after` and up to `last`. This takes a pass of its own, because
-    /// a catch-up writes segments before it has read everything, and a segment cannot be taken back.
-    async fn check_complete(&self, after: i64, last: i64) -> Result<(), Stop> {
-        let Context { member, config, .. } = self.context;
-        let mut found = 0;
-        let mut from = Some(Revision::after(after));
-        while let Some(first) = from {
-            let count = |_, _, _: &[u8]| found += 1;
-            from = source::scan(member.backend(), first, Revision::after(last), config.object_bytes, count)?.next;
-            member.sleep(PAUSE).await;
-        }
-        Ok(source::check_complete(&**member, &(after + 1..=last), found)?)
     }
 
     /// Writes the entries collected so far and stops, because a compaction has passed revisions that are not archived.

@@ -212,7 +212,7 @@ fn commit(backend: &dyn Backend, step: Step) -> Result<(), String> {
 
 fn compare(backend: Arc<dyn Backend>, recorded: &Hashes) -> Result<(), Fault> {
     let unusable = |error: &dyn std::fmt::Display| Fault::Damaged(format!("the restored store fails: {error}"));
-    let view = View::read(&*backend).map_err(|error| unusable(&error))?;
+    let view = View::of(&*backend).map_err(|error| unusable(&error))?;
     let (_writer, reader) = open_store(backend).map_err(|error| unusable(&error))?;
     let mut hasher = KeyHasher::new(&reader, 0).map_err(|error| unusable(&error))?;
     while hasher.step().map_err(|error| unusable(&error))? {}

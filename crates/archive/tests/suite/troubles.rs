@@ -225,11 +225,11 @@ fn an_archive_that_is_mounted_again_catches_up_without_a_write() {
     assert_eq!(count_events(&cluster, is_warned), 1);
 }
 
-/// Removes the member's last stored revision but one, as an outdated page would hide it.
-fn hide_a_revision(cluster: &Cluster) {
+/// Removes a stored revision, counted from the member's last, as an outdated page would hide it.
+fn hide_a_revision(cluster: &Cluster, from_end: usize) {
     use kvorum_store::{Backend as _, Bucket, CommitBatch, Operation};
     let backend = &cluster.nodes[0].host.backend;
-    let (key, _) = backend.records(Bucket::Key).into_iter().nth_back(1).expect("two revisions");
+    let (key, _) = backend.records(Bucket::Key).into_iter().nth_back(from_end).expect("two revisions");
     let operations = vec![Operation::Delete { bucket: Bucket::Key, key: key.into() }];
     backend.commit(&CommitBatch { operations, ..CommitBatch::default() }).expect("memory does not fail");
 }
@@ -239,7 +239,7 @@ fn no_full_copy_omits_a_hidden_record() {
     let config = Config { copy_interval: Duration::from_secs(6), ..config() };
     let mut cluster = Cluster { config, ..Cluster::new(1) }.start(1);
     cluster.work(3);
-    hide_a_revision(&cluster);
+    hide_a_revision(&cluster, 1);
     cluster.run(10_000);
     assert_eq!(cluster.names("manifest").len(), 1);
 }
@@ -262,9 +262,27 @@ fn no_full_copy_brings_a_deleted_key_back() {
     // An outdated page has the value, but not its tombstone.
     let operations = vec![Operation::Put { bucket: Bucket::Key, key: key.into(), value: value.into() }];
     backend.commit(&CommitBatch { operations, ..CommitBatch::default() }).expect("memory does not fail");
-    cluster.run(10_000);
+    cluster.work(10);
+    cluster.run(3_000);
     assert!(cluster.names("manifest").len() > 1);
     cluster.check_latest(1);
+}
+
+#[test]
+fn no_catch_up_ends_before_a_hidden_last_revision() {
+    let mut cluster = Cluster { tail_bytes: 4_000, ..Cluster::new(1) }.start(1);
+    cluster.run(2_000);
+    cluster.nodes[0].connection.is_down.store(true, Relaxed);
+    for key in 0..100 {
+        cluster.put(&format!("many/{key:030}"), "value");
+        cluster.run(30);
+    }
+    cluster.run(6_000);
+    hide_a_revision(&cluster, 0);
+
+    cluster.nodes[0].connection.is_down.store(false, Relaxed);
+    cluster.run(6_000);
+    assert_eq!(count_events(&cluster, |event| matches!(event, Event::CaughtUp { .. })), 0);
 }
 
 #[test]
@@ -278,7 +296,7 @@ fn no_catch_up_omits_a_hidden_record_of_a_transaction() {
     }
     cluster.delete_prefix("many/");
     cluster.run(6_000);
-    hide_a_revision(&cluster);
+    hide_a_revision(&cluster, 1);
 
     cluster.nodes[0].connection.is_down.store(false, Relaxed);
     cluster.run(6_000);

@@ -1,7 +1,7 @@
 //! Hashes of the stored data, equal to etcd's: CRC-32C over keys and values in order.
 
 use std::cell::Cell;
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::change_counts::Census;
@@ -80,7 +80,8 @@ pub(crate) struct KeyHasher {
     crc: u32,
     compact_revision: i64,
     keep_at: i64,
-    /// How many of the revisions up to the compact revision were hashed because they are a key's current put.
+    /// How many records were hashed that the census does not count: a key's current put up to the compact revision, and
+    /// the empty records of restores.
     kept: u64,
     census: Census,
 }
@@ -91,7 +92,7 @@ impl KeyHasher {
     pub(crate) fn new(compact_revision: i64, revision: i64, anything_kept: bool) -> Self {
         let keep_at = if anything_kept { revision } else { compact_revision };
         let crc = crc32c::crc32c(Bucket::Key.name().as_bytes());
-        Self { crc, compact_revision, keep_at, kept: 0, census: Census::from(compact_revision.max(0) + 1) }
+        Self { crc, compact_revision, keep_at, kept: 0, census: Census::beginning_at(compact_revision.max(0) + 1) }
     }
 
     pub(crate) fn add(&mut self, shared: &SharedStore, revision: Revision, tombstone: bool, value: &[u8]) {
@@ -99,6 +100,8 @@ impl KeyHasher {
         if self.census.is_due() {
             self.census.compare(shared.index.read().changes(), revision.main);
         }
+
+        self.kept += u64::from(value.is_empty() && !tombstone);
 
         // Skip compacted revisions. Records without a readable key are always hashed: the empty record that
         // `snapshot restore --bump-revision` writes, because etcd never compacts it, and a damaged record, so that the
@@ -123,7 +126,7 @@ impl KeyHasher {
     /// wrong hash would raise the CORRUPT alarm, which stops the writes of the healthy members too.
     pub(crate) fn check_complete(&mut self, shared: &SharedStore, revision: i64) -> Result<(), BackendError> {
         self.census.compare(shared.index.read().changes(), revision + 1);
-        let expected = Cell::new(0);
+        let expected = Cell::new(count_empty_records(shared, revision));
         if self.compact_revision > 0 {
             any_key(shared, |entry| {
                 let is_kept = entry.live_at(self.keep_at).is_some_and(|put| put.revision.main <= self.compact_revision);
@@ -267,7 +270,7 @@ fn hash_key_bucket(shared: &Arc<SharedStore>, mut crc: u32, is_wanted: &dyn Fn()
                     return ControlFlow::Continue(());
                 }
             }
-            found += u64::from(tombstone || !stored.bytes().is_empty());
+            found += 1;
             let key = revision.to_tombstone_key();
             let key = if tombstone { &key[..] } else { &key[..key.len() - 1] };
             crc = crc32c::crc32c_append(crc32c::crc32c_append(crc, key), stored.bytes());
@@ -278,7 +281,7 @@ fn hash_key_bucket(shared: &Arc<SharedStore>, mut crc: u32, is_wanted: &dyn Fn()
     }
 
     // A compaction that is still running may have dropped revisions since they were read.
-    let expected = count_revisions(shared, &(0..=current));
+    let expected = count_revisions(shared, current) + count_empty_records(shared, current);
     pin.check()?;
     if found < expected && shared.backend.suspect_loss() {
         return Err(missed_revisions().into());
@@ -290,16 +293,18 @@ fn missed_revisions() -> BackendError {
     BackendError("the hash has missed revisions that the index lists".to_owned())
 }
 
-/// How many puts and deletes the index has with a revision in `revisions`. Visits every key.
-pub(crate) fn count_revisions(shared: &SharedStore, revisions: &RangeInclusive<i64>) -> u64 {
-    let count = Cell::new(0);
-    any_key(shared, |entry| {
-        let stamps = entry.newest_first().map(|stamp| stamp.revision.main);
-        let stamps = stamps.take_while(|main| main >= revisions.start()).filter(|main| revisions.contains(main));
-        count.set(count.get() + stamps.count() as u64);
-        false
-    });
-    count.get()
+/// How many puts and deletes the index has up to the revision `last`. Visits every key.
+fn count_revisions(shared: &SharedStore, last: i64) -> u64 {
+    let mut count = 0;
+    let mut next = Some(Vec::new());
+    while let Some(from) = next {
+        next = visit_revisions(shared, &from, &mut |revision| count += u64::from(revision.main <= last));
+    }
+    count
+}
+
+fn count_empty_records(shared: &SharedStore, last: i64) -> u64 {
+    shared.index.read().empty_records.iter().filter(|main| **main <= last).count() as u64
 }
 
 /// Passes all revisions of the next keys from `from` on to `visit`. Returns the key to continue with, or `None` at the

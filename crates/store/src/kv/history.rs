@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use super::change_counts::Census;
 use super::records::{Stored, visit_records};
-use crate::backend::BackendError;
 use crate::error::HistoryError;
 use crate::event::{Event, EventBatch, EventKind, Previous, key_of};
 use crate::keyspace::key_value::KeyValueParts;
@@ -36,7 +35,7 @@ pub(crate) fn history(
     check_not_compacted(shared, pin, from)?;
 
     let mut history = PastEvents { batches: Vec::new(), next: from.max(1) };
-    let mut census = Census::from(history.next);
+    let mut census = Census::beginning_at(history.next);
     let mut bytes = 0;
     let mut full = false;
     let mut position = Some(Revision::new(history.next, 0));
@@ -71,12 +70,8 @@ pub(crate) fn history(
 
     // Check again: a compaction that ran during the read may have removed some of the requested revisions.
     check_not_compacted(shared, pin, from)?;
-    match census.first_wrong {
-        Some(revision) if shared.backend.suspect_loss() => {
-            Err(BackendError(format!("the database has other events of revision {revision} than the index")).into())
-        }
-        _ => Ok(history),
-    }
+    census.check(&*shared.backend)?;
+    Ok(history)
 }
 
 pub(crate) fn check_not_compacted(shared: &SharedStore, pin: Option<&Pin>, from: i64) -> Result<(), HistoryError> {

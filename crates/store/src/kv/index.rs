@@ -45,6 +45,9 @@ pub(crate) struct DeletedKeys {
 pub(crate) struct Index {
     keys: KeyTable,
     changes: ChangeCounts,
+    /// The main revisions of the empty records that `snapshot restore --bump-revision` has written. They belong to no
+    /// key, and no compaction removes them.
+    pub(crate) empty_records: Vec<i64>,
     /// The number of existing keys, including the changes of the log entry that is being applied.
     live_keys_so_far: u64,
     /// The number of existing keys at the last complete revision, which readers see.
@@ -58,6 +61,7 @@ impl Index {
         Self {
             keys: KeyTable::new(),
             changes: ChangeCounts::default(),
+            empty_records: Vec::new(),
             live_keys_so_far: 0,
             live_keys: 0,
             value_bytes: 0,
@@ -257,11 +261,10 @@ impl Index {
         at: i64,
         on_dropped: &mut dyn FnMut(&Stamp),
     ) -> Option<Box<[u8]>> {
-        // The revision `at` keeps all its changes, unless it has changed a key twice.
         let changes = &mut self.changes;
         changes.forget_before(at);
         let on_dropped = &mut |stamp: &Stamp| {
-            changes.forget_before(stamp.revision.main + 1);
+            changes.record_dropped(stamp.revision);
             on_dropped(stamp);
         };
 
@@ -335,6 +338,7 @@ impl Index {
         Self {
             keys,
             changes: ChangeCounts::default(),
+            empty_records: Vec::new(),
             live_keys_so_far: live_keys,
             live_keys,
             value_bytes,
@@ -351,7 +355,7 @@ impl Index {
         }
     }
 
-    pub(super) fn changes(&self) -> &ChangeCounts {
+    pub(crate) fn changes(&self) -> &ChangeCounts {
         &self.changes
     }
 

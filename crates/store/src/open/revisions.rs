@@ -44,6 +44,7 @@ pub struct StoredRevisions {
     value_bytes_free: u64,
     /// The highest main revision, or 0.
     last: i64,
+    empty_records: Vec<i64>,
     /// The error for the first malformed record, if there was any.
     problem: Option<OpenError>,
 }
@@ -67,6 +68,7 @@ impl StoredRevisions {
             value_bytes_max,
             value_bytes_free: value_bytes_max,
             last: 0,
+            empty_records: Vec::new(),
             problem: None,
         }
     }
@@ -132,7 +134,9 @@ impl StoredRevisions {
     pub fn into_index(mut self) -> Result<StoredIndex, OpenError> {
         self.problem.take().map_or(Ok(()), Err)?;
         let last = self.sort_collected();
-        Ok(StoredIndex { index: self.merged.finish(last, self.value_bytes_max), last_revision: self.last })
+        let mut index = self.merged.finish(last, self.value_bytes_max);
+        index.empty_records = self.empty_records;
+        Ok(StoredIndex { index, last_revision: self.last })
     }
 
     fn parse(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
@@ -145,6 +149,7 @@ impl StoredRevisions {
         // `snapshot restore --bump-revision` writes an empty record, whose only purpose is to raise the store's
         // revision.
         if value.is_empty() && !tombstone {
+            self.empty_records.push(revision.main);
             return Ok(());
         }
 
