@@ -171,7 +171,7 @@ impl Reader {
         PendingReply::of_txn(&self.shared, request)
     }
 
-    /// The events from revision `from` on: at most `limit_revisions` complete revisions, and not much more than 4 MiB.
+    /// The events from revision `from` on: at most `limit_revisions` complete revisions, and not much more than 1 MiB.
     /// May read the backend.
     pub fn history(&self, from: i64, limit_revisions: usize) -> Result<PastEvents, HistoryError> {
         history(&self.shared, self.pin.as_deref(), from, limit_revisions)

@@ -14,8 +14,9 @@ use crate::shared::{Pin, SharedStore};
 /// Records read in one backend transaction.
 const STEP_RECORDS: usize = 1000;
 
-/// One call of `history` returns no further revision once its events have reached this size.
-const HISTORY_BYTES_MAX: usize = 4 << 20;
+/// One call of `history` returns no further revision once its events have reached this size. A watch stream queues
+/// about as much, so what a larger read returns would often be read again.
+const HISTORY_BYTES_MAX: usize = 1 << 20;
 
 /// Past events: complete revisions in order. They lack their previous values, which few watchers want.
 #[derive(Clone, Debug, Default)]
