@@ -122,8 +122,8 @@ pub(crate) fn scan(
     })
 }
 
-/// The revisions that a full copy has, as hashes of eight bytes. Their number would not do: a compaction drops revisions
-/// from the index that were copied before, and that would make up for hidden ones.
+/// The revisions that a full copy has, as hashes of eight bytes. Their number would not do: a compaction drops
+/// revisions from the index that were copied before, and that would make up for hidden ones.
 #[derive(Default)]
 pub(crate) struct CopiedRevisions(Vec<u64>);
 

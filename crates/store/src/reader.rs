@@ -139,8 +139,8 @@ impl Reader {
         revisions
     }
 
-    /// Checks that a scan of the backend, which has passed all revisions below `until`, has found exactly the records that
-    /// the index has for them. A damaged or outdated page can hide records, although all that were read are valid.
+    /// Checks that a scan of the backend, which has passed all revisions below `until`, has found exactly the records
+    /// that the index has for them. A damaged or outdated page can hide records, although all that were read are valid.
     pub fn check_census(&self, census: &mut Census, until: i64) -> Result<(), BackendError> {
         census.compare(self.shared.index.read().changes(), until);
         census.check(&*self.shared.backend)

@@ -100,8 +100,8 @@ pub fn verify_digest(file_system: &dyn FileSystem, path: &Path) -> Result<(), Bo
     verified(file_system, path).map(drop)
 }
 
-/// Checks a snapshot like [`verify_digest`], and opens it. A later read fails if the disk returns other bytes than those
-/// that were checked.
+/// Checks a snapshot like [`verify_digest`], and opens it. A later read fails if the disk returns other bytes than
+/// those that were checked.
 pub fn open_verified(file_system: &dyn FileSystem, path: &Path) -> Result<BoltFile, BoltError> {
     BoltFile::of(Box::new(verified(file_system, path)?), path)
 }
