@@ -5,6 +5,7 @@
 //! action is a *combination*. Both servers run the actions in the same order, on a small store and on a large one.
 
 mod action;
+mod client;
 mod judge;
 mod meter;
 mod reading;
@@ -18,7 +19,8 @@ use std::time::Duration;
 
 use kvorum_base::random::Random;
 
-use self::action::{Action, Caller};
+use self::action::Action;
+use self::client::Caller;
 use self::judge::{Costs, Finding};
 use self::meter::Cost;
 use self::shape::{Data, Shape};

@@ -1,16 +1,13 @@
 //! What a client does in one combination, and how its cost is taken.
 
-use std::net::SocketAddr;
-use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use kvorum_base::random::Random;
 
+use super::client::{Caller, Client, SHORT_TIME};
 use super::meter::{Cost, Meter, Work};
 use super::reading::Read;
-use super::shape::Data;
 use super::watching::Watch;
 use super::writing::Write;
 use super::{ACTION_TIME_MAX, one_of};
@@ -21,10 +18,6 @@ const REPEAT_TIME: Duration = Duration::from_millis(15);
 
 /// How many reads a slow client has under way.
 const SLOW_READS: usize = 4;
-/// How long a slow client reads nothing.
-const SLOW_PAUSE: Duration = Duration::from_millis(100);
-/// The deadline of a hasty client. A vanishing one stays twice as long.
-const SHORT_TIME: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Copy, Debug)]
 pub enum Action {
@@ -32,27 +25,6 @@ pub enum Action {
     Watch(Watch, Client),
     /// Only an ordinary client writes, so that all servers have the same data afterwards.
     Write(Write),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Client {
-    Ordinary,
-    /// Has small receive windows, and pauses before it reads.
-    Slow,
-    /// Closes its connection before the reply.
-    Vanishing,
-    /// Sets a deadline that passes before the reply, and stays connected.
-    Hasty,
-}
-
-/// What an action needs to know about the server and its data.
-#[derive(Clone)]
-pub struct Caller {
-    pub address: SocketAddr,
-    pub token: Option<Arc<str>>,
-    pub data: Data,
-    /// The store's revision after it was filled.
-    pub filled_at: i64,
 }
 
 impl Action {
@@ -119,28 +91,5 @@ impl Action {
             }
             Self::Read(read, _) => read.run(caller, channel, client).await,
         }
-    }
-}
-
-impl Client {
-    /// Waits between a request and the reading of its reply.
-    pub async fn pause(self) {
-        match self {
-            Self::Ordinary => {}
-            Self::Slow => tokio::time::sleep(SLOW_PAUSE).await,
-            Self::Vanishing | Self::Hasty => std::future::pending().await,
-        }
-    }
-}
-
-impl Caller {
-    pub async fn connect(&self, client: Client) -> Result<Channel, String> {
-        let mut channel = match client {
-            Client::Slow => Channel::open_narrow(self.address).await?,
-            _ => Channel::open(self.address).await?,
-        };
-        channel.token = self.token.as_deref().map(Rc::from);
-        channel.timeout = (client == Client::Hasty).then_some(SHORT_TIME);
-        Ok(channel)
     }
 }

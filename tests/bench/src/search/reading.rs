@@ -6,7 +6,7 @@ use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, RequestOp, TxnRequest};
 use kvorum_base::random::Random;
 
-use super::action::{Caller, Client};
+use super::client::{Caller, Client};
 use super::meter::Work;
 use super::one_of;
 use super::shape::Scope;

@@ -9,7 +9,7 @@ use kvorum_api::etcdserverpb::{DeleteRangeRequest, PutResponse, WatchCreateReque
 use kvorum_base::random::{Random, mix};
 use prost::Message;
 
-use super::action::{Caller, Client};
+use super::client::{Caller, Client};
 use super::meter::Work;
 use super::one_of;
 use super::shape::{Data, Scope};

@@ -9,7 +9,7 @@ use kvorum_api::etcdserverpb::{
 use kvorum_base::random::Random;
 use prost::Message;
 
-use super::action::Caller;
+use super::client::Caller;
 use super::meter::Work;
 use super::one_of;
 use super::shape::{Data, Scope};
