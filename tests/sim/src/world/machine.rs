@@ -301,9 +301,7 @@ impl Machine {
         let founders = || Ok::<_, RecoveryError>(self.initial_members.clone());
         let start = restart(found.recovered.unwrap_or_default(), &restored, founders).map_err(text)?;
         let (log, log_begins) = match &start {
-            Start::Restart { entries, snapshot, .. } => {
-                (entries.iter().map(|entry| (entry.index, entry.clone())).collect(), *snapshot)
-            }
+            Start::Restart { entries, snapshot, .. } => (with_all_data(entries, &*file_system, *snapshot)?, *snapshot),
             Start::Bootstrap { .. } => Default::default(),
         };
         let checked_commit = log_begins.index;
@@ -437,6 +435,23 @@ impl Machine {
         }
         Ok((writer, reader, restored))
     }
+}
+
+/// The entries that a member starts with. The member leaves out the data of those that it has applied, but the
+/// invariants compare them too, so they are read from the log's files.
+fn with_all_data(
+    entries: &[LogEntry],
+    file_system: &dyn FileSystem,
+    snapshot: Position,
+) -> Result<BTreeMap<LogIndex, LogEntry>, String> {
+    let mut log: BTreeMap<_, _> = entries.iter().map(|entry| (entry.index, entry.clone())).collect();
+    let (_, stored) = kvorum_disk::wal::read_since(file_system, Path::new(LOG_FOLDER), snapshot.index).map_err(text)?;
+    for stored in stored {
+        if let Some(entry) = log.get_mut(&LogIndex(stored.index())).filter(|entry| entry.data.is_empty()) {
+            entry.data = stored.data().to_vec().into();
+        }
+    }
+    Ok(log)
 }
 
 struct OpenedLog {
