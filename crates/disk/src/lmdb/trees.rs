@@ -211,7 +211,9 @@ impl Writing<'_> {
     /// Takes the record with this key, if there is one, out of the totals and the size, because it is about to go. The
     /// record is not verified: its value is not used, and loading a long one would cost reads of the disk.
     fn subtract(&mut self, tree: Tree, key: &[u8]) -> heed::Result<()> {
-        let Some(mut value) = self.trees.database(tree).get(&self.transaction, key)? else { return Ok(()) };
+        let Some(mut value) = self.trees.database(tree).get(&self.transaction, key)? else {
+            return self.check_absence(tree, key);
+        };
         if let Some(totals) = &mut self.totals {
             let checksum;
             (checksum, value) = Checksum::split(value).ok_or(CORRUPTED)?;
@@ -219,5 +221,16 @@ impl Writing<'_> {
         }
         self.record_bytes_change -= record_bytes(key, value).cast_signed();
         Ok(())
+    }
+
+    /// Checks that a search for an absent key has ended between its neighbours. No checksum covers the keys in branch
+    /// pages, and a damaged one leads to the wrong leaf. A delete would then leave its record, which looks intact.
+    fn check_absence(&self, tree: Tree, key: &[u8]) -> heed::Result<()> {
+        let database = self.trees.database(tree);
+        let before = database.get_lower_than(&self.transaction, key)?;
+        let after = database.get_greater_than_or_equal_to(&self.transaction, key)?;
+        let is_misplaced =
+            before.is_some_and(|(other, _)| other >= key) || after.is_some_and(|(other, _)| other <= key);
+        if is_misplaced { Err(CORRUPTED) } else { Ok(()) }
     }
 }

@@ -216,6 +216,33 @@ fn nothing_builds_on_an_outdated_meta_page() {
 }
 
 #[test]
+fn no_write_follows_a_damaged_branch_key_to_the_wrong_leaf() {
+    for (shift, is_delete) in [(-2, true), (2, true), (-2, false), (2, false)] {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = folder.path().join("backend");
+        let backend = LmdbBackend::open(&directory, UNSYNCED).unwrap();
+        let key = |number: i32| format!("user {number:03}").into_bytes();
+        commit(&backend, (0..100).map(|number| put(Bucket::AuthUsers, &key(number), &[b'v'; 200])).collect());
+
+        // Byte 10 of a page holds its kind.
+        let path = directory.join(DATA_FILE);
+        let bytes = std::fs::read(&path).unwrap();
+        let is_branch_page = |at: usize| bytes[at / BLOCK_BYTES * BLOCK_BYTES + 10] == 1;
+        let place = |number| (0..bytes.len()).find(|at| is_branch_page(*at) && bytes[*at..].starts_with(&key(number)));
+        let (separator, at) = (5..95).find_map(|number| Some((number, place(number)?))).unwrap();
+        File::options().write(true).open(&path).unwrap().write_all_at(&key(separator + shift), at as u64).unwrap();
+
+        let hidden = key(separator + shift / 2);
+        let operation = match is_delete {
+            true => Operation::Delete { bucket: Bucket::AuthUsers, key: hidden.into() },
+            false => put(Bucket::AuthUsers, &hidden, b"new"),
+        };
+        let result = backend.commit(&CommitBatch { sequence: 0, operations: vec![operation] });
+        assert!(result.is_err() && backend.generation().damage().is_some(), "shift {shift}, delete: {is_delete}");
+    }
+}
+
+#[test]
 fn no_damaged_name_makes_a_database_pass_for_format_1() {
     for (old, new) in [("data-format", "data-formau"), ("totals", "totalr"), ("format2", "format1"), ("lease", "leasd")]
     {
