@@ -170,6 +170,8 @@ impl<'a> SegmentWriter<'a> {
         let before = self.next.end;
         let inexact = Point { time: context.now(), is_exact: false, ..before };
 
+        self.check_complete(before.revision, view.revision).await?;
+
         let mut census = Census::beginning_at(before.revision + 1);
         let mut from = Some(Revision::after(before.revision));
         let mut main = before.revision;
@@ -184,7 +186,7 @@ impl<'a> SegmentWriter<'a> {
             if scanned.compacted >= first.main {
                 return Err(self.stop_at_gap().await);
             }
-            // A segment cannot be taken back, so no entry may end before its revision is known to be complete.
+            // The disk may return something else than in the first pass, and a segment cannot be taken back.
             context.member.reader().check_census(&mut census, scanned.next.unwrap_or(until).main)?;
 
             for (revision, tombstone, value) in records {
@@ -212,6 +214,28 @@ impl<'a> SegmentWriter<'a> {
         let end = Point { index: view.index, term: view.term, revision: view.revision, is_exact: true, ..inexact };
         self.end_entry(end, true, true).await?;
         context.member.report(Event::CaughtUp { from_revision: before.revision, to_revision: view.revision });
+        Ok(())
+    }
+
+    /// Checks that the backend hides no revision above `after` and up to `last`. This takes a pass of its own, because
+    /// the next leader cannot continue a timeline whose catch-up has stopped halfway.
+    async fn check_complete(&self, after: i64, last: i64) -> Result<(), Stop> {
+        let Context { member, config, .. } = self.context;
+        let mut census = Census::beginning_at(after + 1);
+        let until = Revision::after(last);
+        let mut from = Some(Revision::after(after));
+        while let Some(first) = from.filter(|first| first.main <= last) {
+            let count = |revision, tombstone, value: &[u8]| census.record(revision, tombstone, value);
+            let scanned = source::scan(member.backend(), first, until, config.object_bytes, count)?;
+            // The catch-up itself stops at the gap that a compaction has left.
+            if scanned.compacted >= first.main {
+                break;
+            }
+            member.reader().check_census(&mut census, scanned.next.unwrap_or(until).main)?;
+
+            from = scanned.next;
+            member.sleep(PAUSE).await;
+        }
         Ok(())
     }
 
