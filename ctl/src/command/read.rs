@@ -45,7 +45,10 @@ fn refuse_unused(program: &'static Program, path: &[&'static Command], parsed: &
 
     let command = path.last().expect("the path begins with the root");
     if let Some(word) = parsed.operands.first().filter(|_| ["", "[options]"].contains(&command.operands)) {
-        let text = format!("unexpected argument {}: {} takes only flags", quote(word.bytes()), command.name);
+        // After a command such as `why` or `console`, an argument is most likely meant as the cluster's address.
+        let has_endpoints = path.len() == 2 && program.root.flags.iter().any(|flag| flag.name == "endpoints");
+        let hint = if has_endpoints { ". Name the cluster with --endpoints" } else { "" };
+        let text = format!("unexpected argument {}: {} takes only flags{hint}", quote(word.bytes()), command.name);
         return Err(Failure::usage(text).with_detail(usage(program, path).trim()));
     }
 
