@@ -37,14 +37,14 @@ use Strike::{KillAfter, KillBefore};
 /// and the call at which the process is killed.
 type Step = (&'static str, Calls, &'static str, u64, Strike);
 
-/// A database that arrives as etcd's file is saved before it is imported.
+/// A database that arrives as etcd's file is saved before it is imported. That file is never synced or renamed.
 const FILE_STEPS: &[Step] = &[
     ("receiving: the file exists", Any, "/snap/tmp", 1, KillAfter),
     ("receiving: a piece is written", Any, "/snap/tmp", 2, KillAfter),
-    ("received: not synced", Sync, "/snap/tmp", 1, KillBefore),
-    ("received: synced, without its name", Sync, "/snap/tmp", 1, KillAfter),
-    ("received: it has its name", Sync, "member/snap$", 1, KillAfter),
+    ("import of the file: begun", Any, ".tmp/data.mdb", 1, KillAfter),
     ("import of the file: pages are written", Write, ".tmp/data.mdb", 3, KillAfter),
+    ("import of the file: synced", Sync, ".tmp/data.mdb", 1, KillAfter),
+    ("import of the file: marked", Sync, ".tmp/received", 1, KillAfter),
     ("switch beside the file: renamed, not synced", Write, ".tmp$", 2, KillAfter),
 ];
 
