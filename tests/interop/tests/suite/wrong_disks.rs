@@ -453,6 +453,8 @@ fn data_of_etcd_stay_as_they_are_unless_the_member_can_work_with_them() {
         let mut cluster = Cluster::bootstrap(&[&etcd; 2], &[QUICK_ELECTIONS]).await;
         put(&cluster.members[0], "key").await;
         cluster.join(&etcd, true, 0).await;
+        // A start counts the learners in the database, which etcd commits only every 100 ms, or to defragment it.
+        cluster.client(0).maintenance().defragment(pb::DefragmentRequest {}).await.expect("a defragmentation");
         cluster.members.iter_mut().for_each(Member::kill);
         let [member, other, _] = &mut cluster.members[..] else { unreachable!("there are three") };
         member.set_program(&tools::kvorum(), &[]);
