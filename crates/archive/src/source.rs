@@ -38,7 +38,7 @@ impl View {
         let view = Self::of(member.backend())?;
         // A damaged last page can hide the newest records.
         if view.revision < stored && member.backend().suspect_loss() {
-            return Err(BackendError(format!("the database ends at revision {}, but had {stored}", view.revision)));
+            return Err(BackendError::unexpected_records(stored));
         }
         Ok(view)
     }
@@ -160,9 +160,7 @@ impl CopiedRevisions {
         }
 
         match missing {
-            Some(main) if member.backend().suspect_loss() => {
-                Err(BackendError(format!("the database lacks a record of revision {main}, which its index has")))
-            }
+            Some(main) if member.backend().suspect_loss() => Err(BackendError::unexpected_records(main)),
             _ => Ok(()),
         }
     }

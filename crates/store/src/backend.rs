@@ -59,6 +59,17 @@ impl Bucket {
 #[error("database: {0}")]
 pub struct BackendError(pub String);
 
+impl BackendError {
+    /// A read up to `revision` has found other records than the store has written. See [`Backend::suspect_loss`].
+    #[must_use]
+    pub fn unexpected_records(revision: i64) -> Self {
+        Self(format!(
+            "the records up to revision {revision} are not those that the member wrote, so its database may be \
+             damaged: see docs/problems/damaged-database.md"
+        ))
+    }
+}
+
 /// One change to be made durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {

@@ -240,7 +240,7 @@ impl SharedStore {
     /// The error if the index lists a revision that the backend lacks: the store is damaged.
     pub(crate) fn missing(&self, revision: Revision) -> BackendError {
         self.backend.suspect_loss();
-        BackendError(format!("revision {}_{} is in the index but not stored", revision.main, revision.sub))
+        BackendError::unexpected_records(revision.main)
     }
 }
 

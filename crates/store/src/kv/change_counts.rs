@@ -120,9 +120,7 @@ impl Census {
     /// Fails if a revision that was compared is wrong.
     pub(crate) fn check(&self, backend: &dyn Backend) -> Result<(), BackendError> {
         match self.first_wrong {
-            Some(revision) if backend.suspect_loss() => {
-                Err(BackendError(format!("the database has other records of revision {revision} than the index")))
-            }
+            Some(revision) if backend.suspect_loss() => Err(BackendError::unexpected_records(revision)),
             _ => Ok(()),
         }
     }

@@ -139,7 +139,7 @@ impl KeyHasher {
         // A received database replaces the records and the index, so a hash that it has overtaken misses some.
         let is_overtaken = shared.purged_revision() > self.compact_revision.max(0);
         if !is_complete && !is_overtaken && shared.backend.suspect_loss() {
-            return Err(missed_revisions());
+            return Err(BackendError::unexpected_records(revision));
         }
         Ok(())
     }
@@ -284,13 +284,9 @@ fn hash_key_bucket(shared: &Arc<SharedStore>, mut crc: u32, is_wanted: &dyn Fn()
     let expected = count_revisions(shared, current) + count_empty_records(shared, current);
     pin.check()?;
     if found < expected && shared.backend.suspect_loss() {
-        return Err(missed_revisions().into());
+        return Err(BackendError::unexpected_records(current).into());
     }
     Ok(crc)
-}
-
-fn missed_revisions() -> BackendError {
-    BackendError("the hash has missed revisions that the index lists".to_owned())
 }
 
 /// How many puts and deletes the index has up to the revision `last`. Visits every key.
