@@ -8,6 +8,7 @@
 //! that do not lead run [`follow`].
 
 mod attach;
+mod checked_scan;
 mod context;
 mod copy;
 mod dating;

@@ -356,25 +356,27 @@ impl Context {
         result.inspect_err(|_| self.update(|status| status.failed_requests += 1))
     }
 
-    fn record_creation(&self, creation: Option<Creation>, bytes: u64) {
-        if creation == Some(Creation::Created) {
+    /// Sends a request that may create an object of this size, and counts the object if it does.
+    async fn request_creation<T: Copy + Into<Option<Creation>>>(
+        &self,
+        bytes: u64,
+        request: BoxFuture<'_, Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        self.largest_bytes.fetch_max(bytes, Ordering::Relaxed);
+        let creation = self.request(bytes, request).await?;
+        if creation.into() == Some(Creation::Created) {
             self.update(|status| {
                 status.written_objects += 1;
                 status.written_bytes += bytes;
             });
         }
+        Ok(creation)
     }
 }
 
 impl Objects for Context {
     fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<Creation, StoreError>> {
-        Box::pin(async move {
-            let bytes = content.len() as u64;
-            self.largest_bytes.fetch_max(bytes, Ordering::Relaxed);
-            let creation = self.request(bytes, self.objects.create(name, content)).await?;
-            self.record_creation(Some(creation), bytes);
-            Ok(creation)
-        })
+        Box::pin(self.request_creation(content.len() as u64, self.objects.create(name, content)))
     }
 
     fn create_after<'a>(
@@ -383,13 +385,7 @@ impl Objects for Context {
         name: &'a str,
         content: Bytes,
     ) -> BoxFuture<'a, Result<Option<Creation>, StoreError>> {
-        Box::pin(async move {
-            let bytes = content.len() as u64;
-            self.largest_bytes.fetch_max(bytes, Ordering::Relaxed);
-            let creation = self.request(bytes, self.objects.create_after(previous, name, content)).await?;
-            self.record_creation(creation, bytes);
-            Ok(creation)
-        })
+        Box::pin(self.request_creation(content.len() as u64, self.objects.create_after(previous, name, content)))
     }
 
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>> {

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use kvorum_api::{LogIndex, Term};
 use kvorum_base::clock::MemberTime;
-use kvorum_store::{Census, Operation, Revision};
+use kvorum_store::Operation;
 
+use super::checked_scan::{CheckedScan, Piece};
 use super::context::{Context, PAUSE, Stop, Task};
 use super::dating::Timestamper;
 use super::session::Session;
@@ -18,7 +19,6 @@ use crate::member::Event;
 use crate::names;
 use crate::point::{Point, from_microseconds, to_microseconds};
 use crate::records::{End, put_end, put_operation};
-use crate::source;
 
 pub(super) struct SegmentWriter<'a> {
     context: &'a Context,
@@ -170,24 +170,23 @@ impl<'a> SegmentWriter<'a> {
         let before = self.next.end;
         let inexact = Point { time: context.now(), is_exact: false, ..before };
 
-        self.check_complete(before.revision, view.revision).await?;
+        // The next leader cannot continue a timeline whose catch-up has stopped halfway, so a first pass only checks
+        // that the backend hides no revision. The second pass checks again: the disk may then return something else.
+        let mut scan = CheckedScan::new(before.revision, view.revision);
+        while scan.read_piece(context, |_, _, _| {})? == Piece::Read {
+            context.member.sleep(PAUSE).await;
+        }
 
-        let mut census = Census::beginning_at(before.revision + 1);
-        let mut from = Some(Revision::after(before.revision));
+        let mut scan = CheckedScan::new(before.revision, view.revision);
         let mut main = before.revision;
-        while let Some(first) = from.filter(|first| first.main <= view.revision) {
+        loop {
             let mut records = Vec::new();
-            let keep = |revision, tombstone, value: &[u8]| {
-                census.record(revision, tombstone, value);
-                records.push((revision, tombstone, value.into()));
-            };
-            let until = Revision::after(view.revision);
-            let scanned = source::scan(context.member.backend(), first, until, context.config.object_bytes, keep)?;
-            if scanned.compacted >= first.main {
-                return Err(self.stop_at_gap().await);
+            let keep = |revision, tombstone, value: &[u8]| records.push((revision, tombstone, value.into()));
+            match scan.read_piece(context, keep)? {
+                Piece::Read => {}
+                Piece::End => break,
+                Piece::Compacted => return Err(self.stop_at_gap().await),
             }
-            // The disk may return something else than in the first pass, and a segment cannot be taken back.
-            context.member.reader().check_census(&mut census, scanned.next.unwrap_or(until).main)?;
 
             for (revision, tombstone, value) in records {
                 if revision.main > main + 1 {
@@ -199,8 +198,6 @@ impl<'a> SegmentWriter<'a> {
                 main = revision.main;
                 self.add(&Operation::AppendRevision { revision, tombstone, value }).await?;
             }
-
-            from = scanned.next;
             context.member.sleep(PAUSE).await;
         }
 
@@ -214,28 +211,6 @@ impl<'a> SegmentWriter<'a> {
         let end = Point { index: view.index, term: view.term, revision: view.revision, is_exact: true, ..inexact };
         self.end_entry(end, true, true).await?;
         context.member.report(Event::CaughtUp { from_revision: before.revision, to_revision: view.revision });
-        Ok(())
-    }
-
-    /// Checks that the backend hides no revision above `after` and up to `last`. This takes a pass of its own, because
-    /// the next leader cannot continue a timeline whose catch-up has stopped halfway.
-    async fn check_complete(&self, after: i64, last: i64) -> Result<(), Stop> {
-        let Context { member, config, .. } = self.context;
-        let mut census = Census::beginning_at(after + 1);
-        let until = Revision::after(last);
-        let mut from = Some(Revision::after(after));
-        while let Some(first) = from.filter(|first| first.main <= last) {
-            let count = |revision, tombstone, value: &[u8]| census.record(revision, tombstone, value);
-            let scanned = source::scan(member.backend(), first, until, config.object_bytes, count)?;
-            // The catch-up itself stops at the gap that a compaction has left.
-            if scanned.compacted >= first.main {
-                break;
-            }
-            member.reader().check_census(&mut census, scanned.next.unwrap_or(until).main)?;
-
-            from = scanned.next;
-            member.sleep(PAUSE).await;
-        }
         Ok(())
     }
 

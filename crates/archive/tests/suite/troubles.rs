@@ -268,8 +268,8 @@ fn no_full_copy_brings_a_deleted_key_back() {
     cluster.check_latest(1);
 }
 
-#[test]
-fn no_catch_up_ends_before_a_hidden_last_revision() {
+/// A cluster that has lost its store, and has since written more than it keeps in memory for the archive.
+fn cluster_that_must_catch_up() -> Cluster {
     let mut cluster = Cluster { tail_bytes: 4_000, ..Cluster::new(1) }.start(1);
     cluster.run(2_000);
     cluster.nodes[0].connection.is_down.store(true, Relaxed);
@@ -277,6 +277,12 @@ fn no_catch_up_ends_before_a_hidden_last_revision() {
         cluster.put(&format!("many/{key:030}"), "value");
         cluster.run(30);
     }
+    cluster
+}
+
+#[test]
+fn no_catch_up_ends_before_a_hidden_last_revision() {
+    let mut cluster = cluster_that_must_catch_up();
     cluster.run(6_000);
     hide_a_revision(&cluster, 0);
 
@@ -287,13 +293,7 @@ fn no_catch_up_ends_before_a_hidden_last_revision() {
 
 #[test]
 fn no_catch_up_omits_a_hidden_record_of_a_transaction() {
-    let mut cluster = Cluster { tail_bytes: 4_000, ..Cluster::new(1) }.start(1);
-    cluster.run(2_000);
-    cluster.nodes[0].connection.is_down.store(true, Relaxed);
-    for key in 0..100 {
-        cluster.put(&format!("many/{key:030}"), "value");
-        cluster.run(30);
-    }
+    let mut cluster = cluster_that_must_catch_up();
     cluster.delete_prefix("many/");
     cluster.run(6_000);
     hide_a_revision(&cluster, 1);
