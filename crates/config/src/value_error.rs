@@ -14,7 +14,7 @@ pub(super) enum ValueError {
     Url(#[from] UrlError),
     #[error("invalid value")]
     NotAllowed,
-    /// For Kvorum's own flags, with the allowed words.
+    /// The value of one of Kvorum's own flags is none of these words. etcd's flags keep etcd's error, `NotAllowed`.
     #[error("invalid value: use {}", .0.join(" or "))]
     NoneOf(&'static [&'static str]),
     #[error("invalid value {}", quote(.0))]

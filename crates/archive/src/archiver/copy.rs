@@ -81,7 +81,8 @@ pub(super) async fn write_copy(
     }
     copied.check_complete(&*context.member, view.revision).await?;
 
-    // A later compaction shows in the index before it does in the backend.
+    // If a compaction began during the scans, the copy may lack what it removed, and is usable only from a later entry
+    // on. Ask the store as well as the backend, which learns of a compaction only with its next commit.
     let is_compacted_further = after.compacted != view.compacted || reader.compact_revision() > view.compacted;
     let usable_index = if is_compacted_further { after.index.max(reader.applied_index()) } else { view.index };
 

@@ -18,7 +18,8 @@ const STEP_RECORDS: usize = 1000;
 /// about as much, so what a larger read returns would often be read again.
 const HISTORY_BYTES_MAX: usize = 1 << 20;
 
-/// Past events: complete revisions in order. They lack their previous values, which few watchers want.
+/// The events of consecutive, complete revisions. The events come without the previous values of their keys, because
+/// few watchers want those.
 #[derive(Clone, Debug, Default)]
 pub struct PastEvents {
     pub batches: Vec<EventBatch>,

@@ -76,7 +76,8 @@ pub fn unrevoked_holders(files: &CertsDir) -> Result<Vec<Holder>, Failure> {
     Ok(holders)
 }
 
-/// Keeps the certificate of a holder that is about to be replaced, and forgets those that have expired.
+/// Adds a holder's current certificate to the file of its replaced ones, so that it can still be revoked after a
+/// renewal. Expired certificates are dropped from that file.
 pub fn record_replaced(folder: &LockedFolder, holder: &Holder) -> Result<(), Failure> {
     let pems: BTreeSet<String> = unexpired(&folder.files, holder)?.into_iter().map(|stored| stored.pem).collect();
     if pems.is_empty() {

@@ -129,7 +129,8 @@ impl Data {
         format!("{PREFIX}{number:0digits$}", digits = self.shape.key_bytes - PREFIX.len()).into()
     }
 
-    /// The number of the first key of a scope, and how many keys the scope has. `place` is any number.
+    /// The number of the first key of a scope, and how many keys the scope has. The last three digits of `place` say
+    /// where the scope lies among all keys, in thousandths, so that it lies alike in the small and the large store.
     pub fn numbers(self, scope: Scope, place: u64) -> (u64, u64) {
         let keys = match scope {
             Scope::One => 1,
@@ -137,7 +138,6 @@ impl Data {
             Scope::Sixteenth => self.keys.div_ceil(16),
             Scope::All => self.keys,
         };
-        // The same share of the way at both sizes.
         (place % 1_000 * (self.keys - keys + 1) / 1_000, keys)
     }
 

@@ -70,7 +70,7 @@ impl Restore {
         Ok(Some(restore))
     }
 
-    /// Holds until the backup is there, and no other founder can have data.
+    /// Tells the caller to wait while the snapshot is missing, or another founder has not answered that it has no data.
     pub async fn require_new_cluster(&self, local: &Local<'_>) -> Result<(), Hold> {
         if let Some(file) = self.snapshot.as_ref().filter(|file| !Path::new(file).exists()) {
             return Err(Hold::Wait(format!("the snapshot {} does not exist yet", printable(file))));
