@@ -175,12 +175,19 @@ fn in_transaction<T>(
     Ok(result.expect("a read that succeeds has run its action"))
 }
 
+/// Reads a record of the bucket `Meta`. Scans that small bucket, because only a scan of a whole bucket reveals an
+/// outdated page.
 fn fetch<T>(
     transaction: &dyn ReadTransaction,
     key: &[u8],
     parse: fn(&[u8]) -> Result<T, kvorum_store::RecordError>,
 ) -> Result<Option<T>, BackendError> {
     let mut parsed = None;
-    transaction.fetch(Bucket::Meta, key, &mut |value| parsed = Some(parse(value)))?;
+    transaction.scan(Bucket::Meta, &[], None, &mut |found, value| {
+        if found == key {
+            parsed = Some(parse(value));
+        }
+        ControlFlow::Continue(())
+    })?;
     parsed.transpose().map_err(|reason| BackendError(format!("{}: {reason}", key.escape_ascii())))
 }
