@@ -18,6 +18,8 @@ pub(super) type BucketDatabase = Database<Bytes, Bytes>;
 /// The error for a stored value or for totals that cannot be what a commit wrote.
 const CORRUPTED: heed::Error = heed::Error::Mdb(MdbError::Corrupted);
 
+const REVISIONS: Tree = Tree::Bucket(Bucket::Key);
+
 /// The handles of an environment's trees.
 pub(super) struct Trees {
     /// The named databases, in the order of [`Tree::all`].
@@ -136,7 +138,6 @@ pub(super) struct Writing<'e> {
 
 impl Writing<'_> {
     pub(super) fn apply(&mut self, operation: &Operation) -> heed::Result<()> {
-        const REVISIONS: Tree = Tree::Bucket(Bucket::Key);
         match operation {
             Operation::AppendRevision { revision, tombstone: false, value } => {
                 self.append(REVISIONS, &revision.to_key(), value)
@@ -147,9 +148,9 @@ impl Writing<'_> {
             Operation::AppendTombstones(tombstones) => tombstones
                 .iter()
                 .try_for_each(|(revision, value)| self.append(REVISIONS, &revision.to_tombstone_key(), value)),
-            Operation::RemoveRevision { revision, tombstone: false } => self.delete(REVISIONS, &revision.to_key()),
+            Operation::RemoveRevision { revision, tombstone: false } => self.remove_revision(&revision.to_key()),
             Operation::RemoveRevision { revision, tombstone: true } => {
-                self.delete(REVISIONS, &revision.to_tombstone_key())
+                self.remove_revision(&revision.to_tombstone_key())
             }
             Operation::Put { bucket, key, value } => {
                 self.put(Tree::Bucket(*bucket), &stored_key(key), &stored_value(key, value))
@@ -183,13 +184,35 @@ impl Writing<'_> {
     }
 
     fn put(&mut self, tree: Tree, key: &[u8], value: &[u8]) -> heed::Result<()> {
-        self.subtract(tree, key)?;
+        self.subtract(tree, key, |stored| Checksum::verify(tree, key, stored))?;
         self.insert(tree, PutFlags::empty(), key, value)
     }
 
     fn delete(&mut self, tree: Tree, key: &[u8]) -> heed::Result<()> {
-        self.subtract(tree, key)?;
-        self.trees.database(tree).delete(&mut self.transaction, key).map(drop)
+        let is_found = self.subtract(tree, key, |stored| Checksum::verify(tree, key, stored))?;
+        self.erase(tree, key, is_found)
+    }
+
+    /// Like [`Self::delete`], but does not verify the value, because loading the long values of a compaction would cost
+    /// reads of the disk. The revision exists, so if the record was another one with a damaged key, the revision's own
+    /// record is still there afterwards.
+    fn remove_revision(&mut self, key: &[u8]) -> heed::Result<()> {
+        let is_found = self.subtract(REVISIONS, key, Checksum::split)?;
+        self.erase(REVISIONS, key, is_found)?;
+        self.trees.database(REVISIONS).get(&self.transaction, key)?.map_or(Ok(()), |_| Err(CORRUPTED))
+    }
+
+    /// Deletes a key in LMDB.
+    ///
+    /// A key that was not found is first inserted, so that LMDB writes its pages again as it has read them. If the disk
+    /// has hidden the record in a wrong page, that page then stays, and checksums or totals reveal it. Otherwise the
+    /// record would return with the right page, and nothing would show that it was deleted.
+    fn erase(&mut self, tree: Tree, key: &[u8], is_found: bool) -> heed::Result<()> {
+        let database = self.trees.database(tree);
+        if !is_found && self.totals.is_some() {
+            database.put(&mut self.transaction, key, &[])?;
+        }
+        database.delete(&mut self.transaction, key).map(drop)
     }
 
     fn insert(&mut self, tree: Tree, flags: PutFlags, key: &[u8], value: &[u8]) -> heed::Result<()> {
@@ -208,19 +231,27 @@ impl Writing<'_> {
         Ok(())
     }
 
-    /// Takes the record with this key, if there is one, out of the totals and the size, because it is about to go. The
-    /// record is not verified: its value is not used, and loading a long one would cost reads of the disk.
-    fn subtract(&mut self, tree: Tree, key: &[u8]) -> heed::Result<()> {
+    /// Takes the record with this key out of the totals and the size, because it is about to go. Returns false if there
+    /// is none.
+    ///
+    /// `split` separates the checksum from the value, or refuses the record. Only a matching checksum shows that the
+    /// record belongs to this key: a flipped bit can turn one key into another.
+    fn subtract(
+        &mut self,
+        tree: Tree,
+        key: &[u8],
+        split: impl Fn(&[u8]) -> Option<(Checksum, &[u8])>,
+    ) -> heed::Result<bool> {
         let Some(mut value) = self.trees.database(tree).get(&self.transaction, key)? else {
-            return self.check_absence(tree, key);
+            return self.check_absence(tree, key).map(|()| false);
         };
         if let Some(totals) = &mut self.totals {
             let checksum;
-            (checksum, value) = Checksum::split(value).ok_or(CORRUPTED)?;
+            (checksum, value) = split(value).ok_or(CORRUPTED)?;
             totals.remove(tree, checksum);
         }
         self.record_bytes_change -= record_bytes(key, value).cast_signed();
-        Ok(())
+        Ok(true)
     }
 
     /// Checks that a search for an absent key has ended between its neighbours. No checksum covers the keys in branch

@@ -242,6 +242,58 @@ fn no_write_follows_a_damaged_branch_key_to_the_wrong_leaf() {
     }
 }
 
+/// The write would take the damaged record out of the totals, and leave a file that looks intact.
+#[test]
+fn no_write_removes_a_record_whose_damaged_key_is_that_of_another() {
+    let revision = |main| Revision::new(main, 0);
+    let remove = |main| Operation::RemoveRevision { revision: revision(main), tombstone: false };
+    let delete = |key: &[u8]| Operation::Delete { bucket: Bucket::AuthUsers, key: key.into() };
+    let revisions = |old, new| (revision(old).to_key().to_vec(), revision(new).to_key().to_vec());
+    let users = |old: &str, new: &str| (old.as_bytes().to_vec(), new.as_bytes().to_vec());
+
+    for value_bytes in [10, 20_000] {
+        for (case, ((old, new), operation)) in [
+            (revisions(1_006, 1_007), remove(1_007)),
+            (revisions(1_007, 1_006), remove(1_006)),
+            (revisions(1_006, 1_004), remove(1_004)),
+            (revisions(1_008, 1_009), append(1_009, b"new")),
+            (users("user 1", "user 0"), delete(b"user 0")),
+            (users("user 2", "user 3"), delete(b"user 3")),
+            (users("user 2", "user 3"), put(Bucket::AuthUsers, b"user 3", b"new")),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            let folder = tempfile::tempdir().unwrap();
+            let backend = LmdbBackend::open(&folder.path().join("backend"), UNSYNCED).unwrap();
+            let value = vec![b'v'; value_bytes];
+            let users = (0..3).map(|number| put(Bucket::AuthUsers, format!("user {number}").as_bytes(), &value));
+            commit(&backend, (1_004..=1_008).map(|main| append(main, &value)).chain(users).collect());
+            overwrite(&backend.generation().path(), &old, &new);
+
+            backend.commit(&CommitBatch { sequence: 0, operations: vec![operation] }).ok();
+            assert!(scrub(&backend).is_err(), "case {case}, values of {value_bytes} bytes");
+        }
+    }
+}
+
+/// If the disk returned a wrong page only during the delete, the record would be back, in a file that looks intact.
+#[test]
+fn a_record_that_a_delete_has_missed_does_not_return() {
+    let folder = tempfile::tempdir().unwrap();
+    let backend = LmdbBackend::open(&folder.path().join("backend"), UNSYNCED).unwrap();
+    commit(&backend, vec![put(Bucket::AuthUsers, b"user 1", b"value"), put(Bucket::AuthUsers, b"user 4", b"value")]);
+    let path = backend.generation().path();
+    let place = std::fs::read(&path).unwrap().windows(6).position(|bytes| bytes == b"user 4").unwrap() as u64;
+    let file = File::options().write(true).open(&path).unwrap();
+
+    file.write_all_at(b"user 5", place).unwrap();
+    commit(&backend, vec![Operation::Delete { bucket: Bucket::AuthUsers, key: b"user 4"[..].into() }]);
+    file.write_all_at(b"user 4", place).unwrap();
+
+    assert!(contents(&backend.generation()).is_err() && scrub(&backend).is_err());
+}
+
 #[test]
 fn no_damaged_name_makes_a_database_pass_for_format_1() {
     for (old, new) in [("data-format", "data-formau"), ("totals", "totalr"), ("format2", "format1"), ("lease", "leasd")]
