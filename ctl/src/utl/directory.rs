@@ -152,7 +152,7 @@ pub(super) fn export(parsed: &Parsed) -> Result<String, Failure> {
     };
     let wal = Some(parsed.value(&EXPORT_WAL)).filter(|path| !path.is_empty()).map(PathBuf::from);
     let paths = MemberPaths::new(Path::new(data), wal.as_deref());
-    let check_log = |database: &_| super::replay::check_log(&paths, database);
+    let check_log = |database: &_| super::replay::check_log(&paths, database, false);
     let exported =
         directory::export(Path::new(data), &paths, Path::new(target), check_log).map_err(|error| to_failure(&error))?;
     log_info(

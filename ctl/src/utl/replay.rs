@@ -88,8 +88,8 @@ pub(super) enum NoLog {
 }
 
 /// Fails if a starting member would refuse to replay the write-ahead log in `places` onto `database`.
-pub(super) fn check_log(places: &MemberPaths, database: &Generation) -> Result<(), NoLog> {
-    Ok(continued_log(places, database, false)?.1.check(places)?)
+pub(super) fn check_log(places: &MemberPaths, database: &Generation, is_received: bool) -> Result<(), NoLog> {
+    Ok(continued_log(places, database, is_received)?.1.check(places)?)
 }
 
 fn read_log(file: &DatabaseFile, database: &Generation) -> Result<Vec<Entry>, NoLog> {
@@ -112,15 +112,16 @@ fn continued_log(
 ) -> Result<(RecoveredLog, DatabaseAndLog), NoLog> {
     let restored = restart::read_position(database)?;
     let applied = restored.consistent_index;
-    let Inspected { recovered, snapshot, conf_state } = kvorum_disk::inspect(places, applied)?;
+    let Inspected { mut recovered, snapshot, conf_state } = kvorum_disk::inspect(places, applied)?;
     let owner = recovered.metadata.node_id;
-    let mut log = RecoveredLog { hard_state: recovered.hard_state, snapshot, conf_state, entries: recovered.entries };
+    let entries = std::mem::take(&mut recovered.entries);
+    let mut log = RecoveredLog { hard_state: recovered.hard_state, snapshot, conf_state, entries };
     if is_received {
         log.reset_to_backend(&restored)?;
     }
     log.continue_backend(owner, &restored, || wal::read_since(&RealFileSystem, &places.wal, applied))?;
     let ends_in_bootstrap = log.ends_in_bootstrap(&restored);
-    let synced = if log.is_only_voter(owner, applied) { recovered.commit_after_end } else { LogIndex(0) };
+    let synced = recovered.synced_index(log.is_only_voter(owner, applied));
     let pair =
         DatabaseAndLog { owner, applied, last: log.last_index(), synced, has_run: log.has_run(), ends_in_bootstrap };
     Ok((log, pair))

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use kvorum_api::LogIndex;
 use kvorum_disk::directory::{self, MemberPaths};
 use kvorum_disk::lmdb::{Generation, LmdbBackend};
 use kvorum_disk::{REPLACE, RealFileSystem};
@@ -42,9 +41,10 @@ fn verify(parsed: &Parsed) -> Result<String, Failure> {
     // Check the database, and list its flaws as they are found.
     let live = LmdbBackend::find_live(&paths.backend()).map_err(|error| to_failure(&error))?;
     let no_database = || Failure::new(EXIT_ERROR, format!("{} has no database of Kvorum", data.display()));
-    let file = live.ok_or_else(no_database)?.file;
+    let live = live.ok_or_else(no_database)?;
+    let file = &live.file;
     let mut flaws = 0_u64;
-    let database = Generation::open_for_salvage(&file, &mut |flaw| {
+    let database = Generation::open_for_salvage(file, &mut |flaw| {
         flaws += 1;
         println!("{flaw}");
     });
@@ -58,7 +58,7 @@ fn verify(parsed: &Parsed) -> Result<String, Failure> {
         return Err(Failure::new(EXIT_ERROR, format!("{} is damaged", file.display())).with_detail(detail));
     }
 
-    kvorum_disk::inspect(&paths, LogIndex::MAX).map_err(|error| to_failure(&error))?;
+    super::replay::check_log(&paths, &database, live.is_received).map_err(|error| to_failure(&error))?;
     Ok(match database.has_checksums() {
         true => "The database and the log are intact.\n".to_owned(),
         false => "The database's pages and the log are intact. The records have no checksums yet, so they were not \

@@ -89,14 +89,14 @@ pub fn judge(
     is_received: bool,
 ) -> Result<JudgedLog, Refusal> {
     let places = config.member_paths();
-    let Inspected { recovered, snapshot: newest_snapshot, conf_state } = inspected;
+    let Inspected { mut recovered, snapshot: newest_snapshot, conf_state } = inspected;
     let own_id = recovered.metadata.node_id;
     let applied = restored.consistent_index;
     let mut log = RecoveredLog {
         hard_state: recovered.hard_state,
         snapshot: newest_snapshot,
         conf_state,
-        entries: recovered.entries,
+        entries: std::mem::take(&mut recovered.entries),
     };
 
     // Align the log with the database. A database that is older than the log's last snapshot needs earlier entries.
@@ -107,14 +107,13 @@ pub fn judge(
     let snapshot = log.snapshot.index;
     log.continue_backend(own_id, restored, || wal::read_since(&RealFileSystem, &places.wal, applied))?;
 
-    // Look for lost entries. The only voter commits an entry only after it has synced it. So if a record behind a
-    // damaged block has a higher commit index, the log has lost synced entries, and not just a torn last write.
+    // Look for lost entries. The only voter commits an entry only after it has synced it.
     let commits_what_is_synced = log.is_only_voter(own_id, applied) && !config.files.unsafe_no_fsync;
     let pair = DatabaseAndLog {
         owner: own_id,
         applied,
         last: log.last_index(),
-        synced: if commits_what_is_synced { recovered.commit_after_end } else { LogIndex(0) },
+        synced: recovered.synced_index(commits_what_is_synced),
         has_run: log.has_run(),
         ends_in_bootstrap: log.ends_in_bootstrap(restored),
     };

@@ -17,9 +17,7 @@ pub struct DatabaseAndLog {
     pub applied: LogIndex,
     /// The index of the last entry in the log.
     pub last: LogIndex,
-    /// The last entry that the log itself proves to have been synced: the highest commit index in intact records beyond
-    /// the log's readable end (`commit_after_end` in [`crate::Recovered`]). 0 unless the member is the only voter,
-    /// since a follower may learn of a commit before it has synced the entry.
+    /// The last entry that the log itself proves to have been synced: see [`crate::Recovered::synced_index`].
     pub synced: LogIndex,
     /// Whether the log has seen an election, so that its term is above the term of a bootstrap or restore.
     pub has_run: bool,

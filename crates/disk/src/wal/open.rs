@@ -36,8 +36,22 @@ pub struct Recovered {
     /// none. A torn write can leave such records, but they can also reveal that the disk has lost a block of synced
     /// entries.
     pub commit_after_end: LogIndex,
+    /// The highest entry that a sync mark after that point proves to have been synced; 0 if there is no such mark. See
+    /// [`Wal::append`].
+    pub synced_after_end: LogIndex,
     /// Set if a torn tail was removed.
     pub repair: Option<Repair>,
+}
+
+impl Recovered {
+    /// The highest entry that records after the log's readable end prove to have been synced. If the log ends before
+    /// that entry, the disk has lost a block, and the end is no torn write.
+    ///
+    /// Logs of etcd and of releases before 0.2 have no sync marks. But if the member `commits_what_is_synced`, as the
+    /// only voter does, its commit indexes are proof too.
+    pub fn synced_index(&self, commits_what_is_synced: bool) -> LogIndex {
+        self.synced_after_end.max(if commits_what_is_synced { self.commit_after_end } else { LogIndex(0) })
+    }
 }
 
 /// Describes the repair of a torn tail: a last write that a crash left incomplete, and that was cut off the log.
@@ -307,6 +321,7 @@ struct Reader {
     snapshots: Vec<WalSnapshot>,
     /// The highest commit index in intact records beyond the log's readable end; see [`Recovered::commit_after_end`].
     commit_after_end: LogIndex,
+    synced_after_end: LogIndex,
 }
 
 impl Reader {
@@ -322,13 +337,14 @@ impl Reader {
             last_index: LogIndex::default(),
             snapshots: Vec::new(),
             commit_after_end: LogIndex::default(),
+            synced_after_end: LogIndex::default(),
         }
     }
 
     fn into_recovered(self) -> Recovered {
-        let Self { hard_state, entries, commit_after_end, .. } = self;
+        let Self { hard_state, entries, commit_after_end, synced_after_end, .. } = self;
         let metadata = self.metadata.expect("every segment that was read has metadata");
-        Recovered { metadata, hard_state, entries, commit_after_end, repair: None }
+        Recovered { metadata, hard_state, entries, commit_after_end, synced_after_end, repair: None }
     }
 
     fn read_segments(&mut self, file_system: &dyn FileSystem, segments: &[NamedSegment]) -> Result<(), WalOpenError> {
@@ -364,9 +380,7 @@ impl Reader {
                 Rest::Corrupt(reason) => return Err(corrupt(cursor.offset, reason)),
                 Rest::Leftovers { bytes, end } => {
                     if is_last {
-                        let states = intact_records(&bytes, end).filter(|record| record.record_type == TYPE_STATE);
-                        let commits = states.filter_map(|record| Some(decode_state(record.data)?.commit));
-                        self.commit_after_end = commits.max().unwrap_or_default();
+                        self.read_beyond_end(intact_records(&bytes, end));
                     }
                     break false;
                 }
@@ -383,6 +397,29 @@ impl Reader {
         self.segments_read += 1;
         let length = file.length().map_err(DiskError::at("read", path))?;
         Ok(Tail { end: cursor.offset, length, is_zero_after_end })
+    }
+
+    /// Collects what the intact records after the log's readable end say about the records that are unreadable.
+    fn read_beyond_end<'a>(&mut self, records: impl Iterator<Item = RawRecord<'a>>) {
+        // Even if only a vote was lost, the log is too short.
+        let mut highest = self.last_index + 1;
+        let mut previous: Option<RawRecord<'_>> = None;
+        for record in records {
+            if record.record_type == TYPE_ENTRY {
+                highest = highest.max(decode_entry(record.data).map_or(highest, |entry| entry.index));
+            } else if let Some(state) = decode_state(record.data).filter(|_| record.record_type == TYPE_STATE) {
+                self.commit_after_end = self.commit_after_end.max(state.commit);
+                // The checksums show that no further gap lies between the two records.
+                let is_sync_mark = previous.as_ref().is_some_and(|previous| {
+                    (previous.record_type, previous.data) == (TYPE_STATE, record.data)
+                        && crc32c::crc32c_append(previous.crc, record.data) == record.crc
+                });
+                if is_sync_mark {
+                    self.synced_after_end = highest;
+                }
+            }
+            previous = Some(record);
+        }
     }
 
     /// Checks a segment's first record, which must repeat the running checksum at the end of the previous segment. If

@@ -554,6 +554,30 @@ fn examining_a_log_with_lost_sectors_changes_nothing_and_finds_the_commits_behin
     assert_eq!(read(&disk, &path), found);
 }
 
+/// A follower's commit indexes prove nothing: it may learn of a commit before it has synced the entry.
+#[test]
+fn only_a_later_sync_tells_a_lost_sector_from_a_torn_write() {
+    for (syncs_each, unsafe_no_fsync, synced) in [(true, false, 19), (false, false, 0), (true, true, 0)] {
+        let disk = SimulatedFileSystem::new();
+        let mut wal = create(&disk, WalOptions { unsafe_no_fsync, ..WalOptions::default() });
+        for index in 1..=20 {
+            let state = HardState { term: Term(1), vote: None, commit: LogIndex(index) };
+            wal.append(&[entry(Term(1), LogIndex(index), &[7; 100])], Some(&state)).unwrap();
+            wal.append(&[], Some(&state)).unwrap();
+            if syncs_each {
+                wal.sync().unwrap();
+            }
+        }
+        let path = wal.segment_path().to_owned();
+        drop(wal);
+        disk.tamper(&path, |bytes| bytes[1024..1536].fill(0));
+
+        let (_, recovered) = open(&disk, WalOptions::default()).unwrap();
+        assert!(recovered.entries.len() < 10, "{}", recovered.entries.len());
+        assert_eq!(recovered.synced_index(false), LogIndex(synced), "{syncs_each} {unsafe_no_fsync}");
+    }
+}
+
 #[test]
 fn a_damaged_length_word_does_not_hide_later_records() {
     let disk = SimulatedFileSystem::new();
@@ -783,6 +807,7 @@ fn crash_once(batches: &[Batch], later: &[Batch], dies_at: u64, seed: u64) -> Re
     let (mut wal, recovered) =
         open(&disk, small_segments()).map_err(|error| TestCaseError::fail(format!("call {dies_at}: {error}")))?;
     let count = model.check(&recovered).map_err(|reason| TestCaseError::fail(format!("call {dies_at}: {reason}")))?;
+    prop_assert_eq!(recovered.synced_after_end, LogIndex(0), "a torn write passes for a lost block");
 
     // The recovered log is written further, and crashes again.
     let mut model = Model { written: model.written[..count].to_vec(), synced: count, ..Model::default() };

@@ -168,6 +168,10 @@ impl Wal {
     /// Appends entries, then the hard state unless it is empty, with a single write. The batch is not durable until
     /// [`Self::sync`]. If the batch fills the segment, the segment is synced and a new segment begins.
     ///
+    /// The first batch after a sync begins with a *sync mark*: the current hard state, twice. To etcd that changes
+    /// nothing. To a start it proves that an unreadable record before the mark is no torn write, but lost data that the
+    /// member may have confirmed.
+    ///
     /// The entries' indexes must be consecutive, and either continue the log or go back to replace earlier entries.
     ///
     /// # Panics
@@ -175,12 +179,16 @@ impl Wal {
     pub fn append(&mut self, entries: &[LogEntry], hard_state: Option<&HardState>) -> Result<Appended, DiskError> {
         self.check_not_failed()?;
         let hard_state = hard_state.filter(|state| **state != HardState::default());
-        if entries.is_empty() && hard_state.is_none() {
+        // A repeated state would look like a sync mark.
+        if entries.is_empty() && hard_state.is_none_or(|state| *state == self.hard_state) {
             return Ok(Appended { must_sync: false, bytes: 0 });
         }
         self.check_order(entries);
 
         self.buffer.clear();
+        if self.is_synced && !self.options.unsafe_no_fsync && self.hard_state != HardState::default() {
+            (0..2).for_each(|_| record::push_state(&mut self.buffer, &mut self.chain, &self.hard_state));
+        }
         for entry in entries {
             record::push_entry(&mut self.buffer, &mut self.chain, entry);
         }

@@ -249,6 +249,19 @@ async fn no_event_lacks_a_previous_value_whose_key_is_damaged() {
 }
 
 #[tokio::test]
+async fn verify_refuses_a_log_that_ends_before_its_database() {
+    let mut member = Member::start(&tools::server_under_test(), &[]).expect("the member starts");
+    member.client().put("key", [b'v'; 20_000]).await;
+    member.stop();
+    let data = data_dir(&member);
+    let segment =
+        std::fs::File::options().write(true).open(data.join("member/wal/0000000000000000-0000000000000000.wal"));
+    segment.and_then(|segment| segment.set_len(8_192)).expect("the log is cut");
+
+    utility(&format!("verify --data-dir {}", data.display())).check(1, &["log"]);
+}
+
+#[tokio::test]
 async fn a_stopped_member_with_damage_does_not_start_and_can_be_salvaged() {
     let mut member = Member::start(&tools::server_under_test(), &[]).expect("the member starts");
     put_account(&member).await;
