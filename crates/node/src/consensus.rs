@@ -2,6 +2,7 @@
 //! out in etcd's form, messages that would make the crate panic are refused first, and election timeouts are drawn from
 //! this member's seed.
 
+mod abstention;
 mod binding;
 mod confirmation;
 mod convert;
@@ -150,6 +151,8 @@ pub struct Consensus {
     rounds: Rounds,
     history: KnownHistory,
     floor: VotingFloor,
+    /// Set while this member stays out of elections.
+    abstention: Option<abstention::Abstention>,
     leaders_claim: stale_tail::LeadersClaim,
     /// On the leader: the flow control of appends, by follower id.
     flows: BTreeMap<u64, Flow>,
@@ -227,6 +230,7 @@ impl Consensus {
             rounds: Rounds::default(),
             history: KnownHistory::new(config.seed),
             floor: VotingFloor::default(),
+            abstention: None,
             leaders_claim: stale_tail::LeadersClaim::default(),
             flows: BTreeMap::new(),
             transfers: BTreeMap::new(),
@@ -355,7 +359,7 @@ impl Consensus {
         self.learn_history(&message);
         let Some(message) = self.force_snapshot(message) else { return Ok(()) };
         let message = to_raft_message(self.limit_heartbeat(message), kind);
-        if self.could_elect_older_log(&message) {
+        if self.could_elect_older_log(&message) || self.abstains_from(kind) {
             return Ok(());
         }
 
@@ -462,6 +466,7 @@ impl Consensus {
 
         self.tick_replication();
         self.tick_history();
+        self.tick_abstention();
         self.repeat_order();
 
         if self.must_not_campaign_yet() {

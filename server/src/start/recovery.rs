@@ -133,6 +133,9 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         _ => None,
     };
     consensus.resume_after_rollback(resumption.as_ref().map(Resumption::floor).unwrap_or_default());
+    if start.wal.lacks_torn_tail() {
+        consensus.resume_after_torn_tail();
+    }
     let history = resume_history(config, &file_system, is_restart, &mut consensus, &reader)?;
 
     // Give each stored lease a timer, and collect the settings of the replica.
@@ -400,6 +403,7 @@ impl Log {
         written_out.map_err(|error| StartError::new("write-ahead log", error))?;
 
         tracing::warn!(
+            for_why = false,
             local_member_id = %to_hex(own),
             wal_commit_index = before.commit.0,
             commit_index = hard_state.commit.0,

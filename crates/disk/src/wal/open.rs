@@ -15,7 +15,7 @@ use prost::encoding::decode_varint;
 use super::record::{
     RawRecord, StoredEntry, TYPE_CRC, TYPE_ENTRY, TYPE_METADATA, TYPE_SNAPSHOT, TYPE_STATE, WalMetadata, WalSnapshot,
 };
-use super::scan::intact_records;
+use super::scan::{IntactRecord, intact_records};
 use super::segment_reader::{self, Cursor, Rest, examine_rest, visit_records};
 use super::write::{Segment, Wal, WalOptions, WalStatistics};
 use super::{CorruptReason, WalOpenError, ZERO_WINDOW_BYTES_MIN, parse_segment_name};
@@ -94,6 +94,13 @@ impl Wal {
         let (examined, recovered) = Self::examine(file_system, directory, from, LogIndex(0), options)?;
         let (wal, repair) = examined.open()?;
         Ok((wal, Recovered { repair, ..recovered }))
+    }
+
+    /// Whether this start or an earlier one has cut off a torn tail, and the log has not grown over that place since.
+    pub fn lacks_torn_tail(&self) -> bool {
+        let copy = self.segments.back().map(broken_copy_of);
+        let copy = copy.and_then(|path| self.file_system.open(&path, OpenMode::Read).ok());
+        copy.is_some_and(|copy| !segment_reader::is_zero_from(&*copy, self.tail).unwrap_or(false))
     }
 
     /// Locks the log, and reads the entries after the snapshot `from`. The log must record a snapshot with the index
@@ -274,6 +281,12 @@ struct Tail {
     is_zero_after_end: bool,
 }
 
+fn broken_copy_of(segment: &Segment) -> PathBuf {
+    let mut path = segment.path.as_os_str().to_owned();
+    path.push(".broken");
+    path.into()
+}
+
 /// Truncates the segment after its last readable record, unless only zeros follow. Leftover bytes could otherwise look
 /// like the continuation of a record that a later crash tears. A copy of the segment is kept, because a block that the
 /// disk has lost looks the same as a torn write.
@@ -282,9 +295,7 @@ fn repair_tail(file_system: &dyn FileSystem, segment: &Segment, tail: &Tail) -> 
         return Ok(None);
     }
 
-    let mut broken = segment.path.as_os_str().to_owned();
-    broken.push(".broken");
-    let broken = PathBuf::from(broken);
+    let broken = broken_copy_of(segment);
     copy_segment(file_system, &*segment.file, &broken).map_err(DiskError::at("write", &broken))?;
 
     segment.file.set_length(tail.end).map_err(DiskError::at("truncate", &segment.path))?;
@@ -400,25 +411,24 @@ impl Reader {
     }
 
     /// Collects what the intact records after the log's readable end say about the records that are unreadable.
-    fn read_beyond_end<'a>(&mut self, records: impl Iterator<Item = RawRecord<'a>>) {
+    fn read_beyond_end<'a>(&mut self, records: impl Iterator<Item = IntactRecord<'a>>) {
         // Even if only a vote was lost, the log is too short.
         let mut highest = self.last_index + 1;
-        let mut previous: Option<RawRecord<'_>> = None;
-        for record in records {
+        for IntactRecord { record, previous } in records {
             if record.record_type == TYPE_ENTRY {
                 highest = highest.max(decode_entry(record.data).map_or(highest, |entry| entry.index));
             } else if let Some(state) = decode_state(record.data).filter(|_| record.record_type == TYPE_STATE) {
+                // An older state is no later record of this log, but part of a stored value.
+                if state.term < self.hard_state.term || state.commit < self.hard_state.commit {
+                    continue;
+                }
+
                 self.commit_after_end = self.commit_after_end.max(state.commit);
-                // The checksums show that no further gap lies between the two records.
-                let is_sync_mark = previous.as_ref().is_some_and(|previous| {
-                    (previous.record_type, previous.data) == (TYPE_STATE, record.data)
-                        && crc32c::crc32c_append(previous.crc, record.data) == record.crc
-                });
+                let is_sync_mark = (previous.record_type, previous.data) == (TYPE_STATE, record.data);
                 if is_sync_mark {
                     self.synced_after_end = highest;
                 }
             }
-            previous = Some(record);
         }
     }
 

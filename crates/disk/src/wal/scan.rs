@@ -118,24 +118,37 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// Returns the intact records that follow the unreadable record at `offset`. A record counts as intact if its checksum
-/// continues the checksum of the record directly before it.
-pub(super) fn intact_records(bytes: &[u8], offset: usize) -> impl Iterator<Item = RawRecord<'_>> {
+/// A record whose checksum continues the checksum of the record directly before it.
+pub(super) struct IntactRecord<'a> {
+    pub record: RawRecord<'a>,
+    /// The record directly before it, which cannot be verified if it is the first one after a gap.
+    pub previous: RawRecord<'a>,
+}
+
+/// Returns the intact records that follow the unreadable record at `offset`.
+pub(super) fn intact_records(bytes: &[u8], offset: usize) -> impl Iterator<Item = IntactRecord<'_>> {
     // Leave out trailing zeros from the search: etcd's segments end in megabytes of them.
     let used_sectors = bytes.chunks(SECTOR_BYTES).rposition(|sector| !is_zero(sector)).map_or(0, |last| last + 1);
     let bytes = &bytes[..bytes.len().min((used_sectors * SECTOR_BYTES).max(offset))];
 
     let mut scanner = Scanner { bytes, offset, chain: 0, is_last_segment: false };
+    let mut last = None;
     std::iter::from_fn(move || {
         loop {
-            if let Step::Record { record, .. } = scanner.step() {
-                return Some(record);
+            if let Some(previous) = last
+                && let Step::Record { record, .. } = scanner.step()
+            {
+                last = Some(record);
+                return Some(IntactRecord { record, previous });
             }
 
-            // Resume at the next readable record. That record cannot be verified and is not returned; it only supplies
-            // the running checksum for its successor.
-            let first = next_readable(bytes, scanner.offset + LENGTH_WORD_BYTES)?;
-            let (record, end) = parse_frame(bytes, first).ok()?;
+            // Skip the unreadable record as a whole if its length is known, because a value in it may look like a log.
+            let unreadable_end = match parse_frame(bytes, scanner.offset) {
+                Ok((_, end)) | Err(FrameFault::Record { end }) => end,
+                Err(_) => scanner.offset + LENGTH_WORD_BYTES,
+            };
+            let (record, end) = parse_frame(bytes, next_readable(bytes, unreadable_end)?).ok()?;
+            last = Some(record);
             scanner.offset = end;
             scanner.chain = record.crc;
         }

@@ -579,6 +579,71 @@ fn only_a_later_sync_tells_a_lost_sector_from_a_torn_write() {
 }
 
 #[test]
+fn a_sync_mark_directly_after_the_lost_sectors_counts() {
+    let state = HardState { term: Term(1), vote: None, commit: LogIndex(0) };
+    // One of these sizes makes the mark begin a sector.
+    for value_bytes in 1_500..2_100 {
+        let disk = SimulatedFileSystem::new();
+        let mut wal = create(&disk, WalOptions::default());
+        wal.append(&[entry(Term(1), LogIndex(1), &vec![7; value_bytes])], Some(&state)).unwrap();
+        wal.sync().unwrap();
+        let path = wal.segment_path().to_owned();
+        let used_bytes = read(&disk, &path).iter().rposition(|byte| *byte != 0).unwrap() + 1;
+        let lost_until = used_bytes.next_multiple_of(8) / 512 * 512;
+        wal.append(&[entry(Term(1), LogIndex(2), b"later")], None).unwrap();
+        drop(wal);
+        disk.tamper(&path, |bytes| bytes[512..lost_until].fill(0));
+
+        let (_, recovered) = open(&disk, WalOptions::default()).unwrap();
+        assert_eq!(recovered.synced_index(false), LogIndex(1), "{value_bytes}");
+    }
+}
+
+#[test]
+fn a_cut_tail_is_remembered_until_the_log_has_grown_over_it() {
+    let disk = SimulatedFileSystem::new();
+    let entries = [entry(Term(1), LogIndex(1), &[7; 2_000])];
+    let mut wal = create(&disk, WalOptions::default());
+    wal.append(&entries, None).unwrap();
+    assert!(!wal.lacks_torn_tail());
+    let path = wal.segment_path().to_owned();
+    drop(wal);
+    disk.tamper(&path, |bytes| bytes[512..1_024].fill(0));
+
+    assert!(open(&disk, WalOptions::default()).unwrap().0.lacks_torn_tail());
+    let (mut wal, _) = open(&disk, WalOptions::default()).unwrap();
+    assert!(wal.lacks_torn_tail());
+    wal.append(&entries, None).unwrap();
+    assert!(!wal.lacks_torn_tail());
+}
+
+#[test]
+fn a_log_inside_a_torn_value_proves_nothing() {
+    let state = |index| HardState { term: Term(1), vote: None, commit: LogIndex(index) };
+    let other_disk = SimulatedFileSystem::new();
+    let mut other = create(&other_disk, WalOptions::default());
+    for index in 1..=40 {
+        other.append(&[entry(Term(1), LogIndex(index), &[7; 100])], Some(&state(index))).unwrap();
+        other.sync().unwrap();
+    }
+    let other_log = read(&other_disk, other.segment_path());
+
+    // Records are aligned to 8 bytes, which one of these shifts achieves.
+    for shift in 0..8 {
+        let disk = SimulatedFileSystem::new();
+        let mut wal = create(&disk, WalOptions::default());
+        let value = [&vec![7; shift], &other_log[..4_096]].concat();
+        wal.append(&[entry(Term(1), LogIndex(1), &value)], Some(&state(0))).unwrap();
+        let path = wal.segment_path().to_owned();
+        drop(wal);
+        disk.tamper(&path, |bytes| bytes[512..1_024].fill(0));
+
+        let (_, recovered) = open(&disk, WalOptions::default()).unwrap();
+        assert_eq!(recovered.synced_index(true), LogIndex(0), "{shift}");
+    }
+}
+
+#[test]
 fn a_damaged_length_word_does_not_hide_later_records() {
     let disk = SimulatedFileSystem::new();
     let mut wal = create(&disk, WalOptions::default());

@@ -260,6 +260,34 @@ fn any_member_takes_proposals_and_reads() {
 }
 
 #[test]
+fn a_member_with_a_torn_tail_elects_nobody_for_three_election_timeouts() {
+    let mut cluster = Cluster::new();
+    cluster.isolated.push(1);
+    let term = cluster.member(2).term();
+    cluster.member(2).raw.raft.become_follower(term.0, raft::INVALID_ID);
+    cluster.member(2).follow_term_and_role();
+    cluster.member(2).raw.raft.pre_vote = false;
+    cluster.member(2).resume_after_torn_tail();
+
+    // The time that the member spends alone does not count, and raises no term.
+    cluster.isolated.push(2);
+    for _ in 0..100 {
+        cluster.member(2).tick();
+        cluster.run();
+    }
+    assert_eq!(cluster.member(2).term(), term);
+    cluster.isolated.pop();
+
+    let is_elected = |_: &u32| {
+        [2, 3].into_iter().for_each(|id| cluster.member(id).tick());
+        cluster.run();
+        cluster.member(2).term() > term && cluster.member(2).leader().is_some()
+    };
+    let ticks = (1..200).find(is_elected).expect("a leader in the end");
+    assert!(ticks >= 30, "{ticks}");
+}
+
+#[test]
 fn a_stopped_leader_is_replaced_early() {
     let mut cluster = Cluster::new();
     cluster.isolated = vec![1];

@@ -314,6 +314,9 @@ impl Machine {
             floor.newest = Position::default();
         }
         consensus.resume_after_rollback(floor);
+        if found.wal.lacks_torn_tail() {
+            consensus.resume_after_torn_tail();
+        }
         // Such a machine changes between etcd and Kvorum.
         let needs_history = options.restores || options.lost_disks || options.repairs;
         let is_other_program = self.is_go && !needs_history && !seed.is_multiple_of(4);
