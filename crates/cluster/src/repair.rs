@@ -214,8 +214,16 @@ impl Proposal {
     }
 }
 
+impl Replacement {
+    /// The stage of the repair on a disk whose log belongs to `log_owner`. A log of the new member proves that the old
+    /// files were moved, even if the disk has lost the note's last update.
+    pub fn stage_beside(&self, log_owner: Option<MemberId>) -> Stage {
+        if log_owner == Some(self.new_id) { Stage::Joining } else { self.stage }
+    }
+}
+
 impl Note {
-    fn at(&self, stage: Stage) -> Self {
+    pub fn at(&self, stage: Stage) -> Self {
         Self { pending: self.pending.clone().map(|pending| Replacement { stage, ..pending }), ..*self }
     }
 }

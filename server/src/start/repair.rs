@@ -33,10 +33,18 @@ use crate::start::blocking::wait_for;
 use crate::start::inquiry::{ANSWER_TIME_MAX, Network, URLS_MAX, while_serving};
 use crate::start::{StartError, last_error, stored_log};
 
-/// The stage of a repair that an earlier start has begun and not completed.
+/// The stage of a repair that an earlier start has begun and not completed. Corrects an outdated note.
 pub fn pending_stage(config: &Config) -> Result<Option<Stage>, StartError> {
-    let note = RepairFiles::of(config).note().map_err(StartError::of)?;
-    Ok(note.and_then(|note| note.pending).map(|pending| pending.stage))
+    let files = RepairFiles::of(config);
+    let Some(note) = files.note().map_err(StartError::of)? else { return Ok(None) };
+    let Some(pending) = &note.pending else { return Ok(None) };
+
+    let log = kvorum_disk::inspect(&files.places, LogIndex::MAX).ok();
+    let stage = pending.stage_beside(log.map(|log| log.recovered.metadata.node_id));
+    if stage != pending.stage {
+        files.save(&note.at(stage)).map_err(StartError::of)?;
+    }
+    Ok(Some(stage))
 }
 
 /// When the member's last repair began, in seconds since 1970; 0 if none is recorded.
@@ -189,7 +197,7 @@ impl Replacing<'_> {
                 format!("the repair waits: {obstacle}. Without a repair, the start would fail with: {}", self.loss)
             });
             if let Some(reason) = reason.as_ref().filter(|_| began.elapsed() > LATE_CALLS_TIME) {
-                lines.report(|_| tracing::warn!(reason, "this member waits, and serves nothing"));
+                lines.report(|_| tracing::warn!(for_why = false, reason, "this member waits, and serves nothing"));
             }
             self.network.wait_reason.set(reason.or_else(|| Some("this member is replacing itself".to_owned())));
             pauses.sleep().await;

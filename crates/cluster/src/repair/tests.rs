@@ -74,6 +74,13 @@ fn the_files_move_only_after_the_removal_and_the_member_joins_under_its_new_id()
 }
 
 #[test]
+fn a_log_of_the_new_member_shows_that_the_note_is_outdated() {
+    let pending = begun(&local(), &three()).pending.expect("a replacement");
+    let stages = [None, Some(pending.old_id), Some(pending.new_id)].map(|owner| pending.stage_beside(owner));
+    assert_eq!(stages, [Stage::Removing, Stage::Removing, Stage::Joining]);
+}
+
+#[test]
 fn no_repair_begins_that_could_cost_the_quorum_or_get_stuck() {
     let obstacle = |change: fn(&mut Local, &mut Survey)| {
         let (mut local, mut survey) = (local(), three());

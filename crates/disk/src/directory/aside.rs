@@ -63,7 +63,11 @@ fn move_children(
     for name in names.iter().filter(|name| is_chosen(name)) {
         create_durable_directories(file_system, target)?;
         let path = source.join(name);
-        file_system.rename(&path, &target.join(name)).map_err(DiskError::at("move", &path))?;
+        let moved = target.join(name);
+        if file_system.exists(&moved).map_err(DiskError::at("look for", &moved))? {
+            return Err(DiskError::new("move a file to", &moved, std::io::ErrorKind::AlreadyExists.into()));
+        }
+        file_system.rename(&path, &moved).map_err(DiskError::at("move", &path))?;
     }
 
     // Sync even if nothing was left to move: an earlier attempt may have been killed before its syncs.
@@ -106,6 +110,16 @@ mod tests {
         let moved = ["data/before-repair-7/member/backend/data.mdb", "log/before-repair-7/0-0.wal"];
         assert!(moved.iter().chain(&["data/fixtures/key", "log/mine"]).all(|file| root.join(file).exists()));
         assert!(["data/member", "log/0-0.wal", "log/log-id"].iter().all(|file| !root.join(file).exists()));
+    }
+
+    #[test]
+    fn a_file_that_was_moved_aside_is_not_overwritten() {
+        let root = tempfile::tempdir().expect("a folder");
+        let root = root.path();
+        create(root, &["data/repair", "log/0-0.wal", "log/before-repair-7/0-0.wal"]);
+        let places = MemberPaths::new(&root.join("data"), Some(&root.join("log")));
+        move_member(&RealFileSystem, &places, 7).expect_err("refused");
+        assert!(root.join("log/0-0.wal").exists());
     }
 
     #[test]
