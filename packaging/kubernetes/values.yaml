@@ -17,6 +17,9 @@ previousMembers: 0
 # Upgrade although so many members are down that the restart of another costs the quorum.
 allowDowntime: false
 
+# The name of a further cluster that an upgrade may found, when a parent chart gets this dependency a second time.
+newCluster: ""
+
 # The objects are named NAME, NAME-members and so on. NAME is the name of the release. It is RELEASE-kvorum if a parent
 # chart sets `enabled`, for `condition: kvorum.enabled`. NAME and the namespace cannot be changed later.
 #

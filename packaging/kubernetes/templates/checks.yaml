@@ -47,7 +47,11 @@
 {{- if and .Values.auth.enabled (not $hasClientCertificates) (not .Values.auth.rootPasswordSecret) }}
   {{- fail "without client certificates, auth.enabled needs auth.rootPasswordSecret: a secret with the key password" }}
 {{- end }}
-{{- if and .Values.auth.rootPasswordSecret (not .Values.auth.enabled) (not (include "kvorum.installed" . | fromJson)) (not .Values.previousMembers) }}
+{{- /* A release may keep the secret that it has. Chart 0.1.0 has not recorded it. */}}
+{{- $installed := include "kvorum.installed" . | fromJson }}
+{{- $secret := .Values.auth.rootPasswordSecret | default "" }}
+{{- $isSecretKept := ternary (eq $secret (dig "passwordSecret" $secret $installed)) .Values.previousMembers (not (empty $installed)) }}
+{{- if and $secret (not .Values.auth.enabled) (not $isSecretKept) }}
   {{- fail "auth.rootPasswordSecret needs auth.enabled: without it, the cluster would be open to everybody" }}
 {{- end }}
 {{- if and $archive.url $archive.claim }}
@@ -66,7 +70,8 @@
 {{- /* Under another name, Helm would delete the members and start an empty cluster with a new authority. The
        StatefulSet of chart 0.1.0 has no label helm.sh/chart. */}}
 {{- if .Release.IsUpgrade }}
-  {{- range uniq (list $namespace .Release.Namespace) }}
+  {{- $recorded := ((lookup "v1" "ConfigMap" .Release.Namespace (print $name "-location")).data).namespace }}
+  {{- range uniq (compact (list $namespace .Release.Namespace $recorded)) }}
     {{- range (lookup "apps/v1" "StatefulSet" . "").items }}
       {{- $labels := .metadata.labels | default dict }}
       {{- $chart := get $labels "helm.sh/chart" | default (print (get $labels "app.kubernetes.io/name") "-0") }}
@@ -79,8 +84,18 @@
   {{- end }}
 {{- end }}
 
+{{- /* A dependency with a new alias looks like a further dependency, but Helm would delete the members of the old one. */}}
+{{- $isFounding := not (or $installed (include "kvorum.claims" . | fromJson) (include "kvorum.installedSet" . | fromJson)) }}
+{{- if and .Release.IsUpgrade $isFounding (ne (toString .Values.newCluster) $name) }}
+  {{- range (lookup "apps/v1" "StatefulSet" $namespace "").items }}
+    {{- $isOfRelease := eq (get (.metadata.labels | default dict) "app.kubernetes.io/instance") $.Release.Name }}
+    {{- if and $isOfRelease (eq (first .spec.template.spec.containers).name "kvorum") }}
+      {{- fail (printf "this upgrade would found the empty cluster %s. If it is meant to be %s, keep the earlier alias. Otherwise set newCluster=%s" $name .metadata.name $name) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
 {{- /* The members know each other by their URLs. */}}
-{{- $installed := include "kvorum.installed" . | fromJson }}
 {{- if and $installed (ne $installed.scheme (include "kvorum.scheme" .)) }}
   {{- fail "tls.enabled cannot be changed, because the members know each other by their URLs: restore a backup into a new release" }}
 {{- end }}

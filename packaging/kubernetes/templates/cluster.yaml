@@ -9,6 +9,7 @@ data:
   founders: {{ include "kvorum.founders" . | quote }}
   scheme: {{ include "kvorum.scheme" . }}
   domain: {{ include "kvorum.domain" . }}
+  passwordSecret: {{ .Values.auth.rootPasswordSecret | default "" | quote }}
   restore: {{ with include "kvorum.restoreFlags" . }}{{ sha256sum . | quote }}{{ else }}""{{ end }}
 ---
 # The members' own names. They need them before they are ready: only together can they become ready.
@@ -53,4 +54,15 @@ spec:
 apiVersion: v1
 kind: ServiceAccount
 metadata: {{- set $metadata "name" (include "kvorum.serviceAccountName" .) | toYaml | nindent 2 }}
+{{- end }}
+{{- if ne (include "kvorum.namespace" .) .Release.Namespace }}
+---
+# Lets an upgrade find the members although its values name another namespace.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "kvorum.fullname" . }}-location
+  namespace: {{ include "kvorum.scalar" .Release.Namespace }}
+data:
+  namespace: {{ include "kvorum.namespace" . | quote }}
 {{- end }}

@@ -175,6 +175,7 @@ async fn what_would_lose_the_members_is_refused_and_a_volume_grows() {
         ("volume.enabled=false", "volume.enabled cannot be changed"),
         ("volume.storageClass=fast", "volume.storageClass cannot be changed"),
         ("volume.size=20Gi", "--cascade=orphan"),
+        ("auth.rootPasswordSecret=root", "open to everybody"),
     ] {
         release.check_refused(values, refusal);
     }
@@ -221,4 +222,22 @@ async fn a_dependency_on_the_first_chart_keeps_its_names() {
     release.check_refused("store.enabled=true", "set fullnameOverride=db");
     release.apply("store.enabled=true,store.fullnameOverride=db").expect("it is upgraded");
     assert_eq!((objects(&release), credentials(&release)), before);
+}
+
+#[tokio::test]
+async fn a_changed_namespace_or_alias_founds_no_empty_cluster() {
+    let _alone = crate::ONE_AT_A_TIME.lock().await;
+    let Some(mut release) = Release::prepare().await else { return };
+    release.apply("namespaceOverride=kube-public").expect("it is installed");
+    release.check_refused("namespaceOverride=", "keep the namespace");
+    release.helm("uninstall db").expect("it is uninstalled");
+
+    release.chart = parent_chart(release.folder(), &manifests::folder(), &["store"]);
+    release.apply("store.enabled=true,store.image=kvorum").expect("it is installed");
+    release.chart = parent_chart(release.folder(), &manifests::folder(), &["etcd"]);
+    let values = "etcd.enabled=true,etcd.image=kvorum";
+    let error = release.apply(values).expect_err("the alias has changed");
+    let (_, advice) = error.split_once("Otherwise set ").expect("the error names the value");
+    let value = advice.split_whitespace().next().expect("a value");
+    release.apply(&format!("{values},etcd.{value}")).expect("it is upgraded");
 }

@@ -178,7 +178,7 @@ fn each_value_is_used_or_refused() {
         |values: &str, name: &str| values.strip_prefix(name).is_some_and(|rest| rest.starts_with(['=', '.', '[']));
     untested.retain(|name| !EFFECTS.iter().any(|(values, _)| sets(values, name)));
     // These have an effect only with an installed release, or a parent chart.
-    assert_eq!(Vec::from_iter(untested), ["allowDowntime", "enabled"]);
+    assert_eq!(Vec::from_iter(untested), ["allowDowntime", "enabled", "newCluster"]);
 
     let empty = "tls:\n  users:\n  clients:\narchive:\nrestore:\nservice:\nalerts:\nextraFlags:\naffinity:\nglobal:\n";
     let file = write(helm.home.path(), "empty.yaml", empty).display().to_string();
