@@ -80,6 +80,8 @@ pub struct Program {
     pub own_commands: &'static [&'static str],
     /// Further commands that etcd's tool lacks, whose abbreviations a release has accepted.
     pub abbreviated_own_commands: &'static [&'static str],
+    /// Flags that etcd's tool lacks in a command that it has, and that take one value.
+    pub own_flags: &'static [&'static str],
     /// Adds to the failure of a command what only the global flags tell.
     pub explain: fn(&Parsed, Failure) -> Failure,
 }

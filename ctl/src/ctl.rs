@@ -125,5 +125,6 @@ pub static PROGRAM: Program = Program {
         "wait-ready",
     ],
     abbreviated_own_commands: &[],
+    own_flags: &[],
     explain: session::explain_login,
 };

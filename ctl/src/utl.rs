@@ -153,6 +153,7 @@ pub static PROGRAM: Program = Program {
     footer: "",
     own_commands: &["archive", "certs"],
     abbreviated_own_commands: &["export", "verify"],
+    own_flags: &["archive", "at", "timeline", "to-snapshot"],
     explain: |_, failure| failure,
 };
 

@@ -36,15 +36,15 @@ pub fn execute(program: &'static Program, arguments: &[Word]) -> Result<String, 
     outcome.map_err(|failure| (program.explain)(&parsed, failure))
 }
 
-/// Refuses arguments that a command would ignore, unless etcd's tool has that command and so ignores them too.
+/// Refuses arguments that a command would ignore, unless etcd's tool accepts and ignores them too.
 fn refuse_unused(program: &'static Program, path: &[&'static Command], parsed: &Parsed) -> Result<(), Failure> {
     let is_own = |name| program.own_commands.contains(name) || program.abbreviated_own_commands.contains(name);
-    if !path.iter().any(|command| is_own(&command.name)) {
-        return Ok(());
-    }
+    let is_own_command = path.iter().any(|command| is_own(&command.name));
 
     let command = path.last().expect("the path begins with the root");
-    if let Some(word) = parsed.operands.first().filter(|_| ["", "[options]"].contains(&command.operands)) {
+    if let Some(word) =
+        parsed.operands.first().filter(|_| is_own_command && ["", "[options]"].contains(&command.operands))
+    {
         // After a command such as `why` or `console`, an argument is most likely meant as the cluster's address.
         let has_endpoints = path.len() == 2 && program.root.flags.iter().any(|flag| flag.name == "endpoints");
         let hint = if has_endpoints { ". Name the cluster with --endpoints" } else { "" };
@@ -52,13 +52,9 @@ fn refuse_unused(program: &'static Program, path: &[&'static Command], parsed: &
         return Err(Failure::usage(text).with_detail(usage(program, path).trim()));
     }
 
-    // The flags before `--` are also those of the program after it, for which the last value counts.
-    if parsed.separator.is_some() {
-        return Ok(());
-    }
-
     // A flag with a default is a setting, which a later flag may override. A flag without one says what to work on.
-    let mut subjects = path[1..].iter().flat_map(|command| command.flags);
+    let flags = path[1..].iter().flat_map(|command| command.flags);
+    let mut subjects = flags.filter(|flag| is_own_command || program.own_flags.contains(&flag.name));
     match subjects.find(|flag| flag.value.is_some() && flag.default.is_empty() && parsed.is_overridden(flag)) {
         Some(flag) => Err(Failure::usage(format!("--{} is given twice, but takes one value", flag.name))),
         None => Ok(()),

@@ -45,6 +45,7 @@ static PROGRAM: Program = Program {
     footer: "",
     own_commands: &["doubt"],
     abbreviated_own_commands: &[],
+    own_flags: &[],
     explain: |_, failure| failure,
 };
 
@@ -149,6 +150,8 @@ fn commands_that_etcd_lacks_ignore_no_argument() {
         ("kvorumutl verify --data-dir a b", "unexpected argument \"b\""),
         ("kvorumutl export --data-dir a --to b --to c", "--to is given twice"),
         ("kvorumutl archive prune --timeline 1 --timeline 2 --whole-timeline", "--timeline is given twice"),
+        ("kvorumutl snapshot restore --archive a --at 5 --at 6", "--at is given twice"),
+        ("kvorumctl member start m1 --data-dir a --data-dir b -- true", "--data-dir is given twice"),
         ("kvorumutl archive verify --archive a --archive b", "--archive is given twice"),
     ] {
         let (program, words) = words_for_tool(line).expect("the line calls a tool");

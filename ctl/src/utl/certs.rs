@@ -247,7 +247,7 @@ fn list(parsed: &Parsed) -> Result<String, Failure> {
 }
 
 fn certs_dir(parsed: &Parsed) -> Result<CertsDir, Failure> {
-    match parsed.value(&CERTS_DIR) {
+    match kvorum_base::shell::unquoted(parsed.value(&CERTS_DIR)) {
         "" => Err(Failure::usage("name the folder with --certs-dir")),
         path => Ok(CertsDir::new(path)),
     }

@@ -150,6 +150,7 @@ pub(super) fn export(parsed: &Parsed) -> Result<String, Failure> {
     let [data, target] = required(parsed, &[&EXPORT_DIRECTORY, &EXPORT_TARGET])?[..] else {
         unreachable!("`required` returns one value for each flag");
     };
+    let [data, target] = [data, target].map(kvorum_base::shell::unquoted);
     let wal = Some(parsed.value(&EXPORT_WAL)).filter(|path| !path.is_empty()).map(PathBuf::from);
     let paths = MemberPaths::new(Path::new(data), wal.as_deref());
     let check_log = |database: &_| super::replay::check_log(&paths, database, false);

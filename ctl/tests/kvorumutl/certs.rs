@@ -239,6 +239,7 @@ fn mistakes_change_nothing() {
     refused("create --members https://10.0.0.4:2380", 128, "has no member's name");
     refused("create --members 10.0.0.4:2380", 128, "without a port");
     refused("create --members M1=10.0.0.1", 128, "differ only in letter case");
+    refused("create --users root:secret", 128, "no password");
     refused("create --users eve,Eve", 128, "differ only in letter case");
     refused("create --users CN=eve", 128, "is no name");
     refused("revoke", 128, "name one of the certificates");

@@ -1,6 +1,6 @@
 //! Finds the member that an operand means, by its name or its id. It never guesses between two members.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
 use kvorum_base::golang::{self, NumberError};
 use kvorum_base::shell;
@@ -84,6 +84,16 @@ pub fn resembling<'a>(members: &'a [Member], operand: &str) -> Vec<&'a Member> {
             || member.peer_urls.iter().chain(&member.client_urls).flat_map(|url| Url::parse(url)).any(is_at)
     };
     members.iter().filter(|_| !operand.is_empty()).filter(resembles).collect()
+}
+
+/// Whether an address, with or without a scheme, leads to one of these URLs once host names are resolved.
+pub fn leads_to(address: &str, urls: &[String]) -> bool {
+    let resolve = |text: &str| -> Vec<SocketAddr> {
+        let host_port = text.split_once("://").map_or(text, |(_, rest)| rest).trim_end_matches('/');
+        host_port.to_socket_addrs().into_iter().flatten().collect()
+    };
+    let sockets = resolve(address);
+    !sockets.is_empty() && urls.iter().flat_map(|url| resolve(url)).any(|socket| sockets.contains(&socket))
 }
 
 /// `m1 (8e9e05c52164694d at http://10.0.0.1:2380)` for each member.

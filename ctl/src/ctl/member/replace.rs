@@ -5,10 +5,12 @@
 
 mod plan;
 
+use std::net::IpAddr;
 use std::time::{Instant, SystemTime};
 
 use kvorum_base::golang::printable;
 use kvorum_base::shell;
+use kvorum_base::urls::Url;
 use kvorum_client::MemberId;
 use kvorum_client::response::Member;
 
@@ -54,6 +56,7 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     let operand = operand(parsed)?;
     let wanted_urls = parsed.is_given(&PEER_URLS).then(|| peer_urls(parsed)).transpose()?;
     let wanted_urls: Option<Vec<_>> = wanted_urls.map(|urls| urls.iter().map(|url| url.trim().to_owned()).collect());
+    wanted_urls.iter().flatten().try_for_each(|url| check_callable(url))?;
     let limit = time_limit(parsed, &LIMIT)?;
     let settings = Settings::read(parsed)?;
     session::block_on(async {
@@ -78,6 +81,19 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
         waiting.until(async |roster| require_healthy(roster, id).map(drop)).await?;
         print_bytes(format!("Member {} is replaced: {id} votes and has caught up\n", printable(&plan.name)).as_bytes())
     })
+}
+
+/// Refuses a peer URL at which no member can be called, although etcd would list it.
+fn check_callable(text: &str) -> Result<(), Failure> {
+    let is_callable = |url: Url| {
+        let is_unspecified = url.host().parse().is_ok_and(|address: IpAddr| address.is_unspecified());
+        url.socket_path().is_some() || (url.port().is_some_and(|port| port > 0) && !is_unspecified)
+    };
+    if Url::parse(text).is_ok_and(is_callable) {
+        return Ok(());
+    }
+    Err(Failure::usage(format!("--peer-urls: no member can be called at {}", printable(text)))
+        .with_detail("Give the host that the other members reach, and a port from 1 to 65535."))
 }
 
 /// Makes the plan, checks all that can be checked before the removal, and saves it.
@@ -131,14 +147,19 @@ async fn choose(
         peer_urls: wanted_urls.unwrap_or(&member.peer_urls).to_vec(),
         began: SystemTime::now(),
     };
-    // Neither is true of the new member, so neither is a repetition.
-    if names::is_id_of(operand, member) || !is_wanted(&member.peer_urls) {
+    // The new member has neither the old id nor other URLs than the wanted ones, so such a command is no repetition.
+    if names::is_id_of(operand, member) {
         return Ok(begun);
     }
     let id = MemberId(member.id);
     let name = roster.name(id);
     let by_id = format!("to replace it all the same, give its id: `member replace {id}`");
     let seen = roster.seen(id);
+    if !is_wanted(&member.peer_urls) {
+        let is_same_place = begun.peer_urls.iter().any(|url| names::leads_to(url, &member.peer_urls));
+        let reason = format!("{name} is running at this address");
+        return if is_same_place && seen.is_some() { Err(refusal(reason, by_id)) } else { Ok(begun) };
+    }
     let is_corrupt = seen.is_some_and(|seen| matches!(seen.trouble, Some(Trouble::Corrupt)));
     match earlier.filter(|plan| plan.is_met_by(member) && plan.is_recent()) {
         Some(plan) if member.is_learner => Ok(plan),
@@ -167,10 +188,16 @@ fn unknown(roster: &Roster, operand: &str) -> Failure {
 
 fn check_addition(roster: &Roster, old: &Member, plan: &Plan) -> Result<(), Hold> {
     let urls = normal_urls(&plan.peer_urls);
+    // Only new URLs are resolved: the name of a member that is gone may still lead to an address that was reused.
+    let is_moved = urls != normal_urls(&old.peer_urls);
+    let is_taken = |taken: &[String]| is_moved && urls.iter().any(|url| names::leads_to(url, taken));
     for other in roster.members.iter().filter(|member| member.id != old.id) {
         let name = roster.name(MemberId(other.id));
-        if normal_urls(&other.peer_urls).iter().any(|url| urls.contains(url)) {
+        if normal_urls(&other.peer_urls).iter().any(|url| urls.contains(url)) || is_taken(&other.peer_urls) {
             return Err(refusal(format!("{name} has this peer URL"), "give other --peer-urls"));
+        }
+        if is_taken(&other.client_urls) {
+            return Err(refusal(format!("{name} serves clients at this address"), "give other --peer-urls"));
         }
         // No call tells --max-learners. It is worth a try only if the removal costs nothing.
         if other.is_learner && !old.is_learner && roster.trouble(old).is_none() {

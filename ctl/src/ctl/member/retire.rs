@@ -72,7 +72,15 @@ fn find(members: &[Member], operand: &str) -> Result<Option<MemberId>, Failure> 
     let may_be_unstarted =
         !is_id && Url::parse(operand).is_err() && members.iter().any(|member| member.name.is_empty());
     let has_several = operand.split_whitespace().nth(1).is_some();
-    if may_be_unstarted || has_several || !names::resembling(members, operand).is_empty() {
+    let is_punctuation = |letter: char| letter.is_ascii_punctuation() && !"-_.:/".contains(letter);
+    let mut words = operand.split(is_punctuation).chain([operand]);
+    let is_at_address =
+        |member: &Member| names::leads_to(operand, &member.peer_urls) || names::leads_to(operand, &member.client_urls);
+    if may_be_unstarted
+        || has_several
+        || words.any(|word| !names::resembling(members, word).is_empty())
+        || members.iter().any(is_at_address)
+    {
         return Err(names::unknown(members, operand));
     }
     eprintln!("Nothing to remove for {}; {}", printable(operand), names::listing(members));

@@ -117,10 +117,19 @@ fn no_host(text: &str) -> Failure {
 }
 
 fn check_name(name: &str) -> Result<(), Failure> {
-    let is_forbidden = |letter: char| "/=".contains(letter) || letter.is_control();
+    let is_forbidden = |letter: char| "/=\"".contains(letter) || letter.is_control();
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(is_forbidden) {
-        let text = format!("{} is no name: use 1 to {NAME_BYTES_MAX} bytes, without / or =", quote(name));
+        let text = format!("{} is no name: use 1 to {NAME_BYTES_MAX} bytes, without /, = or quotes", quote(name));
         return Err(Failure::usage(text));
+    }
+
+    // Names such as `Ann Lee` and `system:masters` are valid, but a first word `root` begins a list or a password.
+    match name.split_once([' ', ':']) {
+        Some(("root", _)) => {
+            return Err(Failure::usage("write commas between names, and no password: a certificate needs none"));
+        }
+        Some(_) => eprintln!("Note: {} counts as one name. Write commas between several.", quote(name)),
+        None => {}
     }
     Ok(())
 }

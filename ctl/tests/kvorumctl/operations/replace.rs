@@ -59,6 +59,16 @@ async fn a_dead_member_and_repetitions(program: Program) {
     site.run(&format!("member replace {old_id}")).check(0, &["Member m-3 is replaced"]);
     let home = std::mem::replace(&mut site.home, Folder::new());
     site.run("member replace m-3").check(11, &["m-3 is running", "give its id"]);
+    let alias = site.cluster.members[2].peer_url().replace("127.0.0.1", "localhost");
+    site.run(&format!("member replace m-3 --peer-urls={alias}")).check(11, &["m-3 is running at this address"]);
+    let taken = site.cluster.members[0].url().to_owned();
+    site.run(&format!("member replace m-3 --peer-urls={taken}")).check(11, &["m-1 serves clients"]);
+    for url in ["http://127.0.0.1:99999", "http://0.0.0.0:2380"] {
+        site.run(&format!("member replace m-3 --peer-urls={url}")).check(128, &["no member can be called"]);
+    }
+    for operand in [&*alias, "'m-3;m-2'", "'[m-3]'"] {
+        site.run(&format!("member retire {operand}")).check(128, &["no member has the name or id"]);
+    }
     site.home = home;
     site.cluster.members[2].kill();
     site.run("member replace m-3").check(11, &["may only be restarting"]);

@@ -65,23 +65,23 @@ async fn nothing_starts_or_changes_in_doubt(program: Program) {
     let before = site.run("member list").check(0, &[]).output;
     let line = start_line(&site, &site.cluster.members[2]);
     site.run(&line).check(128, &["after -- the command of the server"]);
-    drop(site.spawn_until(&format!("{line} --data-dir=empty -- false"), "still runs"));
-    let moved = format!("{line} --data-dir=empty --peer-urls={} -- false", kvorum_testkit::ports::free_url());
+    let empty = line.replace(&site.cluster.members[2].folder().file("data"), "empty");
+    drop(site.spawn_until(&format!("{empty} -- false"), "still runs"));
+    let moved = empty.replace(site.cluster.members[2].peer_url(), &kvorum_testkit::ports::free_url()) + " -- false";
     site.run(&moved).check(128, &["m-3 is a member at other peer URLs"]);
 
     site.cluster.members[2].kill();
-    site.run(&format!("{line} --data-dir=empty -- false --config-file member.yml")).check(128, &["configuration file"]);
+    site.run(&format!("{empty} -- false --config-file member.yml")).check(128, &["configuration file"]);
     let log = site.cluster.members[2].folder().file("data/member/wal");
-    site.run(&format!("{line} --data-dir=empty -- echo -wal-dir {log}"))
-        .check(0, &["--initial-cluster-state=existing"]);
+    site.run(&format!("{empty} -- echo -wal-dir {log}")).check(0, &["--initial-cluster-state=existing"]);
     std::fs::remove_dir_all(site.cluster.members[2].folder().join("data/member/wal")).expect("the member has a log");
     site.run(&format!("{line} -- false")).check(1, &["has a database, but no log"]);
     drop(site.spawn_until("member retire m-2", "the quorum needs 2 healthy voters"));
     assert_eq!(site.run("member list").check(0, &[]).output, before);
 
     site.cluster.members.iter_mut().take(2).for_each(Member::kill);
-    drop(site.spawn_until(&format!("{line} --data-dir=empty -- false"), "no voter is healthy"));
-    let founding = format!("{line} --data-dir=empty --founders=a=b -- echo");
+    drop(site.spawn_until(&format!("{empty} -- false"), "no voter is healthy"));
+    let founding = format!("{empty} --founders=a=b -- echo");
     site.run(&founding).check(0, &["--initial-cluster=a=b --initial-cluster-state=new"]);
 }
 
