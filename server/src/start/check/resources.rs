@@ -19,6 +19,9 @@ const INDEX_ENTRY_BYTES: u64 = 208;
 /// The write-ahead log needs disk space for two segments: the current one and the next.
 const LOG_SEGMENTS: u64 = 2;
 
+/// A disk with less free space counts as full.
+const FREE_BYTES_MIN: u64 = 1 << 20;
+
 /// `--check` warns if the data take at least this percentage of the quota.
 const QUOTA_PERCENT_REPORTED: u64 = 90;
 
@@ -84,7 +87,12 @@ pub(super) fn check_disk(config: &Config, sizes: Option<Sizes>, findings: &mut F
     };
 
     let remedy = "make room, compact and defragment first, or replace the member instead";
-    if free < needed && !copy.is_upper_bound {
+    if free.min(free_for_log) < FREE_BYTES_MIN {
+        findings.refuse(format!(
+            "only {} are free, so the member would stop at its first writes: make room",
+            size(free.min(free_for_log))
+        ));
+    } else if free < needed && !copy.is_upper_bound {
         findings.refuse(format!("{text}: {remedy}"));
     } else if free < needed.saturating_add(needed / 10) {
         findings.warn(format!("{text}, which leaves no reserve: {remedy}"));
