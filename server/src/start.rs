@@ -436,6 +436,8 @@ fn core_config(config: &Config, member_id: MemberId, cluster_id: u64) -> CoreCon
         advertised_peer_urls: config.listen.initial_advertise_peer_urls.iter().map(ToString::to_string).collect(),
         listen_peer_urls: config.listen.listen_peer_urls.iter().map(ToString::to_string).collect(),
         shown_settings: config.shown_settings(),
+        compared_settings: config.compared_settings(),
+        data_dir: std::path::absolute(&config.files.data_dir).unwrap_or_else(|_| config.files.data_dir.clone()),
         corrupt_check_interval: nonzero(config.cluster.corrupt_check_time),
         compact_hash_check_interval: nonzero(config.cluster.compact_hash_check_time)
             .filter(|_| config.feature_gates.compact_hash_check),

@@ -27,6 +27,7 @@ macro_rules! causes {
 
 causes! {
     NoLeader = "no-leader",
+    LostMajority = "lost-majority",
     MemberWithoutLeader = "member-without-leader",
     UnreachableMember = "unreachable-member",
     FailedMember = "failed-member",
@@ -35,6 +36,7 @@ causes! {
     BrokenLink = "broken-link",
     WrongPeerUrl = "wrong-peer-url",
     FlappingMember = "flapping-member",
+    DuplicateMember = "duplicate-member",
     UnreachableEndpoint = "unreachable-endpoint",
     WrongClientUrl = "wrong-client-url",
     NoReport = "no-report",
@@ -68,6 +70,7 @@ causes! {
     TooManyLeases = "too-many-leases",
     SlowCompaction = "slow-compaction",
     ExpensiveLogins = "expensive-logins",
+    LongLockQueue = "long-lock-queue",
     FailingRequests = "failing-requests",
 
     NoSpace = "no-space",
@@ -103,9 +106,11 @@ causes! {
     PromotableLearner = "promotable-learner",
     DifferentVersions = "different-versions",
     DifferentSettings = "different-settings",
+    IncompatibleTimeouts = "incompatible-timeouts",
     LocalClientUrls = "local-client-urls",
     ClockDifference = "clock-difference",
 
+    LoggedWarning = "logged-warning",
     RecentCrash = "recent-crash",
     RecentFailure = "recent-failure",
     RecentRestarts = "recent-restarts",

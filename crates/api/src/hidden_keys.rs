@@ -21,6 +21,9 @@ impl MemberReport {
         self.most_watching.iter_mut().for_each(|client| client.newest_key = HIDDEN.into());
         self.furthest_ahead.iter_mut().for_each(|watcher| watcher.key = HIDDEN.into());
         self.largest_prefixes.iter_mut().for_each(|share| share.prefix = HIDDEN.into());
+        self.lock_queues.iter_mut().for_each(|queue| queue.name = HIDDEN.into());
+        // Any field of a log line may quote a key.
+        self.warnings.iter_mut().for_each(|warning| warning.details = HIDDEN.into());
         self.outlook.iter_mut().flat_map(|outlook| &mut outlook.incidents).for_each(hide_prefixes);
         // The name in a failed login may be a password that was typed in the wrong place.
         let logins = self.failed_calls.iter_mut().filter(|failed| failed.error == EtcdError::AuthFailed.text());

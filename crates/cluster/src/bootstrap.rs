@@ -284,6 +284,7 @@ async fn fetch_members(name: &str, urls: &[String], peers: &impl Peers) -> Resul
             Ok(answer) => return Ok(answer),
             Err(error) => {
                 tracing::warn!(
+                    for_why = false,
                     address = %format!("{url}{}", super::MEMBERS_PATH),
                     error = %error,
                     "failed to get cluster response"

@@ -76,7 +76,8 @@ pub async fn ask<P: Peers>(member: &Member, timeout: Duration, peers: &P) -> Res
 /// Logs that a member did not return its version.
 pub fn warn_unanswered(member: &Member, error: &NoVersions<impl Display>) {
     let error = error.to_string();
-    tracing::warn!(remote_member_id = %format!("{:x}", member.id), member = %member, error, "failed to get version");
+    tracing::warn!(for_why = false, remote_member_id = %format!("{:x}", member.id), member = %member, error,
+        "failed to get version");
 }
 
 /// Asks a member whether its cluster is being downgraded; `None` if none of its peer URLs answers.
@@ -88,14 +89,15 @@ pub async fn ask_downgrade_enabled(member: &Member, timeout: Duration, peers: &i
         }
     }
     let id = format!("{:x}", member.id);
-    tracing::warn!(remote_member_id = %id, member = %member, "failed to get downgrade enabled status");
+    tracing::warn!(for_why = false, remote_member_id = %id, member = %member, "failed to get downgrade enabled status");
     None
 }
 
 fn warn_unreachable(url: &str, path: &str, member: &Member, error: &str) {
     let address = format!("{url}{path}");
     let id = format!("{:x}", member.id);
-    tracing::warn!(address = %address, remote_member_id = %id, member = %member, error, "failed to reach the peer URL");
+    tracing::warn!(for_why = false, address = %address, remote_member_id = %id, member = %member, error,
+        "failed to reach the peer URL");
 }
 
 /// The lowest and highest cluster version that this release can join. Normally that is from the oldest supported
@@ -159,7 +161,8 @@ pub fn lowest_server_version(answers: &[Answer]) -> Option<Version> {
         };
 
         if version > own {
-            tracing::warn!(local_member_version = %own, remote_member_id = %format!("{member_id:x}"), member,
+            tracing::warn!(for_why = false, local_member_version = %own, remote_member_id = %format!("{member_id:x}"),
+                member,
                 remote_member_version = %server, "leader found higher-versioned member");
         }
         if lowest.as_ref().is_none_or(|lowest| version < *lowest) {

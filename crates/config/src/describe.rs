@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use super::{AutoCompaction, Config, DEFAULT_QUOTA_BYTES, Notice, help};
+use kvorum_base::golang::duration_text;
 use kvorum_base::units;
 use kvorum_base::urls::without_credentials;
 use kvorum_telemetry::log::{Level, Value};
@@ -66,11 +67,43 @@ impl Config {
         shown.map(|(name, value)| format!("{name}={}", hide(value).to_json())).collect()
     }
 
+    /// Settings that should be equal on all members, as `--flag=value`, besides those that every release reports.
+    pub fn compared_settings(&self) -> Vec<String> {
+        let Self { listen, cluster, requests, auth, .. } = self;
+        let is_set = |is_set: bool| if is_set { "(set)" } else { "(none)" }.to_owned();
+        let mut settings = vec![
+            ("archive", self.archive_location().map_or_else(|| is_set(false), without_credentials)),
+            ("audit-log", is_set(self.audit.is_some())),
+            ("auth-token-ttl", auth.auth_token_ttl_seconds.to_string()),
+            ("auto-repair", cluster.auto_repair.to_string()),
+            ("bcrypt-cost", auth.bcrypt_cost.to_string()),
+            ("client-cert-auth", listen.client_tls.client_cert_auth.to_string()),
+            ("enable-grpc-gateway", requests.enable_grpc_gateway.to_string()),
+            ("grpc-keepalive-min-time", duration_text(requests.grpc_keepalive_min_time)),
+            ("max-concurrent-streams", requests.max_concurrent_streams.to_string()),
+            ("max-learners", cluster.max_learners.to_string()),
+            ("peer-client-cert-auth", listen.peer_tls.client_cert_auth.to_string()),
+            ("pre-vote", cluster.pre_vote.to_string()),
+            ("strict-reconfig-check", cluster.strict_reconfig_check.to_string()),
+            ("unsafe-no-fsync", self.files.unsafe_no_fsync.to_string()),
+            ("watch-progress-notify-interval", duration_text(requests.watch_progress_notify_interval)),
+        ];
+        settings.extend(match self.store.auto_compaction {
+            AutoCompaction::Off => None,
+            AutoCompaction::Periodic(time) => Some(("auto-compaction-retention", duration_text(time))),
+            AutoCompaction::Revision(count) => Some(("auto-compaction-retention", count.to_string())),
+        });
+        settings.into_iter().map(|(flag, value)| format!("--{flag}={value}")).collect()
+    }
+
+    /// Without the query of a URL, which may hold a secret.
+    fn archive_location(&self) -> Option<&str> {
+        self.archive.as_ref()?.location.split('?').next()
+    }
+
     /// The settings that a support bundle shows in addition to the fields of "starting an etcd server".
     fn further_fields(&self) -> Fields {
         let Self { listen, requests, store, auth, .. } = self;
-        // The query of the archive's URL is left out, because it may hold a secret.
-        let archive = self.archive.as_ref().and_then(|archive| archive.location.split('?').next());
         let retention = self.archive.as_ref().and_then(|archive| archive.retention);
         vec![
             ("listen-client-http-urls", Value::list(&listen.listen_client_http_urls)),
@@ -95,7 +128,7 @@ impl Config {
             ("compaction-batch-limit", Value::Unsigned(store.compaction_batch_limit)),
             ("compaction-sleep-interval", Value::Duration(store.compaction_sleep_interval)),
             ("audit-log", optional_path(self.audit.as_ref().map(|audit| &audit.path))),
-            ("archive", Value::text(archive.unwrap_or_default())),
+            ("archive", Value::text(self.archive_location().unwrap_or_default())),
             ("archive-retention", Value::Duration(retention.unwrap_or_default())),
         ]
     }

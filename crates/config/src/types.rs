@@ -238,6 +238,16 @@ impl Config {
         }
     }
 
+    /// An advertised peer URL with an IP address at which no connection can arrive, because the member listens only on
+    /// loopback.
+    pub fn unheard_peer_url(&self) -> Option<&Url> {
+        let is_public = |url: &&Url| {
+            !is_on_loopback(url) && url.host().parse().is_ok_and(|address: IpAddr| !address.is_unspecified())
+        };
+        let is_deaf = self.listen.listen_peer_urls.iter().all(is_on_loopback);
+        self.listen.initial_advertise_peer_urls.iter().filter(|_| is_deaf).find(is_public)
+    }
+
     /// The settings that the verdict of a start depends on: whether the member serves, founds a cluster, joins one or
     /// waits. `intent` is left at its default; the caller derives it from [`Self::initial_cluster`].
     pub fn verdict_flags(&self) -> Flags {

@@ -55,7 +55,13 @@ impl<'a> ForeignPage<'a> {
     pub fn refuse(self, reason: &str) -> Status {
         let origin = format!("{:.SHOWN_ORIGIN_MAX$}", self.origin.unwrap_or("unknown"));
         REFUSALS.report(|repeated| {
-            tracing::warn!(origin, error = reason, repeated, "refused a request from a web page of another origin");
+            tracing::warn!(
+                for_why = false,
+                origin,
+                error = reason,
+                repeated,
+                "refused a request from a web page of another origin"
+            );
         });
         let text = format!("refused a request from a web page of the origin {}: {reason}", quote(&origin));
         Status::new(Code::PermissionDenied, text)

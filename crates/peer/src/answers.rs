@@ -157,6 +157,7 @@ async fn promote_page(shared: &SharedTransport, request: &Request<Incoming>, mem
         Ok(members) => answer(StatusCode::OK, JSON, members_json(&members)),
         Err(error) => {
             tracing::warn!(
+                for_why = false,
                 member_id = to_hex(id).as_str(),
                 member = shared.describe(MemberId(id)),
                 error = error.text(),
@@ -192,7 +193,12 @@ async fn hash_kv_page(shared: &SharedTransport, request: &mut Request<Incoming>)
         Err(refusal) => {
             let text = refusal.to_string();
             if !question.of_compaction {
-                tracing::warn!(requested_revision = question.revision, error = text, "failed to get hashKV");
+                tracing::warn!(
+                    for_why = false,
+                    requested_revision = question.revision,
+                    error = text,
+                    "failed to get hashKV"
+                );
             }
             failure(StatusCode::BAD_REQUEST, &text)
         }

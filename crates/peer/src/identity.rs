@@ -41,6 +41,7 @@ const MIN_CLUSTER: &str = "3.0.0";
 
 pub const INCOMPATIBLE_VERSION: &str = "incompatible version";
 pub const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
+pub const OTHER_RECIPIENT: &str = "to field mismatch";
 
 /// The version that is assumed for a member that sends no version header, as etcd before 2.1 does.
 const VERSION_DEFAULT: &str = "2.0.0";
@@ -121,7 +122,7 @@ impl Identity {
         let directory = self.data_dir.display();
         format!(
             "data directory {directory} belongs to cluster {}, but member {member} is of cluster {cluster_id}: wrong \
-             --data-dir?",
+             --data-dir? In a new cluster, all members need the same --initial-cluster and --initial-cluster-token",
             self.cluster_hex
         )
     }
@@ -137,6 +138,7 @@ impl Identity {
             // Rate-limit the warning, because a refused member retries every 100 ms.
             self.refusals.report(&format!("{name} {message}"), |repeated| {
                 tracing::warn!(
+                    for_why = false,
                     local_member_id = self.member_hex.as_str(),
                     local_member_cluster_id = self.cluster_hex.as_str(),
                     local_member_server_version = ETCD_VERSION,

@@ -322,6 +322,7 @@ impl PeerTransport {
                 );
             }
             None => tracing::warn!(
+                for_why = false,
                 local_member_id = local.as_str(),
                 removed_remote_peer_id = remote.as_str(),
                 "skipped removing already removed peer"

@@ -1,6 +1,7 @@
 //! Metrics of the traffic with each other member, under etcd's `etcd_network_*` names and labels.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -55,6 +56,9 @@ pub struct StreamHealth {
     failures: Mutex<[Option<(Instant, ConnectionFailure)>; PROBE + 1]>,
     /// The recent times at which the peer's message stream, which carries the heartbeats, ended.
     pub ends: RecentEvents,
+    pub takeovers: Takeovers,
+    /// The address from which the peer has last opened a stream.
+    pub caller: Mutex<Option<IpAddr>>,
 }
 
 const PROBE: usize = StreamKind::ALL.len();
@@ -88,6 +92,32 @@ impl StreamHealth {
         let failures = self.failures.lock();
         let (since, error) = failures.iter().flatten().min_by_key(|(since, _)| *since)?;
         Some((since.elapsed(), error.clone()))
+    }
+}
+
+/// The last times at which the peer opened its message stream although that was open, each with the caller's address.
+///
+/// A peer does so once after its connection has died silently. Two processes with the peer's id do so all the time,
+/// because each opens the stream again as soon as the other has taken it.
+#[derive(Default)]
+pub struct Takeovers(Mutex<VecDeque<(Instant, Option<IpAddr>)>>);
+
+/// This many takeovers in this time show a second process. A single peer waits seconds before it gives up a stream.
+const TAKEOVERS_MIN: usize = 8;
+const TAKEOVERS_TIME: Duration = Duration::from_secs(10);
+
+impl Takeovers {
+    pub(crate) fn record(&self, address: Option<IpAddr>) {
+        let mut takeovers = self.0.lock();
+        takeovers.truncate(TAKEOVERS_MIN - 1);
+        takeovers.push_front((Instant::now(), address));
+    }
+
+    /// The addresses of the processes that compete for the stream; `None` if there is no such competition.
+    pub fn competitors(&self) -> Option<BTreeSet<IpAddr>> {
+        let takeovers = self.0.lock();
+        takeovers.get(TAKEOVERS_MIN - 1).filter(|(at, _)| at.elapsed() <= TAKEOVERS_TIME)?;
+        Some(takeovers.iter().filter_map(|(_, address)| *address).collect())
     }
 }
 

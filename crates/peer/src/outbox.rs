@@ -246,6 +246,7 @@ impl OutgoingStream {
 
     fn log(&self, message: &str) {
         tracing::warn!(
+            for_why = false,
             stream_writer_type = self.outbox.kind.name(),
             local_member_id = to_hex(self.shared.config.member_id).as_str(),
             remote_peer_id = self.status.hex(),

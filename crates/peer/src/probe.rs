@@ -81,6 +81,7 @@ pub(crate) async fn run(remote: Arc<Remote>) {
                         seconds => format!("has not answered for {}", duration_text(Duration::from_secs(seconds))),
                     };
                     tracing::warn!(
+                        for_why = false,
                         remote_peer_id = remote.status.hex(),
                         remote_peer_url = %url,
                         failures = failures.count,
@@ -123,6 +124,7 @@ impl Failures {
 
 fn warn_of_drift(remote: &Remote, smoothed: Duration, drift: Duration, repeated: Option<u64>) {
     tracing::warn!(
+        for_why = false,
         round_tripper_name = "ROUND_TRIPPER_RAFT_MESSAGE",
         remote_peer_id = remote.status.hex(),
         member = remote.status.describe(),

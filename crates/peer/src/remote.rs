@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::framing::{Decoder, StreamKind};
 use super::http_client::{self, Connection, arrived_piece, collect, next_piece, request};
-use super::identity::{self, CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION};
+use super::identity::{self, CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, OTHER_RECIPIENT};
 use super::outbox::{Outbox, Queue, SendOutcome};
 use super::status::{PeerStatus, Reachability};
 use super::{Arrival, DIAL_INTERVAL, SharedTransport, SnapshotSource, snapshot};
@@ -203,6 +203,7 @@ impl Remote {
         self.shared.reports.unreachable(self.member_id);
         self.drop_logs.report(|repeated| {
             tracing::warn!(
+                for_why = false,
                 message_type = kind.as_str_name(),
                 local_member_id = to_hex(self.shared.config.member_id).as_str(),
                 remote_peer_id = self.status.hex(),
@@ -269,6 +270,7 @@ impl Remote {
                 self.status.metrics.streams.ends.record();
             }
             tracing::warn!(
+                for_why = false,
                 stream_reader_type = kind.name(),
                 local_member_id = local.as_str(),
                 remote_peer_id = self.status.hex(),
@@ -343,7 +345,10 @@ impl Remote {
         let text = String::from_utf8_lossy(body);
         let known = [INCOMPATIBLE_VERSION, CLUSTER_ID_MISMATCH].into_iter().find(|known| text.trim_end() == *known);
         let Some(reason) = known else {
-            let error = io::Error::other(format!("unhandled error {text:?} when precondition failed"));
+            let error = io::Error::other(match text.trim_end() {
+                OTHER_RECIPIENT => format!("another member answers at its peer URL: {OTHER_RECIPIENT}"),
+                _ => format!("unhandled error {text:?} when precondition failed"),
+            });
             return classified(FailureKind::OtherMember, &error);
         };
 
@@ -369,6 +374,7 @@ impl Remote {
                 ),
             };
             tracing::warn!(
+                for_why = false,
                 local_member_id = to_hex(self.shared.config.member_id).as_str(),
                 local_member_cluster_id = to_hex(self.shared.config.cluster_id).as_str(),
                 remote_peer_id = self.status.hex(),

@@ -2,6 +2,7 @@
 //! headers.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -71,6 +72,7 @@ impl SharedTransport {
             let removed = to_hex(message.from());
             self.refusals.report(&removed, |repeated| {
                 tracing::warn!(
+                    for_why = false,
                     local_member_id = local.as_str(),
                     removed_member_id = removed.as_str(),
                     repeated,
@@ -85,6 +87,7 @@ impl SharedTransport {
             let other = to_hex(message.to());
             self.refusals.report(&other, |repeated| {
                 tracing::warn!(
+                    for_why = false,
                     local_member_id = local.as_str(),
                     mismatch_member_id = other.as_str(),
                     error = "the message is for another member: are the peer URLs of this member correct in the member \
@@ -125,6 +128,7 @@ pub(crate) async fn accept(
                     limit_logs.report(|repeated| {
                         let connections_max = shared.config.connections_max;
                         tracing::warn!(
+                            for_why = false,
                             remote_addr = %remote_address(&stream)
                                 .map_or_else(|_| String::new(), |address| address.to_string()),
                             connections_max,
@@ -162,7 +166,7 @@ async fn serve(shared: Arc<SharedTransport>, tls: Option<Arc<IncomingTls>>, stre
             shared.events.misdirected_client(address);
         }
         let shared = Arc::clone(&shared);
-        async move { Ok::<_, Infallible>(respond(&shared, request).await) }
+        async move { Ok::<_, Infallible>(respond(&shared, address, request).await) }
     });
     let connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
@@ -177,7 +181,7 @@ async fn serve(shared: Arc<SharedTransport>, tls: Option<Arc<IncomingTls>>, stre
     }
 }
 
-async fn respond(shared: &Arc<SharedTransport>, mut request: Request<Incoming>) -> Reply {
+async fn respond(shared: &Arc<SharedTransport>, address: Option<IpAddr>, mut request: Request<Incoming>) -> Reply {
     // Refuse requests from web pages. This port serves no pages of its own, so `is_secure` can be true even without
     // TLS: a page with an `http` origin then never counts as the port's own.
     if let Some(page) = ForeignPage::of(request.method(), request.uri(), request.headers(), true) {
@@ -194,7 +198,7 @@ async fn respond(shared: &Arc<SharedTransport>, mut request: Request<Incoming>) 
             let now = utc_text(SystemTime::now());
             answer(StatusCode::OK, TEXT, format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n"))
         }
-        _ if path.starts_with(STREAM_PREFIX) => open_stream(shared, &request, &path),
+        _ if path.starts_with(STREAM_PREFIX) => open_stream(shared, address, &request, &path),
         _ => answers::respond(shared, &mut request, &path).await,
     }
 }
@@ -218,7 +222,8 @@ async fn receive_body(shared: &Arc<SharedTransport>, dialect: Dialect, body: &mu
     let bytes = match collect(body, PEER_MESSAGE_BYTES_MAX, shared.config.read_timeout).await {
         Ok(bytes) => bytes,
         Err(error) => {
-            tracing::warn!(local_member_id = local.as_str(), error = %error, "failed to read Raft message");
+            tracing::warn!(for_why = false, local_member_id = local.as_str(), error = %error,
+                "failed to read Raft message");
             return failure(StatusCode::BAD_REQUEST, "error reading raft message");
         }
     };
@@ -227,7 +232,8 @@ async fn receive_body(shared: &Arc<SharedTransport>, dialect: Dialect, body: &mu
     let mut message = match Message::decode(&bytes[..]) {
         Ok(message) => message,
         Err(error) => {
-            tracing::warn!(local_member_id = local.as_str(), error = %error, "failed to unmarshal Raft message");
+            tracing::warn!(for_why = false, local_member_id = local.as_str(), error = %error,
+                "failed to unmarshal Raft message");
             return failure(StatusCode::BAD_REQUEST, "error unmarshalling raft message");
         }
     };
@@ -383,12 +389,17 @@ async fn receive_envelope(
     Err(ReceiveError::Incomplete)
 }
 
-fn open_stream(shared: &Arc<SharedTransport>, request: &Request<Incoming>, path: &str) -> Reply {
+fn open_stream(
+    shared: &Arc<SharedTransport>,
+    address: Option<IpAddr>,
+    request: &Request<Incoming>,
+    path: &str,
+) -> Reply {
     if request.method() != Method::GET {
         return wrong_method(Some("GET"));
     }
     let mut reply = match shared.check_sender(request.headers()) {
-        Ok(()) => accept_stream(shared, request.headers(), path),
+        Ok(()) => accept_stream(shared, address, request.headers(), path),
         Err(reason) => failure(StatusCode::PRECONDITION_FAILED, reason),
     };
     reply.headers_mut().insert(SERVER_VERSION, HeaderValue::from_static(ETCD_VERSION));
@@ -396,14 +407,14 @@ fn open_stream(shared: &Arc<SharedTransport>, request: &Request<Incoming>, path:
     with_cluster_id(shared, reply)
 }
 
-fn accept_stream(shared: &Arc<SharedTransport>, headers: &HeaderMap, path: &str) -> Reply {
+fn accept_stream(shared: &Arc<SharedTransport>, address: Option<IpAddr>, headers: &HeaderMap, path: &str) -> Reply {
     let local = to_hex(shared.config.member_id);
     let found = StreamKind::ALL.into_iter().find_map(|kind| Some((kind, path.strip_prefix(kind.path())?)));
     let Some((kind, id)) = found.filter(|(_, id)| !id.contains('/')) else {
         return failure(StatusCode::NOT_FOUND, "invalid path");
     };
     let Some(from) = identity::parse_id(id).map(MemberId) else {
-        tracing::warn!(local_member_id = local.as_str(), path = id, "failed to parse path into ID");
+        tracing::warn!(for_why = false, local_member_id = local.as_str(), path = id, "failed to parse path into ID");
         return failure(StatusCode::NOT_FOUND, "invalid from");
     };
 
@@ -411,6 +422,7 @@ fn accept_stream(shared: &Arc<SharedTransport>, headers: &HeaderMap, path: &str)
     if shared.events.is_removed(from) {
         shared.refusals.report(&format!("removed {remote}"), |repeated| {
             tracing::warn!(
+                for_why = false,
                 local_member_id = local.as_str(),
                 remote_peer_id_from = remote.as_str(),
                 remote_peer_urls = identity::caller_urls(headers),
@@ -426,6 +438,7 @@ fn accept_stream(shared: &Arc<SharedTransport>, headers: &HeaderMap, path: &str)
         add_remote(shared, headers, Some(remote.as_str()));
         shared.refusals.report(&format!("unknown {remote}"), |repeated| {
             tracing::warn!(
+                for_why = false,
                 local_member_id = local.as_str(),
                 remote_peer_id_from = remote.as_str(),
                 remote_peer_urls = identity::caller_urls(headers),
@@ -441,6 +454,7 @@ fn accept_stream(shared: &Arc<SharedTransport>, headers: &HeaderMap, path: &str)
     if intended != local {
         shared.refusals.report(&format!("mismatch {remote}"), |repeated| {
             tracing::warn!(
+                for_why = false,
                 local_member_id = local.as_str(),
                 remote_peer_id_header = intended,
                 remote_peer_id_from = remote.as_str(),
@@ -452,10 +466,14 @@ fn accept_stream(shared: &Arc<SharedTransport>, headers: &HeaderMap, path: &str)
                 "ignored streaming request; ID mismatch"
             );
         });
-        return failure(StatusCode::PRECONDITION_FAILED, "to field mismatch");
+        return failure(StatusCode::PRECONDITION_FAILED, identity::OTHER_RECIPIENT);
     }
 
     let outbox = peer.outbox(kind).expect("known members have streams");
+    *peer.status.metrics.streams.caller.lock() = address.map(|address| address.to_canonical());
+    if kind == StreamKind::Message && outbox.is_attached() {
+        peer.status.metrics.streams.takeovers.record(address);
+    }
     let stream = outbox.attach(shared, from, &peer.status);
     Response::new(ResponseBody::Stream(stream))
 }

@@ -121,6 +121,7 @@ impl PeerStatus {
             self.metrics.disconnected.increment();
             let member = self.describe();
             tracing::warn!(
+                for_why = false,
                 peer_id = self.hex(),
                 member,
                 error,

@@ -71,6 +71,7 @@ pub use open::{
     membership_of, open, open_with,
 };
 pub use operations::OperationCounts;
+pub use reader::lock_keys::LockKey;
 pub use reader::{Reader, Statistics};
 pub use reply::{Header, OpReply, RangeReply, Reply, TxnReply};
 pub use request_kind::RequestKind;

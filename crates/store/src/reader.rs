@@ -1,5 +1,7 @@
 //! Read access to the store while it changes. A reader is cheap to clone and can be used from any thread.
 
+pub(crate) mod lock_keys;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -308,6 +310,11 @@ impl Reader {
     pub fn first_lease_keys(&self, id: LeaseId, limit: usize) -> (Vec<Box<[u8]>>, usize) {
         let leases = self.shared.leases.read();
         (leases.keys(id).take(limit).cloned().collect(), leases.key_count(id))
+    }
+
+    /// The keys of locks and elections. With very many leases, only some of them.
+    pub fn lock_keys(&self) -> Vec<lock_keys::LockKey> {
+        lock_keys::lock_keys(&self.shared)
     }
 
     pub fn lease_count(&self) -> usize {

@@ -6,6 +6,7 @@
 
 pub mod failures;
 mod history;
+pub mod interventions;
 mod key_prefix;
 mod slowest;
 mod thread;
@@ -17,6 +18,9 @@ pub use slowest::SlowestRequests;
 pub use thread::ThreadActivity;
 pub use usage::{CallNames, Load};
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kvorum_api::kvorumpb::{
@@ -88,11 +92,22 @@ impl Totals {
 }
 
 /// See [`Activity::open_connection`].
-pub struct OpenConnection<'a>(&'a AtomicU64);
+pub struct OpenConnection<'a> {
+    activity: &'a Activity,
+    client: Option<IpAddr>,
+}
 
 impl Drop for OpenConnection<'_> {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+        self.activity.connections.fetch_sub(1, Ordering::Relaxed);
+        if let Some(client) = self.client
+            && let Entry::Occupied(mut count) = self.activity.connections_by_client.lock().entry(client)
+        {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
     }
 }
 
@@ -102,12 +117,14 @@ pub struct Activity {
     hour: Mutex<ActivitySeries>,
     pub slowest: Mutex<SlowestRequests>,
     pub failures: Mutex<failures::Failures>,
+    pub interventions: interventions::Interventions,
     /// Watchers that lag behind, by connection thread.
     lagging: Mutex<Vec<Vec<LaggingWatcher>>>,
     /// The connection with most watchers, and the watcher that is furthest ahead, by connection thread.
     notable: Mutex<Vec<(Option<WatchingClient>, Option<FutureWatcher>)>>,
     /// Open client connections.
     connections: AtomicU64,
+    connections_by_client: Mutex<BTreeMap<IpAddr, u64>>,
     /// How often [`Self::gather`] was called, and how many of these calls each thread has served.
     wanted: watch::Sender<u64>,
     served: watch::Sender<Vec<u64>>,
@@ -120,9 +137,11 @@ impl Activity {
             hour: Mutex::new(ActivitySeries::of(Period::Hour)),
             slowest: Mutex::default(),
             failures: Mutex::default(),
+            interventions: interventions::Interventions::default(),
             lagging: Mutex::new(vec![Vec::new(); threads]),
             notable: Mutex::new(vec![(None, None); threads]),
             connections: AtomicU64::new(0),
+            connections_by_client: Mutex::default(),
             wanted: watch::Sender::new(0),
             served: watch::Sender::new(vec![0; threads]),
         }
@@ -176,9 +195,21 @@ impl Activity {
     }
 
     /// Counts a connection as open until the result is dropped.
-    pub fn open_connection(&self) -> OpenConnection<'_> {
+    pub fn open_connection(&self, client: Option<IpAddr>) -> OpenConnection<'_> {
         self.connections.fetch_add(1, Ordering::Relaxed);
-        OpenConnection(&self.connections)
+        if let Some(client) = client {
+            *self.connections_by_client.lock().entry(client).or_default() += 1;
+        }
+        OpenConnection { activity: self, client }
+    }
+
+    /// The address with the most open connections, and their number.
+    pub fn most_connected(&self) -> Option<(IpAddr, u64)> {
+        self.connections_by_client
+            .lock()
+            .iter()
+            .map(|(client, count)| (*client, *count))
+            .max_by_key(|(_, count)| *count)
     }
 
     /// Adds what a thread has counted since the last time, and replaces its list of lagging watchers.

@@ -314,6 +314,7 @@ impl Audit {
         let refused_writes = self.metrics.audit_refused_writes_total.value();
         LIMIT.report(|repeated| match written {
             Ok(()) => tracing::warn!(
+                for_why = false,
                 path = %path,
                 lost_lines,
                 refused_writes,
@@ -325,7 +326,8 @@ impl Audit {
                     true => "this member refuses writes until the file can be written",
                     false => "writes continue; if this lasts, lines are lost",
                 };
-                tracing::error!(path = %path, error = %error, effect, repeated, "cannot write the audit file");
+                tracing::error!(for_why = false, path = %path, error = %error, effect, repeated,
+                    "cannot write the audit file");
             }
         });
     }

@@ -17,8 +17,8 @@ const READINGS_MAX: usize = 13;
 /// What the counters were, oldest first. At the start of the process they were 0.
 pub struct Readings(Mutex<VecDeque<Reading>>);
 
-/// Totals since the start of the process, except for the machine's processor time, which counts since the machine's
-/// start.
+/// Totals since the start of the process, except for the machine's processor time and network, which count since the
+/// machine's start.
 #[derive(Clone, Copy, Default)]
 pub struct Reading {
     at_milliseconds: u64,
@@ -34,6 +34,14 @@ pub struct Reading {
     compaction_steps: u64,
     compaction_microseconds: u64,
     leader_changes: u64,
+    network: NetworkBytes,
+}
+
+/// Bytes sent and received.
+#[derive(Clone, Copy, Default)]
+struct NetworkBytes {
+    of_machine: u64,
+    of_member: u64,
 }
 
 /// In microseconds. `waited` is how long threads that exist now were ready to run, but had no processor.
@@ -48,7 +56,8 @@ impl Readings {
     /// Created when the process starts.
     pub fn begin() -> Self {
         let processor = ProcessorTime { of_machine: process::machine_microseconds(), ..ProcessorTime::default() };
-        Self(Mutex::new(VecDeque::from([Reading { processor, ..Reading::default() }])))
+        let network = NetworkBytes { of_machine: process::machine_network_bytes(), of_member: 0 };
+        Self(Mutex::new(VecDeque::from([Reading { processor, network, ..Reading::default() }])))
     }
 
     pub fn add(&self, reading: Reading) {
@@ -64,6 +73,12 @@ impl Readings {
         let then = self.0.lock().front().copied().unwrap_or_default();
         let now = &metrics.backend_commit_seconds;
         (now.count().saturating_sub(then.commits), now.sum_millionths().saturating_sub(then.commit_microseconds))
+    }
+
+    /// The bytes that the machine and the member have sent and received in the time of [`Self::since_oldest`].
+    pub fn network_since_oldest(&self, now: &Reading) -> (u64, u64) {
+        let then = self.0.lock().front().copied().unwrap_or_default().network;
+        (now.network.of_machine.saturating_sub(then.of_machine), now.network.of_member.saturating_sub(then.of_member))
     }
 
     /// The last minute, or less after a start.
@@ -101,7 +116,9 @@ impl Reading {
         metrics: &Metrics,
         (logins, login_microseconds): (u64, u64),
         leader_changes: u64,
+        peer_bytes: u64,
     ) -> Self {
+        let client_bytes = metrics.client_received_bytes_total.value() + metrics.client_sent_bytes_total.value();
         Self {
             at_milliseconds,
             processor: ProcessorTime {
@@ -121,6 +138,10 @@ impl Reading {
             // Millionths of a millisecond.
             compaction_microseconds: metrics.compaction_pause_milliseconds.sum_millionths() / 1000,
             leader_changes,
+            network: NetworkBytes {
+                of_machine: process::machine_network_bytes(),
+                of_member: client_bytes + peer_bytes,
+            },
         }
     }
 }

@@ -5,9 +5,11 @@
 //! the others find. [`suppression`] then drops those that are consequences, and [`overview`] adds the summary and what
 //! was checked.
 //!
-//! Advice that destroys something is given only if the reports establish that it is needed and safe.
+//! Advice that destroys something is given only if the reports establish that it is needed and safe, or, in
+//! [`recovery`], under a condition that the operator must check.
 
 mod addresses;
+mod causers;
 mod cluster;
 mod connections;
 mod contacts;
@@ -20,6 +22,7 @@ mod network;
 mod outlook;
 mod overview;
 mod processors;
+mod recovery;
 mod refusals;
 mod settings;
 mod space;
@@ -27,6 +30,7 @@ mod strangers;
 mod suppression;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
 use kvorum_api::kvorumpb::{ExamineRequest, ExamineResponse, MemberReport};
 
@@ -46,6 +50,7 @@ const SHOWN_MICROSECONDS_MIN: u64 = 100_000;
 const RULES: &[fn(&Cluster) -> Vec<Finding>] = &[
     strangers::findings,
     contacts::findings,
+    recovery::findings,
     differences::findings,
     disks::findings,
     space::findings,
@@ -56,6 +61,7 @@ const RULES: &[fn(&Cluster) -> Vec<Finding>] = &[
     settings::findings,
     outlook::findings,
     failures::findings,
+    warnings::findings,
 ];
 
 /// A request with a list of this length, which would make the diagnosis slow.
@@ -71,13 +77,17 @@ pub fn check(request: &ExamineRequest) -> Result<(), TooLong> {
     }
 }
 
-fn list_lengths(report: &MemberReport) -> [usize; 12] {
+fn list_lengths(report: &MemberReport) -> [usize; 17] {
     [
         report.activity.as_ref().map_or(0, |own| own.links.len()),
         report.activity.as_ref().map_or(0, |own| own.alarms.len() / 2),
         report.members.len(),
         report.contacts.len(),
-        report.contact_failures.len(),
+        report
+            .contact_failures
+            .iter()
+            .map(|failure| failure.resolved.len())
+            .fold(report.contact_failures.len(), usize::max),
         report.settings.len(),
         report.advertised_peer_urls.len(),
         report.listen_peer_urls.len(),
@@ -85,6 +95,11 @@ fn list_lengths(report: &MemberReport) -> [usize; 12] {
         report.last_errors.len(),
         report.tasks.len(),
         report.failed_calls.len() / 2,
+        report.further_settings.len(),
+        report.warnings.len(),
+        report.interventions.len(),
+        report.lock_queues.len(),
+        report.duplicates.iter().map(|duplicate| 1 + duplicate.addresses.len()).sum(),
     ]
 }
 

@@ -75,6 +75,12 @@ impl Finding {
         Self { advice: advice.into(), ..self }
     }
 
+    /// Appends sentences to the summary. Each must begin with a space.
+    #[must_use]
+    pub fn with_evidence(self, sentences: &str) -> Self {
+        Self { summary: self.summary + sentences, ..self }
+    }
+
     #[must_use]
     pub fn with_cost(self, cost: u64) -> Self {
         Self { cost, ..self }
@@ -120,6 +126,7 @@ impl Finding {
             );
         }
         tracing::warn!(
+            for_why = false,
             kind,
             name,
             cause,

@@ -94,3 +94,15 @@ pub const JUDGED_RESERVES_MAX: usize = 64;
 
 /// The size of the file of incidents, which has room for all of them.
 pub const INCIDENT_FILE_BYTES: usize = 64 * 1024;
+
+/// Different messages among the warnings that a process remembers; a further one displaces the least recent.
+pub const WARNINGS_MAX: usize = 32;
+
+/// Bytes of the message, the fields and the hint of a remembered warning, each; the rest is left out.
+pub const WARNING_TEXT_BYTES_MAX: usize = 600;
+
+/// Callers of one method that affects other clients, such as `Compact`; a further one displaces the least recent.
+pub const INTERVENING_CALLERS_MAX: usize = 4;
+
+/// Locks and elections in a report.
+pub const LOCK_QUEUES_MAX: usize = 3;

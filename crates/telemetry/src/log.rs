@@ -2,7 +2,8 @@
 //! `tracing::info!(member_id = 7, "ready to serve client requests")`, and our `tracing` subscriber writes the line.
 //! Underscores in field names become dashes, as in etcd's fields.
 //!
-//! No warning or error can flood the log: repeats are omitted and counted ([`RepeatFilter`]).
+//! No warning or error can flood the log: repeats are omitted and counted ([`RepeatFilter`]). Each also
+//! reaches `kvorumctl why`, unless it has the field `for_why = false` (`warnings`).
 //!
 //! On a terminal, lines are for people instead (`terminal`), unless `--log-format` is given or the program is named
 //! `etcd`.
@@ -14,6 +15,7 @@ mod journal;
 mod line;
 mod output;
 mod terminal;
+mod warnings;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs::{File, OpenOptions};
@@ -39,6 +41,8 @@ pub use line::Value;
 use output::Output;
 use terminal::Terminal;
 pub use terminal::{Style, is_started_as_etcd};
+pub use warnings::recent_warnings;
+use warnings::{OPT_OUT, WARNINGS};
 
 /// Permissions of a new log file: others may read it, for example to ship logs, but never write, whatever the process's
 /// umask. zap leaves that to the umask.
@@ -199,6 +203,9 @@ pub fn init(config: &LogConfig) -> Result<(), String> {
 #[track_caller]
 pub fn emit(level: Level, message: &str, fields: &[(&str, Value)]) {
     let caller = Location::caller();
+    if level >= Level::Warn {
+        WARNINGS.lock().record(Instant::now(), level, message, fields);
+    }
     match GLOBAL.get() {
         Some(logger) => logger.write(level, caller.file(), caller.line(), message, fields),
         None => Logger::to_stderr().write(level, caller.file(), caller.line(), message, fields),
@@ -333,13 +340,13 @@ impl Logger {
         Writer { logger: Arc::new(self), repeats: Default::default() }
     }
 
-    /// Whether an event is logged. Libraries log every frame at debug level, so only their warnings and errors are
-    /// logged.
+    /// Whether an event is logged, or recorded for the diagnosis. Libraries log every frame at debug level, so only
+    /// their warnings and errors count.
     fn is_enabled(&self, metadata: &Metadata<'_>) -> bool {
         let level = Level::of(metadata.level());
         let own = metadata.target().starts_with("kvorum");
         let traced = *metadata.level() == tracing::Level::TRACE;
-        metadata.is_event() && !traced && level >= self.level && (own || level >= Level::Warn)
+        metadata.is_event() && !traced && (level >= Level::Warn || (own && level >= self.level))
     }
 }
 
@@ -383,9 +390,7 @@ impl Subscriber for Writer {
         Some(match self.logger.level {
             Level::Debug => LevelFilter::DEBUG,
             Level::Info => LevelFilter::INFO,
-            Level::Warn => LevelFilter::WARN,
-            Level::Error => LevelFilter::ERROR,
-            Level::Panic | Level::Fatal => LevelFilter::OFF,
+            Level::Warn | Level::Error | Level::Panic | Level::Fatal => LevelFilter::WARN,
         })
     }
 
@@ -408,6 +413,10 @@ impl Subscriber for Writer {
         let file = metadata.file().unwrap_or(metadata.target());
         let level = Level::of(metadata.level());
         let line = metadata.line().unwrap_or(0);
+        if level >= Level::Warn && metadata.fields().field(OPT_OUT).is_none() {
+            WARNINGS.lock().record(Instant::now(), level, &collected.message, &collected.fields);
+        }
+
         if level == Level::Info {
             self.repeats.lock().forget_lines();
         }
@@ -466,7 +475,9 @@ impl Visit for Collected {
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.push(field, Value::Bool(value));
+        if field.name() != OPT_OUT {
+            self.push(field, Value::Bool(value));
+        }
     }
 
     fn record_f64(&mut self, field: &Field, value: f64) {

@@ -7,7 +7,7 @@
 //! - [`pauses`]: when its process did not run. [`syncs`]: when its disk is slow or has stalled. [`processors`]: when
 //!   they are busy.
 //!   [`round_trips`]: when its network is slow.
-//! - [`others`]: what the member has noticed about the other members.
+//! - [`others`]: what the member has noticed about the other members. [`lock_queues`]: who waits for locks.
 //!
 //! Only [`system`], [`certificates`] and [`journal`] touch files, and never while they hold a lock that a reader needs.
 
@@ -15,6 +15,7 @@ pub mod certificates;
 pub mod forecast;
 pub mod incidents;
 pub mod journal;
+pub mod lock_queues;
 pub mod others;
 pub mod pauses;
 pub mod processors;
@@ -58,6 +59,7 @@ pub struct OutlookRecords {
     pub measured: Mutex<Measured>,
     pub incidents: Mutex<Incidents>,
     pub others: Mutex<others::Others>,
+    pub revision_times: Mutex<lock_queues::RevisionTimes>,
     /// The last sample of the database, while it is not far from its quota.
     pub largest_prefixes: Mutex<Vec<PrefixShare>>,
     pauses: Mutex<pauses::Pauses>,
@@ -74,6 +76,7 @@ impl OutlookRecords {
             measured: Mutex::default(),
             incidents: Mutex::default(),
             others: Mutex::default(),
+            revision_times: Mutex::default(),
             largest_prefixes: Mutex::default(),
             pauses: Mutex::default(),
             long_sync: Mutex::default(),

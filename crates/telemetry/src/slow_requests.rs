@@ -86,6 +86,7 @@ pub fn warn_of_slow_apply(
     LIMIT.report(|repeated| {
         let response = response_bytes.map(|bytes| format!("size:{bytes}")).unwrap_or_default();
         tracing::warn!(
+            for_why = false,
             took = duration_text(took).as_str(),
             "expected-duration" = duration_text(expected).as_str(),
             prefix,

@@ -87,6 +87,7 @@ impl Entrance {
             if self.permits.available_permits() == 0 {
                 full.report(|repeated| {
                     tracing::warn!(
+                        for_why = false,
                         repeated,
                         "client connection limit reached; new connections wait until others close. The limit follows \
                          from the process's limit of open files (ulimit -n)"

@@ -94,10 +94,11 @@ async fn run(
         if let Ok(stream) = tokio::net::TcpStream::from_std(stream) {
             let buffered = BufferedBytes::new(&buffered_by_thread, config.limits.held);
             let is_brief = port.serves == PortContent::Diagnosis;
+            let client = kvorum_net::listener::remote_address(&stream).ok().map(|address| address.ip());
             let serving = connection::serve(Rc::clone(&dispatcher), Rc::clone(&config), buffered, stream, port);
             let core = Arc::clone(&core);
             connections.spawn_local(async move {
-                let _open = core.records.activity.open_connection();
+                let _open = core.records.activity.open_connection(client);
                 tokio::select! {
                     () = serving => {}
                     () = async { tokio::time::sleep(DIAGNOSIS_CONNECTION_TIME_MAX).await }, if is_brief => {}

@@ -6,8 +6,10 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use kvorum_api::kvorumpb::{Reserve, reserve::Kind};
-use kvorum_archive::{Archiver, Status, TAIL_BYTES_DEFAULT, Tail};
+use kvorum_api::kvorumpb::{ArchiveState, Reserve, reserve::Kind};
+use kvorum_archive::{Archiver, Point, Status, TAIL_BYTES_DEFAULT, Tail};
+use kvorum_base::calendar::utc_text;
+use kvorum_base::units;
 use kvorum_store::Change;
 use kvorum_telemetry::metrics::Metrics;
 use kvorum_telemetry::outlook::reserves::reserve;
@@ -74,6 +76,27 @@ impl ArchiveTap {
         };
         let detail = status.failure.unwrap_or_else(|| reason.to_owned());
         Reserve { detail, margin: 0, ..reserve(kind, "--archive", status.lag.as_secs(), LAG_MAX.as_secs()) }
+    }
+
+    /// What the console shows of the archive.
+    pub fn state(&self) -> ArchiveState {
+        let status = self.status();
+        let described = |point: Point| format!("{} (revision {})", utc_text(point.time), point.revision);
+        let span = status.first.zip(status.archived);
+        let restorable = match span {
+            _ if !status.is_leading => "Only the leader knows what can be restored, and no leader answers".to_owned(),
+            Some((first, last)) => {
+                format!("The current timeline can be restored from {} to {}", described(first), described(last))
+            }
+            None => "The current timeline has no usable full copy".to_owned(),
+        };
+
+        let failure =
+            status.failure.as_ref().map_or(String::new(), |reason| format!(" The last request failed: {reason}."));
+        ArchiveState {
+            summary: format!("Lag: {}.{failure} {restorable}.", units::time(status.lag)),
+            is_sound: span.is_some() && status.failure.is_none() && status.lag < LAG_MAX,
+        }
     }
 
     pub fn refresh_metrics(&self, metrics: &Metrics) {

@@ -211,6 +211,7 @@ impl Member for ArchivedMember {
                 incidents.lock().add_refusals(incident::Kind::ArchiveFailure, now, 1, &error);
                 self.failure_lines.report(|repeated| {
                     tracing::warn!(
+                        for_why = false,
                         archive,
                         error,
                         repeated,
@@ -222,6 +223,7 @@ impl Member for ArchivedMember {
                 core.metrics.archive_gaps_total.increment();
                 incidents.lock().add(incident::Kind::ArchiveGap, (now, now), &reason);
                 tracing::warn!(
+                    for_why = false,
                     archive,
                     timeline,
                     reason,

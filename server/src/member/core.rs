@@ -110,6 +110,9 @@ pub struct CoreConfig {
     pub listen_peer_urls: Vec<String>,
     /// The member's settings without secrets, for support bundles.
     pub shown_settings: Vec<String>,
+    /// Settings that `kvorumctl why` compares between the members.
+    pub compared_settings: Vec<String>,
+    pub data_dir: std::path::PathBuf,
     /// The interval of the corruption check that hashes all data; `None` if the check is off.
     pub corrupt_check_interval: Option<Duration>,
     /// The interval of the corruption check that compares the hashes of compactions; `None` if the check is off.
@@ -607,6 +610,7 @@ impl Core {
         let Some(leader) = leader else {
             let unreachable = self.unreachable_members();
             return tracing::warn!(
+                for_why = false,
                 term = term.0,
                 lost_leader = self.reader.members().describe(lost.unwrap_or_default()),
                 unreachable_members = unreachable.as_deref(),
@@ -631,7 +635,7 @@ impl Core {
 
     /// Stops the member because it cannot continue safely. Only the first reason is kept.
     pub fn fail(&self, reason: String) {
-        tracing::error!(error = %reason, "stopping this member after a fatal error");
+        tracing::error!(for_why = false, error = %reason, "stopping this member after a fatal error");
         if self.lifecycle.fail(reason) {
             self.stop();
         }

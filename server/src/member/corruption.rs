@@ -81,6 +81,7 @@ async fn ask_all<V: View>(view: &V, question: HashKvQuestion, silent: &BTreeSet<
             question.of_compaction && matches!(result, Err(HashUnanswered::FutureRevision | HashUnanswered::Compacted));
         if let (Err(reason), false) = (&result, is_usual) {
             tracing::warn!(
+                for_why = false,
                 local_member_id = %to_hex(view.member_id()),
                 requested_revision = question.revision,
                 remote_peer_id = %to_hex(peer.id),
@@ -226,6 +227,7 @@ impl<V: View> Checks<V> {
         if self.suspect().await? == Some(suspect) {
             let member = describe(&self.view, suspect);
             tracing::error!(
+                for_why = false,
                 member_id = %to_hex(suspect),
                 member,
                 "data corruption: a member's data differs from the leader's; raising the CORRUPT alarm for it"
@@ -347,6 +349,7 @@ impl<V: View> Checks<V> {
     async fn blame(&self, hash: &FinishedHash, suspects: BTreeSet<MemberId>) {
         for suspect in suspects {
             tracing::error!(
+                for_why = false,
                 leader_id = %to_hex(self.view.member_id()),
                 leader_revision = hash.revision,
                 leader_compact_revision = hash.compact_revision,

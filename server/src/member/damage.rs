@@ -73,6 +73,7 @@ fn withdraw_if_damaged(core: &Core) -> bool {
 
 fn log_damage(core: &Core) {
     tracing::error!(
+        for_why = false,
         error = core.lifecycle.damage(),
         advice = catalog::entry(Cause::DamagedDatabase).remedy,
         repeated = NEVER_OMITTED,

@@ -50,6 +50,7 @@ impl Defragmentation {
             let sends_clients_away = core.config.feature_gates.stop_grpc_service_on_defrag;
             if sends_clients_away {
                 tracing::warn!(
+                    for_why = false,
                     status = "NOT_SERVING",
                     reason = "defrag is active",
                     repeated = NEVER_OMITTED,

@@ -105,7 +105,13 @@ fn read_counters(core: &Core) -> Reading {
         &core.metrics,
         core.authenticator.passwords.work_done(),
         core.status.elections(),
+        core.peer_metrics().iter().map(|peer| peer.sent_bytes.value() + peer.received_bytes.value()).sum(),
     )
+}
+
+/// The bytes that the member's machine, and the member itself, have sent and received in the last minute.
+pub fn network_bytes(core: &Core) -> (u64, u64) {
+    core.records.readings.network_since_oldest(&read_counters(core))
 }
 
 /// The member's condition: statistics of the last minute, and the maintenance that is running now.

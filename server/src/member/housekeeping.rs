@@ -164,7 +164,12 @@ impl Housekeeping {
                                 "waiting for a leader: all members are connected, but none is elected yet".to_owned()
                             }
                         };
-                        tracing::warn!(error, repeated, "failed to publish local member to cluster through raft");
+                        tracing::warn!(
+                            for_why = false,
+                            error,
+                            repeated,
+                            "failed to publish local member to cluster through raft"
+                        );
                     });
                     tokio::time::sleep(CONNECTED_CHECK).await;
                 }

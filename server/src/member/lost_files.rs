@@ -95,6 +95,7 @@ impl Pause {
 
 fn log_loss(loss: &LostPath) {
     tracing::error!(
+        for_why = false,
         error = %loss,
         advice = catalog::entry(Cause::LostFiles).remedy,
         repeated = NEVER_OMITTED,

@@ -27,7 +27,7 @@ pub async fn add(core: &Core, peer_urls: &[String], learner: bool) -> Result<(Me
     catch_up(core).await;
     if core.config.cluster.strict_reconfig_check {
         reconfiguration::check_add(&core.reader.members(), learner, &connections(core)).inspect_err(|error| {
-            tracing::warn!(error = %error.text(), member = %member, "rejecting member add request");
+            tracing::warn!(for_why = false, error = %error.text(), member = %member, "rejecting member add request");
         })?;
     }
     let members = configure(core, reconfiguration::add_change(&member)).await?;
@@ -40,7 +40,8 @@ pub async fn remove(core: &Core, id: MemberId) -> Result<Vec<Member>, EtcdError>
         let members = core.reader.members();
         reconfiguration::check_remove(&members, id, &connections(core)).inspect_err(|error| {
             let member = members.describe(id);
-            tracing::warn!(error = %error.text(), member_id = %to_hex(id), member, "rejecting member remove request");
+            tracing::warn!(for_why = false, error = %error.text(), member_id = %to_hex(id), member,
+                "rejecting member remove request");
         })?;
     }
     configure(core, reconfiguration::remove_change(id)).await

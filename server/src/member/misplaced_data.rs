@@ -223,7 +223,8 @@ impl MisplacedDataCheck {
                 member = %self.core.reader.members().describe(*member_id),
                 cluster_id = %to_hex(*cluster_id),
                 "another cluster answers at a member's address: start that member with its own data directory, or \
-                 remove it"
+                 remove it. If the cluster is new, start all members on empty directories, with the same \
+                 --initial-cluster and --initial-cluster-token"
             );
         }
     }

@@ -159,6 +159,7 @@ impl Observer {
                 self.record_leader();
                 self.record_counters();
                 self.record_followers();
+                self.files.records.revision_times.lock().record(self.core.now(), self.core.reader.revision());
                 if judged.elapsed() >= MEASURING_INTERVAL {
                     judged = ticked;
                     self.judge_reserves();

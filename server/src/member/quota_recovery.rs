@@ -153,6 +153,7 @@ async fn find_largest_prefixes(core: &Core, is_logged: bool) {
     let text = describe(&used);
     if is_logged {
         tracing::warn!(
+            for_why = false,
             current_db_size_in_use_bytes = core.backend.in_use_bytes(),
             quota_size_bytes = core.config.store.quota_backend_bytes.unwrap_or(0),
             largest_prefixes = text,

@@ -4,16 +4,18 @@
 //! If this member cannot reach another member, it asks the remaining members to relay the request. So the diagnosis
 //! does not depend on which member makes it.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all, select_ok};
 use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb;
 use kvorum_api::kvorumpb::{
-    ActivityRequest, ActivityResponse, Contact, ContactFailure, FailureKind, LastError, MemberReport, Position,
-    ReportRequest, ReportResponse, SlowRequestsRequest, SlowRequestsResponse, Stall,
+    ActivityRequest, ActivityResponse, Contact, ContactFailure, DuplicateMember, FailureKind, LastError, LockQueue,
+    MemberReport, Position, ReportRequest, ReportResponse, SlowRequestsRequest, SlowRequestsResponse, Stall,
 };
 use kvorum_base::ids::to_hex;
+use kvorum_base::urls::Url;
 use kvorum_peer::Dialer;
 use kvorum_peer::metrics::PeerMetrics;
 use kvorum_replica::stalls::Stuck;
@@ -31,6 +33,10 @@ const RELAY_DELAY: Duration = Duration::from_millis(300);
 const DISCONNECTIONS_AGE_MAX: Duration = Duration::from_secs(300);
 /// A report counts the probes of a peer within this time.
 const PROBES_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// How long a report waits for the addresses of a host name, and how many of them it has.
+const LOOKUP_TIME_MAX: Duration = Duration::from_millis(100);
+const RESOLVED_MAX: usize = 4;
 
 const POSITION_ATTEMPTS_MAX: usize = 20;
 
@@ -64,6 +70,9 @@ pub async fn own(core: &Core) -> MemberReport {
     };
     let period = Duration::from_millis(activity.condition.map_or(0, |condition| condition.milliseconds.into()));
     let (database_commits, database_commit_microseconds) = core.records.readings.commits_since_oldest(&core.metrics);
+    let (machine_network_bytes, network_bytes) = diagnostics::network_bytes(core);
+    let most_connected = core.records.activity.most_connected();
+    let last_entry = core.raft().consensus().last_position();
 
     let mut report = MemberReport {
         cluster_id: core.config.cluster_id,
@@ -107,13 +116,33 @@ pub async fn own(core: &Core) -> MemberReport {
         lacks_checksums: core.files.database().is_some_and(|database| !database.has_checksums()),
         reports_maintenance: true,
         tasks: core.records.tasks.report(),
+        warnings: kvorum_telemetry::log::recent_warnings(),
+        interventions: core.records.activity.interventions.report(core.now()),
+        lock_queues: lock_queues(core),
+        further_settings: core.config.compared_settings.clone(),
+        most_connected_client: most_connected.map(|(client, _)| client.to_string()).unwrap_or_default(),
+        most_connections: most_connected.map_or(0, |(_, count)| count),
+        machine_network_bytes,
+        network_bytes,
+        last_log_term: last_entry.term.0,
+        last_log_index: last_entry.index.0,
+        data_dir: core.config.data_dir.display().to_string(),
+        archive: core.archive.as_ref().map(|archive| archive.state()),
         ..MemberReport::default()
     };
 
     core.peer_metrics().iter().for_each(|peer| add_contact(&mut report, peer));
+    join_all(report.contact_failures.iter_mut().map(|failure| add_resolved(core, failure))).await;
     core.records.activity.fill_watchers(&mut report);
     core.records.outlook.others.lock().fill(core.now(), &mut report);
     report
+}
+
+/// The report of the leader; `None` if no other member leads, or if it does not answer.
+pub async fn of_other_leader(core: &Core, dialer: &Dialer) -> Option<MemberReport> {
+    let id = core.leader().filter(|id| *id != core.config.member_id)?;
+    let leader = core.reader.members().members.get(&id).cloned()?;
+    ask(core, dialer, &leader).await.ok()
 }
 
 /// The applied index and the revision that belongs to it.
@@ -128,6 +157,11 @@ async fn position(core: &Core) -> Option<Position> {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     None
+}
+
+fn lock_queues(core: &Core) -> Vec<LockQueue> {
+    let keys = core.reader.lock_keys();
+    core.records.outlook.revision_times.lock().long_queues(core.now(), &keys)
 }
 
 /// The revision of the users and roles; 0 while authentication is disabled.
@@ -147,9 +181,33 @@ fn add_contact(report: &mut MemberReport, peer: &PeerMetrics) {
     if let Some((failing_for, failure)) = peer.streams.failure() {
         contact.failure = failure.text;
         contact.failing_milliseconds = u64::try_from(failing_for.as_millis()).unwrap_or(u64::MAX);
-        report.contact_failures.push(ContactFailure { member_id: peer.member_id.0, kind: failure.kind.into() });
+        let caller = peer.streams.caller.lock().map(|address| address.to_string()).unwrap_or_default();
+        let kind = failure.kind.into();
+        report.contact_failures.push(ContactFailure {
+            member_id: peer.member_id.0,
+            kind,
+            caller,
+            resolved: Vec::new(),
+        });
     }
     report.contacts.push(contact);
+
+    if let Some(addresses) = peer.streams.takeovers.competitors() {
+        let addresses = addresses.iter().map(ToString::to_string).collect();
+        report.duplicates.push(DuplicateMember { member_id: peer.member_id.0, addresses });
+    }
+}
+
+/// Looks up the host name of a member that cannot be reached: on this machine, the name may lead to an old address.
+async fn add_resolved(core: &Core, failure: &mut ContactFailure) {
+    let members = core.reader.members();
+    let urls = members.members.get(&MemberId(failure.member_id)).into_iter().flat_map(|member| &member.peer_urls);
+    let has_name = |url: &Url| url.socket_path().is_none() && url.host().parse::<IpAddr>().is_err();
+    let Some(url) = urls.filter_map(|url| Url::parse(url).ok()).find(has_name) else { return };
+
+    if let Ok(Ok(found)) = tokio::time::timeout(LOOKUP_TIME_MAX, kvorum_net::lookup::addresses(url.host(), 0)).await {
+        failure.resolved = found.iter().take(RESOLVED_MAX).map(|address| address.ip().to_string()).collect();
+    }
 }
 
 fn stall(core: &Core) -> Stall {

@@ -43,6 +43,14 @@ pub fn obtain_verdict(
         _ => Some(create_and_lock(config)?),
     };
     warn_of_folders(config);
+    if let Some(url) = config.unheard_peer_url().filter(|_| config.cluster.is_initial_cluster_given) {
+        tracing::warn!(
+            for_why = false,
+            advertised_peer_url = %url,
+            "other members cannot connect, because this member listens only on loopback: add the advertised URL to \
+             --listen-peer-urls, unless a proxy forwards it"
+        );
+    }
 
     // A repair that has begun goes on without the flag too. `--force-new-cluster` wants these data, whatever they are.
     let is_forced = config.cluster.force_new_cluster;

@@ -270,7 +270,7 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
         // Waiting whether other members connect is a normal part of a start, so only other waits are reported to the
         // operator.
         if let Some(reason) = &reason {
-            lines.report(|_| tracing::warn!(reason, "this member waits, and serves nothing"));
+            lines.report(|_| tracing::warn!(for_why = false, reason, "this member waits, and serves nothing"));
         }
         let pause = if reason.is_some() { WAITING_INTERVAL } else { LISTENING_INTERVAL };
         network.wait_reason.set(reason);

@@ -94,7 +94,7 @@ async fn decide(own: &Standing, cluster: &PeerMembers, port: &StartupPort, netwo
         urls.extend(unknown.into_iter().take(URLS_MAX.saturating_sub(known)));
 
         let reason = format!("the disk of this member is an older copy, and it cannot return yet: {obstacle}");
-        let warn = || tracing::warn!(reason, "this member waits, and serves nothing");
+        let warn = || tracing::warn!(for_why = false, reason, "this member waits, and serves nothing");
         if obstacle != last_obstacle {
             changes.report(|_| warn());
         } else if obstacle != Obstacle::Callers {

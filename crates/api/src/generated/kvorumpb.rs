@@ -361,6 +361,16 @@ pub struct MemberActivity {
     #[prost(message, repeated, tag = "30")]
     pub keys: ::prost::alloc::vec::Vec<Usage>,
 }
+/// The archive as one member sees it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArchiveState {
+    /// Its lag, why it fails if it does, and the span that can be restored, in sentences.
+    #[prost(string, tag = "1")]
+    pub summary: ::prost::alloc::string::String,
+    /// False if it lags, fails, or cannot be restored, and on a member that does not lead.
+    #[prost(bool, tag = "2")]
+    pub is_sound: bool,
+}
 /// How the process is doing, apart from single requests: totals of the last minute, and what is going on now.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Condition {
@@ -676,6 +686,10 @@ pub struct ReportRequest {
     /// For a caller at a port that serves only gRPC.
     #[prost(bool, tag = "1")]
     pub wants_metrics: bool,
+    /// Asks for the leader's report instead, which may be a second old. Without an answer from the leader, the member
+    /// gives its own.
+    #[prost(bool, tag = "2")]
+    pub of_leader: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportResponse {
@@ -805,6 +819,102 @@ pub struct MemberReport {
     /// Whether its database has data format 1. Releases before 0.2 do not report it.
     #[prost(bool, tag = "53")]
     pub lacks_checksums: bool,
+    /// What its process has logged about itself in the last hour, latest first.
+    #[prost(message, repeated, tag = "54")]
+    pub warnings: ::prost::alloc::vec::Vec<LoggedWarning>,
+    /// Who has made calls that affect other clients, such as Compact, in the last hour.
+    #[prost(message, repeated, tag = "55")]
+    pub interventions: ::prost::alloc::vec::Vec<Intervention>,
+    /// The locks and elections for which many have waited long, longest queue first.
+    #[prost(message, repeated, tag = "56")]
+    pub lock_queues: ::prost::alloc::vec::Vec<LockQueue>,
+    /// Members whose connections to this one keep replacing each other, as those of two processes with one id do.
+    #[prost(message, repeated, tag = "57")]
+    pub duplicates: ::prost::alloc::vec::Vec<DuplicateMember>,
+    /// As `settings`. They have their own list because earlier releases take a missing flag for a difference.
+    #[prost(string, repeated, tag = "58")]
+    pub further_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The last entry of its log, which may not be committed.
+    #[prost(uint64, tag = "59")]
+    pub last_log_term: u64,
+    #[prost(uint64, tag = "60")]
+    pub last_log_index: u64,
+    #[prost(string, tag = "61")]
+    pub data_dir: ::prost::alloc::string::String,
+    /// Missing without --archive.
+    #[prost(message, optional, tag = "62")]
+    pub archive: ::core::option::Option<ArchiveState>,
+    /// The IP address with the most client connections, and their number.
+    #[prost(string, tag = "63")]
+    pub most_connected_client: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "64")]
+    pub most_connections: u64,
+    /// In the time of its Condition: the bytes through the busiest network interface of its machine, and its own.
+    #[prost(uint64, tag = "65")]
+    pub machine_network_bytes: u64,
+    #[prost(uint64, tag = "66")]
+    pub network_bytes: u64,
+}
+/// The lines that one place in the code has logged with one message.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoggedWarning {
+    #[prost(string, tag = "1")]
+    pub message: ::prost::alloc::string::String,
+    /// The fields of the latest line, as `name=value`, and apart from them its field `hint`.
+    #[prost(string, tag = "2")]
+    pub details: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub hint: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub is_error: bool,
+    #[prost(uint64, tag = "5")]
+    pub lines: u64,
+    /// The time from the first line to the last one, and since then.
+    #[prost(uint64, tag = "6")]
+    pub lasted_milliseconds: u64,
+    #[prost(uint64, tag = "7")]
+    pub age_milliseconds: u64,
+}
+/// The successful calls of one method by one user at one address.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Intervention {
+    /// `/etcdserverpb.KV/Compact`
+    #[prost(string, tag = "1")]
+    pub method: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub calls: u64,
+    /// The time from the first call to the last one, and since then.
+    #[prost(uint64, tag = "5")]
+    pub lasted_milliseconds: u64,
+    #[prost(uint64, tag = "6")]
+    pub age_milliseconds: u64,
+}
+/// A lock or election: keys that consist of its name, a slash, and the id of their own lease in hexadecimal.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockQueue {
+    /// The beginning of its name.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    /// The lease of the oldest key, whose owner holds the lock or leads.
+    #[prost(int64, tag = "2")]
+    pub holder_lease: i64,
+    /// How many other keys have existed for a minute or more, and for how long at least the oldest of them has.
+    #[prost(uint64, tag = "3")]
+    pub waiters: u64,
+    #[prost(uint64, tag = "4")]
+    pub waited_milliseconds: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DuplicateMember {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// The IP addresses from which the connections came.
+    #[prost(string, repeated, tag = "2")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Progress {
@@ -821,12 +931,18 @@ pub struct Progress {
     #[prost(uint64, optional, tag = "5")]
     pub left_milliseconds: ::core::option::Option<u64>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ContactFailure {
     #[prost(uint64, tag = "1")]
     pub member_id: u64,
     #[prost(enumeration = "FailureKind", tag = "2")]
     pub kind: i32,
+    /// The IP addresses to which the host name in the member's peer URL resolves here; empty if the URL has no name.
+    #[prost(string, repeated, tag = "3")]
+    pub resolved: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The IP address from which the member has last connected; empty if it has not.
+    #[prost(string, tag = "4")]
+    pub caller: ::prost::alloc::string::String,
 }
 /// An estimate of the share of all stored revisions that are under a prefix.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1400,7 +1516,8 @@ pub mod diagnostics_client {
                 .insert(GrpcMethod::new("kvorumpb.Diagnostics", "Examine"));
             self.inner.unary(req, path, codec).await
         }
-        /// What the member knows by itself, for Examine. It asks no other member. A gRPC proxy returns the reports of all its endpoints.
+        /// What the member knows by itself, for Examine. It asks no other member, unless `of_leader` is set.
+        /// A gRPC proxy returns the reports of all its endpoints.
         pub async fn report(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportRequest>,
@@ -1468,7 +1585,8 @@ pub mod diagnostics_server {
             &self,
             request: tonic::Request<super::ExamineRequest>,
         ) -> std::result::Result<tonic::Response<super::ExamineResponse>, tonic::Status>;
-        /// What the member knows by itself, for Examine. It asks no other member. A gRPC proxy returns the reports of all its endpoints.
+        /// What the member knows by itself, for Examine. It asks no other member, unless `of_leader` is set.
+        /// A gRPC proxy returns the reports of all its endpoints.
         async fn report(
             &self,
             request: tonic::Request<super::ReportRequest>,

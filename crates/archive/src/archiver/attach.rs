@@ -102,6 +102,7 @@ fn announce(context: &Context, identity: &Identity, end: Point) {
     context.record_archived(end);
     context.update(|status| {
         status.timeline = Some(end.timeline);
+        status.first = None;
         status.gap = match identity.beginning {
             Beginning::Gap { after } => Some(Gap { after, before: identity.began }),
             _ => None,

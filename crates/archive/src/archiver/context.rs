@@ -94,6 +94,8 @@ pub struct Status {
     pub is_leading: bool,
     /// The number of the timeline that this member is writing, if any.
     pub timeline: Option<u32>,
+    /// The oldest point of that timeline that can be restored.
+    pub first: Option<Point>,
     /// The end of the archive, as of this member's last write or check.
     pub archived: Option<Point>,
     /// The age of the oldest change that is not archived. On a follower, the lag is zero until a periodic check fails
@@ -237,6 +239,7 @@ impl Context {
     pub(super) fn end_role(&self) {
         let mut observed = self.observed.lock();
         observed.status.timeline = None;
+        observed.status.first = None;
         observed.status.last_copy = None;
         observed.status.gap = None;
         observed.failures = Default::default();

@@ -203,7 +203,11 @@ impl Upkeep<'_> {
     }
 
     fn set_newest(self, newest: Option<Manifest>) {
-        self.context.update(|status| status.last_copy = newest.as_ref().map(|copy| copy.first.time));
+        let point = newest.as_ref().map(|copy| copy.first);
+        self.context.update(|status| {
+            status.last_copy = point.map(|point| point.time);
+            status.first = status.first.or(point);
+        });
         let mut findings = self.findings.lock();
         findings.newest = newest;
         findings.updates += 1;
@@ -221,6 +225,7 @@ impl Upkeep<'_> {
         let now = session.steady_time(context);
         let pruned = prune(context, &copies, |copy| now.since(copy.steady_time()) > retention, false).await?;
         session.exchange.lock().first_index = pruned.first.map(|first| first.index).unwrap_or_default();
+        context.update(|status| status.first = pruned.first.or(status.first));
         if pruned.objects > 0 {
             context.member.report(Event::Pruned { objects: pruned.objects, bytes: pruned.bytes });
         }

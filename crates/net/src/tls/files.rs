@@ -143,6 +143,7 @@ impl<T> LastGood<T> {
             };
             self.warnings.report(|repeated| {
                 tracing::warn!(
+                    for_why = false,
                     %error,
                     repeated,
                     "cannot reload a TLS file; using the last good one until it is repaired"

@@ -197,9 +197,16 @@ impl IncomingTls {
         let cause = error.split('"').next().and_then(|text| text.split("current time").next()).unwrap_or_default();
         self.rejection_log_limits.report(&format!("{host} {cause}"), |repeated| match &rejection.certificate {
             None => {
-                tracing::warn!("remote-addr" = address, error, repeated, "rejected connection on {endpoint} endpoint");
+                tracing::warn!(
+                    for_why = false,
+                    "remote-addr" = address,
+                    error,
+                    repeated,
+                    "rejected connection on {endpoint} endpoint"
+                );
             }
             Some(fields) => tracing::warn!(
+                for_why = false,
                 "remote-addr" = address,
                 "ip-addresses" = ?fields.ip_addresses,
                 "dns-names" = ?fields.dns_names,

@@ -170,3 +170,36 @@ fn plain_text_passwords_of_old_entries_are_hashed_the_same_on_all_members() {
     let user = kvorum_store::keyspace::auth::parse_user(user.expect("it is stored")).expect("a user");
     assert_eq!(&user.password[..], b"$2a$10$..........K..........OvyOWKlAGRDrD74Pa44mIm1L0brqKfk2");
 }
+
+#[test]
+fn only_a_key_that_ends_with_its_own_lease_is_that_of_a_lock() {
+    let mut store = Harness::new(config(u64::MAX), Commits::Eager);
+    let grant = Some(LeaseGrantRequest { id: 0xab, ttl: 60 });
+    store.apply(InternalRaftRequest { lease_grant: grant, ..Default::default() }).expect("granted");
+    for (key, lease) in [("/lock/ab", 0xab), ("/other/cd", 0xab), ("/unleased/ab", 0), ("/lock/ab", 0xab)] {
+        let put = Some(PutRequest { key: key.into(), lease, ..PutRequest::default() });
+        store.apply(InternalRaftRequest { put, ..Default::default() }).expect("applied");
+    }
+
+    let expected = kvorum_store::LockKey { name: "/lock".into(), lease: kvorum_api::LeaseId(0xab), create_revision: 2 };
+    assert_eq!(store.reader.lock_keys(), [expected]);
+}
+
+#[test]
+fn the_search_for_the_keys_of_locks_is_bounded() {
+    let found = |leases: i64, keys_per_lease: fn(i64) -> usize, name_bytes: usize| {
+        let mut store = Harness::new(config(u64::MAX), Commits::Eager);
+        for id in 1..=leases {
+            let grant = Some(LeaseGrantRequest { id, ttl: 60 });
+            store.apply(InternalRaftRequest { lease_grant: grant, ..Default::default() }).expect("granted");
+            for number in 0..keys_per_lease(id) {
+                let key = format!("{number:name_bytes$}/{id:x}").into();
+                let put = Some(PutRequest { key, lease: id, ..PutRequest::default() });
+                store.apply(InternalRaftRequest { put, ..Default::default() }).expect("applied");
+            }
+        }
+        store.reader.lock_keys().len()
+    };
+    assert_eq!([found(1, |_| 17, 2), found(1, |_| 1, 510), found(1, |_| 1, 511)], [16, 1, 0]);
+    assert_eq!([found(700, |_| 16, 2), found(20_001, |id| usize::from(id >= 20_000), 2)], [10_000, 1]);
+}

@@ -3,11 +3,14 @@
 
 use std::net::IpAddr;
 
+use kvorum_api::GrpcMethod;
+use kvorum_api::kvorumpb::ContactFailure;
 use kvorum_base::golang::printable;
 use kvorum_base::ids::to_hex;
 use kvorum_base::shell;
 use kvorum_base::urls::{Scheme, Url};
 
+use super::causers;
 use super::cluster::{Cluster, Member};
 use crate::findings::words::{plain, sentences};
 use crate::findings::{Cause, Finding};
@@ -108,7 +111,8 @@ pub fn moved(cluster: &Cluster, member: &Member) -> Option<Finding> {
          peer certificate and the URL in the list."
     );
     let advice = sentences(&[&remedy, if drops_tls { &caution } else { "" }]);
-    Some(Finding::warning(Cause::WrongPeerUrl, member.subject(), summary).with_advice(advice))
+    let finding = Finding::warning(Cause::WrongPeerUrl, member.subject(), summary).with_advice(advice);
+    Some(finding.with_evidence(&causers::caller_of(cluster, &[GrpcMethod::MemberUpdate])))
 }
 
 /// A sentence of advice about a member that advertises its URL in the list, but listens elsewhere.
@@ -121,4 +125,23 @@ pub fn listens_elsewhere(member: &Member) -> Option<String> {
         joined(&member.report.listen_peer_urls),
         joined(member.peer_urls())
     ))
+}
+
+/// Advice about a member whose host name does not lead to it on another member's machine. Empty if the URL has no name.
+pub fn resolution(from: &Member, to: &Member) -> String {
+    let failure = from.report.contact_failures.iter().find(|failure| failure.member_id == to.id.0);
+    let Some(ContactFailure { resolved, caller, .. }) = failure.filter(|failure| !failure.resolved.is_empty()) else {
+        return String::new();
+    };
+
+    let found = format!("On {}, the host name of {} resolves to {}", from.name, to.name, joined(resolved));
+    if caller.is_empty() || resolved.contains(caller) {
+        return format!("{found}.");
+    }
+    format!(
+        "{found}, but {} connects from {}: if it has moved, correct the DNS record, or /etc/hosts on {}.",
+        to.name,
+        plain(caller),
+        from.name
+    )
 }

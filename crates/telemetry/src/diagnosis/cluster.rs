@@ -101,7 +101,12 @@ impl Member {
 
     /// The value of a flag that should be equal on all members.
     pub fn setting(&self, flag: &str) -> Option<&str> {
-        self.report.settings.iter().find_map(|setting| setting.strip_prefix(flag)?.strip_prefix('='))
+        value_of(&self.report.settings, flag)
+    }
+
+    /// As [`Self::setting`], for the flags that only releases from 0.2 on report.
+    pub fn further_setting(&self, flag: &str) -> Option<&str> {
+        value_of(&self.report.further_settings, flag)
     }
 
     /// In the last minute.
@@ -120,6 +125,11 @@ impl Member {
         let MemberActivity { db_size_in_use, db_size_quota, .. } = self.activity;
         (db_size_quota > 0).then(|| db_size_in_use.saturating_mul(100) / db_size_quota)
     }
+}
+
+/// Finds a flag among settings of the form `--flag=value`.
+pub fn value_of<'a>(settings: &'a [String], flag: &str) -> Option<&'a str> {
+    settings.iter().find_map(|setting| setting.strip_prefix(flag)?.strip_prefix('='))
 }
 
 /// The member list of the member that has applied the most.

@@ -57,7 +57,9 @@ pub fn remedy(kind: FailureKind, target: Target) -> &'static str {
         }
         (FailureKind::Starting, _) => "Wait for the member that is starting: a restart would begin that again.",
         (FailureKind::OtherMember, _) => {
-            "Compare the peer URLs in `kvorumctl member list` with the address and data directory of each member."
+            "The peer URL leads to the wrong member. If it has a host name, check what the name resolves to on the \
+             machine that cannot connect (`getent hosts NAME`): /etc/hosts or a DNS record may be stale. Otherwise \
+             compare the peer URLs in `kvorumctl member list` with the address and data directory of each member."
         }
         (FailureKind::Lookup, _) => {
             "The name in the peer URL cannot be resolved: check the name service, and `kvorumctl member list`."

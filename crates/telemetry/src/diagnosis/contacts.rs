@@ -1,7 +1,8 @@
 //! Who reaches whom and who follows whom: no leader, members that do not answer or are cut off, connections that fail.
 //!
 //! A member that does not answer may be running, and its data may be the newest. Nothing that members can observe
-//! proves the contrary, so no advice here removes a member that has run, or replaces the cluster.
+//! proves the contrary, so no advice here removes a member that has run. [`super::recovery`] says how to replace the
+//! cluster.
 
 use std::time::Duration;
 
@@ -106,7 +107,11 @@ fn describe(links: &[BrokenLink]) -> String {
 }
 
 fn link_remedies(links: &[BrokenLink]) -> String {
-    remedies(links.iter().map(|link| link.kind), Target::Running)
+    let may_be_misled = |link: &&BrokenLink| link.kind != FailureKind::Tls;
+    let mut advice: Vec<String> =
+        links.iter().filter(may_be_misled).map(|link| addresses::resolution(link.from, link.to)).collect();
+    advice.push(remedies(links.iter().map(|link| link.kind), Target::Running));
+    sentences(&Vec::from_iter(advice.iter().map(String::as_str)))
 }
 
 /// Advice about members that nobody reaches, and that listen at another address than the member list has.
@@ -175,7 +180,24 @@ fn no_majority(cluster: &Cluster, down: &[&Member]) -> (String, String) {
         "There is no leader for {answering}: {counts}. {answering} cannot know what {others} do: they may be down, or \
          may have a leader and take writes."
     );
-    (summary, format!("Ask {others} before you change anything: give `kvorumctl why` their endpoints. {remedies}"))
+    (summary, sentences(&[&ask_the_others(cluster, down), &remedies]))
+}
+
+/// How to hear the members that do not answer. Endpoints that the caller has tried are not asked for again.
+fn ask_the_others(cluster: &Cluster, down: &[&Member]) -> String {
+    let was_given = |member: &&Member| cluster.silent_endpoint(member).is_some_and(|silent| !silent.is_advertised);
+    let (tried, untried): (Vec<&Member>, Vec<&Member>) = down.iter().copied().partition(was_given);
+    let mut advice = Vec::new();
+    if !untried.is_empty() {
+        advice
+            .push(format!("Ask {} before you change anything: give `kvorumctl why` their endpoints.", names(untried)));
+    }
+    for member in tried {
+        let silent = cluster.silent_endpoint(member).expect("it was given");
+        let reason = silent.reason.trim_end_matches(['.', '?']);
+        advice.push(format!("`why` could not ask {} at {} either: {reason}.", member.name, plain(&silent.endpoint)));
+    }
+    advice.join(" ")
 }
 
 /// The summary and the advice.
@@ -239,6 +261,8 @@ fn unreachable(cluster: &Cluster, member: &Member) -> Option<Finding> {
         remedy(kind, Target::Missing)
     };
     let summary = format!("{name} does not answer ({reason}); {effect}.{evidence}{flapping}");
+    let resolution = cluster.answering().map(|from| addresses::resolution(from, member)).find(|text| !text.is_empty());
+    let advice = sentences(&[advice, &resolution.unwrap_or_default()]);
     Some(Finding::warning(Cause::UnreachableMember, member.subject(), summary).with_advice(advice))
 }
 
@@ -376,5 +400,16 @@ fn unreachable_endpoint(cluster: &Cluster, silent: &SilentEndpoint) -> Option<Fi
     let whose = owner.map_or(String::new(), |member| format!(", the client URL of {}", member.name));
     let summary = format!("There is no connection to {} ({}){whose}.", plain(&silent.endpoint), silent.reason);
     let subject = owner.map_or(Subject::Cluster, |member| member.subject());
-    Some(Finding::new(severity, Cause::UnreachableEndpoint, subject, summary))
+    let finding = Finding::new(severity, Cause::UnreachableEndpoint, subject, summary);
+
+    // A port that refuses a handshake shows that its member runs, so that member's absence does not explain it.
+    Some(match silent.kind() {
+        FailureKind::Tls => finding.independent_if(true).with_advice(
+            "A server runs there, but one side does not accept the other's certificate. Compare this tool's --cacert \
+             and --cert with the member's --cert-file and --trusted-ca-file: after a change of the authority, every \
+             member needs the new file. The member logs its side as \"rejected connection\".",
+        ),
+        FailureKind::Protocol => finding.independent_if(true),
+        _ => finding,
+    })
 }

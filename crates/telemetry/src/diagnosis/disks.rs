@@ -1,7 +1,10 @@
 //! Disks that are stalled, slow or cannot be written, and other stages of a write that make no progress.
 
+use kvorum_api::GrpcMethod;
 use kvorum_api::kvorumpb::{Severity, Stage, Stall};
+use kvorum_base::ids::to_hex;
 
+use super::causers;
 use super::cluster::{Cluster, Member};
 use crate::findings::words::took;
 use crate::findings::{Cause, Finding, Subject, catalog};
@@ -89,11 +92,13 @@ fn slow_log(cluster: &Cluster, member: &Member) -> Option<Finding> {
     let is_successor = |voter: &&Member| voter.answers() && voter.leader.is_some() && slow_syncs(voter).is_none();
     // Otherwise writes would wait for a slow disk whoever leads.
     let has_fast_majority = cluster.voters().filter(is_successor).count() >= cluster.majority();
+    let successor = cluster.voters().find(is_successor);
     let remedy = catalog::entry(Cause::SlowDisk).remedy;
     let advice = if member.activity.condition?.is_defragmenting {
         format!("A defragmentation is running on {name}; wait until it ends. {remedy}")
-    } else if cluster.leader() == Some(member.id) && has_fast_majority {
-        format!("{remedy} For now, `kvorumctl move-leader` transfers leadership to a member with a faster disk.")
+    } else if let Some(successor) = successor.filter(|_| cluster.leader() == Some(member.id) && has_fast_majority) {
+        let id = to_hex(successor.id);
+        format!("{remedy} For now, `kvorumctl move-leader {id}` transfers leadership to a member with a faster disk.")
     } else {
         remedy.to_owned()
     };
@@ -101,7 +106,8 @@ fn slow_log(cluster: &Cluster, member: &Member) -> Option<Finding> {
     let waited =
         if cost >= SLOW_SYNC_MICROSECONDS { format!(" Requests waited {} for it.", took(cost)) } else { String::new() };
     let summary = format!("The disk of {name} is slow: {syncs}; less than 10 ms is normal.{waited}");
-    Some(Finding::warning(Cause::SlowDisk, member.subject(), summary).with_advice(advice).with_cost(cost))
+    let finding = Finding::warning(Cause::SlowDisk, member.subject(), summary).with_advice(advice).with_cost(cost);
+    Some(finding.with_evidence(&causers::caller_of(cluster, &[GrpcMethod::Defragment])))
 }
 
 fn average_commit(Member { report, .. }: &Member) -> Option<u64> {

@@ -5,9 +5,11 @@ use kvorum_api::kvorumpb::{FailedCalls, MemberActivity, Severity, Usage};
 use kvorum_api::{EtcdError as E, GrpcMethod};
 use kvorum_base::units::count;
 
+use super::causers;
 use super::cluster::{Cluster, Member, names};
 use super::refusals::{GIVEN_UP, Kind, REFUSALS, Refusal};
-use crate::activity::failures::{DEADLINE_EXCEEDED, is_expected};
+use crate::activity::failures::{COMPACTED_WATCH, DEADLINE_EXCEEDED, UNKNOWN_RENEWAL, is_expected};
+use crate::activity::interventions::ACCESS_CHANGES;
 use crate::findings::words::{failed_calls, lasted, plain};
 use crate::findings::{Cause, Finding, Subject, catalog, warning_if};
 
@@ -159,7 +161,23 @@ fn blocked_addition(cluster: &Cluster) -> Option<Finding> {
 }
 
 fn refusal(cluster: &Cluster, refusal: &Refusal) -> Option<Finding> {
-    Failed::find(cluster, |failed| refusal.errors.contains(&&*failed.error))?.judge(|failed| refused(failed, refusal))
+    let failed = Failed::find(cluster, |failed| refusal.errors.contains(&&*failed.error))?;
+    let finding = failed.judge(|failed| refused(failed, refusal))?;
+    Some(finding.with_evidence(&causer(cluster, &failed.most.error)))
+}
+
+/// Who may have caused this error for other clients, as sentences.
+fn causer(cluster: &Cluster, error: &str) -> String {
+    let is_among = |errors: &[E]| errors.iter().any(|known| known.text() == error);
+    if is_among(&[E::Compacted]) || error == COMPACTED_WATCH {
+        causers::caller_of(cluster, &[GrpcMethod::Compact]) + &causers::automatic_compaction(cluster)
+    } else if is_among(&[E::LeaseNotFound]) || error == UNKNOWN_RENEWAL {
+        causers::caller_of(cluster, &[GrpcMethod::LeaseRevoke])
+    } else if is_among(&[E::AuthFailed, E::PermissionDenied, E::UserEmpty, E::InvalidAuthToken, E::AuthOldRevision]) {
+        causers::caller_of(cluster, ACCESS_CHANGES)
+    } else {
+        String::new()
+    }
 }
 
 fn refused(failed: &Failed<'_>, refusal: &Refusal) -> Option<Finding> {

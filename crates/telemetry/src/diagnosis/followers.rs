@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use kvorum_api::MemberId;
 use kvorum_api::kvorumpb::{LateFollower, Progress, Stall, TaskKind};
+use kvorum_api::{GrpcMethod, MemberId};
 use kvorum_base::ids::to_hex;
 use kvorum_base::units::{count, time};
 
+use super::causers;
 use super::cluster::{Cluster, Member};
 use super::disks::slow_syncs;
 use crate::findings::{Cause, Finding, Subject, warning_if};
@@ -129,7 +130,10 @@ fn leader_changes(cluster: &Cluster) -> Option<Finding> {
     let changes = too_many.map(|(_, condition)| condition.leader_changes).max()?;
     let summary =
         format!("The leader changed {changes} times in the last minute; each time, writes wait for an election.");
-    Some(Finding::warning(Cause::LeaderChanges, Subject::Cluster, summary))
+    Some(
+        Finding::warning(Cause::LeaderChanges, Subject::Cluster, summary)
+            .with_evidence(&causers::caller_of(cluster, &[GrpcMethod::MoveLeader])),
+    )
 }
 
 fn promotable(member: &Member, committed: u64) -> Option<Finding> {

@@ -2,13 +2,14 @@
 
 use std::net::SocketAddr;
 
-use kvorum_api::GrpcMethod;
 use kvorum_api::kvorumpb::{Condition, LaggingWatcher, SlowRequest, Stage};
+use kvorum_api::{EtcdError, GrpcMethod};
 use kvorum_base::golang::quote;
 use kvorum_base::units::{count, size};
 
+use super::causers;
 use super::cluster::{Cluster, Member};
-use crate::findings::words::{took, who};
+use crate::findings::words::{lasted, took, who};
 use crate::findings::{Cause, Finding, Subject, warning_if};
 use crate::outlook::processors::measured;
 
@@ -51,6 +52,7 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     let rules = [huge_ranges, huge_delete, slow_watcher, future_watcher, too_many_leases, expensive_logins];
     let mut found: Vec<Finding> = rules.iter().filter_map(|rule| rule(cluster)).collect();
     found.extend(cluster.answering().filter_map(many_watchers));
+    found.extend(lock_queues(cluster));
     found.extend(cluster.conditions().filter_map(|(member, condition)| slow_compaction(member, condition)));
     found
 }
@@ -184,6 +186,28 @@ fn future_watcher(cluster: &Cluster) -> Option<Finding> {
     Some(Finding::notice(Cause::FutureWatcher, member.subject(), summary))
 }
 
+/// Notices, because standbys wait for a lock or an election on purpose. All members have the same keys, but one that
+/// has just started cannot tell their age.
+fn lock_queues(cluster: &Cluster) -> impl Iterator<Item = Finding> {
+    let known = cluster.answering().filter(|member| !member.report.lock_queues.is_empty());
+    let witness = known.max_by_key(|member| (member.activity.applied_index, member.activity.uptime_seconds));
+    witness.into_iter().flat_map(|member| &member.report.lock_queues).map(|queue| {
+        let lease = format!("{:016x}", queue.holder_lease);
+        let summary = format!(
+            "{} clients have waited for the lock or election {} for over a minute, the first for at least {}. Its \
+             holder has the lease {lease}, and keeps that alive.",
+            count(queue.waiters),
+            quote(&*queue.name),
+            lasted(queue.waited_milliseconds)
+        );
+        Finding::notice(Cause::LongLockQueue, Subject::Cluster, summary).with_advice(format!(
+            "That is normal if they are standbys. Otherwise the holder probably hangs: `kvorumctl lease timetolive \
+             --keys {lease}` shows its keys. End that program. `kvorumctl lease revoke {lease}` also passes the lock \
+             on, but the holder may not notice, and all its keys with that lease are deleted."
+        ))
+    })
+}
+
 /// Their number alone is a notice: a large cluster may need that many.
 fn too_many_leases(cluster: &Cluster) -> Option<Finding> {
     let leases = cluster.answering().map(|member| member.activity.leases).max()?;
@@ -235,7 +259,7 @@ fn expensive_logins(cluster: &Cluster) -> Option<Finding> {
     let caller = cluster.main_caller(|usage| usage.microseconds);
     let summary = format!(
         "Expensive logins: {} checked {} passwords in the last minute, each for {} of processor time; callers waited \
-         {}{}.",
+         {} in total{}.",
         member.name,
         count(condition.logins),
         took(condition.login_microseconds / condition.logins),
@@ -244,5 +268,17 @@ fn expensive_logins(cluster: &Cluster) -> Option<Finding> {
     );
     // Clients log in at any member.
     let finding = Finding::warning(Cause::ExpensiveLogins, Subject::Cluster, summary);
-    Some(finding.with_cost(waited.max(condition.login_microseconds)))
+    let finding = finding.with_cost(waited.max(condition.login_microseconds));
+
+    let failed = member.report.failed_calls.iter().find(|failed| failed.error == EtcdError::AuthFailed.text());
+    Some(match failed.filter(|failed| failed.calls >= condition.logins / 3) {
+        Some(failed) => finding
+            .with_evidence(&format!(
+                " Many of these logins have a wrong password, mostly those of {}.",
+                who(&failed.user, &failed.client)
+            ))
+            .with_evidence(&causers::caller_of(cluster, &[GrpcMethod::UserChangePassword, GrpcMethod::UserDelete]))
+            .with_advice("Give that client the current password, or stop it: each attempt costs as much as a login."),
+        None => finding,
+    })
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use kvorum_api::MemberId;
 use kvorum_api::kvorumpb::{Severity, Stage};
+use kvorum_base::ids::to_hex;
 
+use super::causers;
 use super::cluster::{Cluster, Member, names};
 use crate::findings::words::{sentences, took};
 use crate::findings::{Cause, Finding, Subject, warning_if};
@@ -38,7 +40,12 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
         Some(slow) if slow.severity > Severity::Notice => Some(slow),
         distant => lossy_network(cluster).or(distant),
     };
-    Vec::from_iter(found.map(|finding| finding.with_cost(cost)))
+    let with_load = |finding: Finding| {
+        let members = finding.subject.members().iter().filter_map(|id| cluster.member(*id));
+        let load: String = members.map(|member| causers::network_load(cluster, member)).collect();
+        finding.with_evidence(&load)
+    };
+    Vec::from_iter(found.map(|finding| with_load(finding).with_cost(cost)))
 }
 
 fn round_trips(cluster: &Cluster) -> Vec<RoundTrip<'_>> {
@@ -123,10 +130,13 @@ fn slow_network(cluster: &Cluster, waited: u64) -> Option<Finding> {
 }
 
 fn advice_for_distant(cluster: &Cluster, Member { id, name, .. }: &Member) -> String {
-    if cluster.leader() == Some(*id) && cluster.voters().count() > 2 {
+    let successor = cluster.voters().find(|voter| voter.answers() && voter.id != *id);
+    if let Some(successor) = successor.filter(|_| cluster.leader() == Some(*id) && cluster.voters().count() > 2) {
         format!(
-            "{name} leads, so every write waits for its network: `kvorumctl move-leader` transfers leadership to \
-             another member. Then check the network of {name}: `ping` and `mtr` from another member."
+            "{name} leads, so every write waits for its network: `kvorumctl move-leader {}` transfers leadership to \
+             {}. Then check the network of {name}: `ping` and `mtr` from another member, and what else uses it.",
+            to_hex(successor.id),
+            successor.name
         )
     } else {
         format!(

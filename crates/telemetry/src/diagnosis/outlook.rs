@@ -1,8 +1,9 @@
 //! What runs out or expires, and what happened in the last hour. The rules are in [`crate::outlook`], because a
 //! member's log and metrics follow them too.
 
-use kvorum_api::kvorumpb::{FailureKind, Outlook, incident, reserve};
+use kvorum_api::kvorumpb::{FailureKind, Outlook, Reserve, incident, reserve};
 
+use super::causers;
 use super::cluster::{Cluster, Member};
 use crate::findings::Finding;
 use crate::limits::JUDGED_RESERVES_MAX;
@@ -14,10 +15,20 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
         let Some(outlook) = &member.report.outlook else { continue };
         // `space` has the quota, also for members without an outlook.
         let judged = outlook.reserves.iter().take(JUDGED_RESERVES_MAX).filter(|one| one.kind() != reserve::Kind::Quota);
-        found.extend(judged.filter_map(|reserve| reserves::finding(reserve, member.subject(), &member.name, &[])));
+        found.extend(judged.filter_map(|reserve| of_reserve(member, reserve)));
         found.extend(incidents::kinds().filter_map(|kind| of_incidents(cluster, member, outlook, kind)));
     }
     found
+}
+
+fn of_reserve(member: &Member, reserve: &Reserve) -> Option<Finding> {
+    let finding = reserves::finding(reserve, member.subject(), &member.name, &[])?;
+    Some(match reserve.kind() {
+        reserve::Kind::Connections | reserve::Kind::Descriptors => {
+            finding.with_evidence(&causers::most_connected(member))
+        }
+        _ => finding,
+    })
 }
 
 fn of_incidents(cluster: &Cluster, member: &Member, outlook: &Outlook, kind: incident::Kind) -> Option<Finding> {

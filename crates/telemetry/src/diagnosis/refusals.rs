@@ -72,8 +72,9 @@ pub const REFUSALS: &[Refusal] = &[
         errors: &[E::Compacted.text(), COMPACTED_WATCH],
         kind: Kind::Abnormal { calls_min: 10 },
         what: "Clients ask for compacted revisions",
-        advice: "Such a client must read its keys again, and continue from the revision of that reply. If it does, \
-            keep more history: --auto-compaction-retention.",
+        advice: "Whatever compacts must keep more history: let a job that calls Compact choose an older revision, or \
+            stop it; for automatic compaction, raise --auto-compaction-retention. A client that gets this error must \
+            read its keys again, and continue from the revision of that reply.",
     },
     Refusal {
         errors: &[E::RequestTooLarge.text(), MESSAGE_TOO_LARGE],

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use kvorum_api::kvorumpb::MemberReport;
 use kvorum_base::units::time;
 
-use super::cluster::{Cluster, Member, names};
+use super::cluster::{Cluster, Member, names, value_of};
 use crate::findings::words::plain;
 use crate::findings::{Cause, Finding, Subject, warning_if};
 
@@ -13,9 +14,12 @@ const CLOCK_DIFFERENCE_MILLISECONDS_MIN: u64 = 1_000;
 /// From this difference on, fresh tokens and certificates may be refused.
 const CLOCK_WARNING_MILLISECONDS: u64 = 30_000;
 
+/// With no more heartbeats than this in an election timeout, a single late one starts an election.
+const HEARTBEATS_PER_TIMEOUT_MIN: u64 = 2;
+
 pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     let client_urls = local_client_urls(cluster).or_else(|| copied_client_url(cluster));
-    [versions(cluster), flags(cluster), client_urls, clocks(cluster)].into_iter().flatten().collect()
+    [versions(cluster), timeouts(cluster), flags(cluster), client_urls, clocks(cluster)].into_iter().flatten().collect()
 }
 
 fn versions(cluster: &Cluster) -> Option<Finding> {
@@ -32,18 +36,46 @@ fn versions(cluster: &Cluster) -> Option<Finding> {
     Some(Finding::notice(Cause::DifferentVersions, Subject::Cluster, summary))
 }
 
-fn flags(cluster: &Cluster) -> Option<Finding> {
-    let telling: Vec<&Member> = cluster.answering().filter(|member| !member.report.is_partial).collect();
-    let is_common = |setting: &String| telling.iter().all(|member| member.report.settings.contains(setting));
-    let mut differences = Vec::new();
-    for member in &telling {
-        let own: Vec<String> =
-            member.report.settings.iter().filter(|own| !is_common(own)).map(|own| plain(own)).collect();
-        differences.extend((!own.is_empty()).then(|| format!("{} has {}", member.name, own.join(" "))));
-    }
-    if differences.len() < 2 {
+/// A follower gives up its leader if it hears no heartbeat for its own election timeout.
+fn timeouts(cluster: &Cluster) -> Option<Finding> {
+    let with = |flag: &'static str| {
+        cluster.answering().filter_map(move |member| Some((member, member.setting(flag)?.parse::<u64>().ok()?)))
+    };
+    let (sender, interval) = with("--heartbeat-interval").max_by_key(|(_, interval)| *interval)?;
+    let (receiver, timeout) = with("--election-timeout").min_by_key(|(_, timeout)| *timeout)?;
+    if sender.id == receiver.id || timeout > interval.saturating_mul(HEARTBEATS_PER_TIMEOUT_MIN) {
         return None;
     }
+
+    let summary = format!(
+        "{} has --election-timeout={timeout}, but {} has --heartbeat-interval={interval}. Whenever {} leads, {} misses \
+         its heartbeats, loses its leader and starts elections.",
+        receiver.name, sender.name, sender.name, receiver.name
+    );
+    // The cost puts it before disks and networks, which such short timeouts make look slow.
+    Some(Finding::warning(Cause::IncompatibleTimeouts, Subject::Cluster, summary).with_cost(u64::MAX))
+}
+
+/// The settings of a member for which another member reports another value. Releases differ in the flags that they
+/// report.
+fn differing(members: &[&Member], member: &Member, list: fn(&MemberReport) -> &Vec<String>) -> Vec<String> {
+    let differs = |setting: &&String| {
+        let Some((flag, own)) = setting.split_once('=') else { return false };
+        members.iter().filter_map(|other| value_of(list(&other.report), flag)).any(|value| value != own)
+    };
+    list(&member.report).iter().filter(differs).map(|setting| plain(setting)).collect()
+}
+
+fn flags(cluster: &Cluster) -> Option<Finding> {
+    let telling: Vec<&Member> = cluster.answering().filter(|member| !member.report.is_partial).collect();
+    let mut differences = Vec::new();
+    for member in &telling {
+        let mut own = differing(&telling, member, |report| &report.settings);
+        own.extend(differing(&telling, member, |report| &report.further_settings));
+        differences.extend((!own.is_empty()).then(|| format!("{} has {}", member.name, own.join(" "))));
+    }
+    differences.first()?;
+
     let refuses_tokens = telling.iter().any(|member| member.report.auth_revision != 0)
         && telling.windows(2).any(|pair| pair[0].setting("--auth-token") != pair[1].setting("--auth-token"));
     let summary = format!("The members have different settings: {}.", differences.join(", "));

@@ -6,6 +6,7 @@ use kvorum_api::kvorumpb::reserve::Kind;
 use kvorum_api::kvorumpb::{MemberActivity, PrefixShare, Reserve};
 use kvorum_base::units::count;
 
+use super::causers;
 use super::cluster::{Cluster, Member};
 use crate::findings::words::{bytes, largest_clause, listed};
 use crate::findings::{Cause, Finding, Subject, catalog};
@@ -27,6 +28,9 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     found.extend(cluster.answering().filter_map(|member| {
         reserves::finding(&quota(member)?, member.subject(), &member.name, largest_prefixes(cluster, Some(member)))
     }));
+    let writer = causers::main_writer(cluster);
+    let mut found: Vec<Finding> = found.into_iter().map(|finding| finding.with_evidence(&writer)).collect();
+
     found.extend(free_space(cluster));
     found.extend(endless_history(cluster));
     found
@@ -71,17 +75,21 @@ fn no_space(cluster: &Cluster) -> Option<Finding> {
         largest_clause(largest_prefixes(cluster, member)),
         if others.is_empty() { String::new() } else { format!(" This also concerns {}.", listed(&others)) }
     );
+    let revision = cluster.answering().map(|member| member.activity.revision).max().unwrap_or_default();
     let remedy = if is_history {
-        "Most revisions are history: run `kvorumctl compaction` with the current revision, and the alarm ends by \
-         itself. --auto-compaction-retention does that regularly. If it is not enough, delete what is not needed and \
-         compact again."
+        format!(
+            "Most revisions are history: run `kvorumctl compaction {revision}`, and the alarm ends by itself. \
+             --auto-compaction-retention does that regularly. If it is not enough, delete what is not needed and \
+             compact again."
+        )
     } else {
-        catalog::entry(Cause::NoSpace).remedy
+        catalog::entry(Cause::NoSpace).remedy.to_owned()
     };
-    let smaller = member.and_then(|member| smaller_quota(cluster, member)).unwrap_or_default();
-    let advice = format!(
-        "{remedy} `kvorumctl endpoint status` names the largest prefixes. Or raise --quota-backend-bytes{smaller}."
-    );
+    let remedy = format!("{remedy} `kvorumctl endpoint status` names the largest prefixes.");
+    let advice = match member.and_then(|member| smaller_quota(cluster, member)) {
+        Some(smaller) => format!("Raise --quota-backend-bytes{smaller}. If that quota is intended: {remedy}"),
+        None => format!("{remedy} Or raise --quota-backend-bytes."),
+    };
     Some(Finding::critical(Cause::NoSpace, Subject::Member(id), summary).with_advice(advice))
 }
 

@@ -1,9 +1,12 @@
 //! Reports that do not belong to the cluster: the caller's endpoints lead to another cluster, to a member that was
-//! removed, or to two halves that have each become a cluster.
+//! removed, or to two halves that have each become a cluster. Also a second process with the id of a member.
 
-use kvorum_api::MemberId;
+use std::collections::BTreeSet;
+
+use kvorum_api::{GrpcMethod, MemberId};
 use kvorum_base::ids::to_hex;
 
+use super::causers;
 use super::cluster::{Cluster, Member};
 use crate::findings::words::{lasted, listed, plain};
 use crate::findings::{Cause, Finding, Subject, catalog};
@@ -17,14 +20,36 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
         strangers.partition(|stranger| stranger.report.cluster_id == cluster.id);
     let mut found = Vec::from_iter(split(cluster));
     found.extend(cluster.answering().filter(|member| member.report.is_forced).map(|member| forced(cluster, member)));
-    found.extend(restarting_after_removal(cluster).filter(|_| removed.is_empty()));
+    let remover = causers::caller_of(cluster, &[GrpcMethod::MemberRemove]);
+    let restarting = restarting_after_removal(cluster).filter(|_| removed.is_empty());
+    found.extend(restarting.map(|finding| finding.with_evidence(&remover)));
     found.extend(other_cluster(cluster, &foreign));
     for stranger in removed {
         let endpoint = plain(&stranger.report.endpoint);
         let summary = format!("The member at {endpoint} was removed from the cluster, but still runs.");
-        found.push(Finding::warning(Cause::RemovedMember, Subject::Cluster, summary));
+        found.push(Finding::warning(Cause::RemovedMember, Subject::Cluster, summary).with_evidence(&remover));
     }
+    found.extend(cluster.members.iter().filter_map(|member| duplicate(cluster, member)));
     found
+}
+
+/// Each of two processes with one id opens its streams again as soon as the other has taken them.
+fn duplicate(cluster: &Cluster, member: &Member) -> Option<Finding> {
+    let reported = cluster.answering().flat_map(|witness| &witness.report.duplicates);
+    let reported: Vec<_> = reported.filter(|duplicate| duplicate.member_id == member.id.0).collect();
+    reported.first()?;
+
+    let addresses: BTreeSet<String> = reported.iter().flat_map(|one| &one.addresses).map(|one| plain(one)).collect();
+    let summary = format!(
+        "Two processes run as {}, so one has a copy of its data directory: their connections from {} keep replacing \
+         each other. The member list has {} at {}.",
+        member.name,
+        listed(&Vec::from_iter(addresses)),
+        member.name,
+        plain(&member.peer_urls().join(","))
+    );
+    // Both may vote, so an election is no longer safe.
+    Some(Finding::critical(Cause::DuplicateMember, member.subject(), summary))
 }
 
 fn other_cluster(cluster: &Cluster, foreign: &[&Member]) -> Option<Finding> {

@@ -1,7 +1,8 @@
 //! One test for each rule, with made-up reports. Those about who reaches whom are in [`partitions`], those about the
 //! errors of one client or method in [`failing`], causes that look like others in [`lookalikes`],
-//! and what a finding names and hides in [`subjects`].
+//! what a finding names and hides in [`subjects`], and logged warnings, causers and recovery in [`evidence`].
 
+mod evidence;
 mod failing;
 mod lookalikes;
 mod partitions;
@@ -562,7 +563,7 @@ fn a_throttled_processor_and_a_clock_that_is_far_off() {
 }
 
 #[test]
-fn a_full_database_of_history_is_compacted_first_and_a_smaller_quota_is_named() {
+fn a_smaller_quota_is_raised_first_and_history_is_compacted_before_keys_are_deleted() {
     let advice = |keys, quota| {
         let mut found = findings_after(|reports| {
             reports[2].keys = keys;
@@ -575,8 +576,8 @@ fn a_full_database_of_history_is_compacted_first_and_a_smaller_quota_is_named() 
     };
     let history = advice(1, 8_000_000);
     let data = advice(80, 2_000_000_000);
-    assert!(history.starts_with("Most revisions are history: run `kvorumctl compaction`"), "{history}");
-    assert!(history.contains("on m3: its quota of 8.0 MB is smaller than that of m2 (2.0 GB)"), "{history}");
+    assert!(history.starts_with("Raise --quota-backend-bytes on m3: its quota of 8.0 MB is smaller"), "{history}");
+    assert!(history.contains("Most revisions are history: run `kvorumctl compaction 84`"), "{history}");
     assert!(data.starts_with("Delete") && !data.contains("smaller"), "{data}");
 }
 

@@ -54,12 +54,16 @@ pub fn entry(cause: Cause) -> Entry {
     match cause {
         NoLeader => row("None of the members that answer [has a leader](../problems/no-leader.md).",
             "Start the members that are down, and repair the connections that the finding names.").explains(OF_ABSENCE),
+        LostMajority => row("Too few voters answer for a quorum. The finding has the commands that [recover the \
+            cluster](../problems/lost-data.md#what-to-do) if the others are gone for good.",
+            "Bring the missing members back if you can: then no write is lost."),
         MemberWithoutLeader => row("The cluster works, but this member is cut off from the leader.",
             "Repair the connections that the finding names. Until then, use the other members.").explains(OF_ABSENCE),
         UnreachableMember => row("Nobody gets an answer from a member, or it was added and never started.",
             "Start the member, or repair the network to its peer port.").explains(OF_ABSENCE),
         FailedMember => row("The error with which a member stopped or did not start.",
-            "Remove that cause before you start the member again; `kvorum --check` with its flags tests its machine."),
+            "Remove that cause before you start the member again; `kvorum --check` with its flags tests its machine. \
+             To make room, delete nothing inside the data directory or --wal-dir."),
         LateFollower => row("A member is connected to the leader, but does not get or store its entries.",
             "If this lasts, the network to that member may drop large packets (MTU: `ping -M do -s 1472` from the \
              leader), lose packets, or lack bandwidth. Otherwise check its disk and its log.")
@@ -74,6 +78,11 @@ pub fn entry(cause: Cause) -> Entry {
             "Look in the logs for restarts, and for the reasons in \"lost TCP streaming connection\": a process that \
              is killed or paused, packet loss, or a proxy or firewall that ends long connections.")
             .explains(&[LeaderChanges]),
+        DuplicateMember => row("Two processes run with the data of one member, as after a machine or volume was \
+            cloned.",
+            "Stop the copy: the process that is not at the member's peer URL in `kvorumctl member list`. Keep it from \
+             starting again on that data directory. The original needs no repair.")
+            .explains(OF_ABSENCE),
         UnreachableEndpoint => row("The members work, but `kvorumctl` cannot connect to one of its endpoints.",
             "Compare the endpoints with the client URLs in `kvorumctl member list`: a member that was removed stops. \
              Otherwise check --listen-client-urls, the firewall and the certificate of that member's client port."),
@@ -179,6 +188,9 @@ pub fn entry(cause: Cause) -> Entry {
             "Let clients log in once and use their token until it expires, instead of logging in for each request: \
              check scripts with --user that run in a loop. Client certificates need no password. --bcrypt-cost sets \
              how expensive a new password is.").explains(OF_LOAD),
+        LongLockQueue => row("Many clients have waited for one lock or election for a minute or more. That is normal \
+            if they are standbys.",
+            "If the holder hangs, end that program, or revoke its lease with `kvorumctl lease revoke`."),
         FailingRequests => row("[Requests fail](diagnosis.md#failing-requests). The finding names the error, the \
             client and its user.",
             "The clients' logs have the errors; `kvorumctl top` shows which clients and methods are affected."),
@@ -262,11 +274,19 @@ pub fn entry(cause: Cause) -> Entry {
              version."),
         DifferentSettings => row("Flags that should be equal differ. Different keys for tokens are a warning.",
             "Give all members the same values: otherwise elections, and which requests succeed, depend on the member."),
+        IncompatibleTimeouts => row("One member's election timeout is too short for another member's heartbeat \
+            interval.",
+            "Give all members the same --heartbeat-interval and --election-timeout.")
+            .explains(&[LeaderChanges, RecentLeaderChanges, RecentNoLeader, FailingRequests, MemberWithoutLeader])
+            .cluster_wide(),
         LocalClientUrls => row("Several members advertise the same loopback URL.",
             "Clients that take their endpoints from the member list cannot connect: set --advertise-client-urls."),
         ClockDifference => row("The clock of a member differs from those of the others.",
             "Check the time service on its machine, such as chrony. Certificates, tokens and logs depend on it."),
 
+        LoggedWarning => row("A member has [logged a warning or an error](diagnosis.md#logged-warnings) about itself, \
+            for which `why` has no rule of its own.",
+            "Search the member's log for this message, and read the lines around it."),
         RecentCrash => row("In [the last hour](diagnosis.md#the-last-hour), the member was killed, or its machine \
             restarted.",
             "Find out what ended it: `journalctl -k` names processes that were killed for lack of memory, and `kubectl \

@@ -53,7 +53,7 @@ pub fn failed_calls(FailedCalls { error, client, user, method, .. }: &FailedCall
 
 /// `most space is used by "/a/" (61 %) and "/b/" (20 %)`; `None` if that is not known.
 pub fn largest(prefixes: &[PrefixShare]) -> Option<String> {
-    let (first, others) = prefixes.split_first()?;
+    let (first, others) = prefixes.split_first().filter(|(first, _)| first.percent > 0)?;
     let shown = std::iter::once(first).chain(others.iter().filter(|share| share.percent >= PREFIX_PERCENT_MIN));
     let described = |share: &PrefixShare| format!("{} ({} %)", quote(&*share.prefix), share.percent);
     Some(format!("most space is used by {}", listed(&shown.take(PREFIXES_MAX).map(described).collect::<Vec<_>>())))

@@ -55,6 +55,18 @@ pub fn machine_microseconds() -> u64 {
     busy * 1_000_000 / rustix::param::clock_ticks_per_second()
 }
 
+/// The bytes that the busiest network interface, other than loopback, has sent and received. A sum of all interfaces
+/// would count a packet again at each bridge.
+pub fn machine_network_bytes() -> u64 {
+    const COLUMNS_PER_DIRECTION: usize = 8;
+    let text = fs::read_to_string("/proc/net/dev").unwrap_or_default();
+    let interfaces = text.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| name.trim() != "lo");
+    let bytes = |columns: &str| {
+        columns.split_whitespace().step_by(COLUMNS_PER_DIRECTION).filter_map(|bytes| bytes.parse::<u64>().ok()).sum()
+    };
+    interfaces.map(|(_, columns)| bytes(columns)).max().unwrap_or(0)
+}
+
 /// The number of processors of this machine.
 pub fn machine_processors() -> u32 {
     let text = fs::read_to_string("/proc/stat").unwrap_or_default();

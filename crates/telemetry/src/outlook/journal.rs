@@ -79,7 +79,7 @@ impl Journal {
                     true => "the process was killed, or crashed",
                     false => "the machine was restarted, or the disk was moved to another one",
                 };
-                tracing::warn!(reason, "the last run of this member ended without a clean stop");
+                tracing::warn!(for_why = false, reason, "the last run of this member ended without a clean stop");
                 incidents.add(Kind::Crash, (now, now), reason);
             } else if !before.has_failed {
                 incidents.add(Kind::Restart, (now, now), "");

@@ -196,7 +196,7 @@ async fn health(source: &impl HealthSource, metrics: &Metrics, query: &[(String,
             metrics.health_failures.increment();
             let body = health_body(Some(&reason));
             FAILED_CHECKS.report(&reason, |repeated| {
-                tracing::warn!(output = body.as_str(), "status-code" = 503, repeated, "/health error");
+                tracing::warn!(for_why = false, output = body.as_str(), "status-code" = 503, repeated, "/health error");
             });
             failure(StatusCode::SERVICE_UNAVAILABLE, &body)
         }
@@ -226,6 +226,7 @@ async fn run_checks(
     if !healthy {
         FAILED_CHECKS.report(&report, |repeated| {
             tracing::error!(
+                for_why = false,
                 path = format!("/{kind}").as_str(),
                 reason = report.as_str(),
                 "status-code" = 503,

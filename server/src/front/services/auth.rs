@@ -204,7 +204,13 @@ fn log_refused_login(authenticator: &Authenticator, user: &str, status: &Status)
     authenticator.refusals.report(|repeated| {
         // The caller chooses the name, which may be a megabyte long.
         let user: String = user.chars().take(LOGGED_NAME_CHARACTERS_MAX).collect();
-        tracing::warn!(user, error = status.message.as_ref() as &str, repeated, "invalid authentication was requested");
+        tracing::warn!(
+            for_why = false,
+            user,
+            error = status.message.as_ref() as &str,
+            repeated,
+            "invalid authentication was requested"
+        );
     });
 }
 

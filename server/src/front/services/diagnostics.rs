@@ -67,10 +67,18 @@ impl Diagnostics<'_> {
 
     pub async fn report(&self, message: Bytes) -> Result<Bytes, Status> {
         let request: ReportRequest = decode(&message)?;
-        let reports = vec![reports::own(self.core).await];
-        let settings = self.core.config.shown_settings.clone();
-        let metrics = if request.wants_metrics { self.core.metrics_page() } else { String::new() };
-        Ok(frame_of(&ReportResponse { header: self.core.current_header(), reports, settings, metrics }))
+        let wants_leader = request.of_leader && !self.may_have_old_users();
+        let make = async {
+            let of_leader = if wants_leader { reports::of_other_leader(self.core, self.dialer).await } else { None };
+            let reports = vec![match of_leader {
+                Some(report) => report,
+                None => reports::own(self.core).await,
+            }];
+            let settings = self.core.config.shown_settings.clone();
+            let metrics = if request.wants_metrics { self.core.metrics_page() } else { String::new() };
+            Ok(frame_of(&ReportResponse { header: self.core.current_header(), reports, settings, metrics }))
+        };
+        self.answers.get(wants_leader.then_some((GrpcMethod::Report, &message)), Box::pin(make)).await
     }
 
     async fn examination(&self, mut request: ExamineRequest) -> Result<ExamineResponse, Status> {

@@ -146,7 +146,7 @@ pub async fn downgrade(core: &Core, message: Bytes) -> Result<Bytes, Status> {
         Ok(DowngradeAction::Validate) => membership_changes::downgrade(core, &request.version, false).await?,
         Ok(DowngradeAction::Enable) => membership_changes::downgrade(core, &request.version, true)
             .await
-            .inspect_err(|error| tracing::warn!(error = %error, "reject downgrade request"))?,
+            .inspect_err(|error| tracing::warn!(for_why = false, error = %error, "reject downgrade request"))?,
         Ok(DowngradeAction::Cancel) => membership_changes::cancel_downgrade(core).await?,
         Err(_) => return Err(Status::new(Code::Unknown, "etcdserver: unknown method")),
     };

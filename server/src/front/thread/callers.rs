@@ -98,7 +98,13 @@ impl Callers {
         let verified_token = proof.await.inspect_err(|error| {
             self.core.authenticator.refusals.report(|repeated| {
                 let token_fingerprint = kvorum_auth::fingerprint(token);
-                tracing::warn!(token_fingerprint, error = error.text(), repeated, "invalid auth token");
+                tracing::warn!(
+                    for_why = false,
+                    token_fingerprint,
+                    error = error.text(),
+                    repeated,
+                    "invalid auth token"
+                );
             });
         })?;
         let identity = self.core.authenticator.confirm(self.core.now(), &verified_token);
@@ -118,7 +124,12 @@ impl Callers {
         let authenticator = &self.core.authenticator;
         let identity = authenticator.verify_password(&auth, credentials).await.inspect_err(|error| {
             authenticator.refusals.report(|repeated| {
-                tracing::warn!(error = error.text(), repeated, "invalid authentication was requested for a diagnosis");
+                tracing::warn!(
+                    for_why = false,
+                    error = error.text(),
+                    repeated,
+                    "invalid authentication was requested for a diagnosis"
+                );
             });
         });
         identity.map(Some)

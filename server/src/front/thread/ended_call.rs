@@ -4,15 +4,15 @@ use std::cell::{OnceCell, RefCell};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use kvorum_api::GrpcMethod;
 use kvorum_api::kvorumpb::{SlowRequest, Stage};
 use kvorum_api::status::Status;
+use kvorum_api::{Code, GrpcMethod};
 use kvorum_base::calendar::utc_text;
 use kvorum_base::clock::microseconds;
 use kvorum_base::golang::duration_text;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_store::RequestKind;
-use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity, failures};
+use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity, failures, interventions};
 use kvorum_telemetry::limits::SLOW_REQUEST_LINES_PER_SECOND_MAX;
 use kvorum_telemetry::metrics::{RequestDurations, RequestType, is_proposal_failure};
 use kvorum_telemetry::slow_requests::{SlowReason, shortened, warn_of_slow_apply};
@@ -85,6 +85,7 @@ impl<'a> EndedCall<'a> {
             let reason = self.reason();
             let start_time = SystemTime::now().checked_sub(self.took).unwrap_or(SystemTime::UNIX_EPOCH);
             tracing::warn!(
+                for_why = false,
                 "start time" = utc_text(start_time).as_str(),
                 "time spent" = duration_text(self.took).as_str(),
                 remote = record.remote().map(|remote| remote.to_string()),
@@ -115,6 +116,13 @@ impl<'a> EndedCall<'a> {
         self.core.reader.auth().password_hash(&name).is_ok().then_some(name)
     }
 
+    /// Whether this is the read of `etcdctl endpoint health`, which takes a missing permission for success.
+    fn is_health_probe(&self, status: &Status) -> bool {
+        self.method == GrpcMethod::Range
+            && status.code == Code::PermissionDenied
+            && self.record.first_key(self.method).is_some_and(|(key, is_single)| is_single && key == b"health")
+    }
+
     /// Counts the call in the records of its thread and, if it was slow, of the member.
     pub fn count(&self, thread: &RefCell<ThreadActivity>) {
         let took = if waits_for_others(self.method) { Duration::ZERO } else { self.took };
@@ -124,8 +132,14 @@ impl<'a> EndedCall<'a> {
             sent_bytes: self.result.unwrap_or(0) as u64,
             microseconds: microseconds(took),
         };
-        let weight = thread.borrow_mut().count(&load, self.result.is_err());
-        if let Err(status) = self.result {
+        let failure = self.result.err().filter(|status| !self.is_health_probe(status));
+        let weight = thread.borrow_mut().count(&load, failure.is_some());
+        if self.result.is_ok() && interventions::affects_others(self.method) {
+            let client = self.record.remote().map(|remote| remote.ip());
+            let user = self.record.user.as_deref().unwrap_or_default();
+            self.core.records.activity.interventions.record(self.core.now(), self.method, client, user);
+        }
+        if let Some(status) = failure {
             let login = self.known_login();
             let user = self.record.user.as_deref().or(login.as_deref()).map(str::as_bytes);
             let caller = failures::Caller::new(self.method, self.record.remote().map(|remote| remote.ip()), user);

@@ -66,7 +66,11 @@ impl Access {
             return None;
         }
         // No name in the DNS is longer.
-        tracing::warn!(host = format!("{host:.255}"), "rejecting HTTP request to prevent DNS rebinding attacks");
+        tracing::warn!(
+            for_why = false,
+            host = format!("{host:.255}"),
+            "rejecting HTTP request to prevent DNS rebinding attacks"
+        );
         let text = format!(
             "\netcd received your request, but does not know the host that it names.\n\n\
              Either use TLS, where every host is allowed, or allow the host:\n\

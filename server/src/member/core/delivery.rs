@@ -163,6 +163,7 @@ impl Core {
                     _ => None,
                 };
                 tracing::warn!(
+                    for_why = false,
                     alarm = kind.map_or("UNKNOWN", |kind| kind.as_str_name()),
                     from = %to_hex(alarm.member_id),
                     member = self.reader.members().describe(MemberId(alarm.member_id)),

@@ -409,6 +409,7 @@ impl Core {
         self.metrics.heartbeat_send_failures_total.add(followers as u64);
         LIMIT.report(|repeated| {
             tracing::warn!(
+                for_why = false,
                 "heartbeat-interval" = duration_text(interval).as_str(),
                 "expected-duration" = duration_text(2 * interval).as_str(),
                 "exceeded-duration" = duration_text(late - interval).as_str(),

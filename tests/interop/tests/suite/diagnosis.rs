@@ -1,6 +1,8 @@
 //! `kvorumctl why` sees the whole cluster, whichever member it asks. Only causes that a busy machine cannot produce or
 //! hide are compared, and each answer is awaited.
 
+mod evidence;
+
 use std::io::Write;
 use std::net::TcpStream;
 use std::path::Path;
@@ -26,7 +28,8 @@ use tonic::Status;
 /// For commands that run once, and whose endpoints answer.
 const PATIENT: [&str; 2] = ["--dial-timeout=150s", "--command-timeout=150s"];
 
-/// Waits until `why` has a finding with this cause and these words. No answer may give destructive advice.
+/// Waits until `why` has a finding with this cause and these words. No answer may give destructive advice,
+/// except under the condition with which `lost-majority` begins.
 async fn expect(endpoints: &[&str], cause: &str, words: &[&str]) -> Value {
     expect_with(&[], endpoints, cause, words).await
 }
@@ -40,11 +43,14 @@ async fn kvorumctl(endpoints: &[&str], arguments: &[&str]) -> Output {
 async fn expect_with(flags: &[&str], endpoints: &[&str], cause: &str, words: &[&str]) -> Value {
     until(&format!("{endpoints:?} name {cause} with {words:?}"), async || {
         let output = kvorumctl(endpoints, &[flags, &["why", "-w", "json"]].concat()).await;
-        let text = String::from_utf8_lossy(&output.stdout);
+        let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let is_conditional =
+            |one: &&Value| one["cause"] == "lost-majority" && one["advice"].to_string().starts_with("\"Only if ");
+        let unconditional = answer["findings"].as_array().into_iter().flatten().filter(|one| !is_conditional(one));
+        let text: String = unconditional.map(Value::to_string).collect();
         assert!(cause == "forced-new-cluster" || !text.contains("force-new-cluster"), "{text}");
         let removes = text.contains("member remove") || text.contains("member replace");
         assert!(["failed-member", "forced-new-cluster"].contains(&cause) || !removes, "{text}");
-        let answer: Value = serde_json::from_str(&text).unwrap_or_default();
         let has_words = |finding: &Value| words.iter().all(|word| finding["summary"].to_string().contains(word));
         let mut findings = answer["findings"].as_array().into_iter().flatten();
         match findings.any(|finding| finding["cause"] == cause && has_words(finding)) {
@@ -255,7 +261,7 @@ async fn a_member_with_tls_at_its_limit_of_connections() {
             .and_then(|mut own| own.write(&[22]).map(|_| own))
     };
     let _waiting: Vec<TcpStream> = (0..60).map(waiting).collect::<Result<_, _>>().expect("the system queues them");
-    expect_with(&[&trust], &[member.url()], "too-many-connections", &["0 of 15 are left"]).await;
+    expect_with(&[&trust], &[member.url()], "too-many-connections", &["0 of 15 are left", "come from 127.0.0.1"]).await;
     expect(&[member.url()], "no-report", &["certificate"]).await;
 }
 

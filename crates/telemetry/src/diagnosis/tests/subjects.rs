@@ -62,7 +62,8 @@ fn the_kind_of_a_failure_counts_and_not_its_text() {
     let found = findings_after(|reports| {
         reports[0].contacts[1].failure = "Connection refused".to_owned();
         reports[0].contacts[1].failing_milliseconds = 8_000;
-        reports[0].contact_failures = vec![ContactFailure { member_id: 3, kind: FailureKind::Tls.into() }];
+        reports[0].contact_failures =
+            vec![ContactFailure { member_id: 3, kind: FailureKind::Tls.into(), ..ContactFailure::default() }];
     });
     expect(&found, "broken-link", &["--peer-trusted-ca-file"]);
 }
