@@ -66,6 +66,7 @@ static FILES: LazyLock<Vec<File>> = files![
     SCRIPT "field.js",
     SCRIPT "folder.js",
     SCRIPT "format.js",
+    SCRIPT "health.js",
     SCRIPT "key.js",
     SCRIPT "keys.js",
     SCRIPT "kubernetes.js",

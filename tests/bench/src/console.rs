@@ -40,6 +40,7 @@ pub async fn show_now(client: &mut JsonClient, with_diagnosis: bool) -> Result<(
     if with_diagnosis {
         client.call("/v3/diagnostics/diagnose", r#"{"accept_recent":true}"#).await?;
         client.call("/v3/diagnostics/slow-requests", r#"{"accept_recent":true}"#).await?;
+        client.call("/v3/diagnostics/report", r#"{"of_leader":true}"#).await?;
     }
     Ok(())
 }

@@ -267,6 +267,29 @@ async function opensWithTheLatestFacts(page) {
   await visit(page, "users");
 }
 
+async function showsHealthOnEveryScreen(page) {
+  await changeReplies(page, "diagnostics/examine", (reply) => {
+    reply.members[2].unavailable = "refused";
+    reply.findings = [{ severity: "CRITICAL", cause: "damaged-database", summary: "", member_id: reply.members[1].member_id }];
+  });
+  for (const screen of ["keys", "leases", "users", "members"]) {
+    await visit(page, screen);
+    await page.locator("header").getByText("infra-2: damaged database, infra-3: no answer").waitFor();
+  }
+  await page.locator("tr", { hasText: "infra-3" }).getByText(/, no answer$/).waitFor();
+  await page.locator("tr", { hasText: "infra-2" }).getByText(/, damaged database$/).waitFor();
+  await page.unrouteAll({ behavior: "wait" });
+}
+
+async function showsTheArchive(page) {
+  const archive = { summary: "Lag: 12 s." };
+  await changeReplies(page, "diagnostics/report", ({ reports }) => (reports[0].archive = archive));
+  await visit(page, "now");
+  await page.locator(".state.bad").getByText("Lag: 12 s.").waitFor();
+  await page.unrouteAll({ behavior: "wait" });
+  await visit(page, "users");
+}
+
 async function drawsWhoReachesWhom(page) {
   await changeReplies(page, "diagnostics/examine", ({ members }) => (members[0].contacts[1].failure = "<b>refused</b>"));
   await visit(page, "now");
@@ -449,6 +472,8 @@ try {
     await readsRepeatedFields(page, token);
     await escapesNames(page);
     await opensWithTheLatestFacts(page);
+    await showsHealthOnEveryScreen(page);
+    await showsTheArchive(page);
     await drawsWhoReachesWhom(page);
     await createsKeyThatLooksLikeFlag(page, token);
     await showsAuthors(page);

@@ -3,6 +3,7 @@
 import { beginSession, isTool, linkSecret, logOut, onLostSession, session } from "./api.js";
 import { alertBox, h, replace, waiting } from "./dom.js";
 import { hasDraft, mayDiscard } from "./field.js";
+import { showHealth } from "./health.js";
 import { showKeys } from "./keys.js";
 import { showLeases } from "./leases.js";
 import { showLogin } from "./login.js";
@@ -23,6 +24,7 @@ const screens = {
 };
 
 const navigation = h("nav", { "aria-label": "Screens" });
+const health = h("div", { class: "health" });
 const account = h("div", { class: "account" });
 const main = h("main", { id: "main", tabindex: -1 }, waiting());
 let leaving = new AbortController();
@@ -42,6 +44,8 @@ function show() {
   leaving.abort();
   leaving = new AbortController();
   showFrame(name);
+  // The screen "Now" begins with the health.
+  if (name !== "now") showHealth(health, leaving.signal);
   shown = { name, change: screens[name].show(main, rest, leaving.signal) };
 }
 
@@ -119,7 +123,7 @@ addEventListener("hashchange", ({ oldURL }) => {
 replace(
   document.body,
   h("a", { class: "skip", href: "#main", onclick: (event) => (event.preventDefault(), main.focus()) }, "Skip to content"),
-  h("header", {}, h("a", { class: "brand", href: "#/now" }, "Kvorum"), navigation, account),
+  h("header", {}, h("a", { class: "brand", href: "#/now" }, "Kvorum"), navigation, health, account),
   main,
 );
 begin();

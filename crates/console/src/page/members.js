@@ -4,6 +4,7 @@ import { actionButton } from "./actions.js";
 import { alarmsOf, call, isTool, session } from "./api.js";
 import { h, panel, table } from "./dom.js";
 import { identifier, integer, kvorumctl, number, operands, quote, size } from "./format.js";
+import { readDiagnosis, stateOf } from "./health.js";
 import { refreshable, then } from "./screen.js";
 
 /** Practically no limit, as in kvorumctl: the time grows with the store. */
@@ -11,25 +12,20 @@ const DEFRAGMENT_SECONDS_MAX = 7 * 24 * 3600;
 
 export function showMembers(main, _rest, signal) {
   refreshable(main, "Members", signal, async (refresh) => {
-    const [{ members = [] }, status] = await Promise.all([
+    const [{ members = [] }, status, diagnosis] = await Promise.all([
       call("cluster/member/list", {}, { signal }),
       call("maintenance/status", {}, { signal }),
+      readDiagnosis(signal),
     ]);
     const isLeader = ({ ID }) => ID === status.leader;
     // The tool finds the leader; a member only hands over its own leadership.
     const canMoveLeader = isTool || status.leader === status.header.member_id;
+    const role = (member) => (isLeader(member) ? "leader" : member.isLearner ? "learner" : "follower");
+    const wasAsked = ({ ID }) => !!diagnosis || ID === status.header.member_id;
     const columns = [
       { title: "Name", cell: ({ name }) => h("b", {}, name || "(not started)") },
       { title: "ID", class: "key", cell: ({ ID }) => identifier(ID) },
-      {
-        title: "State",
-        cell: (member) =>
-          h(
-            "span",
-            { class: isLeader(member) ? "state good" : "state" },
-            isLeader(member) ? "leader" : member.isLearner ? "learner" : "follower",
-          ),
-      },
+      { title: "State", cell: (member) => stateOf(member.ID, role(member), wasAsked(member), diagnosis) },
       { title: "For members", class: "key", cell: ({ peerURLs = [] }) => peerURLs.join(" ") },
       { title: "For clients", class: "key", cell: ({ clientURLs = [] }) => clientURLs.join(" ") },
     ];

@@ -5,6 +5,7 @@ import { describeRange, fromText, printable } from "./bytes.js";
 import { chart } from "./chart.js";
 import { alertBox, h, panel, replace, table, waiting } from "./dom.js";
 import { clock, identifier, integer, microseconds, number, rate, seconds, size } from "./format.js";
+import { stateOf } from "./health.js";
 import { poll } from "./poll.js";
 import { showReach } from "./reach.js";
 import { stageBar, stageClass, stageOf, stages } from "./stages.js";
@@ -36,7 +37,7 @@ export function showNow(main, rest, signal) {
 
 /** For administrators: everything. Returns the function that updates it. */
 function showActivity(content, period, signal) {
-  const [opening, findings, members, reach, usage, slow, lagging] = Array.from({ length: 7 }, () => h("div", {}));
+  const [opening, findings, members, archive, reach, usage, slow, lagging] = Array.from({ length: 8 }, () => h("div", {}));
   // It outlasts the updates, so that it stays open and keeps the focus.
   const scope = h("details", { class: "scope quiet", hidden: true }, h("summary", {}, "What was checked"), h("p", {}));
   const requests = chart("Requests per second", rate, [{ name: "requests", class: "requests" }]);
@@ -58,11 +59,12 @@ function showActivity(content, period, signal) {
       // Members of older versions have only the second method.
       const diagnose = (method) => call(`diagnostics/${method}`, recent, { signal });
       const diagnosis = diagnose("examine").catch(() => diagnose("diagnose"));
-      asked.push(diagnosis, call("diagnostics/slow-requests", recent, { signal }));
+      const ofLeader = call("diagnostics/report", { of_leader: true }, { signal }).catch(() => ({}));
+      asked.push(diagnosis, call("diagnostics/slow-requests", recent, { signal }), ofLeader);
     }
-    const [activity, diagnosis, requestsOfDay] = await Promise.all(asked);
+    const [activity, diagnosis, requestsOfDay, ofLeader] = await Promise.all(asked);
     const all = (activity.members ?? []).map((member) => (member.unavailable ? member : { ...zeros, ...member }));
-    replace(members, panel("Members", memberTable(all, all[0].alarms ?? [])));
+    replace(members, panel("Members", memberTable(all, all[0].alarms ?? [], (diagnosis ?? lastDiagnosis)?.findings)));
     const intervals = sumIntervals(all);
     requests.update(intervals.map(({ time, callsPerSecond }) => ({ time, values: [callsPerSecond] })));
     times.update(
@@ -78,6 +80,8 @@ function showActivity(content, period, signal) {
       lastDiagnosis = diagnosis;
       replace(findings, showFindings(diagnosis, all));
       showScope(scope, diagnosis);
+      const { summary, is_sound } = ofLeader.reports?.[0].archive ?? {};
+      replace(archive, summary && panel("Archive", h("p", { class: is_sound ? "state good" : "state bad" }, summary)));
       replace(reach, showReach(diagnosis.members ?? []));
       replace(slow, slowRequests(requestsOfDay.requests ?? [], all));
     }
@@ -89,6 +93,7 @@ function showActivity(content, period, signal) {
         findings,
         scope,
         members,
+        archive,
         reach,
         periods(period),
         h("div", { class: "charts" }, requests, times, traffic),
@@ -145,7 +150,7 @@ function showOwnMember(content, _period, signal) {
   };
 }
 
-function memberTable(members, alarms) {
+function memberTable(members, alarms, findings) {
   const known = (value, format) => (value === undefined ? h("span", { class: "quiet" }, "–") : format(value));
   const rows = members.map((member) => ({ ...member, alarms: alarms.filter((alarm) => alarm.memberID === member.member_id) }));
   return table(
@@ -155,7 +160,7 @@ function memberTable(members, alarms) {
         title: "Name",
         cell: ({ member_name, member_id }) => h("b", { title: identifier(member_id) }, member_name || identifier(member_id)),
       },
-      { title: "State", cell: state },
+      { title: "State", cell: (member) => state(member, findings) },
       { title: "Version", cell: ({ version }) => known(version, (text) => text) },
       { title: "Revision", number: true, cell: ({ revision }) => known(revision, integer) },
       { title: "Database", cell: (member) => known(member.db_size, () => quotaBar(member)) },
@@ -167,12 +172,13 @@ function memberTable(members, alarms) {
   );
 }
 
-function state({ unavailable, member_id, leader, is_learner, alarms }) {
+function state({ unavailable, has_no_diagnostics, member_id, leader, is_learner, alarms, version }, findings) {
+  if (has_no_diagnostics) return h("span", { class: "state" }, "answers");
   if (unavailable) return h("span", { class: "state bad", title: unavailable }, `no answer: ${unavailable}`);
   if (alarms.length) return h("span", { class: "state bad" }, alarms.map(({ alarm }) => `alarm ${alarm}`).join(", "));
   if (!number(leader)) return h("span", { class: "state bad" }, "no leader");
-  if (is_learner) return h("span", { class: "state" }, "learner");
-  return member_id === leader ? h("span", { class: "state good" }, "leader") : h("span", { class: "state" }, "follower");
+  const role = is_learner ? "learner" : member_id === leader ? "leader" : "follower";
+  return stateOf(member_id, role, !!version, { findings });
 }
 
 /** How much of its quota the database uses. etcd's quota also counts free space. */
