@@ -44,7 +44,10 @@ impl Store {
     fn restore(&self, flags: &[&str]) -> Member {
         let mut member = Member::prepare(&tools::kvorum(), &[]);
         let mut restore = command::kvorumutl();
-        restore.args(["snapshot", "restore", "--at=latest", "--keep-revisions", &self.flag()]).args(flags);
+        restore.args(["snapshot", "restore", "--keep-revisions", &self.flag()]).args(flags);
+        if !flags.iter().any(|flag| flag.starts_with("--at=")) {
+            restore.arg("--at=latest");
+        }
         tools::run(restore.arg("--data-dir").arg(member.folder().join("data"))).expect("the archive is restored");
         member.restart().expect("the restored member starts");
         member

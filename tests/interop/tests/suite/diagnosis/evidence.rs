@@ -38,8 +38,8 @@ async fn health_probes_are_no_failures_and_the_user_who_took_a_permission_is_nam
 
 #[tokio::test]
 async fn a_cloned_member_is_named() {
-    let mut cluster = process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 3], &[]).await;
-    cluster.move_leader(0).await;
+    let mut cluster = process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 5], &[]).await;
+    cluster.move_leader(1).await;
     cluster.members[2].stop();
     let mut clone = Member::prepare(&tools::kvorum(), &[]);
     let mut copy = std::process::Command::new("cp");
@@ -47,6 +47,10 @@ async fn a_cloned_member_is_named() {
         .expect("a copy");
 
     cluster.members[2].restart().expect("the original starts");
+
+    // Without a quorum nothing is written. Otherwise one of the two processes would soon miss an entry that the other
+    // has confirmed, and stop.
+    [1, 3, 4].into_iter().for_each(|index| cluster.members[index].kill());
     clone.launch().expect("the clone starts");
     expect(&[cluster.members[0].url()], "duplicate-member", &["Two processes run as m-3"]).await;
 }
