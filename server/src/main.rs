@@ -286,7 +286,11 @@ fn start_log(log: &LogConfig) -> bool {
 
 fn announce(notices: &[Notice]) {
     for notice in notices {
-        log::emit(notice.level, &notice.message, &notice.fields);
+        if notice.is_about_default() {
+            log::emit_to_log_only(notice.level, &notice.message, &notice.fields);
+        } else {
+            log::emit(notice.level, &notice.message, &notice.fields);
+        }
     }
 }
 

@@ -9,6 +9,17 @@ use kvorum_base::golang;
 use kvorum_peer::{READ_TIMEOUT_MIN, WRITE_TIMEOUT_MIN};
 use kvorum_telemetry::log::{Level, Value as LogValue};
 
+const NAME_IS_DEFAULT: &str =
+    "the default name is in use; set --name in a cluster, whose members must have different names";
+const DATA_DIR_IS_DEFAULT: &str = "'data-dir' was empty; using default";
+
+impl Notice {
+    /// Whether the line only says that a default is in use. `kvorumctl why` does not repeat such a warning.
+    pub fn is_about_default(&self) -> bool {
+        [NAME_IS_DEFAULT, DATA_DIR_IS_DEFAULT].contains(&&*self.message)
+    }
+}
+
 /// Warnings about flags that are deprecated or from an older etcd.
 pub(super) fn deprecations(values: &Values) -> Vec<Notice> {
     [
@@ -45,11 +56,7 @@ impl Config {
             ));
         }
         if self.name == DEFAULT_NAME {
-            notices.push(Notice::new(
-                Level::Warn,
-                "the default name is in use; set --name in a cluster, whose members must have different names",
-                vec![("name", LogValue::text(&self.name))],
-            ));
+            notices.push(Notice::new(Level::Warn, NAME_IS_DEFAULT, vec![("name", LogValue::text(&self.name))]));
         }
         for flag in
             [flags::CLIENT_CERT_ALLOWED_HOSTNAME, flags::PEER_CERT_ALLOWED_CN, flags::PEER_CERT_ALLOWED_HOSTNAME]
@@ -62,8 +69,7 @@ impl Config {
         }
         if values.get(&flags::DATA_DIR).is_empty() {
             let folder = self.files.data_dir.display().to_string();
-            let message = "'data-dir' was empty; using default";
-            notices.push(Notice::new(Level::Warn, message, vec![("data-dir", LogValue::Text(folder))]));
+            notices.push(Notice::new(Level::Warn, DATA_DIR_IS_DEFAULT, vec![("data-dir", LogValue::Text(folder))]));
         }
         for (flag, timeout) in
             [(flags::RAFT_READ_TIMEOUT, READ_TIMEOUT_MIN), (flags::RAFT_WRITE_TIMEOUT, WRITE_TIMEOUT_MIN)]

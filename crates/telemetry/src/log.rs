@@ -202,10 +202,16 @@ pub fn init(config: &LogConfig) -> Result<(), String> {
 /// is written to standard error.
 #[track_caller]
 pub fn emit(level: Level, message: &str, fields: &[(&str, Value)]) {
-    let caller = Location::caller();
     if level >= Level::Warn {
         WARNINGS.lock().record(Instant::now(), level, message, fields);
     }
+    emit_to_log_only(level, message, fields);
+}
+
+/// Like [`emit`], for a line that `kvorumctl why` must not repeat.
+#[track_caller]
+pub fn emit_to_log_only(level: Level, message: &str, fields: &[(&str, Value)]) {
+    let caller = Location::caller();
     match GLOBAL.get() {
         Some(logger) => logger.write(level, caller.file(), caller.line(), message, fields),
         None => Logger::to_stderr().write(level, caller.file(), caller.line(), message, fields),
