@@ -54,6 +54,10 @@
 {{- if and $secret (not .Values.auth.enabled) (not $isSecretKept) }}
   {{- fail "auth.rootPasswordSecret needs auth.enabled: without it, the cluster would be open to everybody" }}
 {{- end }}
+{{- /* No pod could restart, so the running ones would stay open. A parent chart may create the secret in this upgrade. */}}
+{{- if and $installed $secret .Values.auth.enabled .Chart.IsRoot (not (lookup "v1" "Secret" $namespace $secret)) }}
+  {{- fail (printf "auth.rootPasswordSecret: create the secret %s first" $secret) }}
+{{- end }}
 {{- if and $archive.url $archive.claim }}
   {{- fail "set either archive.url or archive.claim" }}
 {{- end }}

@@ -176,6 +176,7 @@ async fn what_would_lose_the_members_is_refused_and_a_volume_grows() {
         ("volume.storageClass=fast", "volume.storageClass cannot be changed"),
         ("volume.size=20Gi", "--cascade=orphan"),
         ("auth.rootPasswordSecret=root", "open to everybody"),
+        ("auth.enabled=true,auth.rootPasswordSecret=root", "create the secret root"),
     ] {
         release.check_refused(values, refusal);
     }
