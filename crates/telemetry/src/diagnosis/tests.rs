@@ -576,7 +576,8 @@ fn a_smaller_quota_is_raised_first_and_history_is_compacted_before_keys_are_dele
     };
     let history = advice(1, 8_000_000);
     let data = advice(80, 2_000_000_000);
-    assert!(history.starts_with("Raise --quota-backend-bytes on m3: its quota of 8.0 MB is smaller"), "{history}");
+    let raise = "Raise --quota-backend-bytes on m3: its quota of 8.0 MB is smaller than that of m2 (2.0 GB)";
+    assert!(history.starts_with(raise), "{history}");
     assert!(history.contains("Most revisions are history: run `kvorumctl compaction 84`"), "{history}");
     assert!(data.starts_with("Delete") && !data.contains("smaller"), "{data}");
 }
