@@ -133,7 +133,7 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         _ => None,
     };
     consensus.resume_after_rollback(resumption.as_ref().map(Resumption::floor).unwrap_or_default());
-    if start.wal.lacks_torn_tail() {
+    if start.wal.has_cut_torn_tail() {
         consensus.resume_after_torn_tail();
     }
     let history = resume_history(config, &file_system, is_restart, &mut consensus, &reader)?;

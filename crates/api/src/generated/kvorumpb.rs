@@ -831,7 +831,8 @@ pub struct MemberReport {
     /// Members whose connections to this one keep replacing each other, as those of two processes with one id do.
     #[prost(message, repeated, tag = "57")]
     pub duplicates: ::prost::alloc::vec::Vec<DuplicateMember>,
-    /// As `settings`. They have their own list because earlier releases take a missing flag for a difference.
+    /// More flags, in the form of `settings`. Earlier releases would report a flag in `settings` that another member lacks
+    /// as a difference, so these flags have their own list.
     #[prost(string, repeated, tag = "58")]
     pub further_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The last entry of its log, which may not be committed.
@@ -849,7 +850,8 @@ pub struct MemberReport {
     pub most_connected_client: ::prost::alloc::string::String,
     #[prost(uint64, tag = "64")]
     pub most_connections: u64,
-    /// In the time of its Condition: the bytes through the busiest network interface of its machine, and its own.
+    /// The bytes that the machine's busiest network interface has carried in the period that Condition covers. The next
+    /// field has the member's own bytes.
     #[prost(uint64, tag = "65")]
     pub machine_network_bytes: u64,
     #[prost(uint64, tag = "66")]
@@ -860,7 +862,7 @@ pub struct MemberReport {
 pub struct LoggedWarning {
     #[prost(string, tag = "1")]
     pub message: ::prost::alloc::string::String,
-    /// The fields of the latest line, as `name=value`, and apart from them its field `hint`.
+    /// The fields of the latest log line, as `name=value`, except for its field `hint`, which is reported separately.
     #[prost(string, tag = "2")]
     pub details: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -902,7 +904,7 @@ pub struct LockQueue {
     /// The lease of the oldest key, whose owner holds the lock or leads.
     #[prost(int64, tag = "2")]
     pub holder_lease: i64,
-    /// How many other keys have existed for a minute or more, and for how long at least the oldest of them has.
+    /// How many clients have waited for a minute or more. The next field is a lower bound for the longest wait.
     #[prost(uint64, tag = "3")]
     pub waiters: u64,
     #[prost(uint64, tag = "4")]

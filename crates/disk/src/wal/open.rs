@@ -97,7 +97,7 @@ impl Wal {
     }
 
     /// Whether this start or an earlier one has cut off a torn tail, and the log has not grown over that place since.
-    pub fn lacks_torn_tail(&self) -> bool {
+    pub fn has_cut_torn_tail(&self) -> bool {
         let copy = self.segments.back().map(broken_copy_of);
         let copy = copy.and_then(|path| self.file_system.open(&path, OpenMode::Read).ok());
         copy.is_some_and(|copy| !segment_reader::is_zero_from(&*copy, self.tail).unwrap_or(false))

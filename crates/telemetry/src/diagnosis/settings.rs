@@ -14,7 +14,7 @@ const CLOCK_DIFFERENCE_MILLISECONDS_MIN: u64 = 1_000;
 /// From this difference on, fresh tokens and certificates may be refused.
 const CLOCK_WARNING_MILLISECONDS: u64 = 30_000;
 
-/// With no more heartbeats than this in an election timeout, a single late one starts an election.
+/// An election timeout must span more heartbeats than this. Otherwise one late heartbeat starts an election.
 const HEARTBEATS_PER_TIMEOUT_MIN: u64 = 2;
 
 pub fn findings(cluster: &Cluster) -> Vec<Finding> {

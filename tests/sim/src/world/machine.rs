@@ -314,7 +314,7 @@ impl Machine {
             floor.newest = Position::default();
         }
         consensus.resume_after_rollback(floor);
-        if found.wal.lacks_torn_tail() {
+        if found.wal.has_cut_torn_tail() {
             consensus.resume_after_torn_tail();
         }
         // Such a machine changes between etcd and Kvorum.
