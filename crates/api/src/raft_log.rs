@@ -20,6 +20,13 @@ pub struct Position {
     pub term: Term,
 }
 
+impl Position {
+    /// Whether a log that ends here is less up to date, in Raft's order, than a log that ends at `other`.
+    pub fn is_older_than(self, other: Self) -> bool {
+        (self.term, self.index) < (other.term, other.index)
+    }
+}
+
 /// A log entry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogEntry {

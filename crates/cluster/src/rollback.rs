@@ -167,11 +167,11 @@ fn resume(
         return Err(Obstacle::Election);
     }
 
-    let age = |log: &Position| (log.term, log.index);
-    let newest = standings().map(|standing| standing.last).max_by_key(age).unwrap_or_default();
+    let newer = |one: Position, other| if one.is_older_than(other) { other } else { one };
+    let newest = standings().map(|standing| standing.last).fold(Position::default(), newer);
     for learner in cluster.members.iter().filter(|member| member.is_learner) {
         let standing = survey.witness(cluster.cluster_id, learner).and_then(|witness| witness.standing.as_ref());
-        if standing.is_some_and(|standing| age(&standing.last) > age(&newest)) {
+        if standing.is_some_and(|standing| newest.is_older_than(standing.last)) {
             return Err(Obstacle::NewerLearner(learner.clone()));
         }
     }

@@ -2,13 +2,13 @@
 //! out in etcd's form, messages that would make the crate panic are refused first, and election timeouts are drawn from
 //! this member's seed.
 
-mod abstention;
 mod binding;
 mod confirmation;
 mod convert;
 mod fences;
 mod history;
 mod invariants;
+mod log_comparison;
 mod pending_changes;
 mod persistence;
 mod replication;
@@ -151,8 +151,8 @@ pub struct Consensus {
     rounds: Rounds,
     history: KnownHistory,
     floor: VotingFloor,
-    /// Set while this member stays out of elections.
-    abstention: Option<abstention::Abstention>,
+    /// Set from a restart until this member knows a leader.
+    log_comparison: Option<log_comparison::LogComparison>,
     leaders_claim: stale_tail::LeadersClaim,
     /// On the leader: the flow control of appends, by follower id.
     flows: BTreeMap<u64, Flow>,
@@ -230,7 +230,7 @@ impl Consensus {
             rounds: Rounds::default(),
             history: KnownHistory::new(config.seed),
             floor: VotingFloor::default(),
-            abstention: None,
+            log_comparison: None,
             leaders_claim: stale_tail::LeadersClaim::default(),
             flows: BTreeMap::new(),
             transfers: BTreeMap::new(),
@@ -359,10 +359,19 @@ impl Consensus {
         self.learn_history(&message);
         let Some(message) = self.force_snapshot(message) else { return Ok(()) };
         let message = to_raft_message(self.limit_heartbeat(message), kind);
-        if self.could_elect_older_log(&message) || self.abstains_from(kind) {
-            return Ok(());
+        if let Some(message) = self.delay_for_log_comparison(message) {
+            self.step_checked(message);
+        }
+        Ok(())
+    }
+
+    /// Passes raft a message that has passed all checks, unless raft must not see it in its present state.
+    fn step_checked(&mut self, message: Message) {
+        if self.could_elect_older_log(&message) {
+            return;
         }
 
+        let kind = message.msg_type;
         if kind == MessageType::MsgTimeoutNow && message.term == self.raw.raft.term {
             self.order = Some((message.clone(), self.election_ticks));
         }
@@ -372,7 +381,7 @@ impl Consensus {
             || self.unpersisted.len() > UNPERSISTED_BATCHES_MAX
             || self.takes_back_confirmed(&message)
         {
-            return Ok(());
+            return;
         }
 
         let answers_this_leader = self.role() == Role::Leader && message.term == self.raw.raft.term;
@@ -397,7 +406,6 @@ impl Consensus {
         }
 
         self.follow_term_and_role();
-        Ok(())
     }
 
     /// Whether a follower rejects an append because it lacks entries that it has already acknowledged.
@@ -466,9 +474,13 @@ impl Consensus {
 
         self.tick_replication();
         self.tick_history();
-        self.tick_abstention();
+        self.tick_log_comparison();
         self.repeat_order();
+        self.tick_timers();
+    }
 
+    /// Advances only raft's own timers, for elections and heartbeats.
+    pub fn tick_timers(&mut self) {
         if self.must_not_campaign_yet() {
             return;
         }

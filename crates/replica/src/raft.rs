@@ -474,7 +474,7 @@ impl<W> Raft<W> {
     /// Advances raft's clock at startup, so that the first election comes sooner.
     pub fn skip_ticks(&mut self, ticks: u64) {
         for _ in 0..ticks {
-            self.consensus.tick();
+            self.consensus.tick_timers();
         }
     }
 

@@ -133,8 +133,8 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         _ => None,
     };
     consensus.resume_after_rollback(resumption.as_ref().map(Resumption::floor).unwrap_or_default());
-    if start.wal.has_cut_torn_tail() {
-        consensus.resume_after_torn_tail();
+    if is_restart {
+        consensus.compare_logs_before_voting();
     }
     let history = resume_history(config, &file_system, is_restart, &mut consensus, &reader)?;
 

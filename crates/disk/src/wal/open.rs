@@ -96,13 +96,6 @@ impl Wal {
         Ok((wal, Recovered { repair, ..recovered }))
     }
 
-    /// Whether this start or an earlier one has cut off a torn tail, and the log has not grown over that place since.
-    pub fn has_cut_torn_tail(&self) -> bool {
-        let copy = self.segments.back().map(broken_copy_of);
-        let copy = copy.and_then(|path| self.file_system.open(&path, OpenMode::Read).ok());
-        copy.is_some_and(|copy| !segment_reader::is_zero_from(&*copy, self.tail).unwrap_or(false))
-    }
-
     /// Locks the log, and reads the entries after the snapshot `from`. The log must record a snapshot with the index
     /// and term of `from`; `from.conf_state` is ignored. Pass the empty snapshot to read from the log's beginning.
     ///
@@ -281,12 +274,6 @@ struct Tail {
     is_zero_after_end: bool,
 }
 
-fn broken_copy_of(segment: &Segment) -> PathBuf {
-    let mut path = segment.path.as_os_str().to_owned();
-    path.push(".broken");
-    path.into()
-}
-
 /// Truncates the segment after its last readable record, unless only zeros follow. Leftover bytes could otherwise look
 /// like the continuation of a record that a later crash tears. A copy of the segment is kept, because a block that the
 /// disk has lost looks the same as a torn write.
@@ -295,7 +282,9 @@ fn repair_tail(file_system: &dyn FileSystem, segment: &Segment, tail: &Tail) -> 
         return Ok(None);
     }
 
-    let broken = broken_copy_of(segment);
+    let mut broken = segment.path.as_os_str().to_owned();
+    broken.push(".broken");
+    let broken = PathBuf::from(broken);
     copy_segment(file_system, &*segment.file, &broken).map_err(DiskError::at("write", &broken))?;
 
     segment.file.set_length(tail.end).map_err(DiskError::at("truncate", &segment.path))?;

@@ -99,11 +99,6 @@ pub(super) fn copy(source: &dyn File, target: &dyn File) -> io::Result<()> {
     visit_pieces(source, 0, source.length()?, |offset, piece| target.write_at(offset, piece).map(|()| true)).map(drop)
 }
 
-/// Whether the file has nothing but zeros from `offset` on.
-pub(super) fn is_zero_from(file: &dyn File, offset: u64) -> io::Result<bool> {
-    visit_pieces(file, offset, file.length()?, |_, piece| Ok(is_zero(piece)))
-}
-
 /// Passes the bytes from `from` to `until` to `goes_on`, piece by piece, each with its offset. Returns false as soon as
 /// `goes_on` does.
 fn visit_pieces(

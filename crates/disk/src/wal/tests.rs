@@ -600,24 +600,6 @@ fn a_sync_mark_directly_after_the_lost_sectors_counts() {
 }
 
 #[test]
-fn a_cut_tail_is_remembered_until_the_log_has_grown_over_it() {
-    let disk = SimulatedFileSystem::new();
-    let entries = [entry(Term(1), LogIndex(1), &[7; 2_000])];
-    let mut wal = create(&disk, WalOptions::default());
-    wal.append(&entries, None).unwrap();
-    assert!(!wal.has_cut_torn_tail());
-    let path = wal.segment_path().to_owned();
-    drop(wal);
-    disk.tamper(&path, |bytes| bytes[512..1_024].fill(0));
-
-    assert!(open(&disk, WalOptions::default()).unwrap().0.has_cut_torn_tail());
-    let (mut wal, _) = open(&disk, WalOptions::default()).unwrap();
-    assert!(wal.has_cut_torn_tail());
-    wal.append(&entries, None).unwrap();
-    assert!(!wal.has_cut_torn_tail());
-}
-
-#[test]
 fn a_log_inside_a_torn_value_proves_nothing() {
     let state = |index| HardState { term: Term(1), vote: None, commit: LogIndex(index) };
     let other_disk = SimulatedFileSystem::new();

@@ -9,6 +9,7 @@ use kvorum_api::{LogIndex, Position, Term};
 use raft::eraftpb::{Message, MessageType};
 
 use super::Consensus;
+use super::log_comparison::log_of_candidate;
 
 /// What stands in for the entries and votes that a member has forgotten. The default changes nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,11 +40,9 @@ impl Consensus {
     /// Whether the message could help to elect a leader that lacks the newest log. Once this member has that log
     /// itself, raft's own rules prevent such an election.
     pub(super) fn could_elect_older_log(&self, message: &Message) -> bool {
-        let is_older = |log: Position| (log.term, log.index) < (self.floor.newest.term, self.floor.newest.index);
+        let is_older = |log: Position| log.is_older_than(self.floor.newest);
         let is_for_older_log = match message.msg_type {
-            MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => {
-                is_older(Position { index: LogIndex(message.index), term: Term(message.log_term) })
-            }
+            MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => is_older(log_of_candidate(message)),
             // These would elect this member. Its election timer keeps running, because that timer also tells it when
             // to give up a silent leader and vote for another one.
             MessageType::MsgRequestPreVoteResponse

@@ -232,6 +232,20 @@ impl Cluster {
         }
     }
 
+    fn tick_all(&mut self) {
+        self.members.iter_mut().for_each(Consensus::tick);
+        self.run();
+    }
+
+    /// Ticks all members until the member `id` knows a leader.
+    fn ticks_until_led(&mut self, id: u64) -> usize {
+        let is_led = |_: &usize| {
+            self.tick_all();
+            self.member(id).leader().is_some()
+        };
+        (1..200).find(is_led).expect("a leader in the end")
+    }
+
     fn propose(&mut self, id: u64, count: usize) {
         for number in 0..count {
             assert!(self.member(id).propose(std::iter::once(Bytes::from(format!("{id}/{number}")))));
@@ -259,32 +273,77 @@ fn any_member_takes_proposals_and_reads() {
     assert!(cluster.member(1).take_read_states().is_empty());
 }
 
-#[test]
-fn a_member_with_a_torn_tail_elects_nobody_for_three_election_timeouts() {
+/// Member 1 has stored a write with member 2 alone. Member 2 has then restarted without it, and member 3 is back.
+fn cluster_with_forgotten_write(seed: u64, pre_vote: bool) -> Cluster {
     let mut cluster = Cluster::new();
-    cluster.isolated.push(1);
-    let term = cluster.member(2).term();
-    cluster.member(2).raw.raft.become_follower(term.0, raft::INVALID_ID);
-    cluster.member(2).follow_term_and_role();
-    cluster.member(2).raw.raft.pre_vote = false;
-    cluster.member(2).resume_after_torn_tail();
+    let start = Start::Restart {
+        hard_state: cluster.member(2).hard_state(),
+        conf_state: cluster.member(2).conf_state(),
+        snapshot: Default::default(),
+        entries: cluster.logs[1].clone(),
+        applied: cluster.member(2).applied_index(),
+    };
+    cluster.isolated = vec![3];
+    cluster.propose(1, 1);
+    assert_eq!(cluster.applied[0].last().expect("an entry").data, "1/0");
 
-    // The time that the member spends alone does not count, and raises no term.
-    cluster.isolated.push(2);
-    for _ in 0..100 {
+    // Member 1 stops leading before a tick lets it record what member 2 has confirmed.
+    let term = cluster.member(1).term();
+    cluster.member(1).raw.raft.become_follower(term.0, raft::INVALID_ID);
+    cluster.member(1).follow_term_and_role();
+    cluster.isolated = vec![1, 2, 3];
+    for _ in 0..40 + seed {
+        cluster.tick_all();
+    }
+    let config = ConsensusConfig { member_id: MemberId(2), election_ticks: 10, pre_vote, seed };
+    cluster.members[1] = Consensus::new(&config, start).expect("a valid start");
+    cluster.member(2).compare_logs_before_voting();
+    cluster
+}
+
+#[test]
+fn a_restarted_member_lets_the_voter_with_the_newest_log_go_first() {
+    for seed in 0..50 {
+        let mut cluster = cluster_with_forgotten_write(seed, seed.is_multiple_of(2));
+        // The time that the member spends alone uses up no patience, and raises no term.
+        let term = cluster.member(2).term();
+        for _ in 0..100 {
+            cluster.tick_all();
+        }
+        assert_eq!(cluster.member(2).term(), term);
+
+        // The member with the write is the last to be reachable.
+        cluster.isolated = vec![1];
+        for _ in 0..seed % 15 {
+            cluster.tick_all();
+        }
+        cluster.isolated.clear();
+        assert!(cluster.ticks_until_led(3) <= 20, "seed {seed}");
+        assert_eq!(cluster.member(3).leader(), Some(MemberId(1)), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_restarted_member_waits_two_election_timeouts_for_a_silent_voter() {
+    for seed in 0..50 {
+        let mut cluster = cluster_with_forgotten_write(seed, true);
+        cluster.isolated = vec![1];
+        let ticks = cluster.ticks_until_led(2);
+        assert!((20..=40).contains(&ticks), "seed {seed}: {ticks}");
+    }
+}
+
+#[test]
+fn a_restarted_member_waits_five_election_timeouts_for_a_newer_log_that_does_not_win() {
+    for seed in 0..50 {
+        let mut cluster = cluster_with_forgotten_write(seed, true);
+        cluster.isolated = vec![3];
         cluster.member(2).tick();
         cluster.run();
+        cluster.isolated = vec![1];
+        let ticks = cluster.ticks_until_led(2);
+        assert!((50..=70).contains(&ticks), "seed {seed}: {ticks}");
     }
-    assert_eq!(cluster.member(2).term(), term);
-    cluster.isolated.pop();
-
-    let is_elected = |_: &u32| {
-        [2, 3].into_iter().for_each(|id| cluster.member(id).tick());
-        cluster.run();
-        cluster.member(2).term() > term && cluster.member(2).leader().is_some()
-    };
-    let ticks = (1..200).find(is_elected).expect("a leader in the end");
-    assert!(ticks >= 30, "{ticks}");
 }
 
 #[test]

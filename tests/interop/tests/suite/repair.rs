@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::damage_trial;
 use kvorum_testkit::client::{key_range, put};
-use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS, initial_cluster};
+use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS, Signal, initial_cluster};
 use kvorum_testkit::wait::{run, until, until_value};
 use kvorum_testkit::{Client, command, damage, http, tools};
 
@@ -187,8 +187,12 @@ fn a_member_replaces_itself_among_members_of_etcd_with_tls_and_authentication() 
 
 fn copy_disk(member: &mut Member, name: &str) {
     member.stop();
-    tools::run(Command::new("cp").arg("-R").args([data(member), member.folder().join(name)])).expect("it is copied");
+    copy_files(member, name);
     member.restart().expect("it starts");
+}
+
+fn copy_files(member: &Member, name: &str) {
+    tools::run(Command::new("cp").arg("-R").args([data(member), member.folder().join(name)])).expect("it is copied");
 }
 
 fn put_back(member: &mut Member, name: &str) {
@@ -263,6 +267,36 @@ fn the_newest_copy_is_kept_when_the_member_that_reported_its_loss_goes_back_too(
         read(&cluster.members[1], "any").await;
         cluster.members[0].until_logged("nothing shows that they have this member's data").await;
         assert!(kept_folders(&cluster.members[0]).is_empty());
+    });
+}
+
+/// The member that has forgotten the write and the member that has missed it are a majority.
+#[test]
+fn a_write_that_one_disk_has_forgotten_survives_at_a_running_member() {
+    run(async {
+        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[QUICK_ELECTIONS]).await;
+        cluster.move_leader(1).await;
+        let [holder, forgetful, absent] = &mut cluster.members[..] else { panic!("three members") };
+        absent.kill();
+        forgetful.signal(Signal::STOP);
+        copy_files(forgetful, "before");
+        forgetful.signal(Signal::CONT);
+
+        // The leader is gone before a heartbeat tells the holder how far the leader had stored the log.
+        forgetful.client().put("acknowledged", "").await;
+        put_back(forgetful, "before");
+
+        // The member without the write campaigns first.
+        holder.signal(Signal::STOP);
+        absent.set_flags(vec!["--heartbeat-interval=10".to_owned(), "--election-timeout=100".to_owned()]);
+        absent.launch().expect("it starts");
+        forgetful.launch().expect("it starts");
+        forgetful.until_logged("established TCP streaming connection").await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        holder.signal(Signal::CONT);
+
+        assert!(read(absent, "acknowledged").await.1.is_some());
+        assert!(holder.is_running());
     });
 }
 

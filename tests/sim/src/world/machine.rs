@@ -314,8 +314,8 @@ impl Machine {
             floor.newest = Position::default();
         }
         consensus.resume_after_rollback(floor);
-        if found.wal.has_cut_torn_tail() {
-            consensus.resume_after_torn_tail();
+        if written.is_some() {
+            consensus.compare_logs_before_voting();
         }
         // Such a machine changes between etcd and Kvorum.
         let needs_history = options.restores || options.lost_disks || options.repairs;
