@@ -208,6 +208,11 @@ pub const LISTED_REVISIONS_MAX: usize = 100;
 /// Length of the separator in `Keys.ListFolder`, which is searched for in every key.
 pub const SEPARATOR_BYTES_MAX: usize = 16;
 
-/// How fast the scrub reads the database. A slower scrub would keep its read transaction open for longer, and the file
-/// grows during that time.
-pub const SCRUB_BYTES_PER_SECOND: u64 = 128 << 20;
+/// How fast the scrub normally reads the database. At twice this rate, it began to raise the p99 latency of reads.
+pub const SCRUB_BYTES_PER_SECOND: u64 = 16 << 20;
+
+/// How fast the scrub reads when it must end soon.
+pub const URGENT_SCRUB_BYTES_PER_SECOND: u64 = 128 << 20;
+
+/// Writes enlarge the file while a scrub runs. Once they have added this percentage of its size, the scrub is urgent.
+pub const SCRUB_GROWTH_PERCENT: u64 = 5;

@@ -17,7 +17,7 @@ use kvorum_disk::lmdb::Scrubbed;
 use kvorum_store::Backend;
 use kvorum_telemetry::findings::{Cause, catalog};
 
-use crate::limits::SCRUB_BYTES_PER_SECOND;
+use crate::limits::{SCRUB_BYTES_PER_SECOND, SCRUB_GROWTH_PERCENT, URGENT_SCRUB_BYTES_PER_SECOND};
 use crate::member::core::Core;
 use crate::member::database_copies::Growth;
 use crate::member::membership_changes;
@@ -91,9 +91,13 @@ fn scrub(core: &Core, backend: &LmdbBackend) -> bool {
     let began = Instant::now();
     let database = backend.generation();
     let growth = Growth::from_now(backend, database.directory(), core.config.requests.copy_limits);
+    let was_loss_suspected = database.wants_scrub();
     let pace = |bytes: u64| {
+        let is_loss_suspected = was_loss_suspected || database.wants_scrub();
+        let rate = bytes_per_second(is_loss_suspected, growth.grown_bytes(), database.size_bytes());
+
         // Do not keep a replaced database open, and do not let the open transaction fill the disk.
-        let goes_on = core.lifecycle.sleep(Duration::from_secs_f64(bytes as f64 / SCRUB_BYTES_PER_SECOND as f64))
+        let goes_on = core.lifecycle.sleep(Duration::from_secs_f64(bytes as f64 / rate as f64))
             && Arc::ptr_eq(&database, &backend.generation())
             && database.damage().is_none()
             && growth.shortage().is_none();
@@ -114,4 +118,23 @@ fn scrub(core: &Core, backend: &LmdbBackend) -> bool {
         Ok(Scrubbed::Cancelled) | Err(_) => {}
     }
     false
+}
+
+/// The pace of a scrub. It hurries if requests fail for a missing record, or if the file grows too much meanwhile.
+fn bytes_per_second(is_loss_suspected: bool, grown_bytes: u64, size_bytes: u64) -> u64 {
+    let is_urgent = is_loss_suspected || grown_bytes * 100 > size_bytes * SCRUB_GROWTH_PERCENT;
+    if is_urgent { URGENT_SCRUB_BYTES_PER_SECOND } else { SCRUB_BYTES_PER_SECOND }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scrub_hurries_only_for_a_suspected_loss_or_a_growing_file() {
+        let size = 30 << 30;
+        assert_eq!(bytes_per_second(false, 1 << 30, size), SCRUB_BYTES_PER_SECOND);
+        assert_eq!(bytes_per_second(false, 2 << 30, size), URGENT_SCRUB_BYTES_PER_SECOND);
+        assert_eq!(bytes_per_second(true, 0, size), URGENT_SCRUB_BYTES_PER_SECOND);
+    }
 }

@@ -139,9 +139,13 @@ impl<'a> Growth<'a> {
         Self { backend, folder, initial_bytes: backend.size_bytes(), limits }
     }
 
+    pub fn grown_bytes(&self) -> u64 {
+        self.backend.size_bytes().saturating_sub(self.initial_bytes)
+    }
+
     /// `Some` if the transaction must end, to leave disk space for the member.
     pub fn shortage(&self) -> Option<Shortage> {
-        let grown = self.backend.size_bytes().saturating_sub(self.initial_bytes);
+        let grown = self.grown_bytes();
         // If the file system does not report its free space, the transaction continues.
         let free = (grown > 0).then(|| available_bytes(self.folder).ok())??;
         is_short(grown, free, self.limits).then_some(Shortage { grown, free })
