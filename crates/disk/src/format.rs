@@ -4,6 +4,9 @@
 //! database alone. Data without a number has format 1. Files in etcd's formats never contain the number. Every later
 //! format must keep the number in both places, in the same form.
 //!
+//! One flipped bit turns `2` into `3`. So the file of format 2 ends with an empty line, which no later format may
+//! write: a higher number before an empty line is damage, and no later format.
+//!
 //! The checks change nothing and take no lock, so they are safe while a member is running.
 
 use std::io;
@@ -28,6 +31,14 @@ impl DataFormat {
         match self {
             Self::Plain => 1,
             Self::Checksums => 2,
+        }
+    }
+
+    /// The contents of the file with the format number.
+    fn file_text(self) -> &'static str {
+        match self {
+            Self::Plain => "1\n",
+            Self::Checksums => "2\n\n",
         }
     }
 
@@ -92,7 +103,8 @@ pub(crate) fn check(path: &Path, text: &[u8]) -> Result<(), FormatError> {
 pub(crate) fn parse(text: &[u8]) -> Option<u64> {
     let digits = text.trim_ascii();
     let is_number = text.len() < TEXT_BYTES_MAX && digits.iter().all(u8::is_ascii_digit);
-    String::from_utf8_lossy(digits).parse().ok().filter(|format| is_number && *format > 0)
+    let highest = if text.ends_with(b"\n\n") { DataFormat::Checksums.number().into() } else { u64::MAX };
+    String::from_utf8_lossy(digits).parse().ok().filter(|format| is_number && (1..=highest).contains(format))
 }
 
 fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
@@ -126,7 +138,7 @@ pub fn record(file_system: &dyn FileSystem, member: &Path, format: DataFormat) -
     }
 
     let file = file_system.open(&incomplete, OpenMode::CreateEmpty).map_err(DiskError::at("create", &incomplete))?;
-    file.write_at(0, format!("{}\n", format.number()).as_bytes()).map_err(DiskError::at("write", &incomplete))?;
+    file.write_at(0, format.file_text().as_bytes()).map_err(DiskError::at("write", &incomplete))?;
     file.sync_all().map_err(DiskError::at("sync", &incomplete))?;
     file_system.rename(&incomplete, &path).map_err(DiskError::at("rename", &incomplete))?;
     file_system.sync_directory(member).map_err(DiskError::at("sync", member))
@@ -156,6 +168,18 @@ mod tests {
         assert_eq!(["3\n", "10", "4294967297"].map(verdict), ["newer"; 3]);
         let cut_off = format!("{:TEXT_BYTES_MAX$}", 1);
         assert_eq!(["", "0", "-1", "+1", "1.1", "1\n2", "1\0", "one", &cut_off].map(verdict), ["no number"; 9]);
+    }
+
+    #[test]
+    fn no_flipped_bit_passes_for_a_later_format() {
+        let text = DataFormat::Checksums.file_text().as_bytes();
+        assert_eq!(parse(text), Some(2));
+        for bit in 0..8 * text.len() {
+            let mut damaged = text.to_owned();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            let checked = check(Path::new("file"), &damaged);
+            assert!(!matches!(checked, Err(FormatError::Newer { .. })), "{}", damaged.escape_ascii());
+        }
     }
 
     #[test]

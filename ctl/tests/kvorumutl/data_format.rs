@@ -120,7 +120,7 @@ async fn a_database_of_a_later_or_unreadable_format_is_refused_wherever_it_is() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_number_is_in_all_new_data_of_kvorum_and_in_none_of_etcds_formats() {
     let assert_numbered = |data: &Path, backend: &str| {
-        assert_eq!(fs::read_to_string(data.join("member/data-format")).ok().as_deref(), Some("2\n"));
+        assert_eq!(fs::read_to_string(data.join("member/data-format")).ok().as_deref(), Some("2\n\n"));
         assert_eq!(format_of(&data.join("member").join(backend).join("data.mdb")), Some('2'));
     };
     let mut member = Member::start(&tools::kvorum(), &[]).expect("the server must start");

@@ -334,7 +334,7 @@ async fn a_defragmentation_adds_checksums_only_to_data_that_the_peers_have_too()
     for member in &cluster.members[1..] {
         control(&[member.url()], "defrag").check(0, &["Finished"]);
     }
-    assert_eq!([1, 2].map(|index| format(&cluster.members[index])), ["2\n", "1\n"]);
+    assert_eq!([1, 2].map(|index| format(&cluster.members[index])), ["2\n\n", "1\n"]);
 
     cluster.members[1].stop();
     cluster.members[1].set_program(&previous.server, &[]);

@@ -353,7 +353,7 @@ fn a_database_of_format_1_is_converted_only_on_request() {
     (1..=10).for_each(|round| random_commit(&*backend, round, &mut random));
     let before = (contents(&backend.generation()), backend.size_in_use_bytes());
 
-    for (format, number) in [(DataFormat::Plain, None), (DataFormat::Checksums, Some("2\n"))] {
+    for (format, number) in [(DataFormat::Plain, None), (DataFormat::Checksums, Some("2\n\n"))] {
         defragment(&backend, format).unwrap();
         assert_eq!(backend.generation().format(), format);
         assert_eq!(std::fs::read_to_string(folder.path().join("data-format")).ok().as_deref(), number);
