@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kvorum_api::etcdserverpb::{AlarmMember, AlarmType, RangeRequest, TxnRequest};
 use kvorum_api::{EtcdError, LeaseId, LogIndex};
+use parking_lot::RwLockWriteGuard;
 
 use crate::auth::{Access, AuthState, Caller};
 use crate::backend::BackendError;
@@ -361,6 +362,17 @@ impl Reader {
     /// Counts of the operations on keys since the store was opened, for metrics.
     pub fn operations(&self) -> OperationCounts {
         self.shared.operations.counts()
+    }
+
+    /// Frees the values that the index holds, to make room for the index of a received database. Reads get slower, but
+    /// give the same answers.
+    pub fn free_values(&self) {
+        let mut next = Some(Box::default());
+        while let Some(from) = next {
+            let mut index = self.shared.index.write();
+            next = index.free_some_values(&from);
+            RwLockWriteGuard::unlock_fair(index);
+        }
     }
 
     pub fn statistics(&self) -> Statistics {

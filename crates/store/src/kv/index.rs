@@ -251,6 +251,23 @@ impl Index {
         });
     }
 
+    /// Frees the values of one chunk of keys, from key `from` on. Returns the key to continue with, or `None` at the
+    /// end of the index.
+    pub(crate) fn free_some_values(&mut self, from: &[u8]) -> Option<Box<[u8]>> {
+        let mut has_freed = false;
+        self.keys.change_slices(from, Bound::Unbounded, |entries| {
+            if has_freed && let Some(next) = entries.first() {
+                return ControlFlow::Break(next.key().into());
+            }
+            for entry in entries {
+                self.value_bytes -= entry.value_bytes();
+                entry.free_value();
+                has_freed = true;
+            }
+            ControlFlow::Continue(())
+        })
+    }
+
     /// Runs one step of compacting the index to revision `at`, starting at key `from`. The step ends after about
     /// `limit` keys and dropped revisions; `on_dropped` receives each dropped revision. Returns the key to continue
     /// with, or `None` at the end of the index.

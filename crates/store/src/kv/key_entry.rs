@@ -228,6 +228,11 @@ impl KeyEntry {
         self.drop_empty_cold_fields();
     }
 
+    /// Keeps only the key in memory, so that the value is read from the overlay or the backend.
+    pub(crate) fn free_value(&mut self) {
+        self.content.replace_value(None);
+    }
+
     /// Loads the keys and leases of `entries` into the CPU cache. In a loop that does nothing else the cache misses
     /// overlap, instead of occurring one after another.
     #[inline]

@@ -143,6 +143,22 @@ fn a_restored_follower_equals_the_leader() {
 }
 
 #[test]
+fn a_store_without_its_values_in_memory_gives_the_same_answers() {
+    let (leader, mut follower, _) = leader_and_follower(1 << 20, 320);
+    let expected = follower.values(0).expect("now");
+    assert!(follower.reader.statistics().value_bytes > 0);
+
+    // Some of the values are not committed to the backend yet.
+    follower.reader.free_values();
+    assert_eq!(follower.reader.statistics().value_bytes, 0);
+    assert_eq!(follower.values(0).expect("now"), expected);
+
+    follower.apply(302, &entry(302));
+    follower.restore(&leader.backend.snapshot());
+    assert_eq!(follower.reader.statistics(), leader.reader.statistics());
+}
+
+#[test]
 fn a_read_in_progress_keeps_its_revision_or_fails_as_compacted() {
     for budget in [0, 1 << 20] {
         for (compact_revision, survives) in [(200, true), (320, false)] {

@@ -113,6 +113,8 @@ impl Snapshots {
                 if sync.is_none() {
                     sync = Some(written.elapsed());
                     task = core.records.tasks.begin(TaskKind::Verifying);
+                    // The old index serves until the new one is complete, but only one of them may hold values.
+                    core.reader.free_values();
                 }
                 revisions.add(key, value);
                 verified += record_bytes(key, value);
