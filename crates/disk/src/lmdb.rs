@@ -54,6 +54,7 @@ use kvorum_base::instruments::Gauge;
 use kvorum_store::backend::{Backend, BackendError, Bucket, CommitBatch, ReadTransaction};
 use parking_lot::{Mutex, RwLock};
 
+use self::damage::Metas;
 use crate::file::{FileId, RealFileSystem, available_bytes, create_durable_directories};
 use crate::format::DataFormat;
 use crate::{DiskError, FileSystem};
@@ -131,6 +132,8 @@ pub struct ExaminedBackend {
     /// `None` if there is no database yet.
     pub live: Option<LiveDatabase>,
     record_bytes: u64,
+    /// Identifies the commit that was checked.
+    metas: Option<Metas>,
 }
 
 impl ExaminedBackend {
@@ -182,13 +185,20 @@ impl LmdbBackend {
         if let Some(truncation) = find_truncation(directory)? {
             return Err(ExamineError::Damaged(truncation.to_string()));
         }
+        let metas = file.as_deref().and_then(Metas::of_file);
         let record_bytes = file.map_or(Ok(0), |file| check_and_count(file, report))?;
-        Ok(ExaminedBackend { directory: directory.to_owned(), live: Self::find_live(directory)?, record_bytes })
+        Ok(ExaminedBackend { directory: directory.to_owned(), live: Self::find_live(directory)?, record_bytes, metas })
     }
 
     /// Opens the backend that was examined. The caller must ensure that its files have not changed since.
     pub fn open_examined(examined: ExaminedBackend, options: LmdbOptions) -> Result<Self, BackendError> {
-        let ExaminedBackend { directory, record_bytes, .. } = examined;
+        let ExaminedBackend { directory, record_bytes, live, metas } = examined;
+        // The caller has built its key index from the checked commit, and must not combine that index with another.
+        if let Some(live) = live.filter(|live| Metas::of_file(&live.file) != metas) {
+            let flaw = Flaw::Page { number: 0, what: "or page 1 has changed since the file was checked" };
+            return Err(BackendError(Damage { path: live.file, flaw }.to_string()));
+        }
+
         let directory = directory.as_path();
         let newest = generations::clean_up(directory)?;
         let current = RwLock::new(Arc::new(Generation::open_counted(&newest, options, record_bytes)?));

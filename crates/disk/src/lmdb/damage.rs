@@ -6,15 +6,17 @@
 //! passes the records that it meets to `verify`, which checks their contents, so that a start reads the file only once.
 //!
 //! An intact file has these properties (see `lmdb.h` and `mdb.c`):
-//! - Each page contains its own number and type, and its nodes lie within the page.
+//! - Each page contains its own number and type, and its nodes fill the page's end without gaps.
 //! - Keys ascend within a page, and stay between the keys that the parent page has for it.
 //! - All leaves of a tree have the same depth.
 //! - No page is used twice, or is both used and free.
 
 use std::cmp::Ordering;
+use std::fs::File;
 use std::io;
 use std::num::NonZero;
 use std::ops::Range;
+use std::path::Path;
 
 use super::sweep::{READ_BYTES_MAX, ReadAt, sweep};
 use super::truncation::{
@@ -24,10 +26,10 @@ use super::truncation::{
     u32_at, u64_at,
 };
 
-/// Mask of the page type flags: branch, leaf, overflow, meta, and two types for keys with several values, which Kvorum
-/// does not use.
-const PAGE_KINDS: u16 = 0x6f;
+/// Page types. A page in the file has no flag besides its type. LMDB's other flags are for pages in memory: it would
+/// write into its read-only map if a page claimed to be dirty.
 const IS_OVERFLOW: u16 = 0x04;
+const IS_META: u16 = 0x08;
 
 /// Offsets in a page's header. `NODES_BEGIN_AT` holds where the page's nodes begin. In an overflow page,
 /// `OVERFLOW_PAGES_AT` holds how many pages the value has.
@@ -51,8 +53,7 @@ const TREE_DEPTH_AT: usize = 6;
 const TREE_COUNTS_AT: [usize; 4] = [8, 16, 24, 32];
 pub(super) const TREE_ROOT_AT: usize = 40;
 
-/// Mask of the tree flags that change how keys and values are compared, or that request a map at a fixed address.
-const TREE_FLAGS: u16 = 0x7f;
+/// The only tree flag that a database of Kvorum has, on its tree of free pages.
 const HAS_NUMBERS_AS_KEYS: u16 = 0x08;
 
 /// What the check meets in the file. The check may still find damage after any of these.
@@ -85,6 +86,7 @@ fn damaged<T>(page: u64, what: &'static str) -> CheckResult<T> {
 }
 
 /// What the two meta pages of a file say.
+#[derive(PartialEq, Eq)]
 pub(super) struct Metas {
     page_bytes: usize,
     /// The number and the contents of the meta page that describes the last commit.
@@ -93,6 +95,11 @@ pub(super) struct Metas {
 }
 
 impl Metas {
+    /// `None` if the file cannot be read, or its meta pages are damaged.
+    pub(super) fn of_file(path: &Path) -> Option<Self> {
+        Self::read(&File::open(path).ok()?).ok()
+    }
+
     /// Reads both meta pages, and checks that they agree.
     pub(super) fn read(file: &dyn ReadAt) -> CheckResult<Self> {
         let mut metas = [vec![0; META_BYTES], vec![0; META_BYTES]];
@@ -103,6 +110,9 @@ impl Metas {
         }
         let page_bytes = page_bytes as usize;
         file.fill(&mut metas[1], page_bytes as u64)?;
+        if let Some(number) = metas.iter().position(|meta| u16_at(meta, PAGE_FLAGS_AT) != Some(IS_META)) {
+            return damaged(number as u64, "is not the expected page");
+        }
         let [first, second] = metas;
         if first[PAGE_HEADER_BYTES..VERSION_END_AT] != second[PAGE_HEADER_BYTES..VERSION_END_AT]
             || u32_at(&second, PAGE_SIZE_AT) != u32_at(&first, PAGE_SIZE_AT)
@@ -110,10 +120,12 @@ impl Metas {
             return damaged(1, "differs from page 0");
         }
 
-        // LMDB uses the meta page with the higher commit number. Commits alternate between the two pages.
+        // Page 0 has the even commits, and page 1 the odd ones. LMDB finds the last commit by the higher number when it
+        // reads without a lock, and otherwise by that number's parity. The two ways must lead to the same page.
         let commits = [u64_at(&first, TRANSACTION_AT), u64_at(&second, TRANSACTION_AT)].map(Option::unwrap_or_default);
         let number = u64::from(commits[0] < commits[1]);
-        if commits[0].abs_diff(commits[1]) > 1 {
+        let is_new_file = commits == [0, 0];
+        if !is_new_file && (commits[0].abs_diff(commits[1]) != 1 || !commits[0].is_multiple_of(2)) {
             return damaged(number, "has a commit number that does not follow the other meta page's");
         }
 
@@ -234,6 +246,16 @@ pub(super) struct Node<'p> {
 }
 
 impl Node<'_> {
+    /// The space that the node takes in its page.
+    fn bytes(&self, is_in_leaf: bool) -> usize {
+        let value_bytes = match self.flags {
+            _ if !is_in_leaf => 0,
+            HAS_OVERFLOW_VALUE => PAGE_NUMBER_BYTES,
+            _ => self.low as usize,
+        };
+        (NODE_HEADER_BYTES + self.key.len() + value_bytes).next_multiple_of(2)
+    }
+
     /// The page number of the child that this node points to. Only meaningful in a branch page.
     pub(super) fn child(&self) -> u64 {
         u64::from(self.low) | u64::from(self.flags) << 32
@@ -260,7 +282,7 @@ impl FileChecker<'_> {
         let fields = u16_at(record, TREE_FLAGS_AT).zip(u16_at(record, TREE_DEPTH_AT)).zip(u64_at(record, TREE_ROOT_AT));
         let Some(((flags, depth), root)) = fields else { return damaged(referrer, "has an incomplete tree record") };
         let expected = if kind == TreeKind::Free { HAS_NUMBERS_AS_KEYS } else { 0 };
-        if flags & TREE_FLAGS != expected || usize::from(depth) > TREE_DEPTH_MAX || (root == NO_PAGE) != (depth == 0) {
+        if flags != expected || usize::from(depth) > TREE_DEPTH_MAX || (root == NO_PAGE) != (depth == 0) {
             return damaged(referrer, "has an invalid tree record");
         }
 
@@ -301,7 +323,7 @@ impl FileChecker<'_> {
         let is_leaf = tree.depth == 1;
         let [flags, end, begin] =
             [PAGE_FLAGS_AT, NODES_END_AT, NODES_BEGIN_AT].map(|at| u16_at(page, at).unwrap_or_default());
-        if u64_at(page, 0) != Some(number) || flags & PAGE_KINDS != if is_leaf { IS_LEAF } else { IS_BRANCH } {
+        if u64_at(page, 0) != Some(number) || flags != if is_leaf { IS_LEAF } else { IS_BRANCH } {
             return damaged(number, "is not the expected page");
         }
         let end = usize::from(end);
@@ -316,6 +338,7 @@ impl FileChecker<'_> {
         *entries += if is_leaf { count as u64 } else { 0 };
 
         let mut previous = None;
+        let mut node_bytes = 0;
         for index in 0..count {
             let offset = usize::from(u16_at(page, PAGE_HEADER_BYTES + index * 2).unwrap_or_default());
             let Some(node) = node_at(page, offset, begin) else {
@@ -332,6 +355,14 @@ impl FileChecker<'_> {
                 self.check_exists(node.child(), number)?;
                 tree.add_child(node.child(), previous, child);
             }
+            node_bytes += node.bytes(is_leaf);
+        }
+
+        // When LMDB removes a node, it moves the others by that node's size. The size of a record is left to its
+        // checksum, so that the page's other records can still be salvaged.
+        let has_records = is_leaf && tree.kind == TreeKind::Records;
+        if !has_records && begin + node_bytes != self.page_bytes {
+            return damaged(number, "has nodes of wrong sizes");
         }
         Ok(())
     }
@@ -369,8 +400,7 @@ impl FileChecker<'_> {
     /// the longer version.
     fn check_long_value(&mut self, tree: &mut Tree, value: &LongValue, bytes: &[u8]) -> CheckResult {
         let LongValue { first, referrer, .. } = *value;
-        let is_overflow_page = u64_at(bytes, 0) == Some(first)
-            && u16_at(bytes, PAGE_FLAGS_AT).is_some_and(|flags| flags & PAGE_KINDS == IS_OVERFLOW);
+        let is_overflow_page = u64_at(bytes, 0) == Some(first) && u16_at(bytes, PAGE_FLAGS_AT) == Some(IS_OVERFLOW);
         let count = u32_at(bytes, OVERFLOW_PAGES_AT).map_or(0, u64::from);
         if !is_overflow_page || count < value.bytes().div_ceil(self.page_bytes as u64) {
             return damaged(first, "is not the expected page");

@@ -15,7 +15,7 @@ use kvorum_store::revision::Revision;
 use super::*;
 use crate::bolt::Walk;
 use crate::format::DataFormat;
-use crate::lmdb::{DATA_FILE, Generation, LmdbBackend, LmdbOptions, Records, Scrubbed, Shrink};
+use crate::lmdb::{DATA_FILE, ExamineError, Generation, LmdbBackend, LmdbOptions, Records, Scrubbed, Shrink};
 
 const BLOCK_BYTES: usize = 4096;
 const UNSYNCED: LmdbOptions = LmdbOptions { unsafe_no_fsync: true };
@@ -128,6 +128,76 @@ fn a_stopped_database_with_any_damage_is_refused_or_has_the_data_of_a_commit() {
         assert!(allowed.contains(&found), "trial {trial}, byte {at}");
     }
     assert!(refused.iter().all(|count| *count > 40), "{refused:?}");
+}
+
+/// Where LMDB's own structure is: the meta pages, the records of the trees, and each page's header and first node.
+fn bytes_of_structure(file: &[u8]) -> Vec<usize> {
+    let number_at = |page: &[u8], at: usize| usize::from(u16::from_le_bytes([page[at], page[at + 1]]));
+    let mut places = Vec::new();
+    for (number, page) in file.chunks_exact(BLOCK_BYTES).enumerate() {
+        let first_node = number_at(page, 16).min(BLOCK_BYTES - 8);
+        let ranges = match page.windows(TOTALS_KEY.len()).any(|key| key == TOTALS_KEY) {
+            _ if number < 2 => [0..152, 0..0],
+            true => [0..number_at(page, 12), number_at(page, 14)..BLOCK_BYTES],
+            false => [0..18, first_node..first_node + 8],
+        };
+        places.extend(ranges.into_iter().flatten().map(|at| number * BLOCK_BYTES + at));
+    }
+    places
+}
+
+/// Only damage lets a member repair itself, so no other error may keep it from starting.
+#[test]
+#[ignore = "long"]
+fn each_flipped_bit_of_the_structure_is_damage_or_harmless() {
+    let folder = tempfile::tempdir().unwrap();
+    let directory = folder.path().join("backend");
+    let path = directory.join(DATA_FILE);
+    let revision = |main| Revision::new(main, 0);
+
+    // The last commit is in each of the two meta pages in turn. Of the second file, only these pages are tried.
+    for (commits, bytes_tried) in [(2, usize::MAX), (3, 2 * BLOCK_BYTES)] {
+        std::fs::remove_dir_all(&directory).ok();
+        let backend = LmdbBackend::open(&directory, UNSYNCED).unwrap();
+        (1..=commits).for_each(|round| {
+            let value = |main| vec![1; if main % 8 == 0 { 5_000 } else { 1_000 }];
+            commit(&backend, (round * 8..round * 8 + 8).map(|main| append(main, &value(main))).collect());
+        });
+        drop(backend);
+        let whole = std::fs::read(&path).unwrap();
+
+        let places = bytes_of_structure(&whole).into_iter().filter(|at| *at < bytes_tried);
+        for (at, bit) in places.flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+            let mut bytes = whole.clone();
+            bytes[at] ^= 1 << bit;
+            std::fs::write(&path, bytes).unwrap();
+            let examined = match LmdbBackend::examine(&directory, &mut |_| {}) {
+                Ok(examined) => examined,
+                Err(ExamineError::Damaged(_)) => continue,
+                // The server tells this from a later format by the file `data-format`.
+                Err(_) if whole[..at].ends_with(format_record::KEY) => continue,
+                Err(error) => panic!("byte {at}, bit {bit}: {error}"),
+            };
+
+            let checked = contents(&examined.read_only().unwrap().unwrap()).unwrap();
+            let backend = LmdbBackend::open_examined(examined, UNSYNCED).unwrap();
+            assert!(contents(&backend.generation()).unwrap() == checked, "byte {at}, bit {bit}");
+            let remove = |main| Operation::RemoveRevision { revision: revision(main), tombstone: false };
+            commit(&backend, (8..16).map(remove).chain([append(100, b"value")]).collect());
+            assert_eq!(find_damage(&directory).unwrap(), None, "byte {at}, bit {bit}");
+        }
+    }
+}
+
+#[test]
+fn a_start_does_not_run_on_another_commit_than_it_has_checked() {
+    let folder = tempfile::tempdir().unwrap();
+    let directory = folder.path().join("backend");
+    commit(&LmdbBackend::open(&directory, UNSYNCED).unwrap(), vec![append(2, b"value")]);
+    let examined = LmdbBackend::examine(&directory, &mut |_| {}).unwrap();
+    commit(&LmdbBackend::open(&directory, UNSYNCED).unwrap(), vec![append(3, b"value")]);
+    let error = LmdbBackend::open_examined(examined, UNSYNCED).err().unwrap();
+    assert!(error.0.contains("has changed since the file was checked"), "{error}");
 }
 
 #[test]
