@@ -83,6 +83,12 @@ impl FormatError {
     }
 }
 
+/// Whether the file in the folder `member` names a format that this release can read. The file's number is raised
+/// before a database of a higher format becomes live, so such a database is then damaged, or from elsewhere.
+pub fn is_known_by_file(member: &Path) -> bool {
+    member.join(FILE).exists() && check_file(member).is_ok()
+}
+
 /// Checks that this release can read the format that the file in the folder `member` names; a missing file passes.
 /// [`crate::directory::check_format`] checks the database too.
 pub(crate) fn check_file(member: &Path) -> Result<(), FormatError> {

@@ -30,8 +30,14 @@ pub enum StoredVersionError {
 
 /// Checks that the data directory has a format that this release knows.
 pub fn check_format(config: &Config) -> Result<(), StartError> {
-    kvorum_disk::directory::check_format(&config.member_dir())
-        .map_err(|error| StartError::of(&error).caused_by(error.is_damage().then_some(DataFault::Other)))
+    let member = config.member_dir();
+    kvorum_disk::directory::check_format(&member).map_err(|error| {
+        let fault = match kvorum_disk::format::is_known_by_file(&member) {
+            true => Some(DataFault::Database),
+            false => error.is_damage().then_some(DataFault::Other),
+        };
+        StartError::of(&error).caused_by(fault)
+    })
 }
 
 /// Checks that the database was written by this release or an older one, before anything in it is changed. Errors

@@ -123,6 +123,27 @@ fn a_member_whose_database_file_is_missing_is_repaired() {
 }
 
 #[test]
+fn a_flipped_digit_of_the_data_format_is_repaired() {
+    run(async {
+        for (file, before) in [("data-format", ""), ("backend/data.mdb", "kvorum-data-format")] {
+            let mut cluster = cluster_with(&[REPAIR]).await;
+            let member = &mut cluster.members[0];
+            member.stop();
+            let path = data(member).join("member").join(file);
+            let mut bytes = std::fs::read(&path).expect("it exists");
+            for at in 0..bytes.len() {
+                if bytes[at] == b'2' && bytes[..at].ends_with(before.as_bytes()) {
+                    bytes[at] = b'3';
+                }
+            }
+            std::fs::write(path, bytes).expect("it is writable");
+            member.launch().expect("it starts");
+            assert_replaced(member).await;
+        }
+    });
+}
+
+#[test]
 fn a_second_repair_within_a_day_waits_for_the_operator() {
     run(async {
         let mut cluster = cluster_with(&[REPAIR]).await;
