@@ -46,6 +46,9 @@ pub struct Standing {
     pub confirmed: BTreeMap<MemberId, LogIndex>,
     /// Where its latest terms began. Each row has the term, its first index, its nonce and the previous term.
     pub terms: Vec<[u64; 4]>,
+    /// The last committed entry of its latest terms. These come from its log, so they are known even if a crash has
+    /// lost the record of where the next term began.
+    pub term_ends: Vec<Position>,
     /// The members whose removal it has applied.
     pub removed: BTreeSet<MemberId>,
     /// Set while the member stays out of raft because its disk is an older copy.
@@ -106,6 +109,7 @@ impl Standing {
             term: consensus.term(),
             last: consensus.last_position(),
             committed: Position { index, term: consensus.term_of_entry(index).unwrap_or_default() },
+            term_ends: consensus.committed_term_ends(),
             ..Self::of_history(consensus.id(), &consensus.history())
         }
     }
@@ -121,7 +125,8 @@ impl Standing {
         let Position { index, term } = other.committed;
         let shares_term = other.terms.iter().any(|row @ [begun, ..]| *begun == term.0 && self.terms.contains(row));
         let ended_later = self.terms.iter().any(|[_, first, _, previous]| *previous == term.0 && *first > index.0);
-        shares_term && (ended_later || (self.committed.term == term && self.committed.index >= index))
+        let reaches_entry = |end: &Position| end.term == term && end.index >= index;
+        shares_term && (ended_later || reaches_entry(&self.committed) || self.term_ends.iter().any(reaches_entry))
     }
 
     /// The index up to which `other` knows this member to have confirmed entries, if this member's log lacks some of

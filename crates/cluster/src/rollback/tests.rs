@@ -165,6 +165,20 @@ fn a_member_is_replaced_only_if_the_quorum_is_known_to_have_its_entries() {
     assert_eq!(has_forgotten_the_term, Step::Wait(Obstacle::Unproven));
 }
 
+#[test]
+fn the_log_proves_the_entries_when_the_record_of_the_next_term_is_lost() {
+    let step_with_ends = |term_ends| {
+        step_after(|_, third| {
+            third.is_current = true;
+            let terms = vec![[2, 5, 22, 1], [4, 27, 44, 3]];
+            *of(third) = Standing { terms, term_ends, ..standing(3, 4, 30, false) };
+        })
+    };
+    let end = |index| vec![Position { index: LogIndex(index), term: Term(2) }];
+    assert_eq!(step_with_ends(end(10)), Step::Replace);
+    assert_eq!(step_with_ends(end(9)), Step::Wait(Obstacle::Unproven));
+}
+
 /// A leader may crash before anybody has recorded its term, and a copy may lack the record of its last term.
 #[test]
 fn among_members_of_kvorum_no_record_of_a_term_is_needed() {

@@ -10,6 +10,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::Consensus;
 use super::log_comparison::log_of_candidate;
+use crate::limits::TERM_STARTS_MAX;
 
 /// What stands in for the entries and votes that a member has forgotten. The default changes nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,6 +36,21 @@ impl Consensus {
     /// The last entry of the log.
     pub fn last_position(&self) -> Position {
         Position { index: self.last_index(), term: Term(self.raw.raft.raft_log.last_term()) }
+    }
+
+    /// The last committed entry of each of the latest terms that the log in memory reaches, newest first.
+    pub fn committed_term_ends(&self) -> Vec<Position> {
+        let position = |index| Some(Position { index, term: self.term_of_entry(index)? });
+        let end_of_previous_term = |end: &Position| {
+            // Search for the term's first entry, which lies in `low + 1..=high`.
+            let (mut low, mut high) = (0, end.index.0);
+            while high - low > 1 {
+                let middle = low.midpoint(high);
+                *if self.term_of_entry(LogIndex(middle)) == Some(end.term) { &mut high } else { &mut low } = middle;
+            }
+            position(LogIndex(low))
+        };
+        std::iter::successors(position(self.commit_index()), end_of_previous_term).take(TERM_STARTS_MAX).collect()
     }
 
     /// Whether the message could help to elect a leader that lacks the newest log. Once this member has that log
