@@ -151,7 +151,7 @@ pub struct Consensus {
     rounds: Rounds,
     history: KnownHistory,
     floor: VotingFloor,
-    /// Set from a restart until this member knows a leader.
+    /// Set from a restart until this member has caught up with a leader.
     log_comparison: Option<log_comparison::LogComparison>,
     leaders_claim: stale_tail::LeadersClaim,
     /// On the leader: the flow control of appends, by follower id.
@@ -359,9 +359,7 @@ impl Consensus {
         self.learn_history(&message);
         let Some(message) = self.force_snapshot(message) else { return Ok(()) };
         let message = to_raft_message(self.limit_heartbeat(message), kind);
-        if let Some(message) = self.delay_for_log_comparison(message) {
-            self.step_checked(message);
-        }
+        self.step_after_log_comparison(message);
         Ok(())
     }
 

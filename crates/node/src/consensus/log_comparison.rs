@@ -1,13 +1,13 @@
-//! Lets a member that has just restarted compare logs with the other voters before it helps to elect a leader.
+//! Lets a member that has just restarted compare its log and term with the other voters' before it supports a leader.
 //!
 //! A disk can lose the last writes without a trace, so the member may have confirmed entries that it no longer has.
 //! Suppose that A and B store a write while C is down, and that B's disk then loses it. Raft would let B and C elect a
-//! leader without the write, although A still has it. So B asks all voters about their logs, and lets the one with the
-//! newest log go first.
+//! leader without the write, although A still has it. So B asks the voters about their logs, and lets the one with the
+//! newest log go first. B may also have forgotten a term, and so asks for theirs before it follows a leader.
 //!
 //! The questions are pre-votes, which change nothing at their recipient, and which etcd answers too. The member only
-//! delays messages, as a network may, so Raft's safety is not affected. Its patience is limited, because the cluster
-//! must survive a voter that is down or cannot win.
+//! delays and drops messages, as a network may, so Raft's safety is not affected. Its patience is limited, because the
+//! cluster must survive a voter that is down or cannot win.
 
 use std::collections::BTreeMap;
 
@@ -16,103 +16,164 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::Consensus;
 
-/// How many election timeouts the member waits for a voter that has not answered. A running voter ignores pre-votes for
-/// one timeout after its leader's last heartbeat.
-const TIMEOUTS_FOR_SILENT_VOTER: usize = 2;
+/// A running voter without a leader campaigns at least once in this many election timeouts. An election waits this long
+/// for a voter that is silent.
+const TIMEOUTS_BETWEEN_CAMPAIGNS: usize = 2;
 
-/// How many election timeouts the member waits for a voter with a newer log. That voter campaigns at least once in two
-/// timeouts.
+/// How many election timeouts an election waits for a voter with a newer log to win.
 const TIMEOUTS_FOR_NEWER_LOG: usize = 5;
 
+/// A leader waits for a silent voter only for this fraction of an election timeout, so that it does not step down.
+const TIMEOUT_DIVISOR_FOR_LEADER: usize = 3;
+
+#[derive(Default)]
 pub(super) struct LogComparison {
-    /// What the other members have revealed about their logs.
-    logs: BTreeMap<MemberId, KnownLog>,
-    /// Counted from the first message in `logs`, so that time alone uses up no patience; until then, from the start.
-    ticks: usize,
-    /// The messages that wait. Each sender has at most one of each type.
+    /// Ticks since the start.
+    now: usize,
+    /// The members that were heard since this member last had a leader.
+    peers: BTreeMap<MemberId, Peer>,
+    /// When a leader, or a candidate that has won its pre-vote, was last heard.
+    claimed_at: Option<usize>,
+    /// For how many ticks in a row others have needed this member. Time in a minority uses up no patience.
+    waited: usize,
+    /// The messages of elections that wait. Each sender has at most one of each type.
     delayed: Vec<Message>,
     /// The configured `--pre-vote`. During the comparison the member always uses pre-votes, so that it raises no term.
     pre_vote: bool,
 }
 
-#[derive(Clone, Copy)]
-enum KnownLog {
-    /// The log ends at this position or earlier.
-    AtMost(Position),
-    /// The member has refused a pre-vote, so its log may be newer than any other.
-    Newer,
+struct Peer {
+    heard_at: usize,
+    /// The peer's log ends here or earlier. `None` if it may be newer than any other.
+    log_end: Option<Position>,
 }
 
 impl Consensus {
-    /// Begins the comparison. Must be called at every start on existing data. The comparison ends once this member
-    /// knows a leader.
+    /// Begins the comparison. Must be called at every start on existing data. The comparison ends once this member has
+    /// an entry of its leader's term, and with that all entries that earlier leaders have committed.
     pub fn compare_logs_before_voting(&mut self) {
         let pre_vote = std::mem::replace(&mut self.raw.raft.pre_vote, true);
-        self.log_comparison = Some(LogComparison { logs: BTreeMap::new(), ticks: 0, delayed: Vec::new(), pre_vote });
+        self.log_comparison = Some(LogComparison { pre_vote, ..LogComparison::default() });
     }
 
-    /// Returns the message if raft may see it now, and otherwise keeps it for later.
-    pub(super) fn delay_for_log_comparison(&mut self, message: Message) -> Option<Message> {
-        self.end_log_comparison_if_led();
-        let own = self.last_position();
-        let Some(comparison) = &mut self.log_comparison else { return Some(message) };
-
-        comparison.learn(&message, own);
-        if self.could_overlook_newer_log(&message) {
-            let delayed = &mut self.log_comparison.as_mut()?.delayed;
-            delayed.retain(|earlier| (earlier.from, earlier.msg_type) != (message.from, message.msg_type));
-            delayed.push(message);
-            return None;
+    /// Passes raft the message, unless it must wait for the comparison.
+    pub(super) fn step_after_log_comparison(&mut self, message: Message) {
+        self.follow_leader_in_log_comparison();
+        if self.log_comparison.is_none() || self.has_live_leader() {
+            return self.step_checked(message);
         }
-        Some(message)
+
+        self.learn_from(&message);
+        match message.msg_type {
+            MessageType::MsgHeartbeat | MessageType::MsgAppend if self.could_overlook_newer_term() => {}
+            // This may answer a question about the term, and must not end a campaign of this member.
+            MessageType::MsgRequestPreVoteResponse if message.reject && Term(message.term) <= self.term() => {}
+            _ => self.step_or_delay(message),
+        }
     }
 
-    /// Asks the other voters again, and passes raft the delayed messages that need not wait any longer.
     pub(super) fn tick_log_comparison(&mut self) {
-        self.end_log_comparison_if_led();
+        self.follow_leader_in_log_comparison();
+        let interval = TIMEOUTS_BETWEEN_CAMPAIGNS * self.election_ticks;
+        let hears_quorum = self.hears_quorum();
         let Some(comparison) = &mut self.log_comparison else { return };
-        comparison.ticks += 1;
-        let is_asking = comparison.ticks < TIMEOUTS_FOR_SILENT_VOTER * self.election_ticks;
+        let is_needed = hears_quorum || comparison.claimed_at.is_some_and(|at| comparison.now - at < interval);
+        comparison.now += 1;
+        comparison.waited = if is_needed { comparison.waited + 1 } else { 0 };
+        let is_asking = comparison.now < interval || (1..interval).contains(&comparison.waited);
 
         // This member's own campaign goes first. If it also helped another one, the two would split the vote.
         let mut delayed = std::mem::take(&mut comparison.delayed);
         delayed.sort_by_key(|message| message.msg_type != MessageType::MsgRequestPreVoteResponse);
-        for message in delayed {
-            match (self.could_overlook_newer_log(&message), &mut self.log_comparison) {
-                (true, Some(comparison)) => comparison.delayed.push(message),
-                _ => self.step_checked(message),
-            }
-        }
+        delayed.into_iter().for_each(|message| self.step_or_delay(message));
 
-        if is_asking && self.raw.raft.promotable() && !self.must_not_campaign_yet() {
-            self.ask_for_logs();
+        if is_asking && !self.has_live_leader() && self.raw.raft.promotable() && !self.must_not_campaign_yet() {
+            self.ask_voters();
         }
     }
 
-    /// Drops the delayed messages too: they belong to elections that are over.
-    fn end_log_comparison_if_led(&mut self) {
-        if self.leader().is_some()
-            && let Some(comparison) = self.log_comparison.take()
-        {
-            self.raw.raft.pre_vote = comparison.pre_vote;
+    /// Ends the comparison if this member has caught up with its leader. Until then, a leader only makes the comparison
+    /// begin anew, in case that leader fails.
+    fn follow_leader_in_log_comparison(&mut self) {
+        let Some(LogComparison { now, pre_vote, .. }) = self.log_comparison else { return };
+        if !self.has_live_leader() {
+            return;
+        }
+        if self.last_position().term == self.term() {
+            self.raw.raft.pre_vote = pre_vote;
+            self.log_comparison = None;
+        } else {
+            self.log_comparison = Some(LogComparison { now, pre_vote, ..LogComparison::default() });
         }
     }
 
-    /// Sends a pre-vote to each other voter, without becoming a candidate. Its answer says whether that voter's log is
-    /// newer, and a voter that has restarted too learns where this log ends.
-    fn ask_for_logs(&mut self) {
+    /// Sends pre-votes to the other voters, without becoming a candidate.
+    ///
+    /// The answer to a pre-vote for the next term says whether the voter's log is newer. A voter that follows a leader
+    /// ignores that request, but answers one for the present term with its own term.
+    fn ask_voters(&mut self) {
         let own = self.last_position();
         let request = Message {
             msg_type: MessageType::MsgRequestPreVote,
             from: self.id().0,
-            term: self.term().0 + 1,
             log_term: own.term.0,
             index: own.index.0,
             ..Message::default()
         };
+
+        let term = self.term().0;
         for voter in self.other_voters() {
-            self.raw.raft.msgs.push(Message { to: voter.0, ..request.clone() });
+            self.raw.raft.msgs.push(Message { to: voter.0, term: term + 1, ..request.clone() });
+            if self.peer(voter).is_none() && term > 0 {
+                self.raw.raft.msgs.push(Message { to: voter.0, term, ..request.clone() });
+            }
         }
+    }
+
+    /// Notes what the message reveals about its sender.
+    fn learn_from(&mut self, message: &Message) {
+        let sender = MemberId(message.from);
+        let known = self.peer(sender).and_then(|peer| peer.log_end);
+        let (log_end, is_claim) = match message.msg_type {
+            MessageType::MsgRequestPreVote => (Some(log_of_candidate(message)), false),
+            MessageType::MsgRequestVote => (Some(log_of_candidate(message)), true),
+            MessageType::MsgRequestPreVoteResponse if message.reject => (known, false),
+            MessageType::MsgRequestPreVoteResponse => (known.or(Some(self.last_position())), false),
+            MessageType::MsgHeartbeat | MessageType::MsgAppend => (None, true),
+            _ => return,
+        };
+
+        let Some(comparison) = &mut self.log_comparison else { return };
+        comparison.peers.insert(sender, Peer { heard_at: comparison.now, log_end });
+        if is_claim {
+            comparison.claimed_at = Some(comparison.now);
+        }
+
+        // A voter that has restarted too may delay its answers, but its own questions show its term.
+        let senders_term = Term(message.term - 1);
+        let is_question = message.msg_type == MessageType::MsgRequestPreVote;
+        if is_question && senders_term > self.term() && self.voters().contains(&sender) {
+            self.raw.raft.become_follower(senders_term.0, raft::INVALID_ID);
+            self.follow_term_and_role();
+        }
+    }
+
+    fn step_or_delay(&mut self, message: Message) {
+        let must_wait = self.could_overlook_newer_log(&message);
+        match &mut self.log_comparison {
+            Some(LogComparison { delayed, .. }) if must_wait => {
+                delayed.retain(|earlier| (earlier.from, earlier.msg_type) != (message.from, message.msg_type));
+                delayed.push(message);
+            }
+            _ => self.step_checked(message),
+        }
+    }
+
+    /// Whether a leader must wait, because a silent voter may know that it was deposed.
+    fn could_overlook_newer_term(&self) -> bool {
+        let patience = self.election_ticks / TIMEOUT_DIVISOR_FOR_LEADER;
+        self.log_comparison.as_ref().is_some_and(|comparison| comparison.waited <= patience)
+            && self.are_too_many_silent()
     }
 
     /// Whether the message helps a candidate, this member included, although a voter that is still waited for may have
@@ -120,43 +181,42 @@ impl Consensus {
     fn could_overlook_newer_log(&self, message: &Message) -> bool {
         let Some(comparison) = &self.log_comparison else { return false };
         let candidate = match message.msg_type {
+            // The candidate may reach voters that this member does not. Only its request for a real vote shows that.
+            MessageType::MsgRequestPreVote if !self.hears_quorum() => return false,
             MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => log_of_candidate(message),
             MessageType::MsgRequestPreVoteResponse if !message.reject => self.last_position(),
             _ => return false,
         };
 
-        let timeouts = comparison.ticks / self.election_ticks;
-        self.other_voters().iter().any(|voter| match comparison.logs.get(voter) {
-            None => timeouts < TIMEOUTS_FOR_SILENT_VOTER,
-            Some(KnownLog::AtMost(end)) if !candidate.is_older_than(*end) => false,
-            Some(_) => timeouts < TIMEOUTS_FOR_NEWER_LOG,
-        })
+        let timeouts = comparison.waited / self.election_ticks;
+        let may_be_newer = |peer: &Peer| peer.log_end.is_none_or(|end| candidate.is_older_than(end));
+        (timeouts < TIMEOUTS_BETWEEN_CAMPAIGNS && self.are_too_many_silent())
+            || (timeouts < TIMEOUTS_FOR_NEWER_LOG && comparison.peers.values().any(may_be_newer))
+    }
+
+    /// Whether the silent voters and this member are a majority, so that they alone may have seen a write or a term.
+    fn are_too_many_silent(&self) -> bool {
+        self.is_majority_with(|voter| self.peer(voter).is_none())
+    }
+
+    fn hears_quorum(&self) -> bool {
+        let Some(LogComparison { now, .. }) = self.log_comparison else { return false };
+        let is_recent = |peer: &Peer| now - peer.heard_at < TIMEOUTS_BETWEEN_CAMPAIGNS * self.election_ticks;
+        self.is_majority_with(|voter| self.peer(voter).is_some_and(is_recent))
+    }
+
+    /// Whether this member and the other voters that `counts` accepts are a majority.
+    fn is_majority_with(&self, counts: impl Fn(MemberId) -> bool) -> bool {
+        let voters = self.voters();
+        voters.iter().filter(|voter| **voter == self.id() || counts(**voter)).count() > voters.len() / 2
+    }
+
+    fn peer(&self, member_id: MemberId) -> Option<&Peer> {
+        self.log_comparison.as_ref()?.peers.get(&member_id)
     }
 
     fn other_voters(&self) -> Vec<MemberId> {
         self.voters().into_iter().filter(|voter| *voter != self.id()).collect()
-    }
-}
-
-impl LogComparison {
-    /// Notes what the message reveals about its sender's log. `own` is where this member's log ends.
-    fn learn(&mut self, message: &Message, own: Position) {
-        let sender = MemberId(message.from);
-        let log = match (message.msg_type, self.logs.get(&sender)) {
-            (MessageType::MsgRequestPreVote | MessageType::MsgRequestVote, _) => {
-                KnownLog::AtMost(log_of_candidate(message))
-            }
-            // A response says less than the sender's own request.
-            (MessageType::MsgRequestPreVoteResponse, Some(KnownLog::AtMost(_))) => return,
-            (MessageType::MsgRequestPreVoteResponse, _) if message.reject => KnownLog::Newer,
-            (MessageType::MsgRequestPreVoteResponse, _) => KnownLog::AtMost(own),
-            _ => return,
-        };
-
-        if self.logs.is_empty() {
-            self.ticks = 0;
-        }
-        self.logs.insert(sender, log);
     }
 }
 

@@ -153,6 +153,7 @@ struct Cluster {
     applied: Vec<Vec<LogEntry>>,
     snapshots: Vec<Option<SnapshotPosition>>,
     isolated: Vec<u64>,
+    drops_appends: bool,
     /// Members whose disk hangs. Their writes are in `unfinished_writes`, as member id and number.
     slow: Vec<u64>,
     unfinished_writes: Vec<(u64, u64)>,
@@ -178,6 +179,7 @@ impl Cluster {
             applied: vec![Vec::new(); 3],
             snapshots: vec![None; 3],
             isolated: Vec::new(),
+            drops_appends: false,
             slow: Vec::new(),
             unfinished_writes: Vec::new(),
             snapshot_messages: Vec::new(),
@@ -223,12 +225,24 @@ impl Cluster {
             for message in messages {
                 let from = message.from.unwrap_or(0);
                 let to = message.to.unwrap_or(0);
+                let is_dropped = self.drops_appends && message.r#type() == raftpb::MessageType::MsgApp;
                 if message.snapshot.is_some() {
                     self.snapshot_messages.push(message);
-                } else if !self.isolated.contains(&from) && !self.isolated.contains(&to) {
+                } else if !is_dropped && !self.isolated.contains(&from) && !self.isolated.contains(&to) {
                     self.member(to).handle_message(message).expect("our own messages are valid");
                 }
             }
+        }
+    }
+
+    /// What the member `id` would start from if it restarted now.
+    fn restart_of(&mut self, id: u64) -> Start {
+        Start::Restart {
+            hard_state: self.member(id).hard_state(),
+            conf_state: self.member(id).conf_state(),
+            snapshot: Default::default(),
+            entries: self.logs[usize::try_from(id - 1).expect("small")].clone(),
+            applied: self.member(id).applied_index(),
         }
     }
 
@@ -276,13 +290,7 @@ fn any_member_takes_proposals_and_reads() {
 /// Member 1 has stored a write with member 2 alone. Member 2 has then restarted without it, and member 3 is back.
 fn cluster_with_forgotten_write(seed: u64, pre_vote: bool) -> Cluster {
     let mut cluster = Cluster::new();
-    let start = Start::Restart {
-        hard_state: cluster.member(2).hard_state(),
-        conf_state: cluster.member(2).conf_state(),
-        snapshot: Default::default(),
-        entries: cluster.logs[1].clone(),
-        applied: cluster.member(2).applied_index(),
-    };
+    let start = cluster.restart_of(2);
     cluster.isolated = vec![3];
     cluster.propose(1, 1);
     assert_eq!(cluster.applied[0].last().expect("an entry").data, "1/0");
@@ -344,6 +352,87 @@ fn a_restarted_member_waits_five_election_timeouts_for_a_newer_log_that_does_not
         let ticks = cluster.ticks_until_led(2);
         assert!((50..=70).contains(&ticks), "seed {seed}: {ticks}");
     }
+}
+
+#[test]
+fn a_restarted_member_waits_anew_after_a_time_without_a_quorum() {
+    for seed in 0..50 {
+        let mut cluster = cluster_with_forgotten_write(seed, true);
+        cluster.isolated = vec![1];
+        cluster.member(2).tick();
+        cluster.run();
+        cluster.isolated = vec![1, 3];
+        (0..100).for_each(|_| cluster.tick_all());
+        cluster.isolated = vec![1];
+        assert!(cluster.ticks_until_led(2) >= 20, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_restarted_member_keeps_comparing_until_it_has_caught_up() {
+    for seed in 0..50 {
+        let mut cluster = cluster_with_forgotten_write(seed, true);
+        cluster.isolated.clear();
+        cluster.drops_appends = true;
+        cluster.ticks_until_led(2);
+        assert_eq!(cluster.member(2).leader(), Some(MemberId(1)));
+
+        // The leader fails before it has sent any entry.
+        cluster.drops_appends = false;
+        cluster.isolated = vec![1];
+        let term = cluster.member(2).term();
+        (0..28).for_each(|_| cluster.tick_all());
+        assert_eq!(cluster.member(2).term(), term, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_restarted_member_that_has_forgotten_a_term_confirms_no_deposed_leader() {
+    let mut cluster = Cluster::new();
+    let start = cluster.restart_of(2);
+    cluster.isolated = vec![1];
+    [2, 3].into_iter().for_each(|id| cluster.member(id).report_gone(MemberId(1)));
+    cluster.member(2).campaign();
+    cluster.run();
+    assert_eq!(cluster.member(3).leader(), Some(MemberId(2)));
+
+    let config = ConsensusConfig { member_id: MemberId(2), election_ticks: 10, pre_vote: true, seed: 1 };
+    cluster.members[1] = Consensus::new(&config, start).expect("a valid start");
+    cluster.member(2).compare_logs_before_voting();
+
+    // The old leader reaches member 2 before member 3 does.
+    cluster.isolated = vec![3];
+    assert_eq!(cluster.member(1).read_index(9), ReadIndex::Pending);
+    cluster.run();
+    assert!(cluster.member(1).take_read_states().is_empty());
+
+    cluster.isolated = vec![1];
+    cluster.member(2).tick();
+    cluster.run();
+    assert_eq!(cluster.member(2).term(), cluster.member(3).term());
+}
+
+#[test]
+fn a_leader_keeps_its_place_when_its_only_running_follower_restarts() {
+    let mut cluster = Cluster::new();
+    let config = ConsensusConfig { member_id: MemberId(2), election_ticks: 10, pre_vote: true, seed: 1 };
+    cluster.members[1] = Consensus::new(&config, cluster.restart_of(2)).expect("a valid start");
+    cluster.member(2).compare_logs_before_voting();
+    cluster.isolated = vec![3];
+    let term = cluster.member(1).term();
+    assert!(cluster.ticks_until_led(2) <= 5);
+    (0..30).for_each(|_| cluster.tick_all());
+    assert_eq!((cluster.member(1).role(), cluster.member(1).term()), (Role::Leader, term));
+}
+
+#[test]
+fn the_ends_of_the_committed_terms_are_found_in_the_log() {
+    let mut cluster = Cluster::new();
+    cluster.propose(1, 9);
+    cluster.member(1).transfer_leader(MemberId(2));
+    cluster.run();
+    let ends = cluster.member(3).committed_term_ends();
+    assert_eq!(ends.iter().map(|end| (end.term.0, end.index.0)).collect::<Vec<_>>(), [(3, 14), (2, 13), (1, 3)]);
 }
 
 #[test]
