@@ -473,6 +473,11 @@ impl Generation {
         Ok(())
     }
 
+    /// Makes the last commit the one that a damaged file falls back to. Call this after a change that no log can repeat.
+    pub fn repeat_commit(&self) -> Result<(), BackendError> {
+        self.trees.repeat_commit(&self.environment).map_err(|error| self.error("write", error))
+    }
+
     /// Commits `batch`. Returns the total size of the used pages, and the total size of the records, after the commit.
     fn write(&self, batch: &CommitBatch) -> Result<(u64, u64), heed::Error> {
         let mut writing = self.trees.write(&self.environment)?;
@@ -530,7 +535,7 @@ fn check_and_count(file: PathBuf, report: &mut dyn FnMut(OpenStep<'_>)) -> Resul
 
     let Some(damage) = damage else { return Ok(bytes) };
     let salvage = match damage.flaw {
-        Flaw::Page { .. } | Flaw::Names => "",
+        Flaw::Page { .. } | Flaw::Names | Flaw::Incomplete => "",
         _ => ". Without a backup, `kvorumutl verify --salvage` saves all records that are intact",
     };
     Err(ExamineError::Damaged(format!("{damage}. Nothing was changed. {}{salvage}", crate::REPLACE)))

@@ -89,6 +89,7 @@ impl NewMember {
     pub(super) fn complete(&self, generation: Generation, paths: &MemberPaths, origin: Origin) -> Result<(), Failure> {
         let cluster = NewCluster { founders: &self.initial_members };
         cluster.rewrite_database(&generation).map_err(|error| to_failure(&error))?;
+        generation.repeat_commit().map_err(|error| to_failure(&error))?;
         let database = generation.path();
         drop(generation);
         let synced = RealFileSystem.open(&database, OpenMode::ReadWrite).and_then(|file| file.sync_all());

@@ -341,6 +341,7 @@ pub(super) fn import_with_progress(
     // The import's commits are not synced, since an incomplete environment is never used.
     let environment = open_environment(directory, LmdbOptions { unsafe_no_fsync: true }).map_err(fail)?;
     let trees = Trees::create(&environment, DataFormat::Checksums).map_err(fail)?;
+    trees.begin_copy(&environment).map_err(fail)?;
     let copy = environment.try_clone_inner_file().map_err(fail)?;
 
     let mut import = Import {
@@ -370,6 +371,7 @@ pub(super) fn import_with_progress(
     })?;
     let record_bytes = import.record_bytes;
     let digest = import.finish()?;
+    trees.end_copy(&environment).map_err(fail)?;
 
     // Make the copy durable, and reopen it with the caller's options.
     if !options.unsafe_no_fsync {

@@ -29,6 +29,8 @@ pub enum Flaw {
     Bucket { name: &'static str },
     /// The stored totals, the format number or the name of a tree is damaged.
     Names,
+    /// The file has fallen back to a commit from the time when it was being filled with a copy.
+    Incomplete,
     /// LMDB or the disk reported this error.
     Unreadable(String),
 }
@@ -53,6 +55,7 @@ impl fmt::Display for Flaw {
             Self::Record { record } => write!(formatter, "{record} does not match its checksum"),
             Self::Bucket { name } => write!(formatter, "bucket {name} lacks records, or has outdated ones"),
             Self::Names => write!(formatter, "the list of buckets and their checksums is invalid"),
+            Self::Incomplete => write!(formatter, "it has only a part of the data that were copied into it"),
             Self::Unreadable(error) => write!(formatter, "it cannot be read ({error})"),
         }
     }

@@ -278,6 +278,7 @@ impl LmdbBackend {
         };
         let built = import_with_progress(file, &temporary, options, report).and_then(|generation| {
             check(&generation).map_err(ExchangeError::Unstorable)?;
+            generation.repeat_commit()?;
             // This is the last reference, so dropping it closes the environment.
             drop(generation);
             Ok(write_mark(&temporary, TAKEN_OVER_MARK)?)

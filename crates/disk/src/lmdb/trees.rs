@@ -20,6 +20,10 @@ const CORRUPTED: heed::Error = heed::Error::Mdb(MdbError::Corrupted);
 
 const REVISIONS: Tree = Tree::Bucket(Bucket::Key);
 
+/// A record in LMDB's unnamed database while the environment is being filled with a copy. Each of the copy's commits is
+/// valid in itself, so without this record a damaged file could fall back to a part of the data unnoticed.
+pub(super) const INCOMPLETE_KEY: &[u8] = b"kvorum-incomplete";
+
 /// The handles of an environment's trees.
 pub(super) struct Trees {
     /// The named databases, in the order of [`Tree::all`].
@@ -77,6 +81,28 @@ impl Trees {
         // LMDB keeps database handles open only if the transaction that opened them commits.
         transaction.commit()?;
         Ok(Ok(Self { databases, names, format, committed: Mutex::default() }))
+    }
+
+    /// Marks the commits from now on as parts of a copy, until [`Self::end_copy`].
+    pub(super) fn begin_copy(&self, environment: &Env<WithoutTls>) -> heed::Result<()> {
+        let mut writing = self.write(environment)?;
+        self.names.put(&mut writing.transaction, INCOMPLETE_KEY, &[])?;
+        writing.commit()
+    }
+
+    pub(super) fn end_copy(&self, environment: &Env<WithoutTls>) -> heed::Result<()> {
+        let mut writing = self.write(environment)?;
+        self.names.delete(&mut writing.transaction, INCOMPLETE_KEY)?;
+        writing.commit()?;
+        self.repeat_commit(environment)
+    }
+
+    /// Commits the same data again, so that both of LMDB's meta pages describe them.
+    pub(super) fn repeat_commit(&self, environment: &Env<WithoutTls>) -> heed::Result<()> {
+        let mut writing = self.write(environment)?;
+        // LMDB skips a commit without any write.
+        self.names.put(&mut writing.transaction, format_record::KEY, self.format.number().to_string().as_bytes())?;
+        writing.commit()
     }
 
     pub(super) fn database(&self, tree: Tree) -> BucketDatabase {

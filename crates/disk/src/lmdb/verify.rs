@@ -13,6 +13,7 @@ use super::damage::{CheckError, Met, Metas, check_trees};
 use super::finding::{Damage, Flaw};
 use super::format_record;
 use super::sweep::ReadAt;
+use super::trees::INCOMPLETE_KEY;
 use super::truncation::live_file;
 use crate::DiskError;
 
@@ -87,6 +88,7 @@ impl Verifier<'_> {
     fn take(&mut self, met: Met<'_>) {
         let state = &mut self.state;
         match met {
+            Met::Name { key: INCOMPLETE_KEY, .. } => self.report(Flaw::Incomplete),
             Met::Name { key, value } => {
                 if key == format_record::KEY {
                     state.format_number = Some(value.to_vec());
@@ -125,7 +127,7 @@ impl Verifier<'_> {
     /// Compares the records that were seen with the stored totals. Returns the first flaw of the whole verification.
     fn finish(mut self, expected: Option<Totals>) -> Option<Flaw> {
         if !self.state.has_checksums {
-            return None;
+            return self.state.first_flaw;
         }
 
         let stored = self.state.stored_totals.as_deref().and_then(Totals::decode);

@@ -189,6 +189,42 @@ fn each_flipped_bit_of_the_structure_is_damage_or_harmless() {
     }
 }
 
+/// The log would be replayed onto a part of the keys, because the bucket with the applied index is copied last.
+#[test]
+fn a_copy_never_falls_back_to_a_part_of_its_data() {
+    for is_import in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut directory = folder.path().join("backend");
+        let backend = Arc::new(LmdbBackend::open(&directory, UNSYNCED).unwrap());
+        (1..=10).for_each(|round| random_commit(&*backend, round, &mut Random::new(5)));
+        let whole = contents(&backend.generation()).unwrap();
+        if is_import {
+            directory = folder.path().join("imported");
+            crate::lmdb::import(&*backend.generation(), &directory, UNSYNCED).unwrap();
+        } else {
+            defragment(&backend, DataFormat::Checksums).unwrap();
+        }
+        drop(backend);
+
+        // Make the older meta page the newer one. Byte 144 begins a meta page's commit number.
+        let path = live_file(&directory).unwrap().unwrap();
+        let mut bytes = std::fs::read(&path).unwrap();
+        let older = [144, BLOCK_BYTES + 144].into_iter().min_by_key(|at| bytes[*at]).unwrap();
+        bytes[older] += 2;
+        std::fs::write(&path, bytes).unwrap();
+        assert!(contents(&LmdbBackend::open(&directory, UNSYNCED).unwrap().generation()).unwrap() == whole);
+    }
+}
+
+#[test]
+fn an_unfinished_copy_is_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let directory = folder.path().join("backend");
+    let generation = LmdbBackend::open(&directory, UNSYNCED).unwrap().generation();
+    generation.trees.begin_copy(&generation.environment).unwrap();
+    assert_eq!(find_damage(&directory).unwrap().map(|damage| damage.flaw), Some(Flaw::Incomplete));
+}
+
 #[test]
 fn a_start_does_not_run_on_another_commit_than_it_has_checked() {
     let folder = tempfile::tempdir().unwrap();
