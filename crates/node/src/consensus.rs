@@ -151,7 +151,7 @@ pub struct Consensus {
     rounds: Rounds,
     history: KnownHistory,
     floor: VotingFloor,
-    /// Set from a restart until this member has caught up with a leader.
+    /// Set from the start until this member has caught up with a leader.
     log_comparison: Option<log_comparison::LogComparison>,
     leaders_claim: stale_tail::LeadersClaim,
     /// On the leader: the flow control of appends, by follower id.

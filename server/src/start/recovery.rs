@@ -133,9 +133,7 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         _ => None,
     };
     consensus.resume_after_rollback(resumption.as_ref().map(Resumption::floor).unwrap_or_default());
-    if is_restart {
-        consensus.compare_logs_before_voting();
-    }
+    consensus.compare_logs_before_voting();
     let history = resume_history(config, &file_system, is_restart, &mut consensus, &reader)?;
 
     // Give each stored lease a timer, and collect the settings of the replica.

@@ -49,8 +49,9 @@ struct Peer {
 }
 
 impl Consensus {
-    /// Begins the comparison. Must be called at every start on existing data. The comparison ends once this member has
-    /// an entry of its leader's term, and with that all entries that earlier leaders have committed.
+    /// Begins the comparison. Must be called at every start, the first too: an empty disk may have lost everything. The
+    /// comparison ends once this member has an entry of its leader's term, and with that all that earlier leaders have
+    /// committed.
     pub fn compare_logs_before_voting(&mut self) {
         let pre_vote = std::mem::replace(&mut self.raw.raft.pre_vote, true);
         self.log_comparison = Some(LogComparison { pre_vote, ..LogComparison::default() });

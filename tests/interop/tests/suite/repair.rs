@@ -321,6 +321,35 @@ fn a_write_that_one_disk_has_forgotten_survives_at_a_running_member() {
     });
 }
 
+/// The member founds its cluster again, because the others are down, and etcd does not tell it of its loss.
+#[test]
+fn an_emptied_founder_lets_the_member_of_etcd_with_the_newest_log_win() {
+    run(async {
+        let Some(mut cluster) = cluster_with_etcd().await else { return };
+        let [emptied, holder, absent] = &mut cluster.members[..] else { panic!("three members") };
+        absent.kill();
+        holder.client().put("acknowledged", "").await;
+        holder.kill();
+        lose_disk(emptied);
+
+        let timers = |heartbeat, election| {
+            vec![format!("--heartbeat-interval={heartbeat}"), format!("--election-timeout={election}")]
+        };
+        emptied.set_flags(timers(100, 3_000));
+        emptied.launch().expect("it starts");
+        let starts = || emptied.log().matches("now serving peer/client/metrics").count();
+        until_value("the member has started again", starts, |count| *count == 2).await;
+
+        // The member without the write campaigns first.
+        absent.set_flags(timers(10, 100));
+        absent.launch().expect("it starts");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        holder.set_flags(timers(100, 1_000));
+        holder.launch().expect("it starts");
+        assert!(read(absent, "acknowledged").await.1.is_some());
+    });
+}
+
 #[test]
 fn a_repair_changes_nothing_until_the_others_have_a_quorum() {
     run(async {

@@ -314,9 +314,7 @@ impl Machine {
             floor.newest = Position::default();
         }
         consensus.resume_after_rollback(floor);
-        if written.is_some() {
-            consensus.compare_logs_before_voting();
-        }
+        consensus.compare_logs_before_voting();
         // Such a machine changes between etcd and Kvorum.
         let needs_history = options.restores || options.lost_disks || options.repairs;
         let is_other_program = self.is_go && !needs_history && !seed.is_multiple_of(4);
