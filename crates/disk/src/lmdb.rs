@@ -473,7 +473,8 @@ impl Generation {
         Ok(())
     }
 
-    /// Makes the last commit the one that a damaged file falls back to. Call this after a change that no log can repeat.
+    /// Makes a commit that changes no data. A damaged file can fall back to its previous commit, so call this after a
+    /// change that the write-ahead log cannot replay, such as a restore.
     pub fn repeat_commit(&self) -> Result<(), BackendError> {
         self.trees.repeat_commit(&self.environment).map_err(|error| self.error("write", error))
     }

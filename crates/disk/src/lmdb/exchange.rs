@@ -341,7 +341,6 @@ pub(super) fn import_with_progress(
     // The import's commits are not synced, since an incomplete environment is never used.
     let environment = open_environment(directory, LmdbOptions { unsafe_no_fsync: true }).map_err(fail)?;
     let trees = Trees::create(&environment, DataFormat::Checksums).map_err(fail)?;
-    trees.begin_copy(&environment).map_err(fail)?;
     let copy = environment.try_clone_inner_file().map_err(fail)?;
 
     let mut import = Import {
@@ -371,7 +370,7 @@ pub(super) fn import_with_progress(
     })?;
     let record_bytes = import.record_bytes;
     let digest = import.finish()?;
-    trees.end_copy(&environment).map_err(fail)?;
+    trees.repeat_commit(&environment).map_err(fail)?;
 
     // Make the copy durable, and reopen it with the caller's options.
     if !options.unsafe_no_fsync {
@@ -480,7 +479,7 @@ impl Import<'_> {
             return Ok(());
         }
 
-        self.commit()?;
+        self.commit(false)?;
         self.transactions_mapped += 1;
         if self.transactions_mapped < IMPORT_TRANSACTIONS_MAPPED_MAX {
             return Ok(());
@@ -489,18 +488,15 @@ impl Import<'_> {
         release_appended(self.environment, self.trees.database(tree)).map_err(fail)
     }
 
-    fn commit(&mut self) -> Result<(), ExchangeError> {
+    fn commit(&mut self, is_last: bool) -> Result<(), ExchangeError> {
         self.transaction_bytes = 0;
-        match self.transaction.take() {
-            Some(transaction) => {
-                transaction.commit().map_err(|error| backend_error("write", self.directory, error).into())
-            }
-            None => Ok(()),
-        }
+        let transaction = self.transaction.take().map_or_else(|| self.trees.write(self.environment), Ok);
+        let committed = transaction.and_then(|transaction| transaction.commit_part_of_copy(is_last));
+        committed.map_err(|error| backend_error("write", self.directory, error).into())
     }
 
     fn finish(mut self) -> Result<Digest, ExchangeError> {
-        self.commit()?;
+        self.commit(true)?;
         Ok(self.digest)
     }
 }

@@ -195,7 +195,7 @@ impl Mirror {
             }
         }
 
-        writing.commit().map_err(failed_write)?;
+        writing.commit_part_of_copy(database == TREES).map_err(failed_write)?;
         progress.position = CopyPosition { database, last };
         progress.copied_bytes += copied as u64;
         Ok(database == TREES)
@@ -266,7 +266,6 @@ impl Shrink {
             // The copy's commits are not synced before it is complete. The folder is synced here, because a later sync
             // of the file does not make its name durable.
             let created = Generation::create_unsynced(directory, format.max(source.format()))?;
-            created.trees.begin_copy(&created.environment).map_err(|error| created.error("shrink into", error))?;
             if !backend.options.unsafe_no_fsync {
                 let synced = RealFileSystem.sync_directory(directory).map_err(DiskError::at("sync", directory));
                 synced.map_err(|error| BackendError(error.to_string()))?;
@@ -348,8 +347,7 @@ impl Shrink {
         }
 
         mirror.compare()?;
-        let target = &mirror.target;
-        target.trees.end_copy(&target.environment).map_err(|error| target.error("shrink into", error))?;
+        mirror.target.repeat_commit()?;
         if !options.unsafe_no_fsync {
             enable_sync(&mirror.target)?;
             self.sync()?;

@@ -83,21 +83,7 @@ impl Trees {
         Ok(Ok(Self { databases, names, format, committed: Mutex::default() }))
     }
 
-    /// Marks the commits from now on as parts of a copy, until [`Self::end_copy`].
-    pub(super) fn begin_copy(&self, environment: &Env<WithoutTls>) -> heed::Result<()> {
-        let mut writing = self.write(environment)?;
-        self.names.put(&mut writing.transaction, INCOMPLETE_KEY, &[])?;
-        writing.commit()
-    }
-
-    pub(super) fn end_copy(&self, environment: &Env<WithoutTls>) -> heed::Result<()> {
-        let mut writing = self.write(environment)?;
-        self.names.delete(&mut writing.transaction, INCOMPLETE_KEY)?;
-        writing.commit()?;
-        self.repeat_commit(environment)
-    }
-
-    /// Commits the same data again, so that both of LMDB's meta pages describe them.
+    /// Makes a commit that changes no data. LMDB keeps its last two commits, so both then have the same data.
     pub(super) fn repeat_commit(&self, environment: &Env<WithoutTls>) -> heed::Result<()> {
         let mut writing = self.write(environment)?;
         // LMDB skips a commit without any write.
@@ -207,6 +193,17 @@ impl Writing<'_> {
         self.transaction.commit()?;
         *self.trees.committed.lock() = totals;
         Ok(())
+    }
+
+    /// Commits one part of an import or a defragmentation. The database has the record [`INCOMPLETE_KEY`] until the
+    /// last part.
+    pub(super) fn commit_part_of_copy(mut self, is_last: bool) -> heed::Result<()> {
+        if is_last {
+            self.trees.names.delete(&mut self.transaction, INCOMPLETE_KEY)?;
+        } else {
+            self.trees.names.put(&mut self.transaction, INCOMPLETE_KEY, &[])?;
+        }
+        self.commit()
     }
 
     fn put(&mut self, tree: Tree, key: &[u8], value: &[u8]) -> heed::Result<()> {

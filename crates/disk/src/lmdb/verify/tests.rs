@@ -221,7 +221,7 @@ fn an_unfinished_copy_is_damage() {
     let folder = tempfile::tempdir().unwrap();
     let directory = folder.path().join("backend");
     let generation = LmdbBackend::open(&directory, UNSYNCED).unwrap().generation();
-    generation.trees.begin_copy(&generation.environment).unwrap();
+    generation.trees.write(&generation.environment).unwrap().commit_part_of_copy(false).unwrap();
     assert_eq!(find_damage(&directory).unwrap().map(|damage| damage.flaw), Some(Flaw::Incomplete));
 }
 
