@@ -46,7 +46,11 @@ impl Consensus {
             let (mut low, mut high) = (0, end.index.0);
             while high - low > 1 {
                 let middle = low.midpoint(high);
-                *if self.term_of_entry(LogIndex(middle)) == Some(end.term) { &mut high } else { &mut low } = middle;
+                if self.term_of_entry(LogIndex(middle)) == Some(end.term) {
+                    high = middle;
+                } else {
+                    low = middle;
+                }
             }
             position(LogIndex(low))
         };

@@ -246,6 +246,12 @@ impl Cluster {
         }
     }
 
+    fn restart(&mut self, id: u64, start: Start, pre_vote: bool, seed: u64) {
+        let config = ConsensusConfig { member_id: MemberId(id), election_ticks: 10, pre_vote, seed };
+        *self.member(id) = Consensus::new(&config, start).expect("a valid start");
+        self.member(id).compare_logs_before_voting();
+    }
+
     fn tick_all(&mut self) {
         self.members.iter_mut().for_each(Consensus::tick);
         self.run();
@@ -303,9 +309,7 @@ fn cluster_with_forgotten_write(seed: u64, pre_vote: bool) -> Cluster {
     for _ in 0..40 + seed {
         cluster.tick_all();
     }
-    let config = ConsensusConfig { member_id: MemberId(2), election_ticks: 10, pre_vote, seed };
-    cluster.members[1] = Consensus::new(&config, start).expect("a valid start");
-    cluster.member(2).compare_logs_before_voting();
+    cluster.restart(2, start, pre_vote, seed);
     cluster
 }
 
@@ -396,9 +400,7 @@ fn a_restarted_member_that_has_forgotten_a_term_confirms_no_deposed_leader() {
     cluster.run();
     assert_eq!(cluster.member(3).leader(), Some(MemberId(2)));
 
-    let config = ConsensusConfig { member_id: MemberId(2), election_ticks: 10, pre_vote: true, seed: 1 };
-    cluster.members[1] = Consensus::new(&config, start).expect("a valid start");
-    cluster.member(2).compare_logs_before_voting();
+    cluster.restart(2, start, true, 1);
 
     // The old leader reaches member 2 before member 3 does.
     cluster.isolated = vec![3];
@@ -415,9 +417,8 @@ fn a_restarted_member_that_has_forgotten_a_term_confirms_no_deposed_leader() {
 #[test]
 fn a_leader_keeps_its_place_when_its_only_running_follower_restarts() {
     let mut cluster = Cluster::new();
-    let config = ConsensusConfig { member_id: MemberId(2), election_ticks: 10, pre_vote: true, seed: 1 };
-    cluster.members[1] = Consensus::new(&config, cluster.restart_of(2)).expect("a valid start");
-    cluster.member(2).compare_logs_before_voting();
+    let start = cluster.restart_of(2);
+    cluster.restart(2, start, true, 1);
     cluster.isolated = vec![3];
     let term = cluster.member(1).term();
     assert!(cluster.ticks_until_led(2) <= 5);

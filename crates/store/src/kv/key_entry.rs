@@ -223,7 +223,7 @@ impl KeyEntry {
     /// Frees the value that [`Self::delete_in_place`] has left in memory, unless the key was put again since.
     pub(crate) fn free_deleted_value(&mut self) {
         if !self.is_live() {
-            self.content.replace_value(None);
+            self.free_value();
         }
         self.drop_empty_cold_fields();
     }

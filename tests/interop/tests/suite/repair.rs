@@ -216,6 +216,13 @@ fn copy_files(member: &Member, name: &str) {
     tools::run(Command::new("cp").arg("-R").args([data(member), member.folder().join(name)])).expect("it is copied");
 }
 
+/// Starts a member for the second time, and waits until its raft runs. Does not wait for a leader.
+async fn launch_again(member: &mut Member) {
+    member.launch().expect("it starts");
+    let starts = || member.log().matches("now serving peer/client/metrics").count();
+    until_value("the member has started again", starts, |count| *count == 2).await;
+}
+
 fn put_back(member: &mut Member, name: &str) {
     lose_disk(member);
     std::fs::rename(member.folder().join(name), data(member)).expect("the copy exists");
@@ -311,8 +318,7 @@ fn a_write_that_one_disk_has_forgotten_survives_at_a_running_member() {
         holder.signal(Signal::STOP);
         absent.set_flags(vec!["--heartbeat-interval=10".to_owned(), "--election-timeout=100".to_owned()]);
         absent.launch().expect("it starts");
-        forgetful.launch().expect("it starts");
-        forgetful.until_logged("established TCP streaming connection").await;
+        launch_again(forgetful).await;
         tokio::time::sleep(Duration::from_millis(500)).await;
         holder.signal(Signal::CONT);
 
@@ -336,9 +342,7 @@ fn an_emptied_founder_lets_the_member_of_etcd_with_the_newest_log_win() {
             vec![format!("--heartbeat-interval={heartbeat}"), format!("--election-timeout={election}")]
         };
         emptied.set_flags(timers(100, 3_000));
-        emptied.launch().expect("it starts");
-        let starts = || emptied.log().matches("now serving peer/client/metrics").count();
-        until_value("the member has started again", starts, |count| *count == 2).await;
+        launch_again(emptied).await;
 
         // The member without the write campaigns first.
         absent.set_flags(timers(10, 100));
