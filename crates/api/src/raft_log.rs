@@ -21,7 +21,7 @@ pub struct Position {
 }
 
 impl Position {
-    /// Whether a log that ends here is less up to date, in Raft's order, than a log that ends at `other`.
+    /// Compares the last entries of two logs as Raft does in an election: by term, and then by index.
     pub fn is_older_than(self, other: Self) -> bool {
         (self.term, self.index) < (other.term, other.index)
     }

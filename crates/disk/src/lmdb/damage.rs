@@ -53,7 +53,7 @@ const TREE_DEPTH_AT: usize = 6;
 const TREE_COUNTS_AT: [usize; 4] = [8, 16, 24, 32];
 pub(super) const TREE_ROOT_AT: usize = 40;
 
-/// The only tree flag that a database of Kvorum has, on its tree of free pages.
+/// LMDB's flag `MDB_INTEGERKEY`. The tree of free pages has this flag, and all other trees have no flags.
 const HAS_NUMBERS_AS_KEYS: u16 = 0x08;
 
 /// What the check meets in the file. The check may still find damage after any of these.

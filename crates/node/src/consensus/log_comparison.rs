@@ -1,13 +1,14 @@
-//! Lets a member that has just restarted compare its log and term with the other voters' before it supports a leader.
+//! After a start, a member compares its log and its term with those of the other voters, before it votes for a
+//! candidate or follows a leader.
 //!
 //! A disk can lose the last writes without a trace, so the member may have confirmed entries that it no longer has.
 //! Suppose that A and B store a write while C is down, and that B's disk then loses it. Raft would let B and C elect a
 //! leader without the write, although A still has it. So B asks the voters about their logs, and lets the one with the
 //! newest log go first. B may also have forgotten a term, and so asks for theirs before it follows a leader.
 //!
-//! The questions are pre-votes, which change nothing at their recipient, and which etcd answers too. The member only
-//! delays and drops messages, as a network may, so Raft's safety is not affected. Its patience is limited, because the
-//! cluster must survive a voter that is down or cannot win.
+//! The member asks with pre-vote requests, which change nothing at their recipient, and which etcd answers too. It only
+//! delays and drops messages, as a network may, so Raft's safety is not affected. It waits for a limited time, because
+//! the cluster must survive a voter that is down or cannot win.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,8 @@ const TIMEOUTS_BETWEEN_CAMPAIGNS: usize = 2;
 /// How many election timeouts an election waits for a voter with a newer log to win.
 const TIMEOUTS_FOR_NEWER_LOG: usize = 5;
 
-/// A leader waits for a silent voter only for this fraction of an election timeout, so that it does not step down.
+/// While a voter has not answered, the member ignores a leader for at most an election timeout divided by this number.
+/// The time is short, because a leader that hears no quorum for a whole timeout steps down.
 const TIMEOUT_DIVISOR_FOR_LEADER: usize = 3;
 
 #[derive(Default)]
@@ -34,7 +36,7 @@ pub(super) struct LogComparison {
     peers: BTreeMap<MemberId, Peer>,
     /// When a leader, or a candidate that has won its pre-vote, was last heard.
     claimed_at: Option<usize>,
-    /// For how many ticks in a row others have needed this member. Time in a minority uses up no patience.
+    /// For how many ticks in a row this member has kept a leader or a majority waiting. It is 0 in a minority.
     waited: usize,
     /// The messages of elections that wait. Each sender has at most one of each type.
     delayed: Vec<Message>,
@@ -67,7 +69,7 @@ impl Consensus {
         self.learn_from(&message);
         match message.msg_type {
             MessageType::MsgHeartbeat | MessageType::MsgAppend if self.could_overlook_newer_term() => {}
-            // This may answer a question about the term, and must not end a campaign of this member.
+            // A rejection may be the answer to `ask_voters`. Raft would count it against this member's own campaign.
             MessageType::MsgRequestPreVoteResponse if message.reject && Term(message.term) <= self.term() => {}
             _ => self.step_or_delay(message),
         }
@@ -83,7 +85,8 @@ impl Consensus {
         comparison.waited = if is_needed { comparison.waited + 1 } else { 0 };
         let is_asking = comparison.now < interval || (1..interval).contains(&comparison.waited);
 
-        // This member's own campaign goes first. If it also helped another one, the two would split the vote.
+        // Raft gets the pre-votes for this member before other candidates' requests. If it granted those first, two
+        // members would become candidates at once, and split the vote.
         let mut delayed = std::mem::take(&mut comparison.delayed);
         delayed.sort_by_key(|message| message.msg_type != MessageType::MsgRequestPreVoteResponse);
         delayed.into_iter().for_each(|message| self.step_or_delay(message));
@@ -150,7 +153,8 @@ impl Consensus {
             comparison.claimed_at = Some(comparison.now);
         }
 
-        // A voter that has restarted too may delay its answers, but its own questions show its term.
+        // A voter that is comparing logs too may delay its responses. So take its term from its pre-vote request, which
+        // names the term after its own.
         let senders_term = Term(message.term - 1);
         let is_question = message.msg_type == MessageType::MsgRequestPreVote;
         if is_question && senders_term > self.term() && self.voters().contains(&sender) {
@@ -182,7 +186,8 @@ impl Consensus {
     fn could_overlook_newer_log(&self, message: &Message) -> bool {
         let Some(comparison) = &self.log_comparison else { return false };
         let candidate = match message.msg_type {
-            // The candidate may reach voters that this member does not. Only its request for a real vote shows that.
+            // The candidate may have a quorum with voters that this member cannot reach. So it gets the pre-vote, and
+            // the wait begins when it requests the real vote.
             MessageType::MsgRequestPreVote if !self.hears_quorum() => return false,
             MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => log_of_candidate(message),
             MessageType::MsgRequestPreVoteResponse if !message.reject => self.last_position(),
@@ -195,7 +200,8 @@ impl Consensus {
             || (timeouts < TIMEOUTS_FOR_NEWER_LOG && comparison.peers.values().any(may_be_newer))
     }
 
-    /// Whether the silent voters and this member are a majority, so that they alone may have seen a write or a term.
+    /// Whether this member and the voters that have not answered are a majority. Such a majority may have committed a
+    /// write, or elected a leader, that none of the answering voters knows of.
     fn are_too_many_silent(&self) -> bool {
         self.is_majority_with(|voter| self.peer(voter).is_none())
     }
