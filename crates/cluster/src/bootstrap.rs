@@ -97,6 +97,16 @@ pub enum BootstrapPlan {
     },
 }
 
+impl BootstrapPlan {
+    /// The voters of the cluster that the member joins; empty if it founds one.
+    pub fn voters_at_join(&self) -> Vec<MemberId> {
+        let Self::Join { members, remotes, .. } = self else { return Vec::new() };
+        // The flags do not say which members are learners.
+        let listed = if remotes.is_empty() { members } else { remotes };
+        listed.iter().filter(|member| !member.is_learner).map(|member| member.id).collect()
+    }
+}
+
 /// Why a member cannot start as configured. `Display` is etcd's text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapError {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kvorum_api::{LogEntry, LogIndex, raftpb};
+use kvorum_api::{LogEntry, LogIndex, MemberId, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::ids::to_hex;
 use kvorum_cluster::addresses::SystemResolver;
@@ -112,6 +112,7 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         learners_max: usize::try_from(config.cluster.max_learners).unwrap_or(0),
     };
     let initial_peers = std::mem::take(&mut log.initial_peers);
+    let voters_at_join = std::mem::take(&mut log.voters_at_join);
     let store_backend: Arc<dyn Backend> = Arc::clone(&backend) as Arc<dyn Backend>;
     let (writer, reader, restored) =
         kvorum_store::open_with(store_config, store_backend, index).map_err(StartError::of)?;
@@ -133,7 +134,7 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         _ => None,
     };
     consensus.resume_after_rollback(resumption.as_ref().map(Resumption::floor).unwrap_or_default());
-    consensus.compare_logs_before_voting();
+    consensus.compare_logs_before_voting(voters_at_join);
     let history = resume_history(config, &file_system, is_restart, &mut consensus, &reader)?;
 
     // Give each stored lease a timer, and collect the settings of the replica.
@@ -290,6 +291,7 @@ struct Log {
     /// The initial members of a new cluster; empty if this member joins an existing cluster, or restarts.
     bootstrap_members: Vec<BootstrapMember>,
     initial_peers: Vec<Member>,
+    voters_at_join: Vec<MemberId>,
 }
 
 /// The open write-ahead log, and the state from which raft starts.
@@ -301,6 +303,7 @@ struct StartedLog {
 
 /// Creates the empty write-ahead log of a member that founds or joins a cluster.
 fn create_log(config: &Config, file_system: &Arc<dyn FileSystem>, plan: BootstrapPlan) -> Result<Log, StartError> {
+    let voters_at_join = plan.voters_at_join();
     let (metadata, bootstrap_members, initial_peers) = match plan {
         BootstrapPlan::New { cluster_id, member_id, members } => {
             let founders = members.into_iter().map(bootstrap_member).collect();
@@ -313,7 +316,7 @@ fn create_log(config: &Config, file_system: &Arc<dyn FileSystem>, plan: Bootstra
 
     let wal = Wal::create(Arc::clone(file_system), &config.effective_wal_dir(), metadata, wal_options(config))
         .map_err(|error| StartError::new("write-ahead log", error))?;
-    Ok(Log { metadata, wal, judged: None, bootstrap_members, initial_peers })
+    Ok(Log { metadata, wal, judged: None, bootstrap_members, initial_peers, voters_at_join })
 }
 
 fn bootstrap_member(member: Member) -> BootstrapMember {
@@ -345,7 +348,14 @@ fn reopen_log(unopened: Unopened, judged: JudgedLog, snap: &SnapDirectory) -> Re
     }
 
     let metadata = WalMetadata { node_id: judged.data.member_id, cluster_id: judged.data.cluster_id };
-    Ok(Log { metadata, wal, judged: Some(judged), bootstrap_members: Vec::new(), initial_peers: Vec::new() })
+    Ok(Log {
+        metadata,
+        wal,
+        judged: Some(judged),
+        bootstrap_members: Vec::new(),
+        initial_peers: Vec::new(),
+        voters_at_join: Vec::new(),
+    })
 }
 
 impl Log {

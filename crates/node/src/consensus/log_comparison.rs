@@ -42,6 +42,8 @@ pub(super) struct LogComparison {
     delayed: Vec<Message>,
     /// The configured `--pre-vote`. During the comparison the member always uses pre-votes, so that it raises no term.
     pre_vote: bool,
+    /// The voters that a peer has listed for this member when it joined.
+    voters_at_join: Vec<MemberId>,
 }
 
 struct Peer {
@@ -54,9 +56,11 @@ impl Consensus {
     /// Begins the comparison. Must be called at every start, the first too: an empty disk may have lost everything. The
     /// comparison ends once this member has an entry of its leader's term, and with that all that earlier leaders have
     /// committed.
-    pub fn compare_logs_before_voting(&mut self) {
+    ///
+    /// `voters_at_join` is empty unless the member joins with this start, and so has no log that names the voters.
+    pub fn compare_logs_before_voting(&mut self, voters_at_join: Vec<MemberId>) {
         let pre_vote = std::mem::replace(&mut self.raw.raft.pre_vote, true);
-        self.log_comparison = Some(LogComparison { pre_vote, ..LogComparison::default() });
+        self.log_comparison = Some(LogComparison { pre_vote, voters_at_join, ..LogComparison::default() });
     }
 
     /// Passes raft the message, unless it must wait for the comparison.
@@ -99,15 +103,15 @@ impl Consensus {
     /// Ends the comparison if this member has caught up with its leader. Until then, a leader only makes the comparison
     /// begin anew, in case that leader fails.
     fn follow_leader_in_log_comparison(&mut self) {
-        let Some(LogComparison { now, pre_vote, .. }) = self.log_comparison else { return };
-        if !self.has_live_leader() {
+        if self.log_comparison.is_none() || !self.has_live_leader() {
             return;
         }
+
+        let Some(LogComparison { now, pre_vote, voters_at_join, .. }) = self.log_comparison.take() else { return };
         if self.last_position().term == self.term() {
             self.raw.raft.pre_vote = pre_vote;
-            self.log_comparison = None;
         } else {
-            self.log_comparison = Some(LogComparison { now, pre_vote, ..LogComparison::default() });
+            self.log_comparison = Some(LogComparison { now, pre_vote, voters_at_join, ..LogComparison::default() });
         }
     }
 
@@ -174,10 +178,12 @@ impl Consensus {
         }
     }
 
-    /// Whether a leader must wait, because a silent voter may know that it was deposed.
+    /// Whether a leader must wait, because a silent voter may know that it was deposed. A learner or a joining member
+    /// asks no voter, and so has no answer to wait for.
     fn could_overlook_newer_term(&self) -> bool {
         let patience = self.election_ticks / TIMEOUT_DIVISOR_FOR_LEADER;
         self.log_comparison.as_ref().is_some_and(|comparison| comparison.waited <= patience)
+            && self.raw.raft.promotable()
             && self.are_too_many_silent()
     }
 
@@ -202,8 +208,11 @@ impl Consensus {
 
     /// Whether this member and the voters that have not answered are a majority. Such a majority may have committed a
     /// write, or elected a leader, that none of the answering voters knows of.
+    ///
+    /// If a member is asked to vote although it does not know itself as a voter, its list of voters is outdated or
+    /// empty. Any number of voters may then be silent.
     fn are_too_many_silent(&self) -> bool {
-        self.is_majority_with(|voter| self.peer(voter).is_none())
+        !self.known_voters().contains(&self.id()) || self.is_majority_with(|voter| self.peer(voter).is_none())
     }
 
     fn hears_quorum(&self) -> bool {
@@ -214,8 +223,16 @@ impl Consensus {
 
     /// Whether this member and the other voters that `counts` accepts are a majority.
     fn is_majority_with(&self, counts: impl Fn(MemberId) -> bool) -> bool {
-        let voters = self.voters();
+        let voters = self.known_voters();
         voters.iter().filter(|voter| **voter == self.id() || counts(**voter)).count() > voters.len() / 2
+    }
+
+    /// The voters according to the log, or to the list from the join while the log does not make this member a voter.
+    fn known_voters(&self) -> Vec<MemberId> {
+        match &self.log_comparison {
+            Some(comparison) if !self.raw.raft.promotable() => comparison.voters_at_join.clone(),
+            _ => self.voters(),
+        }
     }
 
     fn peer(&self, member_id: MemberId) -> Option<&Peer> {

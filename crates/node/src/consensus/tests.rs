@@ -249,7 +249,20 @@ impl Cluster {
     fn restart(&mut self, id: u64, start: Start, pre_vote: bool, seed: u64) {
         let config = ConsensusConfig { member_id: MemberId(id), election_ticks: 10, pre_vote, seed };
         *self.member(id) = Consensus::new(&config, start).expect("a valid start");
-        self.member(id).compare_logs_before_voting();
+        self.member(id).compare_logs_before_voting(Vec::new());
+    }
+
+    /// Starts the member `id` on an empty disk. `voters` is the list that a peer has given it.
+    fn join(&mut self, id: u64, voters: &[u64], seed: u64) {
+        let start = Start::Restart {
+            hard_state: HardState::default(),
+            conf_state: Default::default(),
+            snapshot: Default::default(),
+            entries: Vec::new(),
+            applied: LogIndex(0),
+        };
+        self.restart(id, start, true, seed);
+        self.member(id).compare_logs_before_voting(voters.iter().copied().map(MemberId).collect());
     }
 
     fn tick_all(&mut self) {
@@ -333,6 +346,32 @@ fn a_restarted_member_lets_the_voter_with_the_newest_log_go_first() {
         assert!(cluster.ticks_until_led(3) <= 20, "seed {seed}");
         assert_eq!(cluster.member(3).leader(), Some(MemberId(1)), "seed {seed}");
     }
+}
+
+/// The member has no list of voters if it has restarted before its first entry, and an outdated one if the peer that
+/// answered has missed its promotion.
+#[test]
+fn a_member_that_joins_on_an_emptied_disk_lets_the_voter_with_the_newest_log_go_first() {
+    for (seed, voters) in (0..60).zip([&[1, 2, 3][..], &[], &[1, 3]].into_iter().cycle()) {
+        let mut cluster = cluster_with_forgotten_write(seed, true);
+        cluster.join(2, voters, seed);
+        cluster.isolated = vec![1];
+        (0..19).for_each(|_| cluster.tick_all());
+        assert_eq!(cluster.member(3).leader(), None, "seed {seed}");
+
+        // Without the member that has the write, the cluster still gets a leader.
+        assert!(cluster.ticks_until_led(3) <= 40, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_joining_member_votes_at_once_for_the_only_other_voter() {
+    let mut cluster = cluster_with_forgotten_write(1, true);
+    cluster.join(2, &[1, 2], 1);
+    cluster.isolated = vec![3];
+    cluster.member(1).campaign();
+    cluster.run();
+    assert_eq!(cluster.member(1).role(), Role::Leader);
 }
 
 #[test]

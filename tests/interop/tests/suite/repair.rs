@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::damage_trial;
 use kvorum_testkit::client::{key_range, put};
-use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS, Signal, initial_cluster};
+use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS, Signal, initial_cluster, prepare_to_join};
 use kvorum_testkit::wait::{run, until, until_value};
 use kvorum_testkit::{Client, command, damage, http, tools};
 
@@ -223,6 +223,13 @@ async fn launch_again(member: &mut Member) {
     until_value("the member has started again", starts, |count| *count == 2).await;
 }
 
+fn timers(heartbeat_milliseconds: u32, election_milliseconds: u32) -> Vec<String> {
+    vec![
+        format!("--heartbeat-interval={heartbeat_milliseconds}"),
+        format!("--election-timeout={election_milliseconds}"),
+    ]
+}
+
 fn put_back(member: &mut Member, name: &str) {
     lose_disk(member);
     std::fs::rename(member.folder().join(name), data(member)).expect("the copy exists");
@@ -316,7 +323,7 @@ fn a_write_that_one_disk_has_forgotten_survives_at_a_running_member() {
 
         // The member without the write campaigns first.
         holder.signal(Signal::STOP);
-        absent.set_flags(vec!["--heartbeat-interval=10".to_owned(), "--election-timeout=100".to_owned()]);
+        absent.set_flags(timers(10, 100));
         absent.launch().expect("it starts");
         launch_again(forgetful).await;
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -338,15 +345,44 @@ fn an_emptied_founder_lets_the_member_of_etcd_with_the_newest_log_win() {
         holder.kill();
         lose_disk(emptied);
 
-        let timers = |heartbeat, election| {
-            vec![format!("--heartbeat-interval={heartbeat}"), format!("--election-timeout={election}")]
-        };
         emptied.set_flags(timers(100, 3_000));
         launch_again(emptied).await;
 
         // The member without the write campaigns first.
         absent.set_flags(timers(10, 100));
         absent.launch().expect("it starts");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        holder.set_flags(timers(100, 1_000));
+        holder.launch().expect("it starts");
+        assert!(read(absent, "acknowledged").await.1.is_some());
+    });
+}
+
+/// The member joins again under its old id, because the only peer that answers does not know that it has run.
+#[test]
+fn an_emptied_joiner_lets_the_member_of_etcd_with_the_newest_log_win() {
+    run(async {
+        let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+        let mut cluster = Cluster::bootstrap(&[&Program::new("etcd", &etcd); 2], &[QUICK_ELECTIONS]).await;
+        let mut emptied = cluster.prepare(&kvorum());
+        let request = pb::MemberAddRequest { peer_urls: vec![emptied.peer_url().to_owned()], is_learner: false };
+        let [holder, absent] = &mut cluster.members[..] else { panic!("two members") };
+        let added = until("it is added", async || absent.client().cluster().member_add(request.clone()).await).await;
+        prepare_to_join(&mut emptied, &added.into_inner().members);
+        absent.stop();
+
+        emptied.launch().expect("it starts");
+        read(&emptied, "any").await;
+        holder.client().put("acknowledged", "").await;
+        holder.kill();
+        lose_disk(&mut emptied);
+
+        // The member without the write campaigns first.
+        absent.set_flags(timers(10, 100));
+        absent.launch().expect("it starts");
+        until("its peer port answers", async || http::try_begin(absent.peer_url(), "GET", "/members", "")).await;
+        emptied.set_flags(timers(100, 3_000));
+        launch_again(&mut emptied).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
         holder.set_flags(timers(100, 1_000));
         holder.launch().expect("it starts");

@@ -149,7 +149,8 @@ impl World {
         match verdict {
             Verdict::Serve | Verdict::Wait(Pending::Callers) if evidence.running.is_some() => Ok(()),
             Verdict::Serve | Verdict::Found => self.start_member(machine),
-            Verdict::Join { .. } => {
+            Verdict::Join { cluster, .. } => {
+                self.machines[machine].voters_at_join = cluster.voters().map(|voter| voter.id).collect();
                 // Also a founder joins, if the other founders were restored.
                 self.machines[machine].joins = true;
                 self.machines[machine].initial_members.clear();

@@ -88,6 +88,8 @@ pub struct Machine {
     pub resumption: Option<Resumption>,
     /// Joins the cluster instead of bootstrapping it.
     pub joins: bool,
+    /// The voters that a peer has listed for the next start, with which the member joins.
+    pub voters_at_join: Vec<MemberId>,
     /// Has learned of its removal, and stops for good.
     pub is_removed: bool,
     pub faults: MachineFaults,
@@ -183,6 +185,7 @@ impl Machine {
             has_withdrawn: false,
             resumption: None,
             joins: initial_members.is_empty(),
+            voters_at_join: Vec::new(),
             is_removed: false,
             faults: MachineFaults::default(),
             initial_members: initial_members.to_vec(),
@@ -314,7 +317,7 @@ impl Machine {
             floor.newest = Position::default();
         }
         consensus.resume_after_rollback(floor);
-        consensus.compare_logs_before_voting();
+        consensus.compare_logs_before_voting(std::mem::take(&mut self.voters_at_join));
         // Such a machine changes between etcd and Kvorum.
         let needs_history = options.restores || options.lost_disks || options.repairs;
         let is_other_program = self.is_go && !needs_history && !seed.is_multiple_of(4);
