@@ -3,7 +3,8 @@
 //!
 //! - [`core`] proposes requests, writes the log, applies entries and delivers replies.
 //! - [`background`] commits to the backend and takes snapshots. [`compaction`] and [`defragmentation`] free space.
-//!   [`quota_alarm`] and [`quota_recovery`] handle the NOSPACE alarm. [`database_copies`] streams the database.
+//!   [`quota_alarm`], `quota_recheck` and [`quota_recovery`] handle the NOSPACE alarm. [`database_copies`] streams the
+//!   database.
 //! - [`housekeeping`] publishes the member, and runs periodic checks, most of them only on the leader.
 //!   [`required_auth`] enables authentication before the first client is served.
 //! - [`peer_bridge`] connects raft with the transport to other members. [`outgoing`] keeps raft's messages in order,
@@ -57,6 +58,7 @@ pub mod own_files;
 pub mod panic_points;
 pub mod peer_bridge;
 pub mod quota_alarm;
+mod quota_recheck;
 pub mod quota_recovery;
 pub mod repair;
 pub mod reports;

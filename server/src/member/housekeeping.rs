@@ -17,6 +17,7 @@ use crate::member::corruption::{Checks, CoreView};
 use crate::member::diagnostics;
 use crate::member::misplaced_data::MisplacedDataCheck;
 use crate::member::peer_bridge::PeerBridge;
+use crate::member::quota_recheck;
 use crate::member::quota_recovery;
 use crate::member::repair::{self, RepairFiles};
 use crate::member::required_auth::RequiredAuth;
@@ -85,13 +86,14 @@ impl Housekeeping {
 
         let versions = async { tokio::join!(self.watch_versions(), self.watch_downgrades()) };
         let hashes = async { tokio::join!(self.compare_all_data(), self.compare_compactions()) };
-        let watches = async { tokio::join!(self.misplaced_data.watch(), quota_recovery::run(&self.core)) };
+        let quota = async { tokio::join!(quota_recheck::run(&self.core), quota_recovery::run(&self.core)) };
         tokio::join!(
             self.advance_ticks(),
             publish,
             versions,
             hashes,
-            watches,
+            self.misplaced_data.watch(),
+            quota,
             repair::restart_when_damaged(&self.core, &self.dialer, &self.repair_files),
             diagnostics::watch_condition(&self.core)
         );

@@ -10,6 +10,7 @@ use kvorum_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaf
 use kvorum_base::clock::MemberTime;
 use kvorum_store::Membership;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 /// If an alarm that this member has proposed is not active after this time, the proposal counts as lost.
 const RAISING_TIME_MAX: Duration = Duration::from_secs(30);
@@ -28,6 +29,9 @@ pub struct QuotaAlarm {
     requested_milliseconds: AtomicU64,
     /// Size of the largest refused request: the alarm stays until there is room for it.
     refused_bytes: AtomicU64,
+    /// Whether [`super::quota_recheck`] has yet to find out if the member lacks space. No alarm is raised meanwhile.
+    is_rechecking: AtomicBool,
+    recheck_requested: Notify,
     /// The key prefixes that use the most space, as text for the operator.
     largest: Mutex<Option<String>>,
     /// The alarms that were active before this member began to serve clients, and so come from an earlier run.
@@ -81,6 +85,24 @@ impl QuotaAlarm {
 
     pub fn record_refused(&self, cost: u64) {
         self.refused_bytes.fetch_max(cost, Ordering::Relaxed);
+    }
+
+    pub fn request_recheck(&self) {
+        if !self.is_rechecking.swap(true, Ordering::AcqRel) {
+            self.recheck_requested.notify_one();
+        }
+    }
+
+    pub async fn until_recheck_requested(&self) {
+        self.recheck_requested.notified().await;
+    }
+
+    pub fn is_rechecking(&self) -> bool {
+        self.is_rechecking.load(Ordering::Acquire)
+    }
+
+    pub fn end_recheck(&self) {
+        self.is_rechecking.store(false, Ordering::Release);
     }
 
     /// The key prefixes that use the most space, while this member is short of space.

@@ -75,9 +75,13 @@ impl<T> Proposals<T> {
     }
 }
 
-/// Proposes the NOSPACE alarm for this member, which has no space for a request of this cost.
+/// Proposes the NOSPACE alarm for this member, which has no space for a request of this cost. While the member
+/// is checking whether its lack of space lasts, that check proposes the alarm instead.
 pub async fn raise_no_space(core: &Core, cost: u64) {
     core.quota_alarm.record_refused(cost);
+    if core.quota_alarm.is_rechecking() {
+        return;
+    }
     if let Err(error) = core.propose(core.no_space_request()).await {
         tracing::warn!(error = %error, "failed to raise alarm");
     }

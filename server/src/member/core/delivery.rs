@@ -28,6 +28,10 @@ impl Core {
             self.backend.schedule_compaction();
         }
 
+        if machine.space_exceeded {
+            self.handle_exceeded_quota(&machine.replies);
+        }
+
         // Answer the proposals, both applied and failed.
         let mut mail: Vec<Mail> = Vec::new();
         let refused = self.take_failed_proposals(&mut raft).into_iter();
@@ -173,9 +177,16 @@ impl Core {
                 );
             }
         }
+    }
 
-        if output.space_exceeded {
+    /// Raises the NOSPACE alarm at once if a client of this member gets the error, so that this client finds the alarm.
+    /// Any other entry may be old, and leads only to a check.
+    fn handle_exceeded_quota(&self, replies: &[Answer<Waiter>]) {
+        let is_for_own_client = replies.iter().any(|answer| matches!(answer.outcome, Err(EtcdError::NoSpace)));
+        if is_for_own_client && !self.quota_alarm.is_rechecking() {
             self.propose_own(self.no_space_request(), Waiter::Nobody);
+        } else {
+            self.quota_alarm.request_recheck();
         }
     }
 

@@ -192,6 +192,54 @@ fn operators_change_alarms_as_in_etcd() {
     });
 }
 
+/// The history that the member replays is many times its quota, but the cluster has compacted it all along.
+#[test]
+fn a_member_that_replays_a_long_log_raises_no_alarm() {
+    run(async {
+        let mut cluster = start_cluster(3, |config| {
+            config.store.quota_backend_bytes = Some(8 * QUOTA_BYTES);
+            config.store.compaction_sleep_interval = Duration::from_millis(100);
+        });
+        let leader = cluster.leader().await;
+        let lagging = (leader + 1) % 3;
+        cluster.members[lagging].stop();
+        let client = cluster.client(leader);
+        for round in 0..40 {
+            let revision = client.put("key", vec![round; 400_000]).await;
+            if round % 4 == 0 {
+                client.compact(revision, true).await.expect("it compacts");
+            }
+        }
+
+        cluster.members[lagging].restart();
+        let core = cluster.members[lagging].core();
+        let mut puts = 0;
+        while puts < 20 || core.quota_alarm.is_rechecking() {
+            client.put("small", "").await;
+            assert!(!core.quota_alarm.is_requested(), "the member has proposed an alarm");
+            puts += 1;
+        }
+    });
+}
+
+#[test]
+fn a_follower_without_clients_raises_the_alarm_for_its_own_quota() {
+    run(async {
+        let mut cluster = start_cluster(3, |_| {});
+        let leader = cluster.leader().await;
+        let follower = &mut cluster.members[(leader + 1) % 3];
+        follower.stop();
+        with_small_quota(&mut follower.config);
+        follower.restart();
+        let follower_id = follower.id();
+
+        let client = cluster.client(leader);
+        let put_fails = async || client.try_put(put("key", [0; 100_000])).await.err().ok_or("it succeeds");
+        check_no_space(&until("a put is refused", put_fails).await);
+        assert_eq!(alarms(&client, AlarmAction::Get).await[0].member_id, follower_id);
+    });
+}
+
 /// Every member clears its own alarm through the log, even if it is not the leader.
 #[test]
 fn every_member_of_a_full_cluster_clears_its_own_alarm() {
