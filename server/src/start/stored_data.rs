@@ -119,9 +119,9 @@ pub fn judge_own(
         _ => StartError::of(error),
     })?;
     let is_received = backend.live.as_ref().is_some_and(|live| live.is_received);
-    stored_log::judge(config, inspected, &restored, is_received).map(Some).map_err(|refusal| {
-        StartError::of(&refusal).caused_by(refusal.is_loss(&config.member_paths()).then_some(DataFault::Other))
-    })
+    stored_log::judge(config, inspected, &restored, is_received)
+        .map(Some)
+        .map_err(|refusal| StartError::of(&refusal).caused_by(refusal.is_loss().then_some(DataFault::Other)))
 }
 
 /// Refuses the start if an earlier run has left the file `data-loss`, because it found these data to be wrong.

@@ -4,7 +4,6 @@ use kvorum_api::LogIndex;
 use kvorum_cluster::flags::{self, FlagsDiffer};
 use kvorum_cluster::verdict::{Data, Disk, REMOVED};
 use kvorum_config::Config;
-use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::directory::pair::{DatabaseAndLog, UnfitLog};
 use kvorum_disk::{Inspected, RealFileSystem, ReopenError, wal};
 use kvorum_node::{RecoveredLog, RecoveryError};
@@ -64,17 +63,15 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Whether one of the member's own files has lost data. Otherwise an operator may have paired the wrong files, and
-    /// must choose.
-    pub fn is_loss(&self, places: &MemberPaths) -> bool {
+    /// Whether a damaged or outdated file of the member would explain the refusal. Otherwise an operator has paired the
+    /// wrong files, and must choose.
+    pub fn is_loss(&self) -> bool {
         use RecoveryError::{Mismatch, OtherTerm, Unreadable};
-        match self {
-            Self::Recovery(Mismatch { .. } | OtherTerm { .. } | Unreadable(_)) => true,
-            Self::Unfit(UnfitLog::LostEntries { .. }) => true,
-            // Without `--wal-dir`, no flag can have chosen the wrong log, so one of the files `log-id` is damaged.
-            Self::Unfit(UnfitLog::OtherLog(_)) => places.wal.starts_with(&places.member),
-            _ => false,
-        }
+        matches!(
+            self,
+            Self::Recovery(Mismatch { .. } | OtherTerm { .. } | Unreadable(_))
+                | Self::Unfit(UnfitLog::LostEntries { .. } | UnfitLog::OtherLog(_))
+        )
     }
 }
 

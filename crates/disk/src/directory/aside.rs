@@ -22,6 +22,16 @@ pub fn is_aside(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(PREFIX.as_bytes()))
 }
 
+/// The places to which earlier repairs have moved the files of a member with a separate `--wal-dir`. A place need not
+/// exist, because a repair leaves no folder on a disk that was empty.
+pub(super) fn earlier_places(places: &MemberPaths) -> impl Iterator<Item = MemberPaths> {
+    let children = [data_dir(places), &places.wal].into_iter().flat_map(std::fs::read_dir).flatten().flatten();
+    children.filter(|child| is_aside(&child.path())).map(|child| {
+        let name = child.file_name();
+        MemberPaths::new(&data_dir(places).join(&name), Some(&places.wal.join(&name)))
+    })
+}
+
 /// Finds a link or a mount point among the member's folders. It either cannot be moved, or the member's new files would
 /// end up on another disk than the operator has chosen.
 pub fn find_unmovable(places: &MemberPaths) -> Option<PathBuf> {

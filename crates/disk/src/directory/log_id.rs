@@ -8,10 +8,12 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use super::MemberPaths;
+use super::{MemberPaths, aside};
 use crate::{DiskError, FileSystem, OpenMode};
 
 pub(super) const FILE: &str = "log-id";
+
+const ID_DIGITS: usize = 39;
 
 #[derive(Clone, Copy)]
 struct LogId {
@@ -20,6 +22,12 @@ struct LogId {
     /// How often the member has started with this log. 0 means that the first start has written `log-id` in the data
     /// directory, but perhaps not in the log's folder yet.
     starts: u64,
+}
+
+impl std::fmt::Display for LogId {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{:0ID_DIGITS$} {:020}", self.id, self.starts)
+    }
 }
 
 /// The log is not the one with which the member last ran.
@@ -69,8 +77,24 @@ pub fn check(places: &MemberPaths) -> Result<(), OtherLog> {
 /// a restore, or `--wal-dir` has the log of another data directory.
 pub fn is_unproven_pair(places: &MemberPaths) -> bool {
     let has_run = [places.member.clone(), places.member.join("wal")].iter().any(|folder| folder.join(FILE).exists());
-    let is_other_log = read(&places.member).zip(read(&places.wal)).is_some_and(|(data, log)| data.id != log.id);
-    !has_run || (is_other_log && !places.wal.starts_with(&places.member))
+    !has_run || (!places.wal.starts_with(&places.member) && is_log_of_other_member(places))
+}
+
+/// Whether the marks have different ids, and no fault of one disk explains that.
+fn is_log_of_other_member(places: &MemberPaths) -> bool {
+    let Some((data, log)) = read(&places.member).zip(read(&places.wal)) else { return false };
+
+    // A flipped bit changes one digit, whereas the times of two first starts differ in many.
+    let (data_digits, log_digits) = (data.to_string().into_bytes(), log.to_string().into_bytes());
+    let differing = data_digits.iter().zip(&log_digits).take(ID_DIGITS).filter(|(data, log)| data != log).count();
+
+    // A repair gives the member a new id. If one disk then goes back to an earlier copy, the other disk still has the
+    // earlier id among the files that the repair has moved aside.
+    let has_id = |folder: &Path, id| read(folder).is_some_and(|mark| mark.id == id);
+    let is_from_before_repair =
+        aside::earlier_places(places).any(|earlier| has_id(&earlier.wal, data.id) || has_id(&earlier.member, log.id));
+
+    differing > 1 && !is_from_before_repair
 }
 
 /// Whether `member/wal` exists although `--wal-dir` names another folder, and no start has tied the data directory to
@@ -82,12 +106,12 @@ pub(super) fn has_unused_log(places: &MemberPaths) -> bool {
 
 /// Writes the file `log-id` in `folder`. An existing file is overwritten in place, always with the same length, so that
 /// neither a crash nor a full disk destroys its previous contents.
-fn write_mark(file_system: &dyn FileSystem, folder: &Path, LogId { id, starts }: LogId) -> Result<(), DiskError> {
+fn write_mark(file_system: &dyn FileSystem, folder: &Path, mark: LogId) -> Result<(), DiskError> {
     let path = folder.join(FILE);
     let write = || {
         let mode = if file_system.exists(&path)? { OpenMode::ReadWrite } else { OpenMode::CreateEmpty };
         let file = file_system.open(&path, mode)?;
-        file.write_at(0, format!("{id:039} {starts:020}\n").as_bytes())?;
+        file.write_at(0, format!("{mark}\n").as_bytes())?;
         file.sync_all()?;
         file_system.sync_directory(folder)
     };

@@ -492,6 +492,50 @@ fn a_copy_from_before_a_repair_is_repaired_too() {
 }
 
 #[test]
+fn a_fault_of_either_disk_is_repaired_with_a_separate_log() {
+    run(async {
+        let mut cluster = cluster_with(&[REPAIR]).await;
+        let victim = &mut cluster.members[2];
+        let root = victim.folder().join("");
+        let copy = |from: &str, to: &str| {
+            std::fs::remove_dir_all(root.join(to)).ok();
+            tools::run(Command::new("cp").current_dir(&root).args(["-R", from, to])).expect("it is copied");
+        };
+        let edit = |file: &str, change: fn(&mut [u8])| {
+            let mut bytes = std::fs::read(root.join(file)).expect("it exists");
+            change(&mut bytes);
+            std::fs::write(root.join(file), bytes).expect("it is writable");
+        };
+
+        victim.stop();
+        std::fs::rename(root.join("data/member/wal"), root.join("wal")).expect("it is moved");
+        let wal_dir = format!("--wal-dir={}", victim.folder().file("wal"));
+        victim.set_flags(QUICK.iter().chain(&[REPAIR, &wal_dir]).map(ToString::to_string).collect());
+        copy("data", "first-data");
+        copy("wal", "first-wal");
+        victim.restart().expect("it starts");
+
+        let faults: [&dyn Fn(); 5] = [
+            &|| copy("first-wal", "wal"),
+            &|| copy("first-wal", "wal"),
+            &|| edit("wal/log-id", |mark| mark.fill(0)),
+            &|| edit("data/member/log-id", |mark| mark[30] ^= 1),
+            &|| copy("first-data", "data"),
+        ];
+        for (earlier, fault) in faults.iter().enumerate() {
+            victim.stop();
+            fault();
+            std::fs::remove_file(root.join("data/repair")).ok();
+            // The folders of two repairs in one second would have the same name.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            victim.launch().expect("it starts");
+            until_value("it is repaired", || victim.log().matches("it votes again").count(), |n| *n > earlier).await;
+            assert_replaced(victim).await;
+        }
+    });
+}
+
+#[test]
 fn without_the_flag_the_member_prints_the_command_that_repairs_it() {
     run(async {
         let mut cluster = cluster_with(&[]).await;
