@@ -23,6 +23,7 @@ mod kubernetes_failover;
 mod large;
 mod large_delete;
 mod large_kubernetes;
+mod large_steady;
 mod logins;
 mod many_keys;
 mod neighbour;
@@ -35,6 +36,7 @@ mod range_one;
 mod range_thousand;
 mod read_under_write;
 mod recovery;
+mod repair;
 mod restart;
 mod secure_cluster;
 mod tls;
@@ -114,10 +116,12 @@ pub const ALL: &[Case] = &[
     backup::RESTORE,
 ];
 
-/// Cases that run only if `--only` names them: etcd cannot run the first two, and the others take long.
+/// Cases that run only if `--only` names them: etcd cannot run the first three, and the others take long.
 pub const BY_NAME: &[Case] = &[
     consoles::HUNDRED,
     consoles::LARGE_STORE,
+    repair::CASE,
+    large_steady::CASE,
     growth::CASE,
     large_kubernetes::STEADY,
     large_kubernetes::JOIN,

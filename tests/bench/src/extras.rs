@@ -19,6 +19,7 @@ pub struct Extras {
     audit: bool,
     traces: bool,
     console: bool,
+    scrub: bool,
 }
 
 impl Extras {
@@ -28,7 +29,8 @@ impl Extras {
             "audit" => Ok(Self { audit: true, ..extras }),
             "traces" => Ok(Self { traces: true, ..extras }),
             "console" => Ok(Self { console: true, ..extras }),
-            _ => Err(format!("--with: {name} is none of archive, audit, traces, console")),
+            "scrub" => Ok(Self { scrub: true, ..extras }),
+            _ => Err(format!("--with: {name} is none of archive, audit, traces, console, scrub")),
         })
     }
 
@@ -40,6 +42,9 @@ impl Extras {
         }
         if self.audit {
             flags.push(format!("--audit-log={}", folder.join("audit.log").display()));
+        }
+        if self.scrub {
+            flags.push("--scrub-interval=1ms".to_owned());
         }
         if self.traces {
             flags.push("--enable-distributed-tracing".to_owned());
