@@ -358,8 +358,9 @@ impl Consensus {
 
         self.learn_history(&message);
         let Some(message) = self.force_snapshot(message) else { return Ok(()) };
+        let sender_keeps_history = message.history.as_ref().is_some_and(|history| !history.not_kept());
         let message = to_raft_message(self.limit_heartbeat(message), kind);
-        self.step_after_log_comparison(message);
+        self.step_after_log_comparison(message, sender_keeps_history);
         Ok(())
     }
 

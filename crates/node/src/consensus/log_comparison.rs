@@ -50,6 +50,14 @@ struct Peer {
     heard_at: usize,
     /// The peer's log ends here or earlier. `None` if it may be newer than any other.
     log_end: Option<Position>,
+    /// Whether the peer would tell this member of a disk that is more than a moment old. etcd does not.
+    keeps_history: bool,
+}
+
+impl Peer {
+    fn may_be_newer_than(&self, log_end: Position) -> bool {
+        self.log_end.is_none_or(|end| log_end.is_older_than(end))
+    }
 }
 
 impl Consensus {
@@ -64,13 +72,13 @@ impl Consensus {
     }
 
     /// Passes raft the message, unless it must wait for the comparison.
-    pub(super) fn step_after_log_comparison(&mut self, message: Message) {
+    pub(super) fn step_after_log_comparison(&mut self, message: Message, sender_keeps_history: bool) {
         self.follow_leader_in_log_comparison();
         if self.log_comparison.is_none() || self.has_live_leader() {
             return self.step_checked(message);
         }
 
-        self.learn_from(&message);
+        self.learn_from(&message, sender_keeps_history);
         match message.msg_type {
             MessageType::MsgHeartbeat | MessageType::MsgAppend if self.could_overlook_newer_term() => {}
             // A rejection may be the answer to `ask_voters`. Raft would count it against this member's own campaign.
@@ -139,7 +147,7 @@ impl Consensus {
     }
 
     /// Notes what the message reveals about its sender.
-    fn learn_from(&mut self, message: &Message) {
+    fn learn_from(&mut self, message: &Message, keeps_history: bool) {
         let sender = MemberId(message.from);
         let known = self.peer(sender).and_then(|peer| peer.log_end);
         let (log_end, is_claim) = match message.msg_type {
@@ -152,7 +160,7 @@ impl Consensus {
         };
 
         let Some(comparison) = &mut self.log_comparison else { return };
-        comparison.peers.insert(sender, Peer { heard_at: comparison.now, log_end });
+        comparison.peers.insert(sender, Peer { heard_at: comparison.now, log_end, keeps_history });
         if is_claim {
             comparison.claimed_at = Some(comparison.now);
         }
@@ -201,30 +209,54 @@ impl Consensus {
         };
 
         let timeouts = comparison.waited / self.election_ticks;
-        let may_be_newer = |peer: &Peer| peer.log_end.is_none_or(|end| candidate.is_older_than(end));
         (timeouts < TIMEOUTS_BETWEEN_CAMPAIGNS && self.are_too_many_silent())
-            || (timeouts < TIMEOUTS_FOR_NEWER_LOG && comparison.peers.values().any(may_be_newer))
+            || (timeouts < TIMEOUTS_FOR_NEWER_LOG
+                && comparison.peers.values().any(|peer| peer.may_be_newer_than(candidate)))
     }
 
     /// Whether this member and the voters that have not answered are a majority. Such a majority may have committed a
     /// write, or elected a leader, that none of the answering voters knows of.
-    ///
-    /// If a member is asked to vote although it does not know itself as a voter, its list of voters is outdated or
-    /// empty. Any number of voters may then be silent.
     fn are_too_many_silent(&self) -> bool {
-        !self.known_voters().contains(&self.id()) || self.is_majority_with(|voter| self.peer(voter).is_none())
-    }
-
-    fn hears_quorum(&self) -> bool {
-        let Some(LogComparison { now, .. }) = self.log_comparison else { return false };
-        let is_recent = |peer: &Peer| now - peer.heard_at < TIMEOUTS_BETWEEN_CAMPAIGNS * self.election_ticks;
-        self.is_majority_with(|voter| self.peer(voter).is_some_and(is_recent))
-    }
-
-    /// Whether this member and the other voters that `counts` accepts are a majority.
-    fn is_majority_with(&self, counts: impl Fn(MemberId) -> bool) -> bool {
+        let Some(unknown) = self.unknown_voters_max() else { return true };
         let voters = self.known_voters();
-        voters.iter().filter(|voter| **voter == self.id() || counts(**voter)).count() > voters.len() / 2
+        let silent = voters.iter().filter(|voter| **voter == self.id() || self.peer(**voter).is_none()).count();
+        silent + unknown > (voters.len() + unknown) / 2
+    }
+
+    /// How many voters the cluster may have that this member does not know. `None` if there is no limit.
+    ///
+    /// The entries that a disk has lost may have added voters. Suppose that A and B promote the learner C, that B and C
+    /// store a write, and that B's disk then loses both. B must wait for C, although its log names only A and B.
+    fn unknown_voters_max(&self) -> Option<usize> {
+        if !self.raw.raft.promotable() {
+            // Only voters are asked to vote, so a list without this member is outdated.
+            return self.known_voters().contains(&self.id()).then_some(0);
+        }
+
+        // A majority has stored each change of the voters, so a log that is as new as the peers' has all changes.
+        let peers = self.log_comparison.iter().flat_map(|comparison| comparison.peers.values());
+        let newer: Vec<&Peer> = peers.filter(|peer| peer.may_be_newer_than(self.last_position())).collect();
+        if newer.is_empty() && !self.has_pending_change() {
+            return Some(0);
+        }
+
+        // A loss that no peer reports is only a moment long. That is enough to promote the learners, or to add a voter.
+        let learners = self.conf_state().learners.len();
+        newer.iter().all(|peer| peer.keeps_history).then_some(learners.max(1))
+    }
+
+    /// Whether this member and the voters that it has heard recently are a majority. A member that does not know the
+    /// voters assumes so as soon as it hears anybody.
+    fn hears_quorum(&self) -> bool {
+        let Some(LogComparison { now, peers, .. }) = &self.log_comparison else { return false };
+        let is_recent = |peer: &Peer| now - peer.heard_at < TIMEOUTS_BETWEEN_CAMPAIGNS * self.election_ticks;
+        let voters = self.known_voters();
+        if !voters.contains(&self.id()) {
+            return peers.values().any(is_recent);
+        }
+
+        let heard = voters.iter().filter(|voter| **voter == self.id() || self.peer(**voter).is_some_and(is_recent));
+        heard.count() > voters.len() / 2
     }
 
     /// The voters according to the log, or to the list from the join while the log does not make this member a voter.

@@ -364,6 +364,54 @@ fn a_member_that_joins_on_an_emptied_disk_lets_the_voter_with_the_newest_log_go_
     }
 }
 
+/// Starts the member 2 with these voters and learners, and returns after how many ticks it grants the pre-vote of the
+/// member 1. The members 1 and 3 have newer logs, and all others are silent.
+fn ticks_until_pre_vote(voters: &[u64], learners: &[u64], peers_run_etcd: bool) -> usize {
+    let start = Start::Restart {
+        hard_state: HardState { term: Term(2), vote: None, commit: LogIndex(9) },
+        conf_state: raftpb::ConfState { voters: voters.to_vec(), learners: learners.to_vec(), ..Default::default() },
+        snapshot: kvorum_api::Position { index: LogIndex(9), term: Term(2) },
+        entries: Vec::new(),
+        applied: LogIndex(9),
+    };
+    let config = ConsensusConfig { member_id: MemberId(2), election_ticks: 10, pre_vote: true, seed: 1 };
+    let mut member = Consensus::new(&config, start).expect("a valid start");
+    member.compare_logs_before_voting(Vec::new());
+
+    let is_granted = |_: &usize| {
+        for from in [1, 3].into_iter().filter(|id| voters.contains(id)) {
+            let request = raftpb::Message {
+                r#type: Some(raftpb::MessageType::MsgPreVote as i32),
+                from: Some(from),
+                to: Some(2),
+                term: Some(3),
+                log_term: Some(2),
+                index: Some(10),
+                history: Some(raftpb::History { not_kept: Some(peers_run_etcd), ..Default::default() }),
+                ..Default::default()
+            };
+            member.handle_message(request).expect("a valid message");
+        }
+        member.tick();
+        settle(&mut member);
+        let is_grant = |message: &raftpb::Message| message.r#type() == raftpb::MessageType::MsgPreVoteResp;
+        member.take_messages().iter().any(|message| is_grant(message) && !message.reject())
+    };
+    (1..100).find(is_granted).expect("the wait is limited")
+}
+
+#[test]
+fn a_member_with_an_older_log_waits_for_voters_that_it_may_have_forgotten() {
+    assert_eq!(ticks_until_pre_vote(&[1, 2], &[4], false), 20);
+    assert_eq!(ticks_until_pre_vote(&[1, 2], &[], false), 20);
+    assert_eq!(ticks_until_pre_vote(&[1, 2, 3], &[4, 5], false), 20);
+    assert_eq!(ticks_until_pre_vote(&[1, 2, 3], &[], true), 20);
+    assert_eq!(ticks_until_pre_vote(&[1, 3], &[2], false), 20);
+
+    // One more voter could not have committed anything without one of the two that answer.
+    assert_eq!(ticks_until_pre_vote(&[1, 2, 3], &[4], false), 1);
+}
+
 #[test]
 fn a_joining_member_votes_at_once_for_the_only_other_voter() {
     let mut cluster = cluster_with_forgotten_write(1, true);
