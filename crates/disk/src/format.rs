@@ -66,7 +66,7 @@ pub enum FormatError {
     #[error(
         "{path}: the data format is \"{}\", which is no format number: it is damaged, or a newer release of Kvorum \
          wrote it. Nothing was changed. Use the release that wrote these data. If that refuses them too, replace the \
-         member, or restore a snapshot",
+         member, or restore a snapshot. If only the file member/{FILE} is damaged, removing that file is enough",
         text.escape_ascii()
     )]
     NoNumber { path: PathBuf, text: Vec<u8> },

@@ -16,7 +16,7 @@ use prost::Message;
 use crate::file::read_whole;
 use crate::{DiskError, FileSystem, OpenMode};
 
-const FILE: &str = "history";
+pub(crate) const FILE: &str = "history";
 
 /// Offset of the file's second record, which says how far each member has stored the committed log. The first record
 /// lists where terms began; the space before this offset holds more terms than a member keeps.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use super::{MemberPaths, aside};
-use crate::{DiskError, FileSystem, OpenMode};
+use crate::{DiskError, FileSystem, OpenMode, history};
 
 pub(super) const FILE: &str = "log-id";
 
@@ -76,7 +76,10 @@ pub fn check(places: &MemberPaths) -> Result<(), OtherLog> {
 /// Whether an operator may have put the member's files together: no start has run on the data directory yet, as after
 /// a restore, or `--wal-dir` has the log of another data directory.
 pub fn is_unproven_pair(places: &MemberPaths) -> bool {
-    let has_run = [places.member.clone(), places.member.join("wal")].iter().any(|folder| folder.join(FILE).exists());
+    // Every start writes these files, so one of them remains if the disk loses another.
+    let member = &places.member;
+    let traces = [member.join(FILE), member.join("wal").join(FILE), member.join(history::FILE)];
+    let has_run = traces.iter().any(|trace| trace.exists());
     !has_run || (!places.wal.starts_with(&places.member) && is_log_of_other_member(places))
 }
 

@@ -515,11 +515,12 @@ fn a_fault_of_either_disk_is_repaired_with_a_separate_log() {
         copy("wal", "first-wal");
         victim.restart().expect("it starts");
 
-        let faults: [&dyn Fn(); 5] = [
+        let faults: [&dyn Fn(); 6] = [
             &|| copy("first-wal", "wal"),
             &|| copy("first-wal", "wal"),
             &|| edit("wal/log-id", |mark| mark.fill(0)),
             &|| edit("data/member/log-id", |mark| mark[30] ^= 1),
+            &|| std::fs::remove_file(root.join("data/member/log-id")).expect("it exists"),
             &|| copy("first-data", "data"),
         ];
         for (earlier, fault) in faults.iter().enumerate() {
