@@ -16,7 +16,7 @@ use kvorum_cluster::repair::{self, Local, Note, Obstacle, Origin, Proposal, Rema
 use kvorum_cluster::survey::{Standing, Survey};
 use kvorum_cluster::verdict::{Flags, LATE_CALLS_TIME};
 use kvorum_config::Config;
-use kvorum_disk::directory::{MemberPaths, aside, log_id};
+use kvorum_disk::directory::{MemberPaths, aside, log_id, pair};
 use kvorum_disk::history::HistoryFile;
 use kvorum_disk::{Inspected, LmdbBackend, RealFileSystem, wal};
 use kvorum_node::RecoveredLog;
@@ -65,7 +65,7 @@ pub fn finish(config: &Config) -> Result<(), StartError> {
 pub fn may_be_operators_choice(config: &Config) -> bool {
     let places = config.member_paths();
     let has_database = LmdbBackend::exists(&places.backend()).unwrap_or(true) || places.database().exists();
-    has_database && log_id::is_unproven_pair(&places)
+    has_database && pair::is_unproven_pair(&places)
 }
 
 /// Moves a damaged database aside if the log can rebuild it. Returns whether it did.

@@ -8,8 +8,8 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use super::{MemberPaths, aside};
-use crate::{DiskError, FileSystem, OpenMode, history};
+use super::MemberPaths;
+use crate::{DiskError, FileSystem, OpenMode};
 
 pub(super) const FILE: &str = "log-id";
 
@@ -73,18 +73,9 @@ pub fn check(places: &MemberPaths) -> Result<(), OtherLog> {
     if fits { Ok(()) } else { Err(OtherLog { log: places.wal.clone(), member: places.member.clone() }) }
 }
 
-/// Whether an operator may have put the member's files together: no start has run on the data directory yet, as after
-/// a restore, or `--wal-dir` has the log of another data directory.
-pub fn is_unproven_pair(places: &MemberPaths) -> bool {
-    // Every start writes these files, so one of them remains if the disk loses another.
-    let member = &places.member;
-    let traces = [member.join(FILE), member.join("wal").join(FILE), member.join(history::FILE)];
-    let has_run = traces.iter().any(|trace| trace.exists());
-    !has_run || (!places.wal.starts_with(&places.member) && is_log_of_other_member(places))
-}
-
-/// Whether the marks have different ids, and no fault of one disk explains that.
-fn is_log_of_other_member(places: &MemberPaths) -> bool {
+/// Whether the marks have different ids, and no fault of one disk explains that. `earlier` are the places to
+/// which repairs have moved the member's files.
+pub(super) fn is_log_of_other_member(places: &MemberPaths, mut earlier: impl Iterator<Item = MemberPaths>) -> bool {
     let Some((data, log)) = read(&places.member).zip(read(&places.wal)) else { return false };
 
     // A flipped bit changes one digit, whereas the times of two first starts differ in many.
@@ -94,8 +85,7 @@ fn is_log_of_other_member(places: &MemberPaths) -> bool {
     // A repair gives the member a new id. If one disk then goes back to an earlier copy, the other disk still has the
     // earlier id among the files that the repair has moved aside.
     let has_id = |folder: &Path, id| read(folder).is_some_and(|mark| mark.id == id);
-    let is_from_before_repair =
-        aside::earlier_places(places).any(|earlier| has_id(&earlier.wal, data.id) || has_id(&earlier.member, log.id));
+    let is_from_before_repair = earlier.any(|earlier| has_id(&earlier.wal, data.id) || has_id(&earlier.member, log.id));
 
     differing > 1 && !is_from_before_repair
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use kvorum_api::{LogIndex, MemberId};
 
-use super::MemberPaths;
 use super::log_id::{self, OtherLog};
+use super::{MemberPaths, aside};
 use crate::RealFileSystem;
-use crate::history::HistoryFile;
+use crate::history::{self, HistoryFile};
 
 /// The facts about a database and a log that `DatabaseAndLog::check` needs.
 pub struct DatabaseAndLog {
@@ -72,4 +72,16 @@ impl DatabaseAndLog {
     fn check_end(&self, stored: LogIndex) -> Result<(), UnfitLog> {
         if stored > self.last { Err(UnfitLog::LostEntries { stored, last: self.last }) } else { Ok(()) }
     }
+}
+
+/// Whether an operator may have put the member's files together: no start has run on the data directory yet, as after
+/// a restore, or `--wal-dir` has the log of another data directory.
+pub fn is_unproven_pair(places: &MemberPaths) -> bool {
+    // Every start writes these files, so one of them remains if the disk loses another.
+    let member = &places.member;
+    let traces = [member.join(log_id::FILE), member.join("wal").join(log_id::FILE), member.join(history::FILE)];
+    let has_run = traces.iter().any(|trace| trace.exists());
+
+    let has_separate_log = !places.wal.starts_with(member);
+    !has_run || (has_separate_log && log_id::is_log_of_other_member(places, aside::earlier_places(places)))
 }
