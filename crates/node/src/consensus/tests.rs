@@ -413,6 +413,32 @@ fn a_member_with_an_older_log_waits_for_voters_that_it_may_have_forgotten() {
 }
 
 #[test]
+fn a_forgotten_voter_gets_the_pre_vote_although_it_reports_the_loss() {
+    let mut cluster = Cluster::new();
+    let member = cluster.member(2);
+    let term = member.term().0;
+    member.raw.raft.become_follower(term, raft::INVALID_ID);
+    member.follow_term_and_role();
+
+    let confirmations = vec![raftpb::Confirmation { member_id: Some(2), index: Some(50) }];
+    let request = raftpb::Message {
+        r#type: Some(raftpb::MessageType::MsgPreVote as i32),
+        from: Some(4),
+        to: Some(2),
+        term: Some(term + 1),
+        log_term: Some(term),
+        index: Some(50),
+        history: Some(raftpb::History { confirmations, unverified: Some(true), ..member.history() }),
+        ..Default::default()
+    };
+    assert!(matches!(member.handle_message(request), Err(Refusal::DataLoss(DataLoss::Here { .. }))));
+
+    settle(member);
+    let answers: Vec<_> = member.take_messages().iter().map(|answer| (answer.to(), answer.reject())).collect();
+    assert_eq!(answers, [(4, false)]);
+}
+
+#[test]
 fn a_joining_member_votes_at_once_for_the_only_other_voter() {
     let mut cluster = cluster_with_forgotten_write(1, true);
     cluster.join(2, &[1, 2], 1);
