@@ -344,31 +344,17 @@ impl Consensus {
         leads_alone && Term(message.term()) > self.term() && self.raw.raft.prs().get(message.from()).is_none()
     }
 
-    /// Whether an unknown member asks for a vote, and reports that this member has lost entries.
-    ///
-    /// Anybody could have posted that report, so it stops this member only once its sender has a quorum. The sender may
-    /// need this vote for its quorum, and may be the only running member that has the lost entries. So its request must
-    /// count as one from etcd would. Otherwise the members with older logs would elect one of themselves.
-    fn is_from_forgotten_voter(&self, message: &raftpb::Message, refusal: &Refusal) -> bool {
-        matches!(refusal, Refusal::DataLoss(DataLoss::Here { .. }))
-            && matches!(message.r#type(), raftpb::MessageType::MsgPreVote | raftpb::MessageType::MsgVote)
-            && message.history.as_ref().is_some_and(raftpb::History::unverified)
-            && self.raw.raft.prs().get(message.from()).is_none()
-    }
-
     /// Handles a message from a peer.
     ///
     /// # Errors
-    /// The message is invalid, or proves that data was lost. It is dropped and changes nothing, unless it
-    /// [comes from a forgotten voter](Self::is_from_forgotten_voter).
+    /// The message is invalid, or proves that data was lost. It is dropped. A report that this member has lost entries
+    /// keeps it out of elections for a while.
     pub fn handle_message(&mut self, message: raftpb::Message) -> Result<(), Refusal> {
-        let checked = self.check_history(&message);
-        if checked.as_ref().is_err_and(|refusal| self.is_from_forgotten_voter(&message, refusal)) {
-            self.handle_message(raftpb::Message { history: None, ..message.clone() })?;
-        }
-
-        let checked = checked.and_then(|()| fences::check_incoming(&message, &self.raw));
+        let checked = self.check_history(&message).and_then(|()| fences::check_incoming(&message, &self.raw));
         let checked = checked.and_then(|kind| self.check_tail(&message).map(|()| kind));
+        if matches!(checked, Err(Refusal::DataLoss(DataLoss::Here { .. }))) {
+            self.record_reported_loss();
+        }
         let kind = checked.map_err(|refusal| self.blame_restore(refusal))?;
         if self.is_from_beyond_own_cluster(&message) {
             return Ok(());

@@ -222,7 +222,8 @@ impl PeerBridge {
             tracing::warn!(
                 reason = verdict.explain(&evidence),
                 "ignored an unconfirmed report of data loss; if the leader confirms it, this member stops and says \
-                 what to do"
+                 what to do. Without a leader, this member takes no part in elections while such reports arrive: start \
+                 the other voters, or stop the sender to give up its newer data"
             );
             if let DataLoss::Here { confirmed, .. } = loss
                 && !core.reader.members().members.contains_key(&sender)

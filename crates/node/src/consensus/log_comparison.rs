@@ -36,6 +36,8 @@ pub(super) struct LogComparison {
     peers: BTreeMap<MemberId, Peer>,
     /// When a leader, or a candidate that has won its pre-vote, was last heard.
     claimed_at: Option<usize>,
+    /// When a message last reported that this member has lost entries.
+    loss_reported_at: Option<usize>,
     /// For how many ticks in a row this member has kept a leader or a majority waiting. It is 0 in a minority.
     waited: usize,
     /// The messages of elections that wait. Each sender has at most one of each type.
@@ -84,6 +86,17 @@ impl Consensus {
             // A rejection may be the answer to `ask_voters`. Raft would count it against this member's own campaign.
             MessageType::MsgRequestPreVoteResponse if message.reject && Term(message.term) <= self.term() => {}
             _ => self.step_or_delay(message),
+        }
+    }
+
+    /// Keeps this member out of elections for as long as reports of its loss keep arriving.
+    ///
+    /// A voter that this member has forgotten can only post its report. Anybody could have sent that, so the member
+    /// does not stop unless the sender has a quorum. But the sender may be the only running member with the lost
+    /// entries, and any leader that this member helped to elect could overwrite them.
+    pub(super) fn record_reported_loss(&mut self) {
+        if let Some(comparison) = &mut self.log_comparison {
+            comparison.loss_reported_at = Some(comparison.now);
         }
     }
 
@@ -209,7 +222,9 @@ impl Consensus {
         };
 
         let timeouts = comparison.waited / self.election_ticks;
-        (timeouts < TIMEOUTS_BETWEEN_CAMPAIGNS && self.are_too_many_silent())
+        let is_recent = |at| comparison.now - at < TIMEOUTS_FOR_NEWER_LOG * self.election_ticks;
+        comparison.loss_reported_at.is_some_and(is_recent)
+            || (timeouts < TIMEOUTS_BETWEEN_CAMPAIGNS && self.are_too_many_silent())
             || (timeouts < TIMEOUTS_FOR_NEWER_LOG
                 && comparison.peers.values().any(|peer| peer.may_be_newer_than(candidate)))
     }

@@ -413,13 +413,10 @@ fn a_member_with_an_older_log_waits_for_voters_that_it_may_have_forgotten() {
 }
 
 #[test]
-fn a_forgotten_voter_gets_the_pre_vote_although_it_reports_the_loss() {
-    let mut cluster = Cluster::new();
-    let member = cluster.member(2);
-    let term = member.term().0;
-    member.raw.raft.become_follower(term, raft::INVALID_ID);
-    member.follow_term_and_role();
-
+fn a_member_helps_to_elect_nobody_while_a_forgotten_voter_reports_its_loss() {
+    let mut cluster = cluster_with_forgotten_write(1, true);
+    cluster.isolated = vec![1];
+    let term = cluster.member(2).term().0;
     let confirmations = vec![raftpb::Confirmation { member_id: Some(2), index: Some(50) }];
     let request = raftpb::Message {
         r#type: Some(raftpb::MessageType::MsgPreVote as i32),
@@ -428,14 +425,19 @@ fn a_forgotten_voter_gets_the_pre_vote_although_it_reports_the_loss() {
         term: Some(term + 1),
         log_term: Some(term),
         index: Some(50),
-        history: Some(raftpb::History { confirmations, unverified: Some(true), ..member.history() }),
+        history: Some(raftpb::History { confirmations, unverified: Some(true), ..Default::default() }),
         ..Default::default()
     };
-    assert!(matches!(member.handle_message(request), Err(Refusal::DataLoss(DataLoss::Here { .. }))));
 
-    settle(member);
-    let answers: Vec<_> = member.take_messages().iter().map(|answer| (answer.to(), answer.reject())).collect();
-    assert_eq!(answers, [(4, false)]);
+    for _ in 0..10 {
+        let handled = cluster.member(2).handle_message(request.clone());
+        assert!(matches!(handled, Err(Refusal::DataLoss(DataLoss::Here { .. }))));
+        (0..19).for_each(|_| cluster.tick_all());
+        assert_eq!(cluster.member(3).leader(), None);
+    }
+
+    // The reports end, as they do when an operator stops their sender.
+    assert!(cluster.ticks_until_led(3) <= 60);
 }
 
 #[test]
