@@ -101,7 +101,7 @@ impl BootstrapPlan {
     /// The voters of the cluster that the member joins; empty if it founds one.
     pub fn voters_at_join(&self) -> Vec<MemberId> {
         let Self::Join { members, remotes, .. } = self else { return Vec::new() };
-        // The flags do not say which members are learners.
+        // Prefer the cluster's list: `members` may come from `--initial-cluster`, which does not mark learners.
         let listed = if remotes.is_empty() { members } else { remotes };
         listed.iter().filter(|member| !member.is_learner).map(|member| member.id).collect()
     }

@@ -29,7 +29,7 @@ pub struct QuotaAlarm {
     requested_milliseconds: AtomicU64,
     /// Size of the largest refused request: the alarm stays until there is room for it.
     refused_bytes: AtomicU64,
-    /// Whether [`super::quota_recheck`] has yet to find out if the member lacks space. No alarm is raised meanwhile.
+    /// Whether the member is catching up before it checks its size again. It raises no alarm until then.
     is_rechecking: AtomicBool,
     recheck_requested: Notify,
     /// The key prefixes that use the most space, as text for the operator.

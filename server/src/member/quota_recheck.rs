@@ -1,4 +1,5 @@
-//! Raises the NOSPACE alarm if another member's write has exceeded this member's quota, and the lack of space lasts.
+//! Decides whether to raise the NOSPACE alarm when this member exceeds its quota with a write that a client sent to
+//! another member.
 //!
 //! The write may be old. A member that replays a long log, after a repair or a lag, applies writes faster than it
 //! compacts, and also passes through times at which the cluster was full. An alarm for that would stop the writes of

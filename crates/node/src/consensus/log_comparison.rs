@@ -8,7 +8,8 @@
 //!
 //! The member asks with pre-vote requests, which change nothing at their recipient, and which etcd answers too. It only
 //! delays and drops messages, as a network may, so Raft's safety is not affected. It waits for a limited time, because
-//! the cluster must survive a voter that is down or cannot win.
+//! the cluster must survive a voter that is down or cannot win. The exception is a peer that reports lost entries:
+//! the member then helps to elect nobody until the reports end.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,8 @@ use super::Consensus;
 /// for a voter that is silent.
 const TIMEOUTS_BETWEEN_CAMPAIGNS: usize = 2;
 
-/// How many election timeouts an election waits for a voter with a newer log to win.
+/// How many election timeouts an election waits for a voter with a newer log to win, and after the last report that
+/// this member has lost entries.
 const TIMEOUTS_FOR_NEWER_LOG: usize = 5;
 
 /// While a voter has not answered, the member ignores a leader for at most an election timeout divided by this number.
@@ -52,7 +54,7 @@ struct Peer {
     heard_at: usize,
     /// The peer's log ends here or earlier. `None` if it may be newer than any other.
     log_end: Option<Position>,
-    /// Whether the peer would tell this member of a disk that is more than a moment old. etcd does not.
+    /// Whether the peer records how far this member has stored the log, and reports a loss. etcd does not.
     keeps_history: bool,
 }
 
@@ -89,7 +91,7 @@ impl Consensus {
         }
     }
 
-    /// Keeps this member out of elections for as long as reports of its loss keep arriving.
+    /// Records that a peer says this member has lost entries. While such reports arrive, this member does not vote.
     ///
     /// A voter that this member has forgotten can only post its report. Anybody could have sent that, so the member
     /// does not stop unless the sender has a quorum. But the sender may be the only running member with the lost
@@ -255,7 +257,8 @@ impl Consensus {
             return Some(0);
         }
 
-        // A loss that no peer reports is only a moment long. That is enough to promote the learners, or to add a voter.
+        // A peer that keeps the history reports any loss but that of the last two heartbeats. In that time, the cluster
+        // can have promoted its learners, or added one voter.
         let learners = self.conf_state().learners.len();
         newer.iter().all(|peer| peer.keeps_history).then_some(learners.max(1))
     }
@@ -274,7 +277,8 @@ impl Consensus {
         heard.count() > voters.len() / 2
     }
 
-    /// The voters according to the log, or to the list from the join while the log does not make this member a voter.
+    /// The voters that this member knows. Until its log names it as a voter, they come from the member list that it got
+    /// when it joined. Without such a list, it knows none.
     fn known_voters(&self) -> Vec<MemberId> {
         match &self.log_comparison {
             Some(comparison) if !self.raw.raft.promotable() => comparison.voters_at_join.clone(),
