@@ -219,11 +219,15 @@ impl PeerBridge {
         let evidence = data_loss::evidence_of_loss(core, self.flags.clone(), sender, loss);
         let verdict = verdict::decide(&evidence);
         if arrival == Arrival::Post {
+            let hint = matches!(loss, DataLoss::Here { .. }).then_some(
+                "if this member has had no leader since its start, it takes no part in elections while such reports \
+                 arrive: start the other voters, or stop the sender to give up its newer data",
+            );
             tracing::warn!(
                 reason = verdict.explain(&evidence),
+                hint,
                 "ignored an unconfirmed report of data loss; if the leader confirms it, this member stops and says \
-                 what to do. Without a leader, this member takes no part in elections while such reports arrive: start \
-                 the other voters, or stop the sender to give up its newer data"
+                 what to do"
             );
             if let DataLoss::Here { confirmed, .. } = loss
                 && !core.reader.members().members.contains_key(&sender)

@@ -8,8 +8,8 @@
 //!
 //! The member asks with pre-vote requests, which change nothing at their recipient, and which etcd answers too. It only
 //! delays and drops messages, as a network may, so Raft's safety is not affected. It waits for a limited time, because
-//! the cluster must survive a voter that is down or cannot win. The exception is a peer that reports lost entries:
-//! the member then helps to elect nobody until the reports end.
+//! the cluster must survive a voter that is down or cannot win. The exception is a running peer that shows signs of
+//! entries which this member has lost: the member then waits for as long as that peer keeps sending.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ use super::Consensus;
 /// for a voter that is silent.
 const TIMEOUTS_BETWEEN_CAMPAIGNS: usize = 2;
 
-/// How many election timeouts an election waits for a voter with a newer log to win, and after the last report that
+/// How many election timeouts an election waits for a voter with a newer log to win, and after the last sign that
 /// this member has lost entries.
 const TIMEOUTS_FOR_NEWER_LOG: usize = 5;
 
@@ -225,10 +225,21 @@ impl Consensus {
 
         let timeouts = comparison.waited / self.election_ticks;
         let is_recent = |at| comparison.now - at < TIMEOUTS_FOR_NEWER_LOG * self.election_ticks;
-        comparison.loss_reported_at.is_some_and(is_recent)
+        self.last_sign_of_loss(comparison, candidate).is_some_and(is_recent)
             || (timeouts < TIMEOUTS_BETWEEN_CAMPAIGNS && self.are_too_many_silent())
             || (timeouts < TIMEOUTS_FOR_NEWER_LOG
                 && comparison.peers.values().any(|peer| peer.may_be_newer_than(candidate)))
+    }
+
+    /// When a peer last showed that it may have entries which this member has lost, and which the candidate lacks.
+    ///
+    /// Kvorum reports such a loss, but etcd does not. With etcd, the only sign is the campaign of a voter that this
+    /// member does not know as one. This member's list of voters is then outdated, and so are the majorities of it.
+    fn last_sign_of_loss(&self, comparison: &LogComparison, candidate: Position) -> Option<usize> {
+        let voters = self.known_voters();
+        let forgotten = comparison.peers.iter().filter(|(id, _)| !voters.contains(id)).map(|(_, peer)| peer);
+        let campaigns = forgotten.filter(|peer| !peer.keeps_history && peer.may_be_newer_than(candidate));
+        campaigns.map(|peer| peer.heard_at).chain(comparison.loss_reported_at).max()
     }
 
     /// Whether this member and the voters that have not answered are a majority. Such a majority may have committed a

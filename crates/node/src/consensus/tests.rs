@@ -441,6 +441,32 @@ fn a_member_helps_to_elect_nobody_while_a_forgotten_voter_reports_its_loss() {
 }
 
 #[test]
+fn a_member_helps_to_elect_no_older_log_while_a_forgotten_voter_of_etcd_campaigns() {
+    let mut cluster = cluster_with_forgotten_write(1, true);
+    cluster.isolated = vec![1, 4];
+    let term = cluster.member(2).term().0;
+    let request = raftpb::Message {
+        r#type: Some(raftpb::MessageType::MsgPreVote as i32),
+        from: Some(4),
+        to: Some(2),
+        term: Some(term + 1),
+        log_term: Some(term),
+        index: Some(50),
+        history: Some(raftpb::History { not_kept: Some(true), ..Default::default() }),
+        ..Default::default()
+    };
+
+    for _ in 0..10 {
+        cluster.member(2).handle_message(request.clone()).expect("a valid message");
+        (0..19).for_each(|_| cluster.tick_all());
+        assert_eq!(cluster.member(3).leader(), None);
+    }
+
+    // The campaigns end, as they do when an operator stops the voter.
+    assert!(cluster.ticks_until_led(3) <= 60);
+}
+
+#[test]
 fn a_joining_member_votes_at_once_for_the_only_other_voter() {
     let mut cluster = cluster_with_forgotten_write(1, true);
     cluster.join(2, &[1, 2], 1);
