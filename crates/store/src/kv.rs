@@ -13,7 +13,7 @@ pub mod history;
 pub(crate) mod index;
 pub(crate) mod key_entry;
 pub(crate) mod key_order;
-mod key_table;
+pub(crate) mod key_table;
 pub mod measure;
 pub(crate) mod overlay;
 pub mod pending;

@@ -1,6 +1,7 @@
 //! Opens the store from a backend: rebuilds the index from the stored revisions, and reads all other buckets into
 //! memory. Installing a snapshot from another member does the same to a running store.
 
+mod entry_list;
 mod jobs;
 mod key_ranges;
 mod merged;

@@ -27,7 +27,7 @@ use super::key_order::common_length;
 
 /// Maximum number of entries in a chunk. Larger chunks make insertions slower; smaller chunks make the map of chunks
 /// larger.
-const CHUNK_KEYS: usize = 64;
+pub(crate) const CHUNK_KEYS: usize = 64;
 
 /// A search within a chunk treats the entries as groups of this size.
 ///

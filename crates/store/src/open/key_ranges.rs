@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::entry_list::EntryList;
 use super::jobs::{Workers, run_all};
 use crate::kv::index::{Index, KeyEntry};
 
@@ -17,47 +18,39 @@ const RANGE_SAMPLES: usize = if cfg!(test) { 2 } else { 16 };
 const PIECES_MAX: usize = 32;
 
 /// Builds the index from batches of revisions, each revision given as a `KeyEntry` with just that revision.
-pub(super) fn build_index(workers: &mut dyn Workers, mut batches: Vec<Vec<KeyEntry>>, value_bytes_max: u64) -> Index {
+pub(super) fn build_index(workers: &mut dyn Workers, mut batches: Vec<EntryList>, value_bytes_max: u64) -> Index {
     let bounds = Arc::new(bounds_of(&batches));
     let ranges = bounds.len() + 1;
     let batches_per_job = batches.len().div_ceil(ranges.min(PIECES_MAX)).max(1);
     let partitioning = batches.chunks_mut(batches_per_job).map(|share| {
-        let share: Vec<Vec<KeyEntry>> = share.iter_mut().map(std::mem::take).collect();
+        let share: Vec<EntryList> = share.iter_mut().map(std::mem::take).collect();
         let bounds = Arc::clone(&bounds);
         move || partition(share, &bounds)
     });
     let mut partitioned = run_all(workers, partitioning);
 
     let sorting = (0..ranges).map(|range| {
-        let pieces: Vec<Vec<KeyEntry>> =
-            partitioned.iter_mut().map(|pieces| std::mem::take(&mut pieces[range])).collect();
-        move || Index::from_revisions(pieces.into_iter().flatten(), value_bytes_max)
+        let pieces: Vec<EntryList> = partitioned.iter_mut().map(|pieces| std::mem::take(&mut pieces[range])).collect();
+        move || Index::from_revisions(pieces.into_iter().flat_map(EntryList::into_entries), value_bytes_max)
     });
     Index::join(run_all(workers, sorting), value_bytes_max)
 }
 
 /// Chooses the bounds between the ranges from a sample of the keys. Each bound is the first key of a range.
-fn bounds_of(batches: &[Vec<KeyEntry>]) -> Vec<Box<[u8]>> {
-    let mut samples: Vec<&[u8]> = batches.iter().flatten().step_by(SAMPLE_REVISIONS).map(KeyEntry::key).collect();
+fn bounds_of(batches: &[EntryList]) -> Vec<Box<[u8]>> {
+    let entries = batches.iter().flat_map(EntryList::iter);
+    let mut samples: Vec<&[u8]> = entries.step_by(SAMPLE_REVISIONS).map(KeyEntry::key).collect();
     samples.sort_unstable();
     let mut bounds: Vec<Box<[u8]>> = samples.into_iter().step_by(RANGE_SAMPLES).skip(1).map(Box::from).collect();
     bounds.dedup();
     bounds
 }
 
-/// Distributes the entries into one list per range. The entries are counted first, so that no list has unused capacity.
-fn partition(batches: Vec<Vec<KeyEntry>>, bounds: &[Box<[u8]>]) -> Vec<Vec<KeyEntry>> {
-    let range_of = |key: &[u8]| bounds.partition_point(|bound| **bound <= *key);
-    let mut destinations = Vec::new();
-    for batch in &batches {
-        KeyEntry::prefetch(batch);
-        destinations.extend(batch.iter().map(KeyEntry::key).map(range_of));
-    }
-
-    let mut counts = vec![0; bounds.len() + 1];
-    destinations.iter().for_each(|range| counts[*range] += 1);
-    let mut pieces: Vec<Vec<KeyEntry>> = counts.into_iter().map(Vec::with_capacity).collect();
-    for (entry, range) in batches.into_iter().flatten().zip(destinations) {
+/// Distributes the entries into one list per range.
+fn partition(batches: Vec<EntryList>, bounds: &[Box<[u8]>]) -> Vec<EntryList> {
+    let mut pieces: Vec<EntryList> = std::iter::repeat_with(EntryList::default).take(bounds.len() + 1).collect();
+    for entry in batches.into_iter().flat_map(EntryList::into_prefetched_entries) {
+        let range = bounds.partition_point(|bound| **bound <= *entry.key());
         pieces[range].push(entry);
     }
     pieces

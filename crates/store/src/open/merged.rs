@@ -3,10 +3,8 @@
 
 use std::collections::HashMap;
 
+use super::entry_list::EntryList;
 use crate::kv::index::{Index, KeyEntry, Stamp};
-
-/// The entries are kept in lists of this length, so that a merge can free the old entries while it adds the new ones.
-const LIST_ENTRIES: usize = 64;
 
 /// Inserting into a key's packed revisions rewrites all of them. So late revisions wait until they take this share of
 /// the memory of the packed ones.
@@ -18,7 +16,7 @@ const PACKED_BYTES_FOR_WAITING: usize = if cfg!(test) { 32 } else { 512 };
 #[derive(Default)]
 pub(super) struct Merged {
     /// One entry for each key, in key order.
-    lists: Vec<Vec<KeyEntry>>,
+    entries: EntryList,
     /// Revisions that arrived after a newer revision of their key, and are not in its entry yet.
     late: HashMap<Box<[u8]>, Vec<Stamp>>,
     /// The size of the values in the entries.
@@ -31,8 +29,7 @@ impl Merged {
     }
 
     pub(super) fn add(&mut self, part: Index) {
-        let old = std::mem::take(&mut self.lists).into_iter().inspect(|list| KeyEntry::prefetch(list));
-        let mut old = old.flatten().peekable();
+        let mut old = std::mem::take(&mut self.entries).into_prefetched_entries().peekable();
         self.value_bytes = 0;
 
         for entry in part.into_entries() {
@@ -50,12 +47,12 @@ impl Merged {
 
     /// Adds the last part, and returns the index of the whole history.
     pub(super) fn finish(mut self, last: Index, value_bytes_max: u64) -> Index {
-        if self.lists.is_empty() {
+        if self.entries.is_empty() {
             return last;
         }
         self.add(last);
 
-        let entries = self.lists.into_iter().flatten().map(|mut entry| {
+        let entries = self.entries.into_entries().map(|mut entry| {
             if entry.packed_bytes() >= PACKED_BYTES_FOR_WAITING
                 && let Some(late) = self.late.remove(entry.key())
             {
@@ -88,9 +85,6 @@ impl Merged {
 
     fn push(&mut self, entry: KeyEntry) {
         self.value_bytes += entry.value_bytes();
-        if self.lists.last().is_none_or(|list| list.len() == LIST_ENTRIES) {
-            self.lists.push(Vec::with_capacity(LIST_ENTRIES));
-        }
-        self.lists.last_mut().expect("a list has room").push(entry);
+        self.entries.push(entry);
     }
 }

@@ -8,6 +8,7 @@ use std::ops::{ControlFlow, Range};
 
 use kvorum_api::LeaseId;
 
+use super::entry_list::EntryList;
 use super::jobs::{CallingThread, Jobs, Workers};
 use super::key_ranges::build_index;
 use super::malformed;
@@ -36,7 +37,7 @@ pub struct StoredRevisions {
     workers: Box<dyn Workers>,
     batch: Batch,
     /// The jobs that turn the full batches into index entries, one entry per revision.
-    entries: Jobs<Vec<KeyEntry>>,
+    entries: Jobs<EntryList>,
     /// The revisions that were collected before those in `entries`.
     merged: Merged,
     waste: Waste,
@@ -217,7 +218,7 @@ impl Batch {
         self.revisions.push(Parsed { content: start..self.bytes.len(), has_value: value.is_some(), stamp, lease });
     }
 
-    fn into_entries(self) -> Vec<KeyEntry> {
+    fn into_entries(self) -> EntryList {
         let entry = |parsed: &Parsed| {
             let content = &self.bytes[parsed.content.clone()];
             let key = if parsed.has_value { key_of(content) } else { content };
