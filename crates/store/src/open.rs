@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use kvorum_api::{LeaseId, LogIndex, MemberId, Term};
 use kvorum_base::ids::bytes_to_hex;
+use parking_lot::RwLockWriteGuard;
 
 use crate::alarm::Alarms;
 use crate::apply::{Pauses, Writer};
@@ -112,7 +113,8 @@ pub fn open_with(
     let compactions = loaded.compactions(&shared, 0);
     let applied = loaded.applied();
     let storage_version = loaded.meta.storage_version.clone();
-    let restored = loaded.install(&shared);
+    shared.publish_purged_revision(loaded.meta.compact_revision());
+    let restored = loaded.install(&shared, shared.index.write());
 
     let mut writer = Writer {
         shared,
@@ -173,12 +175,15 @@ impl Writer {
 
     /// Replaces the state with a snapshot from another member that was already read into memory. The contract is that
     /// of [`Self::restore`], but the call takes only about as long as `switch` and freeing the old index.
+    ///
+    /// If the snapshot's index [was deferred](StoredRevisions::defer_index), this method frees the old index first, and
+    /// readers wait while it builds the new one. If that fails, all reads of keys fail, and the member must stop.
     pub fn install(
         &mut self,
         received: Received,
         switch: impl FnOnce() -> Result<(), BackendError>,
     ) -> Result<Restored, OpenError> {
-        let loaded = received.0;
+        let Received { loaded, is_index_deferred } = received;
         let applied = loaded.applied();
         if applied.index < self.applied.index {
             return Err(OpenError::Behind { received: applied.index, applied: self.applied.index });
@@ -187,7 +192,11 @@ impl Writer {
         let compactions = loaded.compactions(&self.shared, self.compactions.epoch() + 1);
         let storage_version = loaded.meta.storage_version.clone();
         let shared = self.shared.clone();
-        let restored = loaded.install_after(&shared, switch)?;
+        let mut index = shared.index.write();
+        loaded.switch_backend(&shared, switch)?;
+        let loaded =
+            if is_index_deferred { Loaded::read_instead_of(&mut index, &self.config, &shared)? } else { loaded };
+        let restored = loaded.install(&shared, index);
 
         self.compactions = compactions;
         self.storage_version = storage_version;
@@ -203,7 +212,10 @@ impl Writer {
 
 /// A snapshot from another member, read into memory and ready for `Writer::install`. Reading is slow, so it is a
 /// separate step that does not need the writer.
-pub struct Received(Loaded);
+pub struct Received {
+    loaded: Loaded,
+    is_index_deferred: bool,
+}
 
 impl Received {
     pub fn read(config: &StoreConfig, backend: &dyn Backend) -> Result<Self, OpenError> {
@@ -213,12 +225,13 @@ impl Received {
     /// Reads a snapshot into memory like [`Self::read`], but without scanning its revisions: the caller has already
     /// passed all of them to `revisions`.
     pub fn with(config: &StoreConfig, backend: &dyn Backend, revisions: StoredRevisions) -> Result<Self, OpenError> {
-        Ok(Self(Loaded::read(config, backend, revisions.into_index()?)?))
+        let is_index_deferred = revisions.is_index_deferred;
+        Ok(Self { loaded: Loaded::read(config, backend, revisions.into_index()?)?, is_index_deferred })
     }
 
     /// The last log entry whose effects the snapshot includes.
     pub fn applied(&self) -> Position {
-        self.0.applied()
+        self.loaded.applied()
     }
 }
 
@@ -278,32 +291,34 @@ impl Loaded {
         compactions
     }
 
-    fn install(self, shared: &SharedStore) -> Restored {
-        self.install_after(shared, || Ok(())).expect("an empty `switch` cannot fail")
-    }
-
-    /// Calls `switch`, which makes the loaded data the content of the backend, and then replaces the shared state with
-    /// the loaded state. Readers see all of the new state or none of it, because the index lock is held throughout.
-    fn install_after(
-        self,
+    /// Calls `switch`, which makes the loaded data the content of the backend. The caller holds the index lock until it
+    /// has called [`Self::install`], so that readers see all of the new state or none of it.
+    fn switch_backend(
+        &self,
         shared: &SharedStore,
         switch: impl FnOnce() -> Result<(), BackendError>,
-    ) -> Result<Restored, BackendError> {
-        let mut index = shared.index.write();
-        let compact_revision = self.meta.compact_revision();
-
+    ) -> Result<(), BackendError> {
         // Before the switch, raise the purged revision, below which even pinned reads fail. A read that then misses a
         // record in the new backend fails as compacted, instead of reporting a damaged store.
         let purged_revision = shared.purged_revision();
-        shared.publish_purged_revision(compact_revision.max(purged_revision));
+        shared.publish_purged_revision(self.meta.compact_revision().max(purged_revision));
+        switch().inspect_err(|_| shared.publish_purged_revision(purged_revision))
+    }
 
-        // Switch before clearing the overlay: a reader that does not find a value in the overlay must find it in the
-        // backend.
-        if let Err(error) = switch() {
-            shared.publish_purged_revision(purged_revision);
-            return Err(error);
-        }
+    /// Frees `old_index`, and then loads the store's backend.
+    fn read_instead_of(old_index: &mut Index, config: &StoreConfig, shared: &SharedStore) -> Result<Self, OpenError> {
+        *old_index = Index::new(0);
+        let backend = &*shared.backend;
+        let read =
+            || Self::read(config, backend, StoredRevisions::read(backend, config.value_budget_bytes)?.into_index()?);
 
+        // Without an index, all keys would seem to be deleted. So make the reads of every revision fail.
+        read().inspect_err(|_| shared.publish_purged_revision(shared.purged_revision().max(shared.revision() + 1)))
+    }
+
+    /// Replaces the shared state with the loaded state. The backend must have the loaded data already: a reader that no
+    /// longer finds a value in the overlay must find it there.
+    fn install(self, shared: &SharedStore, mut index: RwLockWriteGuard<'_, Index>) -> Restored {
         let old_index = std::mem::replace(&mut *index, self.index);
         shared.overlay.write().clear();
         shared.records.write().clear();
@@ -314,13 +329,13 @@ impl Loaded {
         shared.change_auth(|auth| *auth = self.auth);
         *shared.hashes.write() = FinishedHashes::default();
 
-        shared.publish_compact_revision(compact_revision);
+        shared.publish_compact_revision(self.meta.compact_revision());
         shared.publish_revision(self.revision);
         shared.publish_applied_index(self.meta.consistent_index);
 
         drop(index);
         drop(old_index);
-        Ok(Restored {
+        Restored {
             consistent_index: self.meta.consistent_index,
             consistent_term: self.meta.consistent_term,
             compaction_pending: self.meta.compaction_pending(),
@@ -328,7 +343,7 @@ impl Loaded {
             membership,
             leases: self.leases,
             has_client_data: self.has_client_data,
-        })
+        }
     }
 }
 

@@ -30,6 +30,9 @@ use crate::revision::{KvBytes, Revision};
 use crate::shared::{Pin, SharedStore};
 use crate::version::{FIRST_STORAGE_VERSION, Version};
 
+/// A second index of this size matters little beside the memory that every member needs.
+const SMALL_INDEX_BYTES: u64 = 8 * 1024 * 1024;
+
 /// A handle for reading the store. Methods that may read the backend say so: they can block on the disk, and must not
 /// be called on a thread that serves connections.
 #[derive(Clone)]
@@ -366,13 +369,17 @@ impl Reader {
 
     /// Frees the values that the index holds, to make room for the index of a received database. Reads get slower, but
     /// give the same answers.
-    pub fn free_values(&self) {
+    ///
+    /// Returns whether that has made enough room: two indexes may take 1.5 times the memory of one with its values.
+    pub fn make_room_for_second_index(&self) -> bool {
+        let mut index_bytes = 0;
         let mut next = Some(Box::default());
         while let Some(from) = next {
             let mut index = self.shared.index.write();
-            next = index.free_some_values(&from);
+            next = index.free_some_values(&from, &mut index_bytes);
             RwLockWriteGuard::unlock_fair(index);
         }
+        index_bytes <= self.shared.index.read().freed_value_bytes() + SMALL_INDEX_BYTES
     }
 
     pub fn statistics(&self) -> Statistics {

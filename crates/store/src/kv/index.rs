@@ -54,6 +54,8 @@ pub(crate) struct Index {
     live_keys: u64,
     value_bytes: u64,
     value_bytes_max: u64,
+    /// The size of all values that [`Self::free_some_values`] has freed.
+    freed_value_bytes: u64,
 }
 
 impl Index {
@@ -66,6 +68,7 @@ impl Index {
             live_keys: 0,
             value_bytes: 0,
             value_bytes_max,
+            freed_value_bytes: 0,
         }
     }
 
@@ -80,6 +83,10 @@ impl Index {
 
     pub(crate) fn value_bytes(&self) -> u64 {
         self.value_bytes
+    }
+
+    pub(crate) fn freed_value_bytes(&self) -> u64 {
+        self.freed_value_bytes
     }
 
     #[inline]
@@ -251,9 +258,9 @@ impl Index {
         });
     }
 
-    /// Frees the values of one chunk of keys, from key `from` on. Returns the key to continue with, or `None` at the
-    /// end of the index.
-    pub(crate) fn free_some_values(&mut self, from: &[u8]) -> Option<Box<[u8]>> {
+    /// Frees the values of one chunk of keys, from key `from` on, and adds the memory that these keys still take to
+    /// `kept_bytes`. Returns the key to continue with, or `None` at the end of the index.
+    pub(crate) fn free_some_values(&mut self, from: &[u8], kept_bytes: &mut u64) -> Option<Box<[u8]>> {
         let mut has_freed = false;
         self.keys.change_slices(from, Bound::Unbounded, |entries| {
             if has_freed && let Some(next) = entries.first() {
@@ -261,7 +268,9 @@ impl Index {
             }
             for entry in entries {
                 self.value_bytes -= entry.value_bytes();
+                self.freed_value_bytes += entry.value_bytes();
                 entry.free_value();
+                *kept_bytes += entry.memory_bytes() as u64;
                 has_freed = true;
             }
             ControlFlow::Continue(())
@@ -360,6 +369,7 @@ impl Index {
             live_keys,
             value_bytes,
             value_bytes_max,
+            freed_value_bytes: 0,
         }
     }
 

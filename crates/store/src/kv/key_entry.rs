@@ -280,6 +280,12 @@ impl KeyEntry {
         self.cold.get_or_insert_default().stamps = stamps;
     }
 
+    /// The memory that the entry takes if its value is not in memory.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let cold_bytes = self.cold.as_ref().map_or(0, |_| size_of::<ColdFields>() + self.packed_bytes());
+        size_of::<Self>() + self.key().len() + cold_bytes
+    }
+
     /// The size of the packed list of the key's revisions.
     pub(crate) fn packed_bytes(&self) -> usize {
         self.cold.as_ref().map_or(0, |cold| cold.stamps.len_bytes())

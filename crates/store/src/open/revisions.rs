@@ -48,6 +48,8 @@ pub struct StoredRevisions {
     empty_records: Vec<i64>,
     /// The error for the first malformed record, if there was any.
     problem: Option<OpenError>,
+    /// Whether the records are only checked, because the index is built later.
+    pub(super) is_index_deferred: bool,
 }
 
 /// The index that was built from [`StoredRevisions`], ready for `open_with`.
@@ -71,7 +73,14 @@ impl StoredRevisions {
             last: 0,
             empty_records: Vec::new(),
             problem: None,
+            is_index_deferred: false,
         }
+    }
+
+    /// Only checks the records, and keeps none of them. For [`super::Received::with`]: the index is then built when the
+    /// database is installed.
+    pub fn defer_index(&mut self) {
+        self.is_index_deferred = true;
     }
 
     pub(super) fn read(backend: &dyn Backend, value_bytes_max: u64) -> Result<Self, BackendError> {
@@ -179,6 +188,9 @@ impl StoredRevisions {
     }
 
     fn collect(&mut self, key: &[u8], value: Option<&[u8]>, stamp: Stamp, lease: LeaseId) {
+        if self.is_index_deferred {
+            return;
+        }
         self.waste.add(key, (size_of::<KeyEntry>() + value.unwrap_or(key).len()) as u64);
         self.batch.add(key, value, stamp, lease);
     }

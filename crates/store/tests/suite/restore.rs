@@ -7,8 +7,8 @@ use kvorum_api::etcdserverpb::*;
 use kvorum_api::{LeaseId, LogIndex, Term};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{
-    BackendError, CompactionStep, Effects, HistoryError, OpenError, Position, Progress, ReadError, Reader, ReplyTo,
-    Writer, open,
+    BackendError, Bucket, CompactionStep, Effects, HistoryError, Job, OpenError, Position, Progress, ReadError, Reader,
+    Received, ReplyTo, StoredRevisions, Workers, Writer, open,
 };
 use prost::Message;
 
@@ -149,13 +149,77 @@ fn a_store_without_its_values_in_memory_gives_the_same_answers() {
     assert!(follower.reader.statistics().value_bytes > 0);
 
     // Some of the values are not committed to the backend yet.
-    follower.reader.free_values();
+    assert!(follower.reader.make_room_for_second_index());
     assert_eq!(follower.reader.statistics().value_bytes, 0);
     assert_eq!(follower.values(0).expect("now"), expected);
 
     follower.apply(302, &entry(302));
     follower.restore(&leader.backend.snapshot());
     assert_eq!(follower.reader.statistics(), leader.reader.statistics());
+}
+
+#[test]
+fn a_large_index_has_room_beside_it_only_if_its_values_have_taken_as_much() {
+    for (budget, has_room) in [(0, false), (u64::MAX, true)] {
+        let mut member = Member::new(budget);
+        for index in 1..=100 {
+            let put = PutRequest { key: format!("{index}{}", "k".repeat(100_000)).into(), ..Default::default() };
+            member.apply(index, &InternalRaftRequest { put: Some(put), ..Default::default() });
+        }
+
+        // The second answer is for the next transfer, after one has failed.
+        assert_eq!([(); 2].map(|()| member.reader.make_room_for_second_index()), [has_room; 2]);
+    }
+}
+
+/// Checks `database` as a member does that has no room for a second index.
+fn receive_without_index(member: &Member, database: &MemoryBackend) -> Result<Received, OpenError> {
+    let mut revisions = StoredRevisions::new(member.writer.config().value_budget_bytes, NoWorkers);
+    revisions.defer_index();
+    database.records(Bucket::Key).iter().for_each(|(key, value)| revisions.add(key, value));
+    assert_eq!(revisions.index_bytes(), 0);
+    Received::with(member.writer.config(), database, revisions)
+}
+
+struct NoWorkers;
+
+impl Workers for NoWorkers {
+    fn start(&mut self, job: Job) {
+        job();
+    }
+}
+
+#[test]
+fn a_deferred_index_is_built_when_the_database_is_installed() {
+    let (leader, mut follower, _) = leader_and_follower(1 << 20, 320);
+    let received = receive_without_index(&follower, &leader.backend).expect("the leader's records");
+    let switch = || {
+        follower.backend.replace(&leader.backend);
+        Ok(())
+    };
+    follower.writer.install(received, switch).expect("the leader's records");
+
+    assert_eq!(follower.reader.statistics(), leader.reader.statistics());
+    assert_eq!(follower.reader.lease_keys(LeaseId(7)), leader.reader.lease_keys(LeaseId(7)));
+    assert_eq!(follower.values(400).expect("not compacted"), leader.values(400).expect("not compacted"));
+    assert_eq!(follower.reader.hash_kv(0).expect("all"), leader.reader.hash_kv(0).expect("all"));
+}
+
+#[test]
+fn a_store_serves_no_keys_if_its_deferred_index_cannot_be_built() {
+    let (leader, mut follower, _) = leader_and_follower(1 << 20, 100);
+    let received = receive_without_index(&follower, &leader.backend).expect("the leader's records");
+    leader.backend.put(Bucket::Key, b"no revision", b"");
+    assert!(receive_without_index(&follower, &leader.backend).is_err());
+
+    let switch = || {
+        follower.backend.replace(&leader.backend);
+        Ok(())
+    };
+    assert!(follower.writer.install(received, switch).is_err());
+    assert!(matches!(follower.values(0), Err(ReadError::Compacted)));
+    let mut txn = follower.reader.read_only_txn(TxnRequest { compare: vec![Compare::default()], ..Default::default() });
+    assert!(matches!(txn.advance(1 << 20), Err(ReadError::Compacted)));
 }
 
 #[test]

@@ -22,6 +22,9 @@ use super::{Prepared, Snapshots, index_of};
 use crate::index_workers::IndexWorkers;
 use crate::member::core::Core;
 
+/// After each this many bytes of records, the receiver checks whether the new index is large enough for huge pages.
+const SIZE_CHECK_BYTES: u64 = 4 * 1024 * 1024;
+
 impl Snapshots {
     /// Imports a database and passes its `MsgSnap` to raft. Blocks until raft has installed or refused the database.
     /// Skips the import if raft does not need the database.
@@ -96,13 +99,13 @@ impl Snapshots {
     /// Writes `records`, of about `total` bytes, into a new database. Then reads them back, to verify them and to build
     /// the key index.
     fn prepare(&self, core: &Core, records: &dyn Records, kind: TaskKind, total: u64) -> anyhow::Result<Prepared> {
-        crate::huge_pages::allow_if_large(total);
         let config = core.machine().writer().config().clone();
         let mut revisions = StoredRevisions::new(config.value_budget_bytes, IndexWorkers::new());
         let mut task = core.records.tasks.begin(kind);
         let mut written = Instant::now();
         let mut sync = None;
         let mut verified = 0;
+        let mut next_size_check = 0;
 
         let generation = self.backend.prepare(records, &mut |step| match step {
             ImportStep::Copied { bytes } => {
@@ -113,12 +116,18 @@ impl Snapshots {
                 if sync.is_none() {
                     sync = Some(written.elapsed());
                     task = core.records.tasks.begin(TaskKind::Verifying);
-                    // The old index serves until the new one is complete, but only one of them may hold values.
-                    core.reader.free_values();
+                    // The old index serves until the new one is complete, if there is room for both.
+                    if !core.reader.make_room_for_second_index() {
+                        revisions.defer_index();
+                    }
                 }
                 revisions.add(key, value);
                 verified += record_bytes(key, value);
                 task.record(verified, total);
+                if verified >= next_size_check {
+                    crate::huge_pages::allow_for_index(revisions.index_bytes(), total);
+                    next_size_check = verified + SIZE_CHECK_BYTES;
+                }
             }
         })?;
 
