@@ -26,6 +26,8 @@ use rustix::process::Signal;
 use signals::StopRequests;
 use systemd::Starting;
 
+const MEMORY_RETURN_INTERVAL: Duration = Duration::from_secs(10);
+
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -68,6 +70,13 @@ fn return_freed_memory() {
         safe fn mi_collect(force: bool);
     }
     mi_collect(true);
+}
+
+async fn keep_returning_freed_memory() {
+    loop {
+        tokio::time::sleep(MEMORY_RETURN_INTERVAL).await;
+        return_freed_memory();
+    }
 }
 
 fn run_command() -> ExitCode {
@@ -260,7 +269,7 @@ fn run(mut running: Running, config: &Config, mut stop_requests: StopRequests, s
 
 /// Returns the signal, or `None` if the member stops for another reason.
 fn wait_for_stop_request(lifecycle: &Lifecycle, stop_requests: &mut StopRequests) -> Option<Signal> {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("without drivers it opens nothing");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("timers open nothing");
     let mut stop = lifecycle.watch_stop();
     let mut restart = lifecycle.watch_wants_restart();
     runtime.block_on(async {
@@ -269,6 +278,7 @@ fn wait_for_stop_request(lifecycle: &Lifecycle, stop_requests: &mut StopRequests
             signal = stop_requests.take_over() => signal,
             _ = stop.wait_for(|stopping| *stopping) => None,
             _ = restart.wait_for(|wanted| *wanted) => None,
+            () = keep_returning_freed_memory() => None,
         }
     })
 }
