@@ -366,7 +366,7 @@ fn watchers_that_are_far_apart_need_few_more_reads_than_one() {
             events += client.next().await.events.len();
         }
         let many = reads() - one;
-        assert!(many <= 3 * one, "{many} reads for 50 watchers, {one} for one");
+        assert!(2 * many <= 3 * one, "{many} reads for 50 watchers, {one} for one");
     });
 }
 
