@@ -20,6 +20,7 @@ pub struct Extras {
     traces: bool,
     console: bool,
     scrub: bool,
+    no_values_in_memory: bool,
 }
 
 impl Extras {
@@ -30,7 +31,8 @@ impl Extras {
             "traces" => Ok(Self { traces: true, ..extras }),
             "console" => Ok(Self { console: true, ..extras }),
             "scrub" => Ok(Self { scrub: true, ..extras }),
-            _ => Err(format!("--with: {name} is none of archive, audit, traces, console, scrub")),
+            "no-budget" => Ok(Self { no_values_in_memory: true, ..extras }),
+            _ => Err(format!("--with: {name} is none of archive, audit, traces, console, scrub, no-budget")),
         })
     }
 
@@ -45,6 +47,9 @@ impl Extras {
         }
         if self.scrub {
             flags.push("--scrub-interval=1ms".to_owned());
+        }
+        if self.no_values_in_memory {
+            flags.push("--value-budget-bytes=0".to_owned());
         }
         if self.traces {
             flags.push("--enable-distributed-tracing".to_owned());

@@ -56,7 +56,8 @@ const USAGE: &str = "usage: kvorum-bench compare [--etcd PATH | --before PATH] -
 
 options of compare:
   --before PATH     compare with another build of Kvorum, and print the differences with their margins of error
-  --with EXTRA,...  the same for Kvorum without and with archive, audit, traces, a console in use, or a constant scrub
+  --with EXTRA,...  the same for Kvorum without and with archive, audit, traces, a console in use, a constant scrub,
+                    or no-budget (no values in memory)
   --together        run the servers at the same time, so that a noisy machine slows both alike; use it with taskset -c 0
   --only CASE,...   only these cases; `list` prints all
   --profile NAME    cloud (5 ms syncs with a long tail, 1 ms round trips between members) or distant (20 ms, 60 ms)

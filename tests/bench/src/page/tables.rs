@@ -116,6 +116,14 @@ pub const ALL: &[Table] = &[
         ..USUAL
     },
     Table {
+        name: "value-budget",
+        cases: &["range-one --with no-budget", "range-1000 --with no-budget"],
+        columns: &[PerSecond, P99, ServerCpu],
+        runs: 5,
+        base: Base::Itself,
+        ..USUAL
+    },
+    Table {
         name: "large-kubernetes",
         cases: &["large-kubernetes"],
         columns: &[P50, P99, Errors],
