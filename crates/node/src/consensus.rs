@@ -348,7 +348,7 @@ impl Consensus {
     ///
     /// # Errors
     /// The message is invalid, or proves that data was lost. It is dropped. A report that this member has lost entries
-    /// keeps it out of elections for a while.
+    /// keeps it out of all majorities for a while.
     pub fn handle_message(&mut self, message: raftpb::Message) -> Result<(), Refusal> {
         let checked = self.check_history(&message).and_then(|()| fences::check_incoming(&message, &self.raw));
         let checked = checked.and_then(|kind| self.check_tail(&message).map(|()| kind));
@@ -362,9 +362,9 @@ impl Consensus {
 
         self.learn_history(&message);
         let Some(message) = self.force_snapshot(message) else { return Ok(()) };
-        let sender_keeps_history = message.history.as_ref().is_some_and(|history| !history.not_kept());
+        let sender = log_comparison::SenderState::of(&message);
         let message = to_raft_message(self.limit_heartbeat(message), kind);
-        self.step_after_log_comparison(message, sender_keeps_history);
+        self.step_after_log_comparison(message, sender);
         Ok(())
     }
 
@@ -804,6 +804,12 @@ impl Consensus {
         } else if self.raw.raft.randomized_election_timeout() != self.election_timeout_ticks {
             self.raw.raft.set_randomized_election_timeout(self.election_timeout_ticks);
         }
+    }
+
+    /// Becomes a follower without a leader, in a later term.
+    fn enter_term(&mut self, term: Term) {
+        self.raw.raft.become_follower(term.0, raft::INVALID_ID);
+        self.follow_term_and_role();
     }
 
     fn draw_election_timeout(&mut self) {

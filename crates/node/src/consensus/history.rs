@@ -313,13 +313,26 @@ impl Consensus {
             message.history = match message.r#type() {
                 kind if is_passed_on(kind) => None,
                 MessageType::MsgAppResp | MessageType::MsgHeartbeatResp => Some(self.history.name_only()),
-                MessageType::MsgHeartbeat if keeps_up && is_due => Some(self.history.to_message(1, hearsay_after)),
+                MessageType::MsgHeartbeat if keeps_up && is_due => {
+                    Some(self.with_own_state(self.history.to_message(1, hearsay_after)))
+                }
                 kind if keeps_up && is_from_leader(kind) => Some(self.history.name_only()),
-                _ => Some(self.history.to_message(TERM_STARTS_MAX, hearsay_after)),
+                _ => Some(self.with_own_state(self.history.to_message(TERM_STARTS_MAX, hearsay_after))),
             };
             if let Some(history) = &mut message.history {
                 history.uncommitted_term = self.history.uncommitted.map(|start| start.to_row(self.term()));
             }
+        }
+    }
+
+    /// Adds what a restarted recipient needs for its [comparison of logs](super::log_comparison).
+    fn with_own_state(&self, history: raftpb::History) -> raftpb::History {
+        let committed = self.commit_index();
+        raftpb::History {
+            commit_index: Some(committed.0),
+            commit_term: self.term_of_entry(committed).map(|term| term.0),
+            voters: if self.has_pending_change() { Vec::new() } else { self.conf_state().voters },
+            ..history
         }
     }
 

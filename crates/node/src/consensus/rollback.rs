@@ -28,8 +28,7 @@ impl Consensus {
     pub fn resume_after_rollback(&mut self, floor: VotingFloor) {
         self.floor = floor;
         if self.term() < floor.term {
-            self.raw.raft.become_follower(floor.term.0, raft::INVALID_ID);
-            self.follow_term_and_role();
+            self.enter_term(floor.term);
         }
     }
 

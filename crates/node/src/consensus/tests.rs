@@ -343,7 +343,9 @@ fn a_restarted_member_lets_the_voter_with_the_newest_log_go_first() {
             cluster.tick_all();
         }
         cluster.isolated.clear();
-        assert!(cluster.ticks_until_led(3) <= 20, "seed {seed}");
+        // After a skip of terms, its first campaign only tells it the new term.
+        let campaigns = if cluster.member(2).term() > term { 2 } else { 1 };
+        assert!(cluster.ticks_until_led(3) <= 20 * campaigns, "seed {seed}");
         assert_eq!(cluster.member(3).leader(), Some(MemberId(1)), "seed {seed}");
     }
 }
@@ -359,14 +361,14 @@ fn a_member_that_joins_on_an_emptied_disk_lets_the_voter_with_the_newest_log_go_
         (0..19).for_each(|_| cluster.tick_all());
         assert_eq!(cluster.member(3).leader(), None, "seed {seed}");
 
-        // Without the member that has the write, the cluster still gets a leader.
-        assert!(cluster.ticks_until_led(3) <= 40, "seed {seed}");
+        // Without the member that has the write, the cluster still gets a leader: after the first campaign, one election
+        // timeout until terms are skipped, and two further campaigns.
+        assert!(19 + cluster.ticks_until_led(3) <= 70, "seed {seed}");
     }
 }
 
-/// Starts the member 2 with these voters and learners, and returns after how many ticks it grants the pre-vote of the
-/// member 1. The members 1 and 3 have newer logs, and all others are silent.
-fn ticks_until_pre_vote(voters: &[u64], learners: &[u64], peers_run_etcd: bool) -> usize {
+/// The member 2, restarted with these voters and learners, and with a log that ends at entry 9 of term 2.
+fn restarted_member(voters: &[u64], learners: &[u64]) -> Consensus {
     let start = Start::Restart {
         hard_state: HardState { term: Term(2), vote: None, commit: LogIndex(9) },
         conf_state: raftpb::ConfState { voters: voters.to_vec(), learners: learners.to_vec(), ..Default::default() },
@@ -377,39 +379,154 @@ fn ticks_until_pre_vote(voters: &[u64], learners: &[u64], peers_run_etcd: bool) 
     let config = ConsensusConfig { member_id: MemberId(2), election_ticks: 10, pre_vote: true, seed: 1 };
     let mut member = Consensus::new(&config, start).expect("a valid start");
     member.compare_logs_before_voting(Vec::new());
+    member
+}
 
-    let is_granted = |_: &usize| {
-        for from in [1, 3].into_iter().filter(|id| voters.contains(id)) {
-            let request = raftpb::Message {
-                r#type: Some(raftpb::MessageType::MsgPreVote as i32),
-                from: Some(from),
-                to: Some(2),
-                term: Some(3),
-                log_term: Some(2),
-                index: Some(10),
-                history: Some(raftpb::History { not_kept: Some(peers_run_etcd), ..Default::default() }),
-                ..Default::default()
-            };
-            member.handle_message(request).expect("a valid message");
+/// What Kvorum says about itself if it has committed the entries of term 2 up to `committed`.
+fn kvorum(voters: &[u64], committed: u64) -> raftpb::History {
+    raftpb::History {
+        voters: voters.to_vec(),
+        commit_index: Some(committed),
+        commit_term: Some(2),
+        ..Default::default()
+    }
+}
+
+fn etcd() -> raftpb::History {
+    raftpb::History { not_kept: Some(true), ..Default::default() }
+}
+
+fn message(kind: raftpb::MessageType, from: u64, term: u64, history: raftpb::History) -> raftpb::Message {
+    let (kind, history) = (Some(kind as i32), Some(history));
+    raftpb::Message { r#type: kind, from: Some(from), to: Some(2), term: Some(term), history, ..Default::default() }
+}
+
+/// A request for a pre-vote in term 3, from a member whose log ends in term 2.
+fn pre_vote(from: u64, last_index: u64, history: raftpb::History) -> raftpb::Message {
+    let request = message(raftpb::MessageType::MsgPreVote, from, 3, history);
+    raftpb::Message { log_term: Some(2), index: Some(last_index), ..request }
+}
+
+fn heartbeat(history: raftpb::History) -> raftpb::Message {
+    message(raftpb::MessageType::MsgHeartbeat, 1, 2, history)
+}
+
+fn report_of_loss() -> raftpb::Message {
+    let confirmations = vec![raftpb::Confirmation { member_id: Some(2), index: Some(50) }];
+    pre_vote(4, 50, raftpb::History { confirmations, unverified: Some(true), ..Default::default() })
+}
+
+/// Delivers the messages before each tick, and returns after how many ticks the member first helps the member 1.
+/// Candidates take over the member's term.
+fn ticks_until_help(mut member: Consensus, messages: &[raftpb::Message]) -> Option<usize> {
+    use raftpb::MessageType::{MsgHeartbeatResp, MsgPreVote, MsgPreVoteResp, MsgVote, MsgVoteResp};
+    (1..200).find(|_| {
+        for mut message in messages.iter().cloned() {
+            if message.r#type() == MsgPreVote {
+                message.term = message.term.max(Some(member.term().0 + 1));
+            }
+            let is_report = message.history == report_of_loss().history;
+            assert_eq!(member.handle_message(message).is_err(), is_report);
         }
         member.tick();
         settle(&mut member);
-        let is_grant = |message: &raftpb::Message| message.r#type() == raftpb::MessageType::MsgPreVoteResp;
-        member.take_messages().iter().any(|message| is_grant(message) && !message.reject())
-    };
-    (1..100).find(is_granted).expect("the wait is limited")
+        member.take_messages().iter().any(|sent| {
+            let is_help = matches!(sent.r#type(), MsgPreVoteResp | MsgVoteResp | MsgHeartbeatResp | MsgVote);
+            is_help && sent.to() == 1 && !sent.reject()
+        })
+    })
 }
 
 #[test]
-fn a_member_with_an_older_log_waits_for_voters_that_it_may_have_forgotten() {
-    assert_eq!(ticks_until_pre_vote(&[1, 2], &[4], false), 20);
-    assert_eq!(ticks_until_pre_vote(&[1, 2], &[], false), 20);
-    assert_eq!(ticks_until_pre_vote(&[1, 2, 3], &[4, 5], false), 20);
-    assert_eq!(ticks_until_pre_vote(&[1, 2, 3], &[], true), 20);
-    assert_eq!(ticks_until_pre_vote(&[1, 3], &[2], false), 20);
+fn a_member_counts_the_silent_among_the_candidates_voters() {
+    let ticks = |voters: &[u64], learners: &[u64], history: raftpb::History| {
+        let requests = [1, 3].into_iter().filter(|id| voters.contains(id)).map(|id| pre_vote(id, 10, history.clone()));
+        ticks_until_help(restarted_member(voters, learners), &requests.collect::<Vec<_>>())
+    };
+    assert_eq!(ticks(&[1, 2], &[4], kvorum(&[1, 2, 4], 9)), Some(20));
+    assert_eq!(ticks(&[1, 2, 3], &[], kvorum(&[1, 2, 3, 4, 5], 9)), Some(20));
+    assert_eq!(ticks(&[1, 3], &[2], kvorum(&[1, 2, 3, 4, 5], 9)), Some(20));
+
+    // These candidates have newer logs, and do not say which voters are in them.
+    assert_eq!(ticks(&[1, 2, 3], &[], kvorum(&[], 9)), Some(20));
+    assert_eq!(ticks(&[1, 2, 3], &[], etcd()), Some(20));
 
     // One more voter could not have committed anything without one of the two that answer.
-    assert_eq!(ticks_until_pre_vote(&[1, 2, 3], &[4], false), 1);
+    assert_eq!(ticks(&[1, 2, 3], &[4], kvorum(&[1, 2, 3, 4], 9)), Some(1));
+    assert_eq!(ticks(&[1, 2], &[], kvorum(&[1, 2], 9)), Some(1));
+}
+
+#[test]
+fn a_candidate_that_lacks_a_running_members_committed_entry_gets_no_help() {
+    let ticks = |candidates_log: u64, forgotten_voter: raftpb::History| {
+        let messages = [pre_vote(4, 50, forgotten_voter), pre_vote(1, candidates_log, etcd())];
+        ticks_until_help(restarted_member(&[1, 2, 3], &[]), &messages)
+    };
+    assert_eq!(ticks(20, kvorum(&[2, 3, 4, 5], 21)), None);
+    // The entry that has added the voter is committed, and not among the first nine.
+    assert_eq!(ticks(9, etcd()), None);
+
+    // The voter's newer entries may be uncommitted, and the cluster must survive that it cannot win.
+    assert_eq!(ticks(20, kvorum(&[1, 2, 3, 4, 5], 20)), Some(50));
+    assert_eq!(ticks(20, etcd()), Some(50));
+}
+
+#[test]
+fn a_leader_that_a_forgotten_voter_contradicts_gets_no_help() {
+    use raftpb::MessageType::MsgTimeoutNow;
+    let ticks = |messages: &[raftpb::Message]| ticks_until_help(restarted_member(&[1, 2, 3], &[]), messages);
+    let of_later_term = raftpb::Message { term: Some(4), log_term: Some(3), ..pre_vote(4, 50, etcd()) };
+
+    assert_eq!(ticks(&[heartbeat(kvorum(&[1, 2, 3], 9))]), Some(21));
+    assert_eq!(ticks(&[heartbeat(kvorum(&[1, 2, 3], 9)), report_of_loss()]), None);
+    assert_eq!(ticks(&[heartbeat(kvorum(&[1, 2, 3], 9)), of_later_term]), None);
+    assert_eq!(ticks(&[message(MsgTimeoutNow, 1, 2, etcd()), report_of_loss()]), None);
+}
+
+#[test]
+fn a_leader_waits_for_no_member_that_cannot_have_formed_another_majority() {
+    let ticks = |voters: &[u64], learners: &[u64]| {
+        ticks_until_help(restarted_member(voters, learners), &[heartbeat(kvorum(voters, 9))])
+    };
+    assert_eq!(ticks(&[1, 2], &[]), Some(1));
+    assert_eq!(ticks(&[1, 3, 4], &[2]), Some(1));
+}
+
+#[test]
+fn a_member_gives_no_vote_in_a_term_that_began_before_its_start() {
+    let voters = [1, 2, 3, 4, 5];
+    let mut member = restarted_member(&voters, &[]);
+    // The member 4 has voted in term 3, and so may this member have, for the silent member 5.
+    let earlier =
+        [pre_vote(1, 9, etcd()), pre_vote(3, 9, etcd()), raftpb::Message { term: Some(4), ..pre_vote(4, 9, etcd()) }];
+    earlier.into_iter().for_each(|message| member.handle_message(message).expect("a valid message"));
+
+    for (term, vote) in [(3, None), (4, Some(MemberId(1)))] {
+        let request = raftpb::Message { term: Some(term), ..pre_vote(1, 9, etcd()) };
+        let request = raftpb::Message { r#type: Some(raftpb::MessageType::MsgVote as i32), ..request };
+        member.handle_message(request).expect("a valid message");
+        assert_eq!((member.term(), member.vote()), (Term(term), vote));
+    }
+}
+
+#[test]
+fn a_forgotten_vote_elects_no_second_leader_of_its_term() {
+    for seed in 0..20 {
+        let mut cluster = Cluster::new();
+        let start = cluster.restart_of(2);
+        cluster.isolated = vec![3];
+        cluster.member(1).transfer_leader(MemberId(2));
+        cluster.run();
+        cluster.member(2).transfer_leader(MemberId(1));
+        cluster.run();
+        let silent_leaders_term = cluster.member(1).term();
+
+        cluster.isolated = vec![1];
+        cluster.restart(2, start, seed % 2 == 0, seed);
+        cluster.member(3).raw.raft.pre_vote = seed % 4 < 2;
+        cluster.ticks_until_led(2);
+        assert!(cluster.member(2).term() > silent_leaders_term, "seed {seed}");
+    }
 }
 
 #[test]
@@ -441,39 +558,12 @@ fn a_member_helps_to_elect_nobody_while_a_forgotten_voter_reports_its_loss() {
 }
 
 #[test]
-fn a_member_helps_to_elect_no_older_log_while_a_forgotten_voter_of_etcd_campaigns() {
-    let mut cluster = cluster_with_forgotten_write(1, true);
-    cluster.isolated = vec![1, 4];
-    let term = cluster.member(2).term().0;
-    let request = raftpb::Message {
-        r#type: Some(raftpb::MessageType::MsgPreVote as i32),
-        from: Some(4),
-        to: Some(2),
-        term: Some(term + 1),
-        log_term: Some(term),
-        index: Some(50),
-        history: Some(raftpb::History { not_kept: Some(true), ..Default::default() }),
-        ..Default::default()
-    };
-
-    for _ in 0..10 {
-        cluster.member(2).handle_message(request.clone()).expect("a valid message");
-        (0..19).for_each(|_| cluster.tick_all());
-        assert_eq!(cluster.member(3).leader(), None);
-    }
-
-    // The campaigns end, as they do when an operator stops the voter.
-    assert!(cluster.ticks_until_led(3) <= 60);
-}
-
-#[test]
 fn a_joining_member_votes_at_once_for_the_only_other_voter() {
-    let mut cluster = cluster_with_forgotten_write(1, true);
-    cluster.join(2, &[1, 2], 1);
-    cluster.isolated = vec![3];
-    cluster.member(1).campaign();
-    cluster.run();
-    assert_eq!(cluster.member(1).role(), Role::Leader);
+    for history in [kvorum(&[1, 2], 9), etcd()] {
+        let mut cluster = Cluster::new();
+        cluster.join(2, &[1, 2], 1);
+        assert_eq!(ticks_until_help(cluster.members.remove(1), &[pre_vote(1, 9, history)]), Some(1));
+    }
 }
 
 #[test]
@@ -482,7 +572,8 @@ fn a_restarted_member_waits_two_election_timeouts_for_a_silent_voter() {
         let mut cluster = cluster_with_forgotten_write(seed, true);
         cluster.isolated = vec![1];
         let ticks = cluster.ticks_until_led(2);
-        assert!((20..=40).contains(&ticks), "seed {seed}: {ticks}");
+        // Terms are skipped after ten ticks, and the first campaign in the new term may split the vote.
+        assert!((20..=50).contains(&ticks), "seed {seed}: {ticks}");
     }
 }
 
@@ -525,9 +616,9 @@ fn a_restarted_member_keeps_comparing_until_it_has_caught_up() {
         // The leader fails before it has sent any entry.
         cluster.drops_appends = false;
         cluster.isolated = vec![1];
-        let term = cluster.member(2).term();
+        let entries = cluster.member(2).last_index();
         (0..28).for_each(|_| cluster.tick_all());
-        assert_eq!(cluster.member(2).term(), term, "seed {seed}");
+        assert_eq!(cluster.member(2).last_index(), entries, "seed {seed}");
     }
 }
 
@@ -556,15 +647,15 @@ fn a_restarted_member_that_has_forgotten_a_term_confirms_no_deposed_leader() {
 }
 
 #[test]
-fn a_leader_keeps_its_place_when_its_only_running_follower_restarts() {
-    let mut cluster = Cluster::new();
-    let start = cluster.restart_of(2);
-    cluster.restart(2, start, true, 1);
-    cluster.isolated = vec![3];
-    let term = cluster.member(1).term();
-    assert!(cluster.ticks_until_led(2) <= 5);
-    (0..30).for_each(|_| cluster.tick_all());
-    assert_eq!((cluster.member(1).role(), cluster.member(1).term()), (Role::Leader, term));
+fn two_of_three_voters_get_a_leader_again_when_the_follower_restarts() {
+    for seed in 0..50 {
+        let mut cluster = Cluster::new();
+        let start = cluster.restart_of(2);
+        cluster.restart(2, start, true, seed);
+        cluster.isolated = vec![3];
+        let ticks = cluster.ticks_until_led(2);
+        assert!((20..=45).contains(&ticks), "seed {seed}: {ticks}");
+    }
 }
 
 #[test]

@@ -1,0 +1,52 @@
+//! What a restarted member has learned about another member from its messages.
+
+use std::collections::BTreeSet;
+
+use kvorum_api::{LogIndex, MemberId, Position, Term, raftpb};
+
+/// What a message's `history` field says about its sender. etcd and earlier releases of Kvorum say nothing.
+#[derive(Default)]
+pub(in crate::consensus) struct SenderState {
+    /// The sender's voters. Empty while its log has a change of them that is not applied yet.
+    voters: BTreeSet<MemberId>,
+    committed: Position,
+}
+
+impl SenderState {
+    pub(in crate::consensus) fn of(message: &raftpb::Message) -> Option<Self> {
+        let history = message.history.as_ref()?;
+        Some(Self {
+            committed: Position { index: LogIndex(history.commit_index?), term: Term(history.commit_term()) },
+            voters: history.voters.iter().copied().map(MemberId).collect(),
+        })
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Peer {
+    pub heard_at: usize,
+    /// A term that the peer had reached when it was first heard.
+    pub first_term: Term,
+    /// The peer's log ends here or earlier. `None` if it may be newer than any other.
+    pub log_end: Option<Position>,
+    /// The peer knows that the cluster has committed an entry at this position or a later one.
+    pub committed: Position,
+    /// Empty if the peer has not named its voters.
+    pub voters: BTreeSet<MemberId>,
+}
+
+impl Peer {
+    pub(super) fn record_state(&mut self, state: SenderState) {
+        self.voters = state.voters;
+        self.committed = state.committed;
+    }
+
+    pub(super) fn may_be_newer_than(&self, log_end: Position) -> bool {
+        self.log_end.is_none_or(|end| log_end.is_older_than(end))
+    }
+
+    /// Whether the peer's log proves that a later leader has followed the leader of `term`.
+    pub(super) fn has_entry_after(&self, term: Term) -> bool {
+        self.committed.term > term || self.log_end.is_some_and(|end| end.term > term)
+    }
+}
