@@ -10,7 +10,7 @@ use kvorum_api::{LogIndex, Term};
 
 use super::open::{decode_entry, segment_files, to_message};
 use super::record::TYPE_ENTRY;
-use super::segment_reader::{Cursor, visit_records};
+use super::segment_reader::{Cursor, Rest, examine_rest, visit_records};
 use super::{LogEntry, WalOpenError};
 use crate::{DiskError, FileSystem, OpenMode};
 
@@ -84,6 +84,20 @@ impl EntryReader {
                 self.positions.push_front((range.start + entries.len() as u64, position));
                 self.positions.truncate(POSITIONS_MAX);
                 break;
+            }
+
+            // The last segment may end in a record that is being written. In any other, such a record is damage.
+            let is_last = segments.last().is_some_and(|last| last.sequence == segment.sequence);
+            if !is_last
+                && entries.is_empty()
+                && let Rest::Corrupt(reason) =
+                    examine_rest(&*file, position.cursor, false).map_err(DiskError::at("read", &segment.path))?
+            {
+                return Err(WalOpenError::Corrupt {
+                    path: segment.path.clone(),
+                    offset: position.cursor.offset,
+                    reason,
+                });
             }
         }
         Ok(entries)

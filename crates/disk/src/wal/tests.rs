@@ -978,3 +978,20 @@ fn a_member_that_catches_up_gets_the_entries_that_overwrote_others() {
     ))));
     assert_eq!(reader.read(&disk, &directory(), LogIndex(211)..LogIndex(300), 500, term_of).expect("readable"), []);
 }
+
+#[test]
+fn a_read_for_a_member_that_catches_up_reports_a_damaged_entry() {
+    let disk = SimulatedFileSystem::new();
+    let mut wal = create(&disk, small_segments());
+    for index in 1..=200 {
+        wal.append(&[entry(Term(1), LogIndex(index), &[index as u8; 100])], None).expect("room");
+    }
+    let file = disk.open(&directory().join(segment_name(0, LogIndex(0))), crate::OpenMode::ReadWrite).expect("it exists");
+    let mut bytes = vec![0; 1_000];
+    file.read_at(0, &mut bytes).expect("readable");
+    let offset = bytes.windows(100).position(|window| window == [2; 100]).expect("the second entry");
+    file.write_at(offset as u64, &[3]).expect("writable");
+
+    let read = EntryReader::default().read(&disk, &directory(), LogIndex(2)..LogIndex(9), 500, |_| Term(1));
+    assert!(matches!(read, Err(WalOpenError::Corrupt { .. })), "{read:?}");
+}
