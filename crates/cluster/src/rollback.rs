@@ -129,10 +129,19 @@ fn is_superseded(own: &Standing, list: &PeerMembers, survey: &Survey, port: &Pee
 /// Checks a report of lost entries that anybody could have sent. Returns the index up to which its sender really knows
 /// this member to have confirmed entries that it lacks. `own` must have been read after the survey, and `cluster` is
 /// this member's view.
+///
+/// Only a member that has joined or moved without this member's knowledge must post its report. Any other repeats a
+/// true report over its stream.
 pub fn confirmed_loss(own: &Standing, cluster: &PeerMembers, report: Report, survey: &Survey) -> Option<LogIndex> {
     let witness = survey.current_witness(cluster.cluster_id, report.sender)?;
+    let urls_in =
+        |list: &PeerMembers| Some(list.members.iter().find(|member| member.id == report.sender)?.peer_urls.clone());
+    if urls_in(cluster) == urls_in(&witness.cluster) {
+        return None;
+    }
+
     let Some(standing) = &witness.standing else {
-        // etcd cannot be asked. But it has joined without this member knowing, so this member is far behind anyway.
+        // etcd cannot be asked. But this member has missed a change of the members, so it is far behind anyway.
         return Some(report.confirmed).filter(|confirmed| *confirmed > own.committed.index);
     };
     let is_other_history = cluster.history.is_some_and(|own| witness.cluster.history != Some(own));

@@ -1,7 +1,7 @@
 //! Records who connects to the peer port: whether any member of this cluster has reached the port, and which callers
 //! (*strangers*) are not in the local member list. This module only observes, and refuses nobody.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -27,6 +27,8 @@ pub(crate) struct Callers {
     strangers: Mutex<BTreeMap<(u64, MemberId), (Caller, Instant)>>,
     /// Notified when a request comes from an unknown caller that is not in `strangers` yet.
     pub new_stranger: Notify,
+    /// The peer URLs that each known member has claimed in its last posted message, with the time of that message.
+    claimed_urls: Mutex<BTreeMap<MemberId, (String, Instant)>>,
 }
 
 impl Callers {
@@ -50,6 +52,20 @@ impl Callers {
             let oldest = strangers.iter().min_by_key(|(_, (_, at))| *at).map(|(ids, _)| *ids);
             strangers.remove(&oldest.expect("the map is full"));
         }
+    }
+
+    /// Records a posted message of a member that is in the local member list.
+    pub fn record_post(&self, member_id: MemberId, headers: &HeaderMap) {
+        let mut claimed = self.claimed_urls.lock();
+        claimed.retain(|_, (_, at)| at.elapsed() < CALLER_TIME_MAX);
+        claimed.insert(member_id, (identity::caller_urls(headers), Instant::now()));
+    }
+
+    /// The peer URLs that recent callers have claimed, whether they are known or not.
+    pub fn urls(&self) -> BTreeSet<String> {
+        let mut lists: Vec<String> = self.claimed_urls.lock().values().map(|(urls, _)| urls.clone()).collect();
+        lists.extend(self.evidence(Duration::ZERO).strangers.into_iter().map(|caller| caller.peer_urls));
+        lists.iter().flat_map(|urls| urls.split(',')).map(str::to_owned).collect()
     }
 
     pub fn evidence(&self, listened: Duration) -> PeerPort {

@@ -411,6 +411,11 @@ impl PeerTransport {
         self.shared.callers.new_stranger.notified().await;
     }
 
+    /// The peer URLs that recent callers have claimed. Anybody could have sent them.
+    pub fn caller_urls(&self) -> std::collections::BTreeSet<String> {
+        self.shared.callers.urls()
+    }
+
     /// The members of other clusters that recently connected here, mistaking this member for one of their peers.
     pub fn foreign_callers(&self) -> Vec<Caller> {
         let mut strangers = self.peer_port(Duration::ZERO).strangers;

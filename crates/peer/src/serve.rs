@@ -209,7 +209,12 @@ async fn receive_message(shared: &Arc<SharedTransport>, request: &mut Request<In
     }
     let reply = match shared.check_sender(request.headers()) {
         Ok(()) => {
-            add_remote(shared, request.headers(), identity::text(request.headers(), &SERVER_FROM));
+            let from = identity::text(request.headers(), &SERVER_FROM);
+            if let Some(known) = from.and_then(identity::parse_id).map(MemberId).filter(|id| shared.peer(*id).is_some())
+            {
+                shared.callers.record_post(known, request.headers());
+            }
+            add_remote(shared, request.headers(), from);
             receive_body(shared, Dialect::of(request.headers()), request.body_mut()).await
         }
         Err(reason) => failure(StatusCode::PRECONDITION_FAILED, reason),

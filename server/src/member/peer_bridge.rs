@@ -220,7 +220,7 @@ impl PeerBridge {
         let verdict = verdict::decide(&evidence);
         if arrival == Arrival::Post {
             let hint = matches!(loss, DataLoss::Here { .. }).then_some(
-                "if this member has had no leader since its start, it takes no part in elections while such reports \
+                "if this member has had no leader since its start, it helps no candidate or leader while such reports \
                  arrive: start the other voters, or stop the sender to give up its newer data",
             );
             tracing::warn!(
@@ -229,9 +229,7 @@ impl PeerBridge {
                 "ignored an unconfirmed report of data loss; if the leader confirms it, this member stops and says \
                  what to do"
             );
-            if let DataLoss::Here { confirmed, .. } = loss
-                && !core.reader.members().members.contains_key(&sender)
-            {
+            if let DataLoss::Here { confirmed, .. } = loss {
                 self.check_report(Report { sender, confirmed });
             }
             return;
@@ -240,7 +238,7 @@ impl PeerBridge {
     }
 
     /// Asks the other members whether this member has really lost entries, and stops the member if so. A member that
-    /// joined after this member's disk was copied has no stream to it, and so can only post its report.
+    /// joined or moved after this member's disk was copied has no stream to it, and so can only post its report.
     fn check_report(&self, report: Report) {
         let (Some(core), Some(bridge)) = (self.core.upgrade(), self.weak_self.upgrade()) else { return };
         if self.is_checking_report.swap(true, Ordering::AcqRel) {

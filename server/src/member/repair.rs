@@ -164,12 +164,10 @@ pub fn ask_all(core: &Core, transport: &PeerTransport) -> Option<(PeerMembers, S
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let (cluster, mut survey) = runtime.block_on(ask_others(core, dialer));
 
-    // All other members may have joined after this member's disk was copied, so ask those that connect to the peer
-    // port. Anybody can connect, so they are asked only if no known member has a quorum.
+    // All other members may have joined or moved after this member's disk was copied, so ask those that connect to the
+    // peer port. Anybody can connect, so they are asked only if no known member has a quorum.
     if survey.current_list(cluster.cluster_id).is_none() {
-        let callers = transport.peer_port(Duration::ZERO).strangers;
-        let urls = callers.iter().flat_map(|caller| caller.peer_urls.split(',')).map(str::to_owned).collect();
-        survey.0.extend(runtime.block_on(survey::ask(dialer, &urls)).0);
+        survey.0.extend(runtime.block_on(survey::ask(dialer, &transport.caller_urls())).0);
     }
 
     let is_unknown = |url: &&String| cluster.members.iter().all(|member| !member.peer_urls.contains(url));

@@ -194,22 +194,28 @@ fn among_members_of_kvorum_no_record_of_a_term_is_needed() {
 #[test]
 fn a_report_of_loss_counts_only_if_a_listed_member_repeats_it() {
     let own = standing(1, 2, 10, false);
+    let outdated = PeerMembers { members: [1, 2].map(member).into(), ..cluster() };
     let survey = |confirmed: u64| {
         let confirmed = [(MemberId(1), LogIndex(confirmed))].into();
         let standing = Some(Standing { confirmed, ..standing(3, 3, 30, false) });
         Survey([("http://m3:2380".to_owned(), Witness { cluster: cluster(), is_current: true, standing })].into())
     };
-    assert_eq!(confirmed_loss(&own, &cluster(), report(3, 99), &survey(11)), Some(LogIndex(11)));
-    assert_eq!(confirmed_loss(&own, &cluster(), report(3, 99), &survey(10)), None);
-    assert_eq!(confirmed_loss(&own, &cluster(), report(4, 99), &survey(11)), None);
+    assert_eq!(confirmed_loss(&own, &outdated, report(3, 99), &survey(11)), Some(LogIndex(11)));
+    assert_eq!(confirmed_loss(&own, &outdated, report(3, 99), &survey(10)), None);
+    assert_eq!(confirmed_loss(&own, &outdated, report(4, 99), &survey(11)), None);
 
     let with_overwritten_entries = Standing { last: Position { index: LogIndex(90), ..own.last }, ..own.clone() };
-    assert_eq!(confirmed_loss(&with_overwritten_entries, &cluster(), report(3, 99), &survey(24)), None);
-    assert_eq!(confirmed_loss(&with_overwritten_entries, &cluster(), report(3, 99), &survey(25)), Some(LogIndex(25)));
+    assert_eq!(confirmed_loss(&with_overwritten_entries, &outdated, report(3, 99), &survey(24)), None);
+    assert_eq!(confirmed_loss(&with_overwritten_entries, &outdated, report(3, 99), &survey(25)), Some(LogIndex(25)));
 
     let mut with_etcd = survey(0);
     with_etcd.0.values_mut().for_each(|witness| witness.standing = None);
-    assert_eq!(confirmed_loss(&own, &cluster(), report(3, 11), &with_etcd), Some(LogIndex(11)));
-    assert_eq!(confirmed_loss(&own, &cluster(), report(3, 10), &with_etcd), None);
-    assert_eq!(confirmed_loss(&own, &cluster(), report(4, 11), &with_etcd), None);
+    assert_eq!(confirmed_loss(&own, &outdated, report(3, 11), &with_etcd), Some(LogIndex(11)));
+    assert_eq!(confirmed_loss(&own, &outdated, report(3, 10), &with_etcd), None);
+    assert_eq!(confirmed_loss(&own, &outdated, report(4, 11), &with_etcd), None);
+
+    let mut known = cluster();
+    assert_eq!(confirmed_loss(&own, &known, report(3, 11), &with_etcd), None);
+    known.members[2].peer_urls = vec!["http://former:2380".to_owned()];
+    assert_eq!(confirmed_loss(&own, &known, report(3, 11), &with_etcd), Some(LogIndex(11)));
 }
