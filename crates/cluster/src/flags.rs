@@ -106,7 +106,7 @@ mod tests {
     }
 
     fn add(id: MemberId, name: &str, host: &str) -> MemberChange {
-        MemberChange::Add { id, name: name.to_owned(), peer_urls: vec![url(host)], learner: false }
+        MemberChange::Add { id, name: name.to_owned(), peer_urls: vec![url(host)], learner: false, learners_max: None }
     }
 
     /// Starts the data of m1, of a cluster that m1 and m2 founded at a and b, as the first member in `pairs`.

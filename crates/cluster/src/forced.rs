@@ -132,7 +132,7 @@ impl Members {
         } else if self.learners.contains(&own_id) {
             Some(promote_change(own_id))
         } else {
-            Some(add_change(&Member { id: own_id, peer_urls: vec![PEER_URL.to_owned()], ..Member::default() }))
+            Some(add_change(&Member { id: own_id, peer_urls: vec![PEER_URL.to_owned()], ..Member::default() }, 0))
         };
 
         let mut others: Vec<MemberId> = self.voters.iter().chain(&self.learners).copied().collect();

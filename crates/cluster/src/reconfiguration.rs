@@ -123,10 +123,19 @@ pub fn new_member(peer_urls: &[String], learner: bool, unix_seconds: i64) -> Res
 
 /// The configuration change that adds a member. As with all changes built here, the proposer sets the change's `id` to
 /// the request's id.
-pub fn add_change(member: &Member) -> raftpb::ConfChange {
+///
+/// The change for a learner carries `learners_max`, in a field that etcd ignores. Members judge the change by that
+/// limit, so a replay of the log gives the same members whatever their flags are by then.
+pub fn add_change(member: &Member, learners_max: usize) -> raftpb::ConfChange {
     use raftpb::ConfChangeType::{ConfChangeAddLearnerNode, ConfChangeAddNode};
-    let kind = if member.is_learner { ConfChangeAddLearnerNode } else { ConfChangeAddNode };
-    change(kind, member.id, Some(member.to_json()))
+    let mut context = member.to_json();
+    if !member.is_learner {
+        return change(ConfChangeAddNode, member.id, Some(context));
+    }
+
+    context.pop();
+    context.extend(format!(r#","maxLearners":{learners_max}}}"#).bytes());
+    change(ConfChangeAddLearnerNode, member.id, Some(context))
 }
 
 pub fn remove_change(id: MemberId) -> raftpb::ConfChange {

@@ -352,7 +352,7 @@ fn join(local: &Local, replacement: &Replacement, survey: &Survey) -> Result<Ste
             check_learners(local, cluster, replacement.new_id)?;
             let peer_urls = replacement.peer_urls.clone();
             let learner = Member { id: replacement.new_id, peer_urls, is_learner: true, ..Member::default() };
-            propose(cluster, survey, reconfiguration::add_change(&learner)).map(Step::Propose)
+            propose(cluster, survey, reconfiguration::add_change(&learner, local.learners_max)).map(Step::Propose)
         }
     }
 }

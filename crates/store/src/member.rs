@@ -100,6 +100,9 @@ pub enum MemberChange {
         name: String,
         peer_urls: Vec<String>,
         learner: bool,
+        /// The proposer's `--max-learners`, so that every member judges the change alike, also when it replays its log
+        /// with other flags. etcd and earlier releases send none.
+        learners_max: Option<usize>,
     },
     Promote {
         id: MemberId,
@@ -136,6 +139,8 @@ struct ChangeContext {
     is_learner: bool,
     #[serde(rename = "ispromote")]
     is_promote: bool,
+    #[serde(rename = "maxlearners")]
+    learners_max: Option<usize>,
     name: String,
 }
 
@@ -196,7 +201,8 @@ impl MemberChange {
         Ok(match kind {
             ConfChangeAddNode | ConfChangeAddLearnerNode if context.is_promote => Self::Promote { id },
             ConfChangeAddNode | ConfChangeAddLearnerNode => {
-                Self::Add { id, name: context.name, peer_urls, learner: context.is_learner }
+                let ChangeContext { name, is_learner: learner, learners_max, .. } = context;
+                Self::Add { id, name, peer_urls, learner, learners_max }
             }
             _ => Self::Update { id, peer_urls },
         })
@@ -211,8 +217,8 @@ impl MemberChange {
 
 impl Membership {
     /// Checks whether a committed membership change is still valid, as etcd's `ValidateConfigurationChange` does.
-    /// `learners_max` is `--max-learners`, which should be the same on all members.
-    pub fn check(&self, change: &MemberChange, learners_max: usize) -> Result<(), EtcdError> {
+    /// `own_learners_max` is this member's `--max-learners`, which applies to a change that has no limit of its own.
+    pub fn check(&self, change: &MemberChange, own_learners_max: usize) -> Result<(), EtcdError> {
         let id = change.id();
         if self.removed.contains(&id) {
             return Err(EtcdError::MemberNotFound);
@@ -220,12 +226,12 @@ impl Membership {
 
         let known = self.members.get(&id);
         match change {
-            MemberChange::Add { peer_urls, learner, .. } => {
+            MemberChange::Add { peer_urls, learner, learners_max, .. } => {
                 if known.is_some() {
                     return Err(EtcdError::MemberExist);
                 }
                 self.check_peer_urls(peer_urls, None)?;
-                if *learner && self.learners() >= learners_max {
+                if *learner && self.learners() >= learners_max.unwrap_or(own_learners_max) {
                     return Err(EtcdError::TooManyLearners);
                 }
                 Ok(())
@@ -263,7 +269,7 @@ impl Membership {
     pub(crate) fn apply(&mut self, change: MemberChange) -> Option<&Member> {
         let id = change.id();
         match change {
-            MemberChange::Add { id, name, peer_urls, learner } => {
+            MemberChange::Add { id, name, peer_urls, learner, .. } => {
                 let member = Member { id, name, peer_urls, is_learner: learner, ..Member::default() };
                 self.members.insert(id, member);
             }
@@ -295,7 +301,7 @@ mod tests {
     use super::*;
 
     fn add(id: MemberId, url: &str, learner: bool) -> MemberChange {
-        MemberChange::Add { id, name: String::new(), peer_urls: vec![url.to_owned()], learner }
+        MemberChange::Add { id, name: String::new(), peer_urls: vec![url.to_owned()], learner, learners_max: None }
     }
 
     #[test]
@@ -323,6 +329,16 @@ mod tests {
         assert_eq!(change(MemberChange::Remove { id: MemberId(2) }), Err(EtcdError::MemberNotFound));
         assert_eq!(change(add(MemberId(2), "http://b", false)), Err(EtcdError::MemberNotFound));
         assert_eq!(membership.members.len(), 1);
+    }
+
+    #[test]
+    fn the_limit_in_a_change_replaces_the_members_own() {
+        for (proposers, own, expected) in [(0, 1, Err(EtcdError::TooManyLearners)), (1, 0, Ok(()))] {
+            let context = format!(r#"{{"id":7,"peerURLs":["http://a"],"isLearner":true,"maxLearners":{proposers}}}"#);
+            let change = raftpb::ConfChange { node_id: Some(7), context: Some(context.into()), ..Default::default() };
+            let change = MemberChange::from_conf_change(&change).expect("a valid context");
+            assert_eq!(Membership::default().check(&change, own), expected);
+        }
     }
 
     #[test]
@@ -358,12 +374,24 @@ mod tests {
             (
                 Kind::ConfChangeAddNode,
                 r#"{"id":7,"peerURLs":["http://a:1"],"name":"x"}"#,
-                MemberChange::Add { id: MemberId(7), name: "x".to_owned(), peer_urls: urls(), learner: false },
+                MemberChange::Add {
+                    id: MemberId(7),
+                    name: "x".to_owned(),
+                    peer_urls: urls(),
+                    learner: false,
+                    learners_max: None,
+                },
             ),
             (
                 Kind::ConfChangeAddLearnerNode,
                 r#"{"id":7,"peerURLs":["http://a:1"],"isLearner":true}"#,
-                MemberChange::Add { id: MemberId(7), name: String::new(), peer_urls: urls(), learner: true },
+                MemberChange::Add {
+                    id: MemberId(7),
+                    name: String::new(),
+                    peer_urls: urls(),
+                    learner: true,
+                    learners_max: None,
+                },
             ),
             (
                 Kind::ConfChangeAddNode,

@@ -30,7 +30,8 @@ pub async fn add(core: &Core, peer_urls: &[String], learner: bool) -> Result<(Me
             tracing::warn!(for_why = false, error = %error.text(), member = %member, "rejecting member add request");
         })?;
     }
-    let members = configure(core, reconfiguration::add_change(&member)).await?;
+    let learners_max = core.machine().writer().config().learners_max;
+    let members = configure(core, reconfiguration::add_change(&member, learners_max)).await?;
     Ok((member, members))
 }
 

@@ -8,11 +8,11 @@ fn member(id: MemberId) -> Member {
 }
 
 fn add(id: MemberId) -> ConfChange {
-    add_change(&member(id))
+    add_change(&member(id), 1)
 }
 
 fn add_learner(id: MemberId) -> ConfChange {
-    add_change(&Member { is_learner: true, ..member(id) })
+    add_change(&Member { is_learner: true, ..member(id) }, 1)
 }
 
 fn entry(index: LogIndex, term: Term, change: &ConfChange) -> Entry {

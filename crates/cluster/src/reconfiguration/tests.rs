@@ -132,8 +132,12 @@ fn changes() {
         Member { id: MemberId(7), peer_urls, is_learner: learner, ..Member::default() }
     };
     let cases = [
-        (add_change(&member(false)), r#"{"id":7,"peerURLs":["http://a:1?b\u0026c"]}"#, 0),
-        (add_change(&member(true)), r#"{"id":7,"peerURLs":["http://a:1?b\u0026c"],"isLearner":true}"#, 3),
+        (add_change(&member(false), 2), r#"{"id":7,"peerURLs":["http://a:1?b\u0026c"]}"#, 0),
+        (
+            add_change(&member(true), 2),
+            r#"{"id":7,"peerURLs":["http://a:1?b\u0026c"],"isLearner":true,"maxLearners":2}"#,
+            3,
+        ),
         (promote_change(MemberId(7)), r#"{"id":7,"peerURLs":null,"isPromote":true}"#, 0),
         (update_change(MemberId(7), &["http://z:1".to_owned()]), r#"{"id":7,"peerURLs":["http://z:1"]}"#, 2),
         (update_change(MemberId(7), &[]), r#"{"id":7,"peerURLs":null}"#, 2),

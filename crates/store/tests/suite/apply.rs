@@ -93,6 +93,7 @@ fn a_commit_contains_the_position_of_its_last_entry() {
         name: "m".to_owned(),
         peer_urls: vec!["http://a".to_owned()],
         learner: false,
+        learners_max: None,
     };
     let position = Position { index: LogIndex(8), term: Term(2) };
     writer.apply_member_change(position, change, b"{}".to_vec()).expect("a new member");

@@ -193,8 +193,12 @@ impl Scenario {
         let id = MemberId(words[2].parse().expect("an id"));
         let urls = || vec![words[3].to_owned()];
         let change = match words[1] {
-            "add" => MemberChange::Add { id, name: "m".to_owned(), peer_urls: urls(), learner: false },
-            "learner" => MemberChange::Add { id, name: String::new(), peer_urls: urls(), learner: true },
+            "add" => {
+                MemberChange::Add { id, name: "m".to_owned(), peer_urls: urls(), learner: false, learners_max: None }
+            }
+            "learner" => {
+                MemberChange::Add { id, name: String::new(), peer_urls: urls(), learner: true, learners_max: None }
+            }
             "promote" => MemberChange::Promote { id },
             "remove" => MemberChange::Remove { id },
             _ => MemberChange::Update { id, peer_urls: urls() },

@@ -156,7 +156,7 @@ fn a_leader_applies_what_it_has_committed_before_it_refuses_a_promotion_or_a_tra
 
     // The new member never answers, so both requests fail: but not because it is unknown, or still a learner.
     let promotion = membership_changes::promote_here(core, learner.id);
-    let promoted = before_it_is_applied(core, reconfiguration::add_change(&learner), promotion);
+    let promoted = before_it_is_applied(core, reconfiguration::add_change(&learner, 1), promotion);
     assert_eq!(promoted.err(), Some(EtcdError::LearnerNotReady));
     let transfer = membership_changes::move_leader(core, learner.id);
     let moved = before_it_is_applied(core, reconfiguration::promote_change(learner.id), transfer);

@@ -101,7 +101,7 @@ impl World {
     fn add_member(&mut self, machine: usize, is_learner: bool, purpose: Purpose) -> Result<bool, Violation> {
         let id = id_of(self.machines.len());
         let member = Member { id, peer_urls: vec![super::peer_url(id)], is_learner, ..Member::default() };
-        self.propose_change(machine, reconfiguration::add_change(&member), purpose)
+        self.propose_change(machine, reconfiguration::add_change(&member, super::machine::LEARNERS_MAX), purpose)
     }
 
     /// Asks for the removal of any member, also of the last voter.
