@@ -114,7 +114,8 @@ pub fn judge_own(
 
     let inspected = read_log(restored.consistent_index).map_err(|error| match &error {
         ReopenError::Wal(cause) if cause.is_damage() => {
-            StartError::of(format_args!("{error}. {REPLACE}")).caused_by(DataFault::Other)
+            let salvage = "Its database is intact, and `kvorumutl verify --salvage` saves that as a snapshot";
+            StartError::of(format_args!("{error}. {REPLACE}. {salvage}")).caused_by(DataFault::Other)
         }
         _ => StartError::of(error),
     })?;
