@@ -183,7 +183,11 @@ impl OpenStream<'_> {
             return None;
         }
         let now = Instant::now();
-        Some(self.retries.borrow_mut().serve_at(now, request)).filter(|at| *at > now)
+        let served_at = self.retries.borrow_mut().serve_at(now, request);
+
+        // Other watchers wait for the same revision, so a delay would only make this one read the history again.
+        let shares_read = state.by_position.contains_key(&request.start_revision);
+        (served_at > now && !shares_read).then_some(served_at)
     }
 
     fn handle(&self, request: WatchRequest) {

@@ -340,7 +340,7 @@ fn watchers_of_one_stream_cause_no_reads_while_its_outbox_is_full() {
     });
 }
 
-/// After a restart, clients resume at revisions that are many history reads apart.
+/// After a restart, clients resume at revisions that are many history reads apart. Here each watch also has a twin.
 #[test]
 fn watchers_that_are_far_apart_need_few_more_reads_than_one() {
     run(|| async {
@@ -359,7 +359,7 @@ fn watchers_that_are_far_apart_need_few_more_reads_than_one() {
         let one = reads();
 
         for number in 0..50 {
-            client.watch(WatchCreateRequest { start_revision: 2 + 40 * number, ..create("quiet") });
+            client.watch(WatchCreateRequest { start_revision: 3 + 40 * (number / 2 * 2), ..create("quiet") });
         }
         let mut events = 0;
         while events < 50 {
