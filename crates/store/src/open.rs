@@ -311,9 +311,7 @@ impl Loaded {
         let backend = &*shared.backend;
         let read =
             || Self::read(config, backend, StoredRevisions::read(backend, config.value_budget_bytes)?.into_index()?);
-
-        // Without an index, all keys would seem to be deleted. So make the reads of every revision fail.
-        read().inspect_err(|_| shared.publish_purged_revision(shared.purged_revision().max(shared.revision() + 1)))
+        read().inspect_err(|_| shared.refuse_all_reads())
     }
 
     /// Replaces the shared state with the loaded state. The backend must have the loaded data already: a reader that no

@@ -24,6 +24,9 @@ use crate::member::Membership;
 use crate::operations::OperationTotals;
 use crate::revision::{KvBytes, Revision};
 
+/// The purged revision of a store that has lost its index.
+const ALL_REVISIONS: i64 = i64::MAX;
+
 pub(crate) struct SharedStore {
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) index: RwLock<Index>,
@@ -198,7 +201,23 @@ impl SharedStore {
 
     /// Fails as compacted if data that a read at `revision` needs may have been removed.
     pub(crate) fn check_not_purged(&self, revision: i64) -> Result<(), ReadError> {
-        if revision < self.purged_revision() { Err(ReadError::Compacted) } else { Ok(()) }
+        if revision >= self.purged_revision() {
+            return Ok(());
+        }
+        self.check_index()?;
+        Err(ReadError::Compacted)
+    }
+
+    /// Makes the reads of every revision fail. For a store without an index, in which all keys would seem deleted.
+    pub(crate) fn refuse_all_reads(&self) {
+        self.publish_purged_revision(ALL_REVISIONS);
+    }
+
+    pub(crate) fn check_index(&self) -> Result<(), BackendError> {
+        if self.purged_revision() == ALL_REVISIONS {
+            return Err(BackendError("the index of the received database could not be built".to_owned()));
+        }
+        Ok(())
     }
 
     pub(crate) fn purged_revision(&self) -> i64 {

@@ -78,6 +78,7 @@ pub(crate) fn history(
 
 pub(crate) fn check_not_compacted(shared: &SharedStore, pin: Option<&Pin>, from: i64) -> Result<(), HistoryError> {
     if from < shared.compact_revision_for(pin) {
+        shared.check_index()?;
         Err(HistoryError::Compacted(shared.compact_revision_for(None)))
     } else {
         Ok(())

@@ -21,9 +21,6 @@ use crate::keyspace::key_value::KeyValueParts;
 use crate::kv::index::{Index, KeyEntry, Stamp};
 use crate::revision::Revision;
 
-/// Revisions read in one backend transaction.
-const STEP_RECORDS: usize = 10_000;
-
 /// The size at which a [`Batch`] of parsed revisions goes to a worker, which turns it into index entries.
 const BATCH_BYTES: usize = if cfg!(test) { 500 } else { 256 * 1024 };
 
@@ -83,22 +80,14 @@ impl StoredRevisions {
         self.is_index_deferred = true;
     }
 
+    /// Reads all revisions in a single scan, because only that lets the backend notice that a damaged page hides some.
     pub(super) fn read(backend: &dyn Backend, value_bytes_max: u64) -> Result<Self, BackendError> {
         let mut revisions = Self::new(value_bytes_max, CallingThread);
-        let mut from = Some(Vec::new());
-        while let Some(first) = from.take() {
-            let mut count = 0;
-            let visit = &mut |key: &[u8], value: &[u8]| {
-                if count == STEP_RECORDS {
-                    from = Some(key.to_vec());
-                    return ControlFlow::Break(());
-                }
-                count += 1;
-                revisions.add(key, value);
-                ControlFlow::Continue(())
-            };
-            backend.read(&mut |transaction| transaction.scan(Bucket::Key, &first, None, visit))?;
-        }
+        let visit = &mut |key: &[u8], value: &[u8]| {
+            revisions.add(key, value);
+            ControlFlow::Continue(())
+        };
+        backend.read(&mut |transaction| transaction.scan(Bucket::Key, &[], None, visit))?;
         Ok(revisions)
     }
 

@@ -217,9 +217,10 @@ fn a_store_serves_no_keys_if_its_deferred_index_cannot_be_built() {
         Ok(())
     };
     assert!(follower.writer.install(received, switch).is_err());
-    assert!(matches!(follower.values(0), Err(ReadError::Compacted)));
+    assert!(matches!(follower.values(0), Err(ReadError::Backend(_))));
+    assert!(matches!(follower.reader.history(200, 10), Err(HistoryError::Backend(_))));
     let mut txn = follower.reader.read_only_txn(TxnRequest { compare: vec![Compare::default()], ..Default::default() });
-    assert!(matches!(txn.advance(1 << 20), Err(ReadError::Compacted)));
+    assert!(matches!(txn.advance(1 << 20), Err(ReadError::Backend(_))));
 }
 
 #[test]
