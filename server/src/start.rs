@@ -40,6 +40,7 @@ mod ports;
 #[doc(hidden)]
 pub mod recovery;
 mod repair;
+mod replay;
 mod rollback;
 mod running;
 mod srv_records;

@@ -41,6 +41,9 @@ pub use crate::take_over_step::TakeOverStep;
 
 use crate::error::REPLACE;
 
+/// The file in the log's folder that says from which entry on the log can rebuild the database.
+pub const REPLAY_FILE: &str = "replay";
+
 /// The locations of a member's files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberPaths {

@@ -603,6 +603,12 @@ impl Consensus {
         self.raw.mut_store().set_entries_max(entries_max);
     }
 
+    /// Makes this member, whenever it leads, give an empty member its database instead of the whole log. For a log
+    /// whose replay might not give the same data.
+    pub fn send_database_to_empty_members(&mut self) {
+        self.raw.mut_store().release_before(2);
+    }
+
     /// Applies a configuration change to raft and returns the resulting configuration. The caller passes `None` for a
     /// change that the store refused. Neither `None` nor `UpdateNode`, which raft does not know, changes anything.
     pub fn apply_conf_change(&mut self, change: Option<&raftpb::ConfChange>) -> Result<raftpb::ConfState, RaftError> {

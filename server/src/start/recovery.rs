@@ -40,7 +40,7 @@ use crate::start::decision::{Allowed, create_and_lock, obtain_verdict};
 use crate::start::inquiry::{Network, find_cluster};
 use crate::start::stored_data::{self, OwnData, StoredData, wal_options};
 use crate::start::stored_log::JudgedLog;
-use crate::start::{StartError, clamp, descriptors, repair, take_over};
+use crate::start::{StartError, clamp, descriptors, repair, replay, take_over};
 
 /// A member as recovered from its data directory, before any of its threads runs.
 pub struct Opened {
@@ -72,6 +72,9 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
     let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
     let is_restart = plan.is_none();
     let lock = prepare_folders(&*file_system, config, lock, is_restart)?;
+    if !is_restart || matches!(stored, StoredData::OfEtcd(_)) {
+        replay::forget(config).map_err(StartError::of)?;
+    }
     take_over::take_over_if_etcd(config, tasks)?;
     let OwnData { backend, index, log } = match stored {
         StoredData::Own(own) => own,
@@ -99,15 +102,12 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
     };
     repair::finish(config)?;
 
-    // Open the store on the database, with the key index that was built while the database was checked. As in etcd, the
-    // shortest TTL of a lease is 1.5 election timeouts.
-    let heartbeat = config.cluster.heartbeat_interval.as_millis();
-    let lease_ttl_milliseconds_min = u128::from(config.election_ticks()) * 3 / 2 * heartbeat;
+    // Open the store on the database, with the key index that was built while the database was checked.
     let store_config = StoreConfig {
         member_id: log.metadata.node_id,
         value_budget_bytes: config.store.value_budget_bytes,
         quota_bytes: config.store.quota_backend_bytes,
-        lease_ttl_seconds_min: i64::try_from(lease_ttl_milliseconds_min.div_ceil(1_000)).unwrap_or(i64::MAX),
+        lease_ttl_seconds_min: replay::lease_ttl_seconds_min(config),
         lease_checkpoint_persist: config.feature_gates.lease_checkpoint_persist,
         learners_max: usize::try_from(config.cluster.max_learners).unwrap_or(0),
     };
@@ -116,6 +116,10 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
     let store_backend: Arc<dyn Backend> = Arc::clone(&backend) as Arc<dyn Backend>;
     let (writer, reader, restored) =
         kvorum_store::open_with(store_config, store_backend, index).map_err(StartError::of)?;
+
+    if let Err(error) = replay::record_rules(config, restored.consistent_index) {
+        tracing::warn!(%error, "cannot record the version and flags beside the log, which so cannot rebuild the database");
+    }
 
     // Start raft from the log, at the position that the database has reached. A founder's log gets its first entries.
     let newest_snapshot = log.judged.as_ref().map_or(LogIndex(0), |judged| judged.newest_snapshot);
@@ -129,6 +133,9 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
     let mut consensus =
         Consensus::new(&consensus_config, start.start).map_err(|error| StartError::new("raft", error))?;
     consensus.limit_log_window(clamp(config.files.snapshot_catchup_entries));
+    if !replay::can_rebuild(config) {
+        consensus.send_database_to_empty_members();
+    }
     let resumption = match data_loss::read_rollback_note(&config.member_dir()).map_err(StartError::of)? {
         Some(rollback::Note::Resumed(resumption)) if is_restart => Some(resumption),
         _ => None,

@@ -1,8 +1,8 @@
 //! Repairs a starting member whose data are damaged, missing or outdated. This module asks the other members, and
 //! carries out the steps that [`kvorum_cluster::repair`] decides.
 //!
-//! A damaged database is rebuilt from the member's own log if that is complete. The member then keeps its id, and needs
-//! no other member. In every other case the member replaces itself.
+//! A damaged database is rebuilt from the member's own log if that is complete, and [can be replayed](super::replay).
+//! The member then keeps its id, and needs no other member. In every other case the member replaces itself.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use tokio::time::Instant;
 use crate::member::repair::{Pauses, RepairFiles};
 use crate::start::blocking::wait_for;
 use crate::start::inquiry::{ANSWER_TIME_MAX, Network, URLS_MAX, while_serving};
-use crate::start::{StartError, last_error, stored_log};
+use crate::start::{StartError, last_error, replay, stored_log};
 
 /// The stage of a repair that an earlier start has begun and not completed. Corrects an outdated note.
 pub fn pending_stage(config: &Config) -> Result<Option<Stage>, StartError> {
@@ -72,7 +72,8 @@ pub fn may_be_operators_choice(config: &Config) -> bool {
 pub fn discard_database(config: &Config, damage: &StartError) -> Result<bool, StartError> {
     let files = RepairFiles::of(config);
     // Reading the log takes long, and the names of its files tell whether its beginning was purged.
-    if wal::first_index(&RealFileSystem, &files.places.wal).is_ok_and(|first| first > LogIndex(0)) {
+    let is_purged = wal::first_index(&RealFileSystem, &files.places.wal).is_ok_and(|first| first > LogIndex(0));
+    if is_purged || !replay::can_rebuild(config) {
         return Ok(false);
     }
 

@@ -22,7 +22,7 @@ use crate::start::folders::check_room_for_first_start;
 use crate::start::stored_log::{self, JudgedLog};
 use crate::start::stored_versions::{check_format, check_stored_versions};
 use crate::start::take_over::{self, check_entry};
-use crate::start::{DataFault, StartError, is_first_start};
+use crate::start::{DataFault, StartError, is_first_start, replay};
 
 /// The files of a member that is about to start.
 pub enum StoredData {
@@ -114,15 +114,18 @@ pub fn judge_own(
 
     let inspected = read_log(restored.consistent_index).map_err(|error| match &error {
         ReopenError::Wal(cause) if cause.is_damage() => {
-            let salvage = "Its database is intact, and `kvorumutl verify --salvage` saves that as a snapshot";
+            let salvage = "If its database exists, `kvorumutl verify --salvage` saves that as a snapshot";
             StartError::of(format_args!("{error}. {REPLACE}. {salvage}")).caused_by(DataFault::Other)
         }
         _ => StartError::of(error),
     })?;
     let is_received = backend.live.as_ref().is_some_and(|live| live.is_received);
-    stored_log::judge(config, inspected, &restored, is_received)
-        .map(Some)
-        .map_err(|refusal| StartError::of(&refusal).caused_by(refusal.is_loss().then_some(DataFault::Other)))
+    let judged = stored_log::judge(config, inspected, &restored, is_received)
+        .map_err(|refusal| StartError::of(&refusal).caused_by(refusal.is_loss().then_some(DataFault::Other)))?;
+
+    let applied = backend.live.is_some().then_some(restored.consistent_index);
+    replay::check(config, applied).map_err(|error| StartError::of(error).caused_by(DataFault::Other))?;
+    Ok(Some(judged))
 }
 
 /// Refuses the start if an earlier run has left the file `data-loss`, because it found these data to be wrong.

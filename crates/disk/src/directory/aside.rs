@@ -47,7 +47,7 @@ pub fn move_member(file_system: &dyn FileSystem, places: &MemberPaths, unix_seco
     let is_member = |name: &str| places.member.file_name() == Some(name.as_ref());
     move_children(file_system, data_dir, &folder(data_dir, unix_seconds), is_member)?;
 
-    let is_of_log = |name: &str| name.ends_with(".wal") || name == log_id::FILE;
+    let is_of_log = |name: &str| name.ends_with(".wal") || name == log_id::FILE || name == super::REPLAY_FILE;
     move_children(file_system, &places.wal, &folder(&places.wal, unix_seconds), is_of_log)
 }
 

@@ -986,7 +986,8 @@ fn a_read_for_a_member_that_catches_up_reports_a_damaged_entry() {
     for index in 1..=200 {
         wal.append(&[entry(Term(1), LogIndex(index), &[index as u8; 100])], None).expect("room");
     }
-    let file = disk.open(&directory().join(segment_name(0, LogIndex(0))), crate::OpenMode::ReadWrite).expect("it exists");
+    let file =
+        disk.open(&directory().join(segment_name(0, LogIndex(0))), crate::OpenMode::ReadWrite).expect("it exists");
     let mut bytes = vec![0; 1_000];
     file.read_at(0, &mut bytes).expect("readable");
     let offset = bytes.windows(100).position(|window| window == [2; 100]).expect("the second entry");

@@ -555,6 +555,33 @@ fn without_the_flag_the_member_prints_the_command_that_repairs_it() {
     });
 }
 
+/// With the first election timeout a lease of 1 s gets 8 s, and with the second it would get 1 s in a replay.
+#[test]
+fn a_log_that_was_applied_with_other_flags_rebuilds_no_database() {
+    run(async {
+        let flags = [REPAIR, QUICK[1], SLOW_ELECTIONS];
+        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &flags).await;
+        let grant = pb::LeaseGrantRequest { id: 7, ttl: 1 };
+        let granted = cluster.members[0].client().lease().lease_grant(grant).await.expect("a lease").into_inner().ttl;
+        for member in &cluster.members {
+            put_account(member).await;
+        }
+        for member in &mut cluster.members {
+            member.stop();
+        }
+        flip_bit(&cluster.members[2]);
+
+        for member in &mut cluster.members {
+            member.set_flags(vec![REPAIR.to_owned(), QUICK_ELECTIONS.to_owned()]);
+            member.launch().expect("it starts");
+        }
+        let victim = &mut cluster.members[2];
+        assert_replaced(victim).await;
+        assert!(victim.log().contains("applied snapshot"), "the leader has sent its log instead of its database");
+        assert_eq!(granted, 8);
+    });
+}
+
 #[test]
 fn a_lone_member_rebuilds_its_database_from_its_log() {
     run(async {
