@@ -397,6 +397,7 @@ impl Consensus {
                 drop(self.raw.step(message));
             }
             MessageType::MsgAppend => self.step_append(message),
+            MessageType::MsgRequestPreVoteResponse => self.step_pre_vote_response(message),
             MessageType::MsgAppendResponse if answers_this_leader => self.step_append_response(message),
             MessageType::MsgHeartbeatResponse if answers_this_leader => {
                 self.handle_heartbeat_response(&message);
@@ -409,6 +410,18 @@ impl Consensus {
         }
 
         self.follow_term_and_role();
+    }
+
+    /// Passes raft the response. If that only reveals a later term, the campaign is repeated at the next tick, instead
+    /// of after another election timeout. That is the usual case after a restarted voter has skipped terms.
+    fn step_pre_vote_response(&mut self, response: Message) {
+        let raft = &self.raw.raft;
+        let is_behind = raft.state == StateRole::PreCandidate && response.reject && response.term > raft.term;
+        drop(self.raw.step(response));
+        self.follow_term_and_role();
+        if is_behind {
+            self.raw.raft.election_elapsed = self.election_timeout_ticks;
+        }
     }
 
     /// Whether a follower rejects an append because it lacks entries that it has already acknowledged.

@@ -36,9 +36,12 @@ use super::Consensus;
 /// for a voter that is silent, or that it does not know.
 const TIMEOUTS_BETWEEN_CAMPAIGNS: usize = 2;
 
-/// How many election timeouts an election waits for a voter with a newer log to win. A proof or a report counts as long
-/// after its sender's last message.
-const TIMEOUTS_FOR_NEWER_LOG: usize = 5;
+/// A peer counts as running for this many election timeouts after its last message.
+const TIMEOUTS_AFTER_LAST_MESSAGE: usize = 5;
+
+/// How many election timeouts an election waits for a running voter with a newer log to win. That can take many rounds
+/// without pre-votes, because every campaign of an older log then restarts the voter's election timer.
+const TIMEOUTS_FOR_NEWER_LOG: usize = 30;
 
 #[derive(Default)]
 pub(super) struct LogComparison {
@@ -103,7 +106,7 @@ impl Consensus {
 
         self.learn_from(&message, sender);
         match message.msg_type {
-            // A rejection may be the answer to `ask_voters`. Raft would count it against this member's own campaign.
+            // A rejection may be the answer to `ask_about_logs`. Raft would count it against this member's own campaign.
             MessageType::MsgRequestPreVoteResponse if message.reject && Term(message.term) <= self.term() => {}
             _ => self.step_or_delay(message),
         }
@@ -128,7 +131,8 @@ impl Consensus {
         let is_needed = hears_quorum || round.claimed_at.is_some_and(|at| *now - at < interval);
         *now += 1;
         round.waited = if is_needed { round.waited + 1 } else { 0 };
-        let is_asking = *now < interval || (1..interval).contains(&round.waited);
+        let is_beginning = *now < interval || (1..interval).contains(&round.waited);
+        let is_waiting = (1..TIMEOUTS_FOR_NEWER_LOG * self.election_ticks).contains(&round.waited);
 
         // Raft gets the pre-votes for this member before other candidates' requests. If it granted those first, two
         // members would become candidates at once, and split the vote.
@@ -137,8 +141,12 @@ impl Consensus {
         self.skip_terms_if_voters_stay_silent(&delayed);
         delayed.into_iter().for_each(|message| self.step_or_delay(message));
 
-        if is_asking && !self.has_live_leader() && self.raw.raft.promotable() && !self.must_not_campaign_yet() {
-            self.ask_voters();
+        let can_ask = !self.has_live_leader() && self.raw.raft.promotable() && !self.must_not_campaign_yet();
+        if can_ask && (is_beginning || is_waiting) {
+            // A learner may have been promoted. If so, it campaigns, and need not be asked for long.
+            let learners = if is_beginning { self.conf_state().learners } else { Vec::new() };
+            let members = self.possible_voters().into_iter().chain(learners.into_iter().map(MemberId));
+            self.ask_about_logs(members.collect());
         }
     }
 
@@ -158,24 +166,25 @@ impl Consensus {
     }
 
     /// Skips terms halfway through an election's wait for silent voters. The candidates then have the other half to
-    /// campaign in the new term.
+    /// campaign in the new term. A skip would depose a leader, so it waits while one is heard.
     fn skip_terms_if_voters_stay_silent(&mut self, delayed: &[Message]) {
         let mut candidates = delayed.iter().filter_map(|message| self.helped_by(message));
         if candidates.any(|candidate| self.are_too_many_silent(candidate))
             && let Some(comparison) = &mut self.log_comparison
             && comparison.round.waited >= self.election_ticks
             && !comparison.has_skipped_terms
+            && !comparison.round.peers.values().any(|peer| peer.has_led_since(comparison.now - self.election_ticks))
         {
             comparison.has_skipped_terms = true;
             self.skip_terms();
         }
     }
 
-    /// Sends pre-votes to the other voters, without becoming a candidate.
+    /// Sends pre-votes to the other members among these, without becoming a candidate.
     ///
     /// The answer to a pre-vote for the next term says whether the voter's log is newer. A voter that follows a leader
     /// ignores that request, but answers one for the present term with its own term.
-    fn ask_voters(&mut self) {
+    fn ask_about_logs(&mut self, mut members: BTreeSet<MemberId>) {
         let own = self.last_position();
         let request = Message {
             msg_type: MessageType::MsgRequestPreVote,
@@ -186,10 +195,11 @@ impl Consensus {
         };
 
         let term = self.term().0;
-        for voter in self.other_voters() {
-            self.raw.raft.msgs.push(Message { to: voter.0, term: term + 1, ..request.clone() });
-            if self.peer(voter).is_none() && term > 0 {
-                self.raw.raft.msgs.push(Message { to: voter.0, term, ..request.clone() });
+        members.remove(&self.id());
+        for member in members {
+            self.raw.raft.msgs.push(Message { to: member.0, term: term + 1, ..request.clone() });
+            if self.peer(member).is_none() && term > 0 {
+                self.raw.raft.msgs.push(Message { to: member.0, term, ..request.clone() });
             }
         }
     }
@@ -218,6 +228,9 @@ impl Consensus {
 
         let peer = round.peers.entry(sender).or_insert(Peer { first_term: term_of_sender(message), ..Peer::default() });
         (peer.heard_at, peer.log_end) = (*now, log_end);
+        if is_request || is_from_leader(message.msg_type) {
+            peer.led_at = (!is_request).then_some(*now);
+        }
         match state {
             Some(state) => peer.record_state(state),
             // etcd does not say what it has committed. But only a voter campaigns, and the entry that made it one is
@@ -272,24 +285,26 @@ impl Consensus {
 
     fn must_wait(&self, helped: Helped) -> bool {
         let Some(LogComparison { now, has_skipped_terms, round, .. }) = &self.log_comparison else { return false };
-        let is_recent = |at: usize| now - at < TIMEOUTS_FOR_NEWER_LOG * self.election_ticks;
-        let mut running = round.peers.values().filter(|peer| is_recent(peer.heard_at));
+        let is_recent = |at: usize| now - at < TIMEOUTS_AFTER_LAST_MESSAGE * self.election_ticks;
+        let running = || round.peers.iter().filter(|(_, peer)| is_recent(peer.heard_at));
+        if round.loss_reported_at.is_some_and(is_recent) {
+            return true;
+        }
+
         let timeouts = round.waited / self.election_ticks;
         let expects_silent_voters = timeouts < TIMEOUTS_BETWEEN_CAMPAIGNS;
-
-        round.loss_reported_at.is_some_and(is_recent)
-            || match helped {
-                Helped::Leader { term, .. } => {
-                    running.any(|peer| peer.has_entry_after(term))
-                        || (expects_silent_voters && self.are_too_many_silent(helped))
-                }
-                Helped::Candidate { log_end, .. } => {
-                    let is_any_newer = round.peers.values().any(|peer| peer.may_be_newer_than(log_end));
-                    running.any(|peer| log_end.is_older_than(peer.committed))
-                        || ((expects_silent_voters || !has_skipped_terms) && self.are_too_many_silent(helped))
-                        || (timeouts < TIMEOUTS_FOR_NEWER_LOG && is_any_newer)
-                }
+        match helped {
+            Helped::Leader { term, .. } => {
+                running().any(|(_, peer)| peer.has_entry_after(term))
+                    || (expects_silent_voters && self.are_too_many_silent(helped))
             }
+            Helped::Candidate { log_end, .. } => {
+                let may_win_instead = |(id, peer): (_, &Peer)| !peer.is_learner(id) && peer.may_be_newer_than(log_end);
+                running().any(|(_, peer)| log_end.is_older_than(peer.committed))
+                    || ((expects_silent_voters || !has_skipped_terms) && self.are_too_many_silent(helped))
+                    || (timeouts < TIMEOUTS_FOR_NEWER_LOG && running().any(may_win_instead))
+            }
+        }
     }
 
     /// Whether this member and the voters that have not answered may be a majority of the helped member's voters. Such
@@ -349,8 +364,10 @@ impl Consensus {
         self.log_comparison.as_ref()?.round.peers.get(&member_id)
     }
 
-    fn other_voters(&self) -> Vec<MemberId> {
-        self.voters().into_iter().filter(|voter| *voter != self.id()).collect()
+    /// This member's voters, and those that its peers have named.
+    fn possible_voters(&self) -> BTreeSet<MemberId> {
+        let peers = self.log_comparison.iter().flat_map(|comparison| comparison.round.peers.values());
+        peers.flat_map(|peer| &peer.voters).copied().chain(self.voters()).collect()
     }
 }
 

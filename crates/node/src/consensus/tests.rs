@@ -420,7 +420,7 @@ fn report_of_loss() -> raftpb::Message {
 /// Candidates take over the member's term.
 fn ticks_until_help(mut member: Consensus, messages: &[raftpb::Message]) -> Option<usize> {
     use raftpb::MessageType::{MsgHeartbeatResp, MsgPreVote, MsgPreVoteResp, MsgVote, MsgVoteResp};
-    (1..200).find(|_| {
+    (1..400).find(|_| {
         for mut message in messages.iter().cloned() {
             if message.r#type() == MsgPreVote {
                 message.term = message.term.max(Some(member.term().0 + 1));
@@ -467,8 +467,8 @@ fn a_candidate_that_lacks_a_running_members_committed_entry_gets_no_help() {
     assert_eq!(ticks(9, etcd()), None);
 
     // The voter's newer entries may be uncommitted, and the cluster must survive that it cannot win.
-    assert_eq!(ticks(20, kvorum(&[1, 2, 3, 4, 5], 20)), Some(50));
-    assert_eq!(ticks(20, etcd()), Some(50));
+    assert_eq!(ticks(20, kvorum(&[1, 2, 3, 4, 5], 20)), Some(300));
+    assert_eq!(ticks(20, etcd()), Some(300));
 }
 
 #[test]
@@ -490,6 +490,32 @@ fn a_leader_waits_for_no_member_that_cannot_have_formed_another_majority() {
     };
     assert_eq!(ticks(&[1, 2], &[]), Some(1));
     assert_eq!(ticks(&[1, 3, 4], &[2]), Some(1));
+}
+
+#[test]
+fn a_member_asks_its_learners_and_the_voters_that_a_candidate_names() {
+    let mut member = restarted_member(&[1, 2], &[3]);
+    member.handle_message(pre_vote(1, 10, kvorum(&[1, 2, 4], 9))).expect("a valid message");
+    member.tick();
+    settle(&mut member);
+    let asked: std::collections::BTreeSet<u64> = member.take_messages().iter().map(raftpb::Message::to).collect();
+    assert_eq!(asked, [1, 3, 4].into());
+}
+
+#[test]
+fn a_learners_newer_log_counts_only_as_far_as_it_is_committed() {
+    let ticks = |committed| {
+        let answer = message(raftpb::MessageType::MsgPreVoteResp, 3, 2, kvorum(&[1, 2], committed));
+        let messages = [raftpb::Message { reject: Some(true), ..answer }, pre_vote(1, 10, kvorum(&[1, 2], 9))];
+        ticks_until_help(restarted_member(&[1, 2], &[3]), &messages)
+    };
+    assert_eq!([ticks(10), ticks(11)], [Some(1), None]);
+}
+
+#[test]
+fn a_member_skips_no_terms_while_it_hears_a_leader() {
+    let messages = [pre_vote(3, 10, etcd()), heartbeat(etcd())];
+    assert_eq!(ticks_until_help(restarted_member(&[1, 2, 3], &[]), &messages), Some(21));
 }
 
 #[test]

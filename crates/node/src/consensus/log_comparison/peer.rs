@@ -25,6 +25,8 @@ impl SenderState {
 #[derive(Default)]
 pub(super) struct Peer {
     pub heard_at: usize,
+    /// When the peer last spoke as a leader. `None` if it has campaigned since.
+    pub led_at: Option<usize>,
     /// A term that the peer had reached when it was first heard.
     pub first_term: Term,
     /// The peer's log ends here or earlier. `None` if it may be newer than any other.
@@ -39,6 +41,15 @@ impl Peer {
     pub(super) fn record_state(&mut self, state: SenderState) {
         self.voters = state.voters;
         self.committed = state.committed;
+    }
+
+    pub(super) fn has_led_since(&self, time: usize) -> bool {
+        self.led_at.is_some_and(|at| at >= time)
+    }
+
+    /// Whether the peer, whose id is given, has said that it is no voter.
+    pub(super) fn is_learner(&self, id: &MemberId) -> bool {
+        !self.voters.is_empty() && !self.voters.contains(id)
     }
 
     pub(super) fn may_be_newer_than(&self, log_end: Position) -> bool {
