@@ -441,6 +441,7 @@ fn accept_stream(shared: &Arc<SharedTransport>, address: Option<IpAddr>, headers
     let Some(peer) = shared.peer(from) else {
         // Either the sender belongs to another cluster with the same id, or it is not in this member's member list yet.
         add_remote(shared, headers, Some(remote.as_str()));
+        shared.events.unknown_caller(from);
         shared.refusals.report(&format!("unknown {remote}"), |repeated| {
             tracing::warn!(
                 for_why = false,

@@ -423,6 +423,12 @@ impl PeerEvents for PeerBridge {
         core.inspect(|core| core.records.outlook.others.lock().record_removed_caller(core.now(), member_id)).is_some()
     }
 
+    fn unknown_caller(&self, member_id: MemberId) {
+        if let Some(core) = self.core.upgrade() {
+            core.raft().consensus_mut().report_unknown_caller(member_id);
+        }
+    }
+
     fn misdirected_client(&self, address: Option<std::net::IpAddr>) {
         if let Some(core) = self.core.upgrade() {
             let caller = failures::Caller::of_address(address);

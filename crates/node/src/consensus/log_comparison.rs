@@ -43,6 +43,9 @@ const TIMEOUTS_AFTER_LAST_MESSAGE: usize = 5;
 /// without pre-votes, because every campaign of an older log then restarts the voter's election timer.
 const TIMEOUTS_FOR_NEWER_LOG: usize = 30;
 
+/// Anybody can connect, so the number of unknown members that are asked has a limit.
+const UNKNOWN_CALLERS_MAX: usize = 16;
+
 #[derive(Default)]
 pub(super) struct LogComparison {
     /// Ticks since the start.
@@ -61,6 +64,8 @@ pub(super) struct LogComparison {
 #[derive(Default)]
 struct Round {
     peers: BTreeMap<MemberId, Peer>,
+    /// The members that have connected, but are not in this member's list.
+    unknown_callers: BTreeSet<MemberId>,
     /// When a leader, or a candidate that has won its pre-vote, was last heard.
     claimed_at: Option<usize>,
     /// When a message last reported that this member has lost entries.
@@ -123,6 +128,15 @@ impl Consensus {
         }
     }
 
+    /// Reports that a member which is not in this member's list has connected. It may be a forgotten voter.
+    pub fn report_unknown_caller(&mut self, member_id: MemberId) {
+        if let Some(LogComparison { round, .. }) = &mut self.log_comparison
+            && round.unknown_callers.len() < UNKNOWN_CALLERS_MAX
+        {
+            round.unknown_callers.insert(member_id);
+        }
+    }
+
     pub(super) fn tick_log_comparison(&mut self) {
         self.follow_leader_in_log_comparison();
         let interval = TIMEOUTS_BETWEEN_CAMPAIGNS * self.election_ticks;
@@ -143,10 +157,10 @@ impl Consensus {
 
         let can_ask = !self.has_live_leader() && self.raw.raft.promotable() && !self.must_not_campaign_yet();
         if can_ask && (is_beginning || is_waiting) {
-            // A learner may have been promoted. If so, it campaigns, and need not be asked for long.
-            let learners = if is_beginning { self.conf_state().learners } else { Vec::new() };
-            let members = self.possible_voters().into_iter().chain(learners.into_iter().map(MemberId));
-            self.ask_about_logs(members.collect());
+            // If one of the other members is a voter, it campaigns, and need not be asked for long.
+            let mut members = self.named_voters();
+            members.extend(self.possibly_forgotten_voters().filter(|_| is_beginning));
+            self.ask_about_logs(members);
         }
     }
 
@@ -364,8 +378,14 @@ impl Consensus {
         self.log_comparison.as_ref()?.round.peers.get(&member_id)
     }
 
+    /// The learners, which may have been promoted, and the unknown members that have connected.
+    fn possibly_forgotten_voters(&self) -> impl Iterator<Item = MemberId> {
+        let callers = self.log_comparison.iter().flat_map(|comparison| &comparison.round.unknown_callers);
+        self.conf_state().learners.into_iter().map(MemberId).chain(callers.copied())
+    }
+
     /// This member's voters, and those that its peers have named.
-    fn possible_voters(&self) -> BTreeSet<MemberId> {
+    fn named_voters(&self) -> BTreeSet<MemberId> {
         let peers = self.log_comparison.iter().flat_map(|comparison| comparison.round.peers.values());
         peers.flat_map(|peer| &peer.voters).copied().chain(self.voters()).collect()
     }

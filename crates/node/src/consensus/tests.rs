@@ -493,13 +493,14 @@ fn a_leader_waits_for_no_member_that_cannot_have_formed_another_majority() {
 }
 
 #[test]
-fn a_member_asks_its_learners_and_the_voters_that_a_candidate_names() {
+fn a_member_asks_its_learners_its_callers_and_the_voters_that_a_candidate_names() {
     let mut member = restarted_member(&[1, 2], &[3]);
+    member.report_unknown_caller(MemberId(5));
     member.handle_message(pre_vote(1, 10, kvorum(&[1, 2, 4], 9))).expect("a valid message");
     member.tick();
     settle(&mut member);
     let asked: std::collections::BTreeSet<u64> = member.take_messages().iter().map(raftpb::Message::to).collect();
-    assert_eq!(asked, [1, 3, 4].into());
+    assert_eq!(asked, [1, 3, 4, 5].into());
 }
 
 #[test]
