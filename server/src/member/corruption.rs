@@ -163,6 +163,16 @@ pub async fn is_confirmed_by_peer<V: View>(view: &V) -> bool {
     hashes.any(|peer| peer.hash == own.hash && peer.compact_revision == own.compact_revision)
 }
 
+/// Whether another member provably has other keys or revisions than this one, and none has the same.
+pub async fn is_contradicted_by_peers<V: View>(view: &V) -> bool {
+    let Some(own) = view.own_hash(0).await.ok().filter(|own| own.is_comparable) else { return false };
+    let answers = ask_all(view, HashKvQuestion::at(own.hash_revision), &BTreeSet::new()).await;
+    let answered = answers.into_iter().filter_map(|answer| answer.result.ok());
+    let comparable = answered.filter(|peer| peer.compact_revision == own.compact_revision);
+    let hashes: Vec<u32> = comparable.map(|peer| peer.hash).collect();
+    !hashes.is_empty() && !hashes.contains(&own.hash)
+}
+
 /// The leader's periodic corruption checks.
 pub struct Checks<V> {
     view: V,

@@ -81,7 +81,7 @@ impl Housekeeping {
                     serve();
                 }
             }
-            repair::become_voter(&self.core, &self.dialer).await;
+            repair::become_voter(&self.core, &self.dialer, &self.repair_files).await;
         };
 
         let versions = async { tokio::join!(self.watch_versions(), self.watch_downgrades()) };

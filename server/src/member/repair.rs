@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kvorum_base::repeats::RepeatLimit;
@@ -22,9 +23,15 @@ use kvorum_peer::{Dialer, PeerTransport, survey};
 use kvorum_store::Member;
 
 use crate::member::core::Core;
+use crate::member::corruption::{self, CoreView};
+use crate::member::data_loss;
 
 /// The name of the file in the data directory that holds the [`Note`].
 const NOTE: &str = "repair";
+
+const REPLAYED_DIFFERENTLY: &str = "the repair has failed: this member got other data from the leader's log than the \
+    other members have. Finish the migration or upgrade of the others, and then run `kvorumctl member replace` for \
+    this member";
 
 /// The pause between two rounds of questions to the other members.
 pub const ROUND_INTERVAL: Duration = Duration::from_millis(250);
@@ -121,7 +128,7 @@ async fn check_stop(core: &Core, dialer: &Dialer, files: &RepairFiles) -> anyhow
 }
 
 /// If a repair has added this member as a learner, proposes its promotion once it has caught up, until it votes.
-pub async fn become_voter(core: &Core, dialer: &Dialer) {
+pub async fn become_voter(core: &Arc<Core>, dialer: &Dialer, files: &RepairFiles) {
     let own = core.config.member_id;
     let is_voter = || core.reader.members().voters().any(|voter| voter.id == own);
     if !repair::promotes_itself(own) || is_voter() {
@@ -130,9 +137,14 @@ pub async fn become_voter(core: &Core, dialer: &Dialer) {
 
     let lines = RepeatLimit::per_minute(1);
     let mut pauses = Pauses::default();
+    let mut is_compared = false;
     while !is_voter() {
         // After a linearizable read, this member has applied everything that was committed a moment ago.
         let is_fit = core.lifecycle.is_ready() && core.linearize().await.is_ok() && core.lifecycle.damage().is_none();
+        if is_fit && !std::mem::replace(&mut is_compared, true) && has_replayed_differently(core, dialer).await {
+            data_loss::refuse_later_starts(&files.places.member, REPLAYED_DIFFERENTLY);
+            return core.fail(REPLAYED_DIFFERENTLY.to_owned());
+        }
         if is_fit
             && !is_voter()
             && let Err(reason) = propose_promotion(core, dialer).await
@@ -142,6 +154,14 @@ pub async fn become_voter(core: &Core, dialer: &Dialer) {
         pauses.sleep().await;
     }
     tracing::info!("the repair of this member is complete; it votes again");
+}
+
+/// Whether this new member has other data than its peers. etcd and earlier releases may send it their whole log, whose
+/// entries this version need not apply as they did.
+async fn has_replayed_differently(core: &Arc<Core>, dialer: &Dialer) -> bool {
+    let (cluster, survey) = ask_others(core, dialer).await;
+    let view = CoreView::new(core, dialer, core.config.request_timeout);
+    !survey.are_all_kvorum(cluster.cluster_id) && corruption::is_contradicted_by_peers(&view).await
 }
 
 async fn propose_promotion(core: &Core, dialer: &Dialer) -> anyhow::Result<()> {

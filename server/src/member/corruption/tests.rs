@@ -88,6 +88,19 @@ fn fake(own: &[HashKv], peers: &[&[PeerAnswer]]) -> Fake {
 }
 
 #[test]
+fn a_repaired_member_is_contradicted_only_if_no_peer_agrees() {
+    for (first, second, is_contradicted) in [
+        (peer(8, 3, 10), peer(8, 3, 10), true),
+        (peer(8, 3, 10), silent(), true),
+        (peer(8, 3, 10), peer(7, 3, 10), false),
+        (peer(8, 4, 10), silent(), false),
+    ] {
+        let member = fake(&[own(7, 3, 10)], &[&[first], &[second]]);
+        assert_eq!(wait(is_contradicted_by_peers(&&member)), is_contradicted);
+    }
+}
+
+#[test]
 fn a_restarting_member_compares_only_hashes_of_the_same_compaction() {
     for (said, is_equal) in [
         (peer(7, 3, 10), true),
