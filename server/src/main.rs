@@ -28,6 +28,9 @@ use systemd::Starting;
 
 const MEMORY_RETURN_INTERVAL: Duration = Duration::from_secs(10);
 
+/// As much as a main thread usually has.
+const START_STACK_BYTES: usize = 8 * 1024 * 1024;
+
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -77,6 +80,18 @@ async fn keep_returning_freed_memory() {
         tokio::time::sleep(MEMORY_RETURN_INTERVAL).await;
         return_freed_memory();
     }
+}
+
+/// Does work whose allocations outlive it, such as building the index. The allocator lets other threads reuse such
+/// memory only once the thread that allocated it has ended.
+fn on_own_thread<T: Send>(work: impl Fn() -> T + Sync) -> T {
+    std::thread::scope(|scope| {
+        let builder = std::thread::Builder::new().name("start".to_owned()).stack_size(START_STACK_BYTES);
+        match builder.spawn_scoped(scope, &work) {
+            Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            Err(_) => work(),
+        }
+    })
 }
 
 fn run_command() -> ExitCode {
@@ -199,7 +214,7 @@ fn serve(config: &Config, notices: &[Notice], stop_requests: StopRequests) -> Ex
     greeting::show_start(config);
     // If that cannot be found out, the start reports why.
     announce(&config.start_lines(!kvorum_server::start::is_first_start(config).unwrap_or(true)));
-    match kvorum_server::start::launch(config) {
+    match on_own_thread(|| kvorum_server::start::launch(config)) {
         Ok(running) => {
             greeting::show_when_ready(&running, config);
             let member = ("local-member-id", Value::Text(to_hex(running.core().config.member_id)));
