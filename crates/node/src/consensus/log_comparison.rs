@@ -29,8 +29,8 @@ use raft::eraftpb::{Message, MessageType};
 
 use self::peer::Peer;
 pub(super) use self::peer::SenderState;
-use self::votes::term_of_sender;
-use super::Consensus;
+use self::votes::{LostVotes, term_of_sender};
+use super::{Consensus, Role};
 
 /// A running voter without a leader campaigns at least once in this many election timeouts. The member waits this long
 /// for a voter that is silent, or that it does not know.
@@ -55,8 +55,11 @@ pub(super) struct LogComparison {
     pre_vote: bool,
     /// The voters that a peer has listed for this member when it joined.
     voters_at_join: Vec<MemberId>,
-    term_at_start: Term,
-    has_skipped_terms: bool,
+    lost_votes: LostVotes,
+    /// The last term whose leader has sent entries that continue this member's log.
+    matched_in: Term,
+    /// Whether the log has all that this member can have confirmed. Only lost votes matter from then on.
+    has_caught_up: bool,
     round: Round,
 }
 
@@ -91,22 +94,26 @@ enum Helped {
 }
 
 impl Consensus {
-    /// Begins the comparison. Must be called at every start, the first too: an empty disk may have lost everything. The
-    /// comparison ends once this member has an entry of its leader's term, and with that all that earlier leaders have
-    /// committed.
+    /// Begins the comparison. Must be called at every start, the first too: an empty disk may have lost everything.
     ///
     /// `voters_at_join` is empty unless the member joins with this start, and so has no log that names the voters.
     pub fn compare_logs_before_voting(&mut self, voters_at_join: Vec<MemberId>) {
         let pre_vote = std::mem::replace(&mut self.raw.raft.pre_vote, true);
-        let term_at_start = self.term();
-        self.log_comparison = Some(LogComparison { pre_vote, voters_at_join, term_at_start, ..Default::default() });
+        let lost_votes = LostVotes::new(self.term());
+        self.log_comparison = Some(LogComparison { pre_vote, voters_at_join, lost_votes, ..Default::default() });
     }
 
     /// Passes raft the message, unless it must wait for the comparison.
     pub(super) fn step_after_log_comparison(&mut self, message: Message, sender: Option<SenderState>) {
         self.follow_leader_in_log_comparison();
-        if self.log_comparison.is_none() || self.has_live_leader() {
+        if self.log_comparison.is_none() {
             return self.step_checked(message);
+        }
+
+        self.record_term_of_sender(&message);
+        self.record_matching_append(&message);
+        if self.has_live_leader() {
+            return self.step_beside_leader(message);
         }
 
         self.learn_from(&message, sender);
@@ -146,6 +153,7 @@ impl Consensus {
         *now += 1;
         round.waited = if is_needed { round.waited + 1 } else { 0 };
         let is_beginning = *now < interval || (1..interval).contains(&round.waited);
+        let is_timeout_over = now.is_multiple_of(self.election_ticks);
         let is_waiting = (1..TIMEOUTS_FOR_NEWER_LOG * self.election_ticks).contains(&round.waited);
 
         // Raft gets the pre-votes for this member before other candidates' requests. If it granted those first, two
@@ -155,8 +163,12 @@ impl Consensus {
         self.skip_terms_if_voters_stay_silent(&delayed);
         delayed.into_iter().for_each(|message| self.step_or_delay(message));
 
-        let can_ask = !self.has_live_leader() && self.raw.raft.promotable() && !self.must_not_campaign_yet();
-        if can_ask && (is_beginning || is_waiting) {
+        if self.must_not_campaign_yet() {
+            return;
+        }
+        if self.has_live_leader() {
+            self.ask_about_logs(self.unheard_voters().into_iter().filter(|_| is_timeout_over).collect());
+        } else if is_beginning || is_waiting {
             // If one of the other members is a voter, it campaigns, and need not be asked for long.
             let mut members = self.named_voters();
             members.extend(self.possibly_forgotten_voters().filter(|_| is_beginning));
@@ -164,34 +176,52 @@ impl Consensus {
         }
     }
 
-    /// Ends the comparison if this member has caught up with its leader. Until then, a leader only makes the comparison
-    /// begin anew, in case that leader fails.
+    /// Ends the comparison if this member has caught up with its leader, and may vote in any later term. Until then, a
+    /// leader only makes the comparison begin anew, in case that leader fails.
     fn follow_leader_in_log_comparison(&mut self) {
-        if self.log_comparison.is_none() || !self.has_live_leader() {
-            return;
-        }
+        let Some(comparison) = self.log_comparison.as_ref().filter(|_| self.has_live_leader()) else { return };
 
-        let Some(comparison) = self.log_comparison.take() else { return };
-        if self.last_position().term == self.term() {
+        // With an entry of the leader's term, the log has all that earlier leaders have committed. An append that
+        // continues the log shows that it also has all that this leader remembers it to have stored.
+        let is_matched = comparison.matched_in == self.term() || self.role() == Role::Leader;
+        let has_caught_up = comparison.has_caught_up || (is_matched && self.last_position().term == self.term());
+        let may_vote = || self.unheard_voters().is_empty() && !self.is_closed_for_votes(self.term().next());
+        if has_caught_up && may_vote() {
             self.raw.raft.pre_vote = comparison.pre_vote;
-        } else {
-            self.log_comparison = Some(LogComparison { round: Round::default(), ..comparison });
+            self.log_comparison = None;
+        } else if let Some(comparison) = &mut self.log_comparison {
+            comparison.round = Round::default();
+            comparison.has_caught_up = has_caught_up;
         }
     }
 
-    /// Skips terms halfway through an election's wait for silent voters. The candidates then have the other half to
-    /// campaign in the new term. A skip would depose a leader, so it waits while one is heard.
-    fn skip_terms_if_voters_stay_silent(&mut self, delayed: &[Message]) {
-        let mut candidates = delayed.iter().filter_map(|message| self.helped_by(message));
-        if candidates.any(|candidate| self.are_too_many_silent(candidate))
+    fn record_matching_append(&mut self, message: &Message) {
+        let is_append = message.msg_type == MessageType::MsgAppend;
+        if is_append
+            && self.raw.raft.raft_log.match_term(message.index, message.log_term)
             && let Some(comparison) = &mut self.log_comparison
-            && comparison.round.waited >= self.election_ticks
-            && !comparison.has_skipped_terms
-            && !comparison.round.peers.values().any(|peer| peer.has_led_since(comparison.now - self.election_ticks))
         {
-            comparison.has_skipped_terms = true;
+            comparison.matched_in = comparison.matched_in.max(Term(message.term));
+        }
+    }
+
+    /// Skips terms after an election has waited one election timeout for silent voters. A skip would depose a leader,
+    /// so it waits while one is heard.
+    fn skip_terms_if_voters_stay_silent(&mut self, delayed: &[Message]) {
+        let Some(LogComparison { now, round, .. }) = &self.log_comparison else { return };
+        let mut candidates = delayed.iter().filter_map(|message| self.helped_by(message));
+        if round.waited >= self.election_ticks
+            && candidates.any(|candidate| self.must_skip_terms_for(candidate))
+            && !round.peers.values().any(|peer| peer.has_led_since(now - self.election_ticks))
+        {
             self.skip_terms();
         }
+    }
+
+    /// Whether a voter that has not answered may have got this member's vote for the candidate's term.
+    fn must_skip_terms_for(&self, candidate: Helped) -> bool {
+        let is_any_unheard = || self.voters_of(candidate).is_none() || !self.unheard_voters().is_empty();
+        !self.has_skipped_terms() && is_any_unheard()
     }
 
     /// Sends pre-votes to the other members among these, without becoming a candidate.
@@ -226,8 +256,9 @@ impl Consensus {
         let (log_end, is_claim) = match message.msg_type {
             MessageType::MsgRequestPreVote => (Some(log_of_candidate(message)), false),
             MessageType::MsgRequestVote => (Some(log_of_candidate(message)), true),
-            MessageType::MsgRequestPreVoteResponse if message.reject => (known, false),
-            MessageType::MsgRequestPreVoteResponse => (known.or(Some(own)), false),
+            MessageType::MsgRequestPreVoteResponse | MessageType::MsgRequestVoteResponse => {
+                (if message.reject { known } else { known.or(Some(own)) }, false)
+            }
             kind if is_from_leader(kind) => (None, true),
             _ => return,
         };
@@ -240,7 +271,7 @@ impl Consensus {
             round.claimed_at = Some(*now);
         }
 
-        let peer = round.peers.entry(sender).or_insert(Peer { first_term: term_of_sender(message), ..Peer::default() });
+        let peer = round.peers.entry(sender).or_default();
         (peer.heard_at, peer.log_end) = (*now, log_end);
         if is_request || is_from_leader(message.msg_type) {
             peer.led_at = (!is_request).then_some(*now);
@@ -262,7 +293,7 @@ impl Consensus {
     }
 
     fn step_or_delay(&mut self, message: Message) {
-        if message.msg_type == MessageType::MsgRequestVote && self.may_have_voted_in_term_of(&message) {
+        if message.msg_type == MessageType::MsgRequestVote && self.is_closed_for_votes(Term(message.term)) {
             return self.refuse_vote(&message);
         }
 
@@ -290,7 +321,8 @@ impl Consensus {
                 Some(Helped::Candidate { id, log_end: log_of_candidate(message) })
             }
             MessageType::MsgRequestPreVoteResponse | MessageType::MsgRequestVoteResponse if !message.reject => {
-                Some(Helped::Candidate { id: self.id(), log_end: self.last_position() })
+                let own = Helped::Candidate { id: self.id(), log_end: self.last_position() };
+                self.raw.raft.promotable().then_some(own)
             }
             kind if is_from_leader(kind) => Some(Helped::Leader { id, term: Term(message.term) }),
             _ => None,
@@ -298,7 +330,11 @@ impl Consensus {
     }
 
     fn must_wait(&self, helped: Helped) -> bool {
-        let Some(LogComparison { now, has_skipped_terms, round, .. }) = &self.log_comparison else { return false };
+        let Some(LogComparison { now, has_caught_up, round, .. }) = &self.log_comparison else { return false };
+        if *has_caught_up {
+            return matches!(helped, Helped::Candidate { .. }) && self.must_skip_terms_for(helped);
+        }
+
         let is_recent = |at: usize| now - at < TIMEOUTS_AFTER_LAST_MESSAGE * self.election_ticks;
         let running = || round.peers.iter().filter(|(_, peer)| is_recent(peer.heard_at));
         if round.loss_reported_at.is_some_and(is_recent) {
@@ -315,7 +351,8 @@ impl Consensus {
             Helped::Candidate { log_end, .. } => {
                 let may_win_instead = |(id, peer): (_, &Peer)| !peer.is_learner(id) && peer.may_be_newer_than(log_end);
                 running().any(|(_, peer)| log_end.is_older_than(peer.committed))
-                    || ((expects_silent_voters || !has_skipped_terms) && self.are_too_many_silent(helped))
+                    || self.must_skip_terms_for(helped)
+                    || (expects_silent_voters && self.are_too_many_silent(helped))
                     || (timeouts < TIMEOUTS_FOR_NEWER_LOG && running().any(may_win_instead))
             }
         }

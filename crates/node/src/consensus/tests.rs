@@ -451,8 +451,8 @@ fn a_member_counts_the_silent_among_the_candidates_voters() {
     assert_eq!(ticks(&[1, 2, 3], &[], kvorum(&[], 9)), Some(20));
     assert_eq!(ticks(&[1, 2, 3], &[], etcd()), Some(20));
 
-    // One more voter could not have committed anything without one of the two that answer.
-    assert_eq!(ticks(&[1, 2, 3], &[4], kvorum(&[1, 2, 3, 4], 9)), Some(1));
+    // One more voter could not have committed anything without one of the two that answer. But it may have a vote.
+    assert_eq!(ticks(&[1, 2, 3], &[4], kvorum(&[1, 2, 3, 4], 9)), Some(11));
     assert_eq!(ticks(&[1, 2], &[], kvorum(&[1, 2], 9)), Some(1));
 }
 
@@ -519,21 +519,81 @@ fn a_member_skips_no_terms_while_it_hears_a_leader() {
     assert_eq!(ticks_until_help(restarted_member(&[1, 2, 3], &[]), &messages), Some(21));
 }
 
+fn vote_request(from: u64, term: u64) -> raftpb::Message {
+    let request = raftpb::Message { term: Some(term), ..pre_vote(from, 9, etcd()) };
+    raftpb::Message { r#type: Some(raftpb::MessageType::MsgVote as i32), ..request }
+}
+
 #[test]
 fn a_member_gives_no_vote_in_a_term_that_began_before_its_start() {
-    let voters = [1, 2, 3, 4, 5];
-    let mut member = restarted_member(&voters, &[]);
-    // The member 4 has voted in term 3, and so may this member have, for the silent member 5.
-    let earlier =
-        [pre_vote(1, 9, etcd()), pre_vote(3, 9, etcd()), raftpb::Message { term: Some(4), ..pre_vote(4, 9, etcd()) }];
+    let mut member = restarted_member(&[1, 2, 3], &[]);
+    // The member 3 has reached term 3, and may have got this member's vote in it.
+    let earlier = [pre_vote(1, 9, etcd()), raftpb::Message { term: Some(4), ..pre_vote(3, 9, etcd()) }];
     earlier.into_iter().for_each(|message| member.handle_message(message).expect("a valid message"));
 
     for (term, vote) in [(3, None), (4, Some(MemberId(1)))] {
-        let request = raftpb::Message { term: Some(term), ..pre_vote(1, 9, etcd()) };
-        let request = raftpb::Message { r#type: Some(raftpb::MessageType::MsgVote as i32), ..request };
-        member.handle_message(request).expect("a valid message");
+        member.handle_message(vote_request(1, term)).expect("a valid message");
         assert_eq!((member.term(), member.vote()), (Term(term), vote));
     }
+}
+
+/// The member 2 of five, which has heard these voters, and follows the member 1.
+fn follower_that_has_heard(voters: &[u64]) -> Consensus {
+    let mut member = restarted_member(&[1, 2, 3, 4, 5], &[]);
+    for voter in voters {
+        let answer = message(raftpb::MessageType::MsgPreVoteResp, *voter, 2, etcd());
+        member.handle_message(raftpb::Message { reject: Some(true), ..answer }).expect("a valid message");
+    }
+    member.handle_message(heartbeat(kvorum(&[1, 2, 3, 4, 5], 9))).expect("a valid message");
+    assert_eq!(member.leader(), Some(MemberId(1)));
+    member
+}
+
+fn append_after(index: u64) -> raftpb::Message {
+    raftpb::Message { index: Some(index), log_term: Some(2), ..message(raftpb::MessageType::MsgApp, 1, 2, etcd()) }
+}
+
+/// The silent member 3 may be a candidate in term 3, with the vote that this member has lost.
+#[test]
+fn a_transfer_gets_no_vote_in_a_term_that_a_silent_voter_may_win() {
+    for (heard, term, has_voted) in [(&[4, 5][..], 3, false), (&[4, 5], 5_000, true), (&[3, 4, 5], 3, true)] {
+        let mut member = follower_that_has_heard(heard);
+        member.handle_message(append_after(9)).expect("a valid message");
+        let request = raftpb::Message { context: Some("CampaignTransfer".into()), ..vote_request(5, term) };
+        member.handle_message(request).expect("a valid message");
+        assert_eq!(member.vote().is_some(), has_voted, "{heard:?} {term}");
+    }
+
+    let mut transferee = follower_that_has_heard(&[4, 5]);
+    for message in [append_after(9), message(raftpb::MessageType::MsgTimeoutNow, 1, 2, etcd())] {
+        transferee.handle_message(message).expect("a valid message");
+    }
+    settle(&mut transferee);
+    for voter in [1, 4] {
+        let vote = message(raftpb::MessageType::MsgVoteResp, voter, transferee.term().0, etcd());
+        transferee.handle_message(vote).expect("a valid message");
+    }
+    assert!(transferee.role() == Role::Leader && transferee.term() > Term(1_000));
+}
+
+/// The leader may still count a confirmation from before the restart, and commit an entry that this member has lost.
+#[test]
+fn the_comparison_ends_only_after_an_append_that_continues_the_log() {
+    let mut member = follower_that_has_heard(&[3, 4, 5]);
+    for (index, is_comparing) in [(10, true), (9, false)] {
+        member.handle_message(append_after(index)).expect("a valid message");
+        member.tick();
+        assert_eq!(member.log_comparison.is_some(), is_comparing);
+    }
+}
+
+#[test]
+fn a_learner_asks_the_voters_because_it_may_have_forgotten_its_promotion() {
+    let mut member = restarted_member(&[1, 3], &[2]);
+    member.tick();
+    settle(&mut member);
+    let asked: std::collections::BTreeSet<u64> = member.take_messages().iter().map(raftpb::Message::to).collect();
+    assert_eq!(asked, [1, 3].into());
 }
 
 #[test]

@@ -27,8 +27,6 @@ pub(super) struct Peer {
     pub heard_at: usize,
     /// When the peer last spoke as a leader. `None` if it has campaigned since.
     pub led_at: Option<usize>,
-    /// A term that the peer had reached when it was first heard.
-    pub first_term: Term,
     /// The peer's log ends here or earlier. `None` if it may be newer than any other.
     pub log_end: Option<Position>,
     /// The peer knows that the cluster has committed an entry at this position or a later one.

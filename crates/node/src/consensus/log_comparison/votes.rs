@@ -3,35 +3,101 @@
 //! Two leaders of one term would write different entries with the same index and term. Raft takes such entries for
 //! equal, so the members' data would differ for ever, and no message would reveal it.
 //!
-//! If enough voters answer, one of them has reached every term in which a lost vote has elected a leader. The member
-//! then only refuses to vote in those terms. Otherwise it cannot know these terms, and skips far beyond them.
+//! A lost vote went to a voter that had reached the vote's term. So once the member has heard all voters, it only
+//! refuses to vote in the terms that they had reached. While one is silent, that voter may lead any later term, or
+//! still campaign in it. The member then votes only after somebody has skipped far beyond such terms.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use kvorum_api::{MemberId, Term};
 use raft::eraftpb::{Message, MessageType};
 
-use super::{Consensus, Helped, log_of_candidate};
+use super::Consensus;
 
 /// How many terms a member skips. The number is random, because the disk may have lost an earlier skip too.
 const SKIPPED_TERMS: Range<u64> = 1_000..100_000;
 
+/// Anybody can send messages, so the number of remembered senders has a limit.
+const SENDERS_MAX: usize = 256;
+
+/// What this member knows about the terms in which it may have voted before its start.
+#[derive(Default)]
+pub(super) struct LostVotes {
+    term_at_start: Term,
+    /// A term that each member had reached when it was first heard.
+    first_terms: BTreeMap<MemberId, Term>,
+    /// Whether this member's term is beyond all that a silent voter may know.
+    has_skipped_terms: bool,
+}
+
+impl LostVotes {
+    pub(super) fn new(term_at_start: Term) -> Self {
+        Self { term_at_start, ..Self::default() }
+    }
+
+    /// The highest term that this member or one of these voters is known to have reached before this member's start.
+    fn last_known_term(&self, voters: &BTreeSet<MemberId>) -> Term {
+        voters.iter().filter_map(|voter| self.first_terms.get(voter)).copied().fold(self.term_at_start, Term::max)
+    }
+}
+
 impl Consensus {
+    /// Records the term of a member that is heard for the first time, and notices a skip by any member.
+    pub(super) fn record_term_of_sender(&mut self, message: &Message) {
+        let voters = self.named_voters();
+        let is_from_voter = voters.contains(&MemberId(message.from));
+        let Some(comparison) = &mut self.log_comparison else { return };
+        let votes = &mut comparison.lost_votes;
+
+        // Forwarded requests have no term, and need not come from the member that they name.
+        let term = term_of_sender(message);
+        if message.term > 0 && votes.first_terms.len() < SENDERS_MAX {
+            votes.first_terms.entry(MemberId(message.from)).or_insert(term);
+        }
+        votes.has_skipped_terms |= is_from_voter && term.0 >= votes.last_known_term(&voters).0 + SKIPPED_TERMS.start;
+    }
+
+    /// The other voters that have not been heard since the start. Empty once terms were skipped, because these voters
+    /// then do not matter for a vote.
+    pub(super) fn unheard_voters(&self) -> BTreeSet<MemberId> {
+        let Some(votes) = self.lost_votes().filter(|votes| !votes.has_skipped_terms) else { return BTreeSet::new() };
+        let mut voters = self.named_voters();
+        voters.retain(|voter| *voter != self.id() && !votes.first_terms.contains_key(voter));
+        voters
+    }
+
+    pub(super) fn has_skipped_terms(&self) -> bool {
+        self.lost_votes().is_some_and(|votes| votes.has_skipped_terms)
+    }
+
     /// Continues in a term in which this member has almost certainly never voted.
     pub(super) fn skip_terms(&mut self) {
+        if let Some(comparison) = &mut self.log_comparison {
+            comparison.lost_votes.has_skipped_terms = true;
+        }
         let skipped = SKIPPED_TERMS.start + self.random.below(SKIPPED_TERMS.end - SKIPPED_TERMS.start);
         self.enter_term(Term(self.term().0 + skipped));
     }
 
-    /// Whether the term of this request for a vote is over, or may have begun before this member's start.
-    pub(super) fn may_have_voted_in_term_of(&self, request: &Message) -> bool {
-        let Some(comparison) = &self.log_comparison else { return false };
-        let candidate = Helped::Candidate { id: MemberId(request.from), log_end: log_of_candidate(request) };
-        let voters = self.voters_of(candidate).unwrap_or_default();
-        let mut peers = voters.iter().filter_map(|voter| self.peer(*voter));
+    /// Whether this term is over, or is known to have begun before this member's start.
+    pub(super) fn is_closed_for_votes(&self, term: Term) -> bool {
+        term < self.term() || self.lost_votes().is_some_and(|votes| term <= votes.last_known_term(&self.named_voters()))
+    }
 
-        let term = Term(request.term);
-        term < self.term() || term <= comparison.term_at_start || peers.any(|peer| term <= peer.first_term)
+    /// Passes raft a message that arrives while this member has a leader. Only a transfer of the leadership can then
+    /// make this member vote.
+    pub(super) fn step_beside_leader(&mut self, mut message: Message) {
+        let is_in_doubt = |term| self.is_closed_for_votes(Term(term)) || !self.unheard_voters().is_empty();
+        match message.msg_type {
+            MessageType::MsgRequestVote if is_in_doubt(message.term) => return,
+            MessageType::MsgTimeoutNow if message.term == self.term().0 && is_in_doubt(message.term + 1) => {
+                self.skip_terms();
+                message.term = self.term().0;
+            }
+            _ => {}
+        }
+        self.step_checked(message);
     }
 
     /// Refuses a request for a vote, and tells the candidate this member's term. Raft ignores a request of an earlier
@@ -45,6 +111,10 @@ impl Consensus {
             reject: true,
             ..Message::default()
         });
+    }
+
+    fn lost_votes(&self) -> Option<&LostVotes> {
+        self.log_comparison.as_ref().map(|comparison| &comparison.lost_votes)
     }
 }
 
