@@ -167,10 +167,18 @@ pub async fn is_confirmed_by_peer<V: View>(view: &V) -> bool {
 pub async fn is_contradicted_by_peers<V: View>(view: &V) -> bool {
     let Some(own) = view.own_hash(0).await.ok().filter(|own| own.is_comparable) else { return false };
     let answers = ask_all(view, HashKvQuestion::at(own.hash_revision), &BTreeSet::new()).await;
-    let answered = answers.into_iter().filter_map(|answer| answer.result.ok());
-    let comparable = answered.filter(|peer| peer.compact_revision == own.compact_revision);
+    let answered: Vec<PeerHash> = answers.into_iter().filter_map(|answer| answer.result.ok()).collect();
+    let comparable = answered.iter().filter(|peer| peer.compact_revision == own.compact_revision);
     let hashes: Vec<u32> = comparable.map(|peer| peer.hash).collect();
-    !hashes.is_empty() && !hashes.contains(&own.hash)
+    if !hashes.is_empty() && !hashes.contains(&own.hash) {
+        return true;
+    }
+
+    // The hashes end at this member's revision, so they miss a last write that only the peers have made.
+    let Some(reached) = answered.iter().map(|peer| peer.revision).min() else { return false };
+    reached > own.revision
+        && view.linearize().await.is_ok()
+        && view.own_hash(0).await.is_ok_and(|now| now.revision < reached)
 }
 
 /// The leader's periodic corruption checks.

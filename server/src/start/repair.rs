@@ -72,8 +72,16 @@ pub fn may_be_operators_choice(config: &Config) -> bool {
 pub fn discard_database(config: &Config, damage: &StartError) -> Result<bool, StartError> {
     let files = RepairFiles::of(config);
     // Reading the log takes long, and the names of its files tell whether its beginning was purged.
-    let is_purged = wal::first_index(&RealFileSystem, &files.places.wal).is_ok_and(|first| first > LogIndex(0));
-    if is_purged || !replay::can_rebuild(config) {
+    if wal::first_index(&RealFileSystem, &files.places.wal).is_ok_and(|first| first > LogIndex(0)) {
+        return Ok(false);
+    }
+    if !replay::can_rebuild(config) {
+        tracing::warn!(
+            record = %replay::path(config).display(),
+            hint = "if this is the only member, and you accept that, move the folders member/backend* and this record away",
+            "the damaged database is not rebuilt from the log: another version or other flags may have applied its \
+             entries, so a replay could give other data"
+        );
         return Ok(false);
     }
 

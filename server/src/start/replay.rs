@@ -21,7 +21,7 @@ struct Record {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the database is missing or outdated, and the log cannot rebuild it, because another version or other flags have \
+    "the database is missing or outdated, and the log cannot rebuild it, because another version or other flags may have \
      applied some of its entries. Run `kvorumctl member replace` for this member, and start it on an empty data \
      directory. If it is the only member, restore a snapshot, or remove {} to accept that the data may differ",
     .0.display()
@@ -49,11 +49,15 @@ pub fn can_rebuild(config: &Config) -> bool {
     read(config).is_some_and(|record| record.after == LogIndex(0) && record.rules == rules_of(config))
 }
 
-/// Refuses a database that lacks entries which are known to have been applied under other rules. `applied` is `None` if
-/// the database is missing.
-pub fn check(config: &Config, applied: Option<LogIndex>) -> Result<(), OtherRules> {
-    let Some(record) = read(config) else { return Ok(()) };
-    let is_allowed = applied.map_or_else(|| can_rebuild(config), |applied| applied >= record.after);
+/// Refuses a database that lacks entries which other rules may have applied. `is_lost` says that it is missing or
+/// outdated, and not merely behind the log by what a crash leaves.
+pub fn check(config: &Config, applied: LogIndex, is_lost: bool, has_peers: bool) -> Result<(), OtherRules> {
+    let is_allowed = match read(config) {
+        Some(record) if record.rules == rules_of(config) => applied >= record.after,
+        Some(record) => !is_lost && applied >= record.after,
+        // The rules are unknown. etcd replays such a log, so do the same unless a repair gets the data from the peers.
+        None => !(is_lost && has_peers && config.cluster.auto_repair),
+    };
     if is_allowed { Ok(()) } else { Err(OtherRules(path(config))) }
 }
 
@@ -80,6 +84,6 @@ fn read(config: &Config) -> Option<Record> {
     Some(Record { after: LogIndex(lines.next()?.parse().ok()?), rules: lines.next()?.to_owned() })
 }
 
-fn path(config: &Config) -> PathBuf {
+pub fn path(config: &Config) -> PathBuf {
     config.effective_wal_dir().join(REPLAY_FILE)
 }

@@ -123,8 +123,10 @@ pub fn judge_own(
     let judged = stored_log::judge(config, inspected, &restored, is_received)
         .map_err(|refusal| StartError::of(&refusal).caused_by(refusal.is_loss().then_some(DataFault::Other)))?;
 
-    let applied = backend.live.is_some().then_some(restored.consistent_index);
-    replay::check(config, applied).map_err(|error| StartError::of(error).caused_by(DataFault::Other))?;
+    let applied = restored.consistent_index;
+    let is_lost = backend.live.is_none() || (applied < judged.newest_snapshot && !is_received);
+    replay::check(config, applied, is_lost, judged.data.members.len() > 1)
+        .map_err(|error| StartError::of(error).caused_by(DataFault::Other))?;
     Ok(Some(judged))
 }
 

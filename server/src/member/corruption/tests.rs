@@ -94,6 +94,7 @@ fn a_repaired_member_is_contradicted_only_if_no_peer_agrees() {
         (peer(8, 3, 10), silent(), true),
         (peer(8, 3, 10), peer(7, 3, 10), false),
         (peer(8, 4, 10), silent(), false),
+        (peer(7, 3, 11), peer(7, 3, 11), true),
     ] {
         let member = fake(&[own(7, 3, 10)], &[&[first], &[second]]);
         assert_eq!(wait(is_contradicted_by_peers(&&member)), is_contradicted);
