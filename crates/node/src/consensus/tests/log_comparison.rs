@@ -1,0 +1,442 @@
+//! What a restarted member does before it helps a candidate or a leader.
+
+use super::*;
+
+/// Member 1 has stored a write with member 2 alone. Member 2 has then restarted without it, and member 3 is back.
+fn cluster_with_forgotten_write(seed: u64, pre_vote: bool) -> Cluster {
+    let mut cluster = Cluster::new();
+    let start = cluster.restart_of(2);
+    cluster.isolated = vec![3];
+    cluster.propose(1, 1);
+    assert_eq!(cluster.applied[0].last().expect("an entry").data, "1/0");
+
+    // Member 1 stops leading before a tick lets it record what member 2 has confirmed.
+    let term = cluster.member(1).term();
+    cluster.member(1).raw.raft.become_follower(term.0, raft::INVALID_ID);
+    cluster.member(1).follow_term_and_role();
+    cluster.isolated = vec![1, 2, 3];
+    for _ in 0..40 + seed {
+        cluster.tick_all();
+    }
+    cluster.restart(2, start, pre_vote, seed);
+    cluster
+}
+
+#[test]
+fn a_restarted_member_lets_the_voter_with_the_newest_log_go_first() {
+    for seed in 0..50 {
+        let mut cluster = cluster_with_forgotten_write(seed, seed.is_multiple_of(2));
+        // The time that the member spends alone uses up no patience, and raises no term.
+        let term = cluster.member(2).term();
+        for _ in 0..100 {
+            cluster.tick_all();
+        }
+        assert_eq!(cluster.member(2).term(), term);
+
+        // The member with the write is the last to be reachable.
+        cluster.isolated = vec![1];
+        for _ in 0..seed % 15 {
+            cluster.tick_all();
+        }
+        cluster.isolated.clear();
+        // After a skip of terms, its first campaign only tells it the new term.
+        let campaigns = if cluster.member(2).term() > term { 2 } else { 1 };
+        assert!(cluster.ticks_until_led(3) <= 20 * campaigns, "seed {seed}");
+        assert_eq!(cluster.member(3).leader(), Some(MemberId(1)), "seed {seed}");
+    }
+}
+
+/// The member has no list of voters if it has restarted before its first entry, and an outdated one if the peer that
+/// answered has missed its promotion.
+#[test]
+fn a_member_that_joins_on_an_emptied_disk_lets_the_voter_with_the_newest_log_go_first() {
+    for (seed, voters) in (0..60).zip([&[1, 2, 3][..], &[], &[1, 3]].into_iter().cycle()) {
+        let mut cluster = cluster_with_forgotten_write(seed, true);
+        cluster.join(2, voters, seed);
+        cluster.isolated = vec![1];
+        (0..19).for_each(|_| cluster.tick_all());
+        assert_eq!(cluster.member(3).leader(), None, "seed {seed}");
+
+        // Without the member that has the write, the cluster still gets a leader: after the first campaign, one election
+        // timeout until terms are skipped, and two further campaigns.
+        assert!(19 + cluster.ticks_until_led(3) <= 70, "seed {seed}");
+    }
+}
+
+/// The member 2, restarted with these voters and learners, and with a log that ends at entry 9 of term 2.
+fn restarted_member(voters: &[u64], learners: &[u64]) -> Consensus {
+    let start = Start::Restart {
+        hard_state: HardState { term: Term(2), vote: None, commit: LogIndex(9) },
+        conf_state: raftpb::ConfState { voters: voters.to_vec(), learners: learners.to_vec(), ..Default::default() },
+        snapshot: kvorum_api::Position { index: LogIndex(9), term: Term(2) },
+        entries: Vec::new(),
+        applied: LogIndex(9),
+    };
+    let config = ConsensusConfig { member_id: MemberId(2), election_ticks: 10, pre_vote: true, seed: 1 };
+    let mut member = Consensus::new(&config, start).expect("a valid start");
+    member.compare_logs_before_voting(Vec::new());
+    member
+}
+
+/// What Kvorum says about itself if it has committed the entries of term 2 up to `committed`.
+fn kvorum(voters: &[u64], committed: u64) -> raftpb::History {
+    raftpb::History {
+        voters: voters.to_vec(),
+        commit_index: Some(committed),
+        commit_term: Some(2),
+        ..Default::default()
+    }
+}
+
+fn etcd() -> raftpb::History {
+    raftpb::History { not_kept: Some(true), ..Default::default() }
+}
+
+fn message(kind: raftpb::MessageType, from: u64, term: u64, history: raftpb::History) -> raftpb::Message {
+    let (kind, history) = (Some(kind as i32), Some(history));
+    raftpb::Message { r#type: kind, from: Some(from), to: Some(2), term: Some(term), history, ..Default::default() }
+}
+
+/// A request for a pre-vote in term 3, from a member whose log ends in term 2.
+fn pre_vote(from: u64, last_index: u64, history: raftpb::History) -> raftpb::Message {
+    let request = message(raftpb::MessageType::MsgPreVote, from, 3, history);
+    raftpb::Message { log_term: Some(2), index: Some(last_index), ..request }
+}
+
+fn heartbeat(history: raftpb::History) -> raftpb::Message {
+    message(raftpb::MessageType::MsgHeartbeat, 1, 2, history)
+}
+
+fn report_of_loss() -> raftpb::Message {
+    let confirmations = vec![raftpb::Confirmation { member_id: Some(2), index: Some(50) }];
+    pre_vote(4, 50, raftpb::History { confirmations, unverified: Some(true), ..Default::default() })
+}
+
+/// Delivers the messages before each tick, and returns after how many ticks the member first helps the member 1.
+/// Candidates take over the member's term.
+fn ticks_until_help(mut member: Consensus, messages: &[raftpb::Message]) -> Option<usize> {
+    use raftpb::MessageType::{MsgHeartbeatResp, MsgPreVote, MsgPreVoteResp, MsgVote, MsgVoteResp};
+    (1..400).find(|_| {
+        for mut message in messages.iter().cloned() {
+            if message.r#type() == MsgPreVote {
+                message.term = message.term.max(Some(member.term().0 + 1));
+            }
+            let is_report = message.history == report_of_loss().history;
+            assert_eq!(member.handle_message(message).is_err(), is_report);
+        }
+        member.tick();
+        settle(&mut member);
+        member.take_messages().iter().any(|sent| {
+            let is_help = matches!(sent.r#type(), MsgPreVoteResp | MsgVoteResp | MsgHeartbeatResp | MsgVote);
+            is_help && sent.to() == 1 && !sent.reject()
+        })
+    })
+}
+
+#[test]
+fn a_member_counts_the_silent_among_the_candidates_voters() {
+    let ticks = |voters: &[u64], learners: &[u64], history: raftpb::History| {
+        let requests = [1, 3].into_iter().filter(|id| voters.contains(id)).map(|id| pre_vote(id, 10, history.clone()));
+        ticks_until_help(restarted_member(voters, learners), &requests.collect::<Vec<_>>())
+    };
+    assert_eq!(ticks(&[1, 2], &[4], kvorum(&[1, 2, 4], 9)), Some(20));
+    assert_eq!(ticks(&[1, 2, 3], &[], kvorum(&[1, 2, 3, 4, 5], 9)), Some(20));
+    assert_eq!(ticks(&[1, 3], &[2], kvorum(&[1, 2, 3, 4, 5], 9)), Some(20));
+
+    // These candidates have newer logs, and do not say which voters are in them.
+    assert_eq!(ticks(&[1, 2, 3], &[], kvorum(&[], 9)), Some(20));
+    assert_eq!(ticks(&[1, 2, 3], &[], etcd()), Some(20));
+
+    // One more voter could not have committed anything without one of the two that answer. But it may have a vote.
+    assert_eq!(ticks(&[1, 2, 3], &[4], kvorum(&[1, 2, 3, 4], 9)), Some(11));
+    assert_eq!(ticks(&[1, 2], &[], kvorum(&[1, 2], 9)), Some(1));
+}
+
+#[test]
+fn a_candidate_that_lacks_a_running_members_committed_entry_gets_no_help() {
+    let ticks = |candidates_log: u64, forgotten_voter: raftpb::History| {
+        let messages = [pre_vote(4, 50, forgotten_voter), pre_vote(1, candidates_log, etcd())];
+        ticks_until_help(restarted_member(&[1, 2, 3], &[]), &messages)
+    };
+    assert_eq!(ticks(20, kvorum(&[2, 3, 4, 5], 21)), None);
+    // The entry that has added the voter is committed, and not among the first nine.
+    assert_eq!(ticks(9, etcd()), None);
+
+    // The voter's newer entries may be uncommitted, and the cluster must survive that it cannot win.
+    assert_eq!(ticks(20, kvorum(&[1, 2, 3, 4, 5], 20)), Some(300));
+    assert_eq!(ticks(20, etcd()), Some(300));
+}
+
+#[test]
+fn a_leader_that_a_forgotten_voter_contradicts_gets_no_help() {
+    use raftpb::MessageType::MsgTimeoutNow;
+    let ticks = |messages: &[raftpb::Message]| ticks_until_help(restarted_member(&[1, 2, 3], &[]), messages);
+    let of_later_term = raftpb::Message { term: Some(4), log_term: Some(3), ..pre_vote(4, 50, etcd()) };
+
+    assert_eq!(ticks(&[heartbeat(kvorum(&[1, 2, 3], 9))]), Some(21));
+    assert_eq!(ticks(&[heartbeat(kvorum(&[1, 2, 3], 9)), report_of_loss()]), None);
+    assert_eq!(ticks(&[heartbeat(kvorum(&[1, 2, 3], 9)), of_later_term]), None);
+    assert_eq!(ticks(&[message(MsgTimeoutNow, 1, 2, etcd()), report_of_loss()]), None);
+}
+
+#[test]
+fn a_leader_waits_for_no_member_that_cannot_have_formed_another_majority() {
+    let ticks = |voters: &[u64], learners: &[u64]| {
+        ticks_until_help(restarted_member(voters, learners), &[heartbeat(kvorum(voters, 9))])
+    };
+    assert_eq!(ticks(&[1, 2], &[]), Some(1));
+    assert_eq!(ticks(&[1, 3, 4], &[2]), Some(1));
+}
+
+#[test]
+fn a_member_asks_its_learners_its_callers_and_the_voters_that_a_candidate_names() {
+    let mut member = restarted_member(&[1, 2], &[3]);
+    member.report_unknown_caller(MemberId(5));
+    member.handle_message(pre_vote(1, 10, kvorum(&[1, 2, 4], 9))).expect("a valid message");
+    member.tick();
+    settle(&mut member);
+    let asked: std::collections::BTreeSet<u64> = member.take_messages().iter().map(raftpb::Message::to).collect();
+    assert_eq!(asked, [1, 3, 4, 5].into());
+}
+
+#[test]
+fn a_learners_newer_log_counts_only_as_far_as_it_is_committed() {
+    let ticks = |committed| {
+        let answer = message(raftpb::MessageType::MsgPreVoteResp, 3, 2, kvorum(&[1, 2], committed));
+        let messages = [raftpb::Message { reject: Some(true), ..answer }, pre_vote(1, 10, kvorum(&[1, 2], 9))];
+        ticks_until_help(restarted_member(&[1, 2], &[3]), &messages)
+    };
+    assert_eq!([ticks(10), ticks(11)], [Some(1), None]);
+}
+
+#[test]
+fn a_member_skips_no_terms_while_it_hears_a_leader() {
+    let messages = [pre_vote(3, 10, etcd()), heartbeat(etcd())];
+    assert_eq!(ticks_until_help(restarted_member(&[1, 2, 3], &[]), &messages), Some(21));
+}
+
+fn vote_request(from: u64, term: u64) -> raftpb::Message {
+    let request = raftpb::Message { term: Some(term), ..pre_vote(from, 9, etcd()) };
+    raftpb::Message { r#type: Some(raftpb::MessageType::MsgVote as i32), ..request }
+}
+
+#[test]
+fn a_member_gives_no_vote_in_a_term_that_began_before_its_start() {
+    let mut member = restarted_member(&[1, 2, 3], &[]);
+    // The member 3 has reached term 3, and may have got this member's vote in it.
+    let earlier = [pre_vote(1, 9, etcd()), raftpb::Message { term: Some(4), ..pre_vote(3, 9, etcd()) }];
+    earlier.into_iter().for_each(|message| member.handle_message(message).expect("a valid message"));
+
+    for (term, vote) in [(3, None), (4, Some(MemberId(1)))] {
+        member.handle_message(vote_request(1, term)).expect("a valid message");
+        assert_eq!((member.term(), member.vote()), (Term(term), vote));
+    }
+}
+
+/// The member 2 of five, which has heard these voters, and follows the member 1.
+fn follower_that_has_heard(voters: &[u64]) -> Consensus {
+    let mut member = restarted_member(&[1, 2, 3, 4, 5], &[]);
+    for voter in voters {
+        let answer = message(raftpb::MessageType::MsgPreVoteResp, *voter, 2, etcd());
+        member.handle_message(raftpb::Message { reject: Some(true), ..answer }).expect("a valid message");
+    }
+    member.handle_message(heartbeat(kvorum(&[1, 2, 3, 4, 5], 9))).expect("a valid message");
+    assert_eq!(member.leader(), Some(MemberId(1)));
+    member
+}
+
+fn append_after(index: u64) -> raftpb::Message {
+    raftpb::Message { index: Some(index), log_term: Some(2), ..message(raftpb::MessageType::MsgApp, 1, 2, etcd()) }
+}
+
+/// The silent member 3 may be a candidate in term 3, with the vote that this member has lost.
+#[test]
+fn a_transfer_gets_no_vote_in_a_term_that_a_silent_voter_may_win() {
+    for (heard, term, has_voted) in [(&[4, 5][..], 3, false), (&[4, 5], 5_000, true), (&[3, 4, 5], 3, true)] {
+        let mut member = follower_that_has_heard(heard);
+        member.handle_message(append_after(9)).expect("a valid message");
+        let request = raftpb::Message { context: Some("CampaignTransfer".into()), ..vote_request(5, term) };
+        member.handle_message(request).expect("a valid message");
+        assert_eq!(member.vote().is_some(), has_voted, "{heard:?} {term}");
+    }
+
+    let mut transferee = follower_that_has_heard(&[4, 5]);
+    for message in [append_after(9), message(raftpb::MessageType::MsgTimeoutNow, 1, 2, etcd())] {
+        transferee.handle_message(message).expect("a valid message");
+    }
+    settle(&mut transferee);
+    for voter in [1, 4] {
+        let vote = message(raftpb::MessageType::MsgVoteResp, voter, transferee.term().0, etcd());
+        transferee.handle_message(vote).expect("a valid message");
+    }
+    assert!(transferee.role() == Role::Leader && transferee.term() > Term(1_000));
+}
+
+/// The leader may still count a confirmation from before the restart, and commit an entry that this member has lost.
+#[test]
+fn the_comparison_ends_only_after_an_append_that_continues_the_log() {
+    let mut member = follower_that_has_heard(&[3, 4, 5]);
+    for (index, is_comparing) in [(10, true), (9, false)] {
+        member.handle_message(append_after(index)).expect("a valid message");
+        member.tick();
+        assert_eq!(member.log_comparison.is_some(), is_comparing);
+    }
+}
+
+#[test]
+fn a_learner_asks_the_voters_because_it_may_have_forgotten_its_promotion() {
+    let mut member = restarted_member(&[1, 3], &[2]);
+    member.tick();
+    settle(&mut member);
+    let asked: std::collections::BTreeSet<u64> = member.take_messages().iter().map(raftpb::Message::to).collect();
+    assert_eq!(asked, [1, 3].into());
+}
+
+#[test]
+fn a_forgotten_vote_elects_no_second_leader_of_its_term() {
+    for seed in 0..20 {
+        let mut cluster = Cluster::new();
+        let start = cluster.restart_of(2);
+        cluster.isolated = vec![3];
+        cluster.member(1).transfer_leader(MemberId(2));
+        cluster.run();
+        cluster.member(2).transfer_leader(MemberId(1));
+        cluster.run();
+        let silent_leaders_term = cluster.member(1).term();
+
+        cluster.isolated = vec![1];
+        cluster.restart(2, start, seed % 2 == 0, seed);
+        cluster.member(3).raw.raft.pre_vote = seed % 4 < 2;
+        cluster.ticks_until_led(2);
+        assert!(cluster.member(2).term() > silent_leaders_term, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_member_helps_to_elect_nobody_while_a_forgotten_voter_reports_its_loss() {
+    let mut cluster = cluster_with_forgotten_write(1, true);
+    cluster.isolated = vec![1];
+    let term = cluster.member(2).term().0;
+    let confirmations = vec![raftpb::Confirmation { member_id: Some(2), index: Some(50) }];
+    let request = raftpb::Message {
+        r#type: Some(raftpb::MessageType::MsgPreVote as i32),
+        from: Some(4),
+        to: Some(2),
+        term: Some(term + 1),
+        log_term: Some(term),
+        index: Some(50),
+        history: Some(raftpb::History { confirmations, unverified: Some(true), ..Default::default() }),
+        ..Default::default()
+    };
+
+    for _ in 0..10 {
+        let handled = cluster.member(2).handle_message(request.clone());
+        assert!(matches!(handled, Err(Refusal::DataLoss(DataLoss::Here { .. }))));
+        (0..19).for_each(|_| cluster.tick_all());
+        assert_eq!(cluster.member(3).leader(), None);
+    }
+
+    // The reports end, as they do when an operator stops their sender.
+    assert!(cluster.ticks_until_led(3) <= 60);
+}
+
+#[test]
+fn a_joining_member_votes_at_once_for_the_only_other_voter() {
+    for history in [kvorum(&[1, 2], 9), etcd()] {
+        let mut cluster = Cluster::new();
+        cluster.join(2, &[1, 2], 1);
+        assert_eq!(ticks_until_help(cluster.members.remove(1), &[pre_vote(1, 9, history)]), Some(1));
+    }
+}
+
+#[test]
+fn a_restarted_member_waits_two_election_timeouts_for_a_silent_voter() {
+    for seed in 0..50 {
+        let mut cluster = cluster_with_forgotten_write(seed, true);
+        cluster.isolated = vec![1];
+        let ticks = cluster.ticks_until_led(2);
+        // Terms are skipped after ten ticks, and the first campaign in the new term may split the vote.
+        assert!((20..=50).contains(&ticks), "seed {seed}: {ticks}");
+    }
+}
+
+#[test]
+fn a_restarted_member_waits_five_election_timeouts_for_a_newer_log_that_does_not_win() {
+    for seed in 0..50 {
+        let mut cluster = cluster_with_forgotten_write(seed, true);
+        cluster.isolated = vec![3];
+        cluster.member(2).tick();
+        cluster.run();
+        cluster.isolated = vec![1];
+        let ticks = cluster.ticks_until_led(2);
+        assert!((50..=70).contains(&ticks), "seed {seed}: {ticks}");
+    }
+}
+
+#[test]
+fn a_restarted_member_waits_anew_after_a_time_without_a_quorum() {
+    for seed in 0..50 {
+        let mut cluster = cluster_with_forgotten_write(seed, true);
+        cluster.isolated = vec![1];
+        cluster.member(2).tick();
+        cluster.run();
+        cluster.isolated = vec![1, 3];
+        (0..100).for_each(|_| cluster.tick_all());
+        cluster.isolated = vec![1];
+        assert!(cluster.ticks_until_led(2) >= 20, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_restarted_member_keeps_comparing_until_it_has_caught_up() {
+    for seed in 0..50 {
+        let mut cluster = cluster_with_forgotten_write(seed, true);
+        cluster.isolated.clear();
+        cluster.drops_appends = true;
+        cluster.ticks_until_led(2);
+        assert_eq!(cluster.member(2).leader(), Some(MemberId(1)));
+
+        // The leader fails before it has sent any entry.
+        cluster.drops_appends = false;
+        cluster.isolated = vec![1];
+        let entries = cluster.member(2).last_index();
+        (0..28).for_each(|_| cluster.tick_all());
+        assert_eq!(cluster.member(2).last_index(), entries, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_restarted_member_that_has_forgotten_a_term_confirms_no_deposed_leader() {
+    let mut cluster = Cluster::new();
+    let start = cluster.restart_of(2);
+    cluster.isolated = vec![1];
+    [2, 3].into_iter().for_each(|id| cluster.member(id).report_gone(MemberId(1)));
+    cluster.member(2).campaign();
+    cluster.run();
+    assert_eq!(cluster.member(3).leader(), Some(MemberId(2)));
+
+    cluster.restart(2, start, true, 1);
+
+    // The old leader reaches member 2 before member 3 does.
+    cluster.isolated = vec![3];
+    assert_eq!(cluster.member(1).read_index(9), ReadIndex::Pending);
+    cluster.run();
+    assert!(cluster.member(1).take_read_states().is_empty());
+
+    cluster.isolated = vec![1];
+    cluster.member(2).tick();
+    cluster.run();
+    assert_eq!(cluster.member(2).term(), cluster.member(3).term());
+}
+
+#[test]
+fn two_of_three_voters_get_a_leader_again_when_the_follower_restarts() {
+    for seed in 0..50 {
+        let mut cluster = Cluster::new();
+        let start = cluster.restart_of(2);
+        cluster.restart(2, start, true, seed);
+        cluster.isolated = vec![3];
+        let ticks = cluster.ticks_until_led(2);
+        assert!((20..=45).contains(&ticks), "seed {seed}: {ticks}");
+    }
+}
