@@ -53,7 +53,7 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// Whether `member_id` was permanently removed from the cluster.
     fn is_removed(&self, member_id: MemberId) -> bool;
 
-    /// A member of this cluster that is not in the local member list has asked for a stream. Messages can be sent to it.
+    /// A member that is not in the local member list has asked for a stream. Messages can be sent to it.
     fn unknown_caller(&self, _member_id: MemberId) {}
 
     /// A client has sent a client request to the peer port by mistake.

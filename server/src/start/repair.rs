@@ -78,7 +78,7 @@ pub fn discard_database(config: &Config, damage: &StartError) -> Result<bool, St
     if !replay::can_rebuild(config) {
         tracing::warn!(
             record = %replay::path(config).display(),
-            hint = "if this is the only member, and you accept that, move the folders member/backend* and this record away",
+            hint = "to accept that for the only member, move this record and the folders member/backend* away",
             "the damaged database is not rebuilt from the log: another version or other flags may have applied its \
              entries, so a replay could give other data"
         );

@@ -21,8 +21,8 @@ struct Record {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the database is missing or outdated, and the log cannot rebuild it, because another version or other flags may have \
-     applied some of its entries. Run `kvorumctl member replace` for this member, and start it on an empty data \
+    "the database is missing or outdated, and the log cannot rebuild it, because another version or other flags may \
+     have applied some of its entries. Run `kvorumctl member replace` for this member, and start it on an empty data \
      directory. If it is the only member, restore a snapshot, or remove {} to accept that the data may differ",
     .0.display()
 )]

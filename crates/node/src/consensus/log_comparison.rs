@@ -119,7 +119,7 @@ impl Consensus {
 
         self.learn_from(&message, sender);
         match message.msg_type {
-            // A rejection may be the answer to `ask_about_logs`. Raft would count it against this member's own campaign.
+            // A rejection may answer `ask_about_logs`. Raft would count it against this member's own campaign.
             MessageType::MsgRequestPreVoteResponse if message.reject && Term(message.term) <= self.term() => {}
             _ => self.step_or_delay(message),
         }

@@ -57,8 +57,8 @@ fn a_member_that_joins_on_an_emptied_disk_lets_the_voter_with_the_newest_log_go_
         (0..19).for_each(|_| cluster.tick_all());
         assert_eq!(cluster.member(3).leader(), None, "seed {seed}");
 
-        // Without the member that has the write, the cluster still gets a leader: after the first campaign, one election
-        // timeout until terms are skipped, and two further campaigns.
+        // Without the member that has the write, the cluster still gets a leader: after the first campaign, one
+        // election timeout until terms are skipped, and two further campaigns.
         assert!(19 + cluster.ticks_until_led(3) <= 70, "seed {seed}");
     }
 }
@@ -361,7 +361,7 @@ fn a_restarted_member_waits_two_election_timeouts_for_a_silent_voter() {
 }
 
 #[test]
-fn a_restarted_member_waits_five_election_timeouts_for_a_newer_log_that_does_not_win() {
+fn a_restarted_member_waits_five_election_timeouts_for_a_newer_log_that_falls_silent() {
     for seed in 0..50 {
         let mut cluster = cluster_with_forgotten_write(seed, true);
         cluster.isolated = vec![3];
