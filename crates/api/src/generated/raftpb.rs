@@ -79,7 +79,7 @@ pub struct History {
     /// Set by the receiver if the connection is from a program that keeps no history, such as etcd.
     #[prost(bool, optional, tag = "6")]
     pub not_kept: ::core::option::Option<bool>,
-    /// The sender's last committed entry, for a member that has restarted. Nobody keeps this field or the next two.
+    /// The sender's last committed entry, for a member that has restarted. Nobody keeps this field or the next three.
     #[prost(uint64, optional, tag = "7")]
     pub commit_index: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "8")]
@@ -87,6 +87,9 @@ pub struct History {
     /// The sender's voters. Empty while its log has a change of them that is not applied yet.
     #[prost(uint64, repeated, packed = "false", tag = "9")]
     pub voters: ::prost::alloc::vec::Vec<u64>,
+    /// The index of the sender's last entry.
+    #[prost(uint64, optional, tag = "10")]
+    pub last_index: ::core::option::Option<u64>,
 }
 /// A member has stored the committed entries up to an index.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -10,7 +10,7 @@
 //! | reason | for how long |
 //! |---|---|
 //! | a peer proves that the candidate or leader is outdated, or reports that this member has lost entries | while that peer keeps sending |
-//! | so many voters are silent that they and this member may have formed a majority | until each running voter would have campaigned |
+//! | a voter is silent, and may have a lost entry or a lost vote of this member | until each running voter would have campaigned |
 //! | a peer may have a newer log than the candidate | until that peer has had time to win |
 //!
 //! The last two waits are limited, because the cluster must survive a voter that is down or cannot win. The first one
@@ -57,7 +57,7 @@ pub(super) struct LogComparison {
     /// The voters that a peer has listed for this member when it joined.
     voters_at_join: Vec<MemberId>,
     lost_votes: LostVotes,
-    /// The last term whose leader has sent entries that continue this member's log.
+    /// The last term whose leader is known to count on no entry that this member lacks.
     matched_in: Term,
     /// Whether the log has all that this member can have confirmed. Only lost votes matter from then on.
     has_caught_up: bool,
@@ -112,7 +112,7 @@ impl Consensus {
         }
 
         self.record_term_of_sender(&message);
-        self.record_matching_append(&message);
+        self.record_match(&message, sender.as_ref());
         if self.has_live_leader() {
             return self.step_beside_leader(message);
         }
@@ -182,8 +182,7 @@ impl Consensus {
     fn follow_leader_in_log_comparison(&mut self) {
         let Some(comparison) = self.log_comparison.as_ref().filter(|_| self.has_live_leader()) else { return };
 
-        // With an entry of the leader's term, the log has all that earlier leaders have committed. An append that
-        // continues the log shows that it also has all that this leader remembers it to have stored.
+        // With an entry of the leader's term, the log has all that earlier leaders have committed.
         let is_matched = comparison.matched_in == self.term() || self.role() == Role::Leader;
         let has_caught_up = comparison.has_caught_up || (is_matched && self.last_position().term == self.term());
         let may_vote = || self.unheard_voters().is_empty() && !self.is_closed_for_votes(self.term().next());
@@ -196,12 +195,15 @@ impl Consensus {
         }
     }
 
-    fn record_matching_append(&mut self, message: &Message) {
-        let is_append = message.msg_type == MessageType::MsgAppend;
-        if is_append
-            && self.raw.raft.raft_log.match_term(message.index, message.log_term)
-            && let Some(comparison) = &mut self.log_comparison
-        {
+    /// Records if a leader's message shows that this member has all entries which that leader remembers it to have
+    /// stored: an append continues the log, or the leader has no further entry.
+    fn record_match(&mut self, message: &Message, sender: Option<&SenderState>) {
+        let is_match = match message.msg_type {
+            MessageType::MsgAppend => self.raw.raft.raft_log.match_term(message.index, message.log_term),
+            MessageType::MsgHeartbeat => sender.and_then(|state| state.last_index) == Some(self.last_index()),
+            _ => false,
+        };
+        if is_match && let Some(comparison) = &mut self.log_comparison {
             comparison.matched_in = comparison.matched_in.max(Term(message.term));
         }
     }
@@ -347,13 +349,13 @@ impl Consensus {
         match helped {
             Helped::Leader { term, .. } => {
                 running().any(|(_, peer)| peer.has_entry_after(term))
-                    || (expects_silent_voters && self.are_too_many_silent(helped))
+                    || (expects_silent_voters && self.is_any_voter_silent(helped))
             }
             Helped::Candidate { log_end, .. } => {
                 let may_win_instead = |(id, peer): (_, &Peer)| !peer.is_learner(id) && peer.may_be_newer_than(log_end);
                 running().any(|(_, peer)| log_end.is_older_than(peer.committed))
                     || self.must_skip_terms_for(helped)
-                    || (expects_silent_voters && self.are_too_many_silent(helped))
+                    || (expects_silent_voters && self.is_any_voter_silent(helped))
                     || (timeouts < TIMEOUTS_FOR_NEWER_LOG && running().any(may_win_instead))
             }
         }

@@ -10,6 +10,7 @@ pub(in crate::consensus) struct SenderState {
     /// The sender's voters. Empty while its log has a change of them that is not applied yet.
     voters: BTreeSet<MemberId>,
     committed: Position,
+    pub(super) last_index: Option<LogIndex>,
 }
 
 impl SenderState {
@@ -17,6 +18,7 @@ impl SenderState {
         let history = message.history.as_ref()?;
         Some(Self {
             committed: Position { index: LogIndex(history.commit_index?), term: Term(history.commit_term()) },
+            last_index: history.last_index.map(LogIndex),
             voters: history.voters.iter().copied().map(MemberId).collect(),
         })
     }

@@ -1,4 +1,4 @@
-//! Which members a restarted member takes for voters, and whether enough of them have answered. Its own list may be
+//! Which members a restarted member takes for voters, and whether they have answered. Its own list may be
 //! outdated.
 
 use std::collections::BTreeSet;
@@ -8,17 +8,16 @@ use kvorum_api::{LogIndex, MemberId};
 use super::{Consensus, Helped, LogComparison, Peer, TIMEOUTS_BETWEEN_CAMPAIGNS};
 
 impl Consensus {
-    /// Whether this member and the voters that have not answered may be a majority of the helped member's voters. Such
-    /// a majority may have committed a write, or elected a leader, that none of the answering voters knows of.
-    pub(super) fn are_too_many_silent(&self, helped: Helped) -> bool {
+    /// Whether one of the helped member's voters has not answered. With what this member has forgotten, that voter may
+    /// have committed a write, or may be about to win an election.
+    pub(super) fn is_any_voter_silent(&self, helped: Helped) -> bool {
         // A joining member has just asked the other members whether it has run before.
         if matches!(helped, Helped::Leader { .. }) && self.last_index() == LogIndex(0) {
             return false;
         }
 
         let Some(voters) = self.voters_of(helped) else { return true };
-        let silent = voters.iter().filter(|voter| **voter == self.id() || self.peer(**voter).is_none());
-        voters.contains(&self.id()) && silent.count() > voters.len() / 2
+        voters.contains(&self.id()) && voters.iter().any(|voter| *voter != self.id() && self.peer(*voter).is_none())
     }
 
     /// The voters among which the helped member seeks its majority; `None` if they are not known.

@@ -25,7 +25,7 @@ const SENDERS_MAX: usize = 256;
 #[derive(Default)]
 pub(super) struct LostVotes {
     term_at_start: Term,
-    /// A term that each member had reached when it was first heard.
+    /// The last term in which each member can have voted or campaigned when it was first heard.
     first_terms: BTreeMap<MemberId, Term>,
     /// Whether this member's term is beyond all that a silent voter may know.
     has_skipped_terms: bool,
@@ -118,12 +118,12 @@ impl Consensus {
     }
 }
 
-/// A term that the sender of the message has reached, as far as the message shows.
+/// The last term in which the sender of the message can have voted or campaigned.
 pub(super) fn term_of_sender(message: &Message) -> Term {
     match message.msg_type {
-        // A pre-vote is about the next term, and a granted one repeats the term of the request.
+        // A pre-vote is about a term in which neither its sender nor a member that grants it has voted.
         MessageType::MsgRequestPreVote => Term(message.term - 1),
-        MessageType::MsgRequestPreVoteResponse if !message.reject => Term::default(),
+        MessageType::MsgRequestPreVoteResponse if !message.reject => Term(message.term - 1),
         _ => Term(message.term),
     }
 }

@@ -140,6 +140,7 @@ fn a_member_counts_the_silent_among_the_candidates_voters() {
         ticks_until_help(restarted_member(voters, learners), &requests.collect::<Vec<_>>())
     };
     assert_eq!(ticks(&[1, 2], &[4], kvorum(&[1, 2, 4], 9)), Some(20));
+    assert_eq!(ticks(&[1, 2, 3], &[4], kvorum(&[1, 2, 3, 4], 9)), Some(20));
     assert_eq!(ticks(&[1, 2, 3], &[], kvorum(&[1, 2, 3, 4, 5], 9)), Some(20));
     assert_eq!(ticks(&[1, 3], &[2], kvorum(&[1, 2, 3, 4, 5], 9)), Some(20));
 
@@ -147,8 +148,7 @@ fn a_member_counts_the_silent_among_the_candidates_voters() {
     assert_eq!(ticks(&[1, 2, 3], &[], kvorum(&[], 9)), Some(20));
     assert_eq!(ticks(&[1, 2, 3], &[], etcd()), Some(20));
 
-    // One more voter could not have committed anything without one of the two that answer. But it may have a vote.
-    assert_eq!(ticks(&[1, 2, 3], &[4], kvorum(&[1, 2, 3, 4], 9)), Some(11));
+    assert_eq!(ticks(&[1, 2, 3], &[4], kvorum(&[1, 2, 3], 9)), Some(1));
     assert_eq!(ticks(&[1, 2], &[], kvorum(&[1, 2], 9)), Some(1));
 }
 
@@ -240,8 +240,14 @@ fn follower_that_has_heard(voters: &[u64]) -> Consensus {
         let answer = message(raftpb::MessageType::MsgPreVoteResp, *voter, 2, etcd());
         member.handle_message(raftpb::Message { reject: Some(true), ..answer }).expect("a valid message");
     }
-    member.handle_message(heartbeat(kvorum(&[1, 2, 3, 4, 5], 9))).expect("a valid message");
-    assert_eq!(member.leader(), Some(MemberId(1)));
+    let is_led = |_: &usize| {
+        member.handle_message(heartbeat(kvorum(&[1, 2, 3, 4, 5], 9))).expect("a valid message");
+        member.tick();
+        member.leader().is_some()
+    };
+
+    // A silent voter may be a candidate with this member's vote, so it gets the time to end its campaign.
+    assert_eq!((0..100).find(is_led), Some(if voters.len() == 3 { 0 } else { 20 }));
     member
 }
 
@@ -281,6 +287,27 @@ fn the_comparison_ends_only_after_an_append_that_continues_the_log() {
         member.tick();
         assert_eq!(member.log_comparison.is_some(), is_comparing);
     }
+}
+
+#[test]
+fn the_comparison_ends_without_an_append_if_the_leader_has_no_further_entry() {
+    let mut member = follower_that_has_heard(&[3, 4, 5]);
+    for (last_index, is_comparing) in [(10, true), (9, false)] {
+        let state = raftpb::History { last_index: Some(last_index), ..kvorum(&[1, 2, 3, 4, 5], 9) };
+        member.handle_message(heartbeat(state)).expect("a valid message");
+        member.tick();
+        assert_eq!(member.log_comparison.is_some(), is_comparing);
+    }
+}
+
+#[test]
+fn a_voter_that_grants_a_pre_vote_may_have_voted_in_the_term_before() {
+    let mut member = restarted_member(&[1, 2, 3], &[]);
+    let grant = message(raftpb::MessageType::MsgPreVoteResp, 3, 4, etcd());
+    for message in [pre_vote(1, 9, etcd()), grant, vote_request(1, 3)] {
+        member.handle_message(message).expect("a valid message");
+    }
+    assert_eq!(member.vote(), None);
 }
 
 #[test]
