@@ -164,7 +164,8 @@ impl Consensus {
         self.skip_terms_if_voters_stay_silent(&delayed);
         delayed.into_iter().for_each(|message| self.step_or_delay(message));
 
-        if self.must_not_campaign_yet() {
+        // Peers take a request for a pre-vote as a sign that its sender has data.
+        if self.must_not_campaign_yet() || self.last_index() == LogIndex(0) {
             return;
         }
         if self.has_live_leader() {
