@@ -147,6 +147,7 @@ fn a_member_counts_the_silent_among_the_candidates_voters() {
     // These candidates have newer logs, and do not say which voters are in them.
     assert_eq!(ticks(&[1, 2, 3], &[], kvorum(&[], 9)), Some(20));
     assert_eq!(ticks(&[1, 2, 3], &[], etcd()), Some(20));
+    assert_eq!(ticks(&[1, 3], &[2], kvorum(&[], 9)), Some(20));
 
     assert_eq!(ticks(&[1, 2, 3], &[4], kvorum(&[1, 2, 3], 9)), Some(1));
     assert_eq!(ticks(&[1, 2], &[], kvorum(&[1, 2], 9)), Some(1));
@@ -372,7 +373,14 @@ fn a_joining_member_votes_at_once_for_the_only_other_voter() {
     for history in [kvorum(&[1, 2], 9), etcd()] {
         let mut cluster = Cluster::new();
         cluster.join(2, &[1, 2], 1);
-        assert_eq!(ticks_until_help(cluster.members.remove(1), &[pre_vote(1, 9, history)]), Some(1));
+        assert_eq!(ticks_until_help(cluster.members.remove(1), &[pre_vote(1, 9, history.clone())]), Some(1));
+
+        let mut cluster = Cluster::new();
+        cluster.join(2, &[1, 2], 1);
+        for request in [pre_vote(1, 9, history), vote_request(1, 3)] {
+            cluster.member(2).handle_message(request).expect("a valid message");
+        }
+        assert_eq!(cluster.member(2).vote(), Some(MemberId(1)));
     }
 }
 
