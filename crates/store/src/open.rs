@@ -305,7 +305,8 @@ impl Loaded {
         switch().inspect_err(|_| shared.publish_purged_revision(purged_revision))
     }
 
-    /// Frees `old_index`, and then loads the store's backend.
+    /// Loads the received database, which is the store's backend by now. Frees `old_index` first, so that only one
+    /// index is in memory.
     fn read_instead_of(old_index: &mut Index, config: &StoreConfig, shared: &SharedStore) -> Result<Self, OpenError> {
         *old_index = Index::new(0);
         let backend = &*shared.backend;

@@ -215,7 +215,8 @@ impl SharedStore {
 
     pub(crate) fn check_index(&self) -> Result<(), BackendError> {
         if self.purged_revision() == ALL_REVISIONS {
-            return Err(BackendError("the index of the received database could not be built".to_owned()));
+            let text = "this member cannot read the database that the leader has sent, and stops; use another member";
+            return Err(BackendError(text.to_owned()));
         }
         Ok(())
     }

@@ -118,7 +118,12 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         kvorum_store::open_with(store_config, store_backend, index).map_err(StartError::of)?;
 
     if let Err(error) = replay::record_rules(config, restored.consistent_index) {
-        tracing::warn!(%error, "cannot write the file `replay`, so the log cannot rebuild a damaged database");
+        tracing::warn!(
+            %error,
+            "cannot write the file `replay` in the folder of the write-ahead log. No data are lost, and the member \
+             starts, but it cannot rebuild a damaged database from its log. Check the free space and the permissions \
+             of that folder"
+        );
     }
 
     // Start raft from the log, at the position that the database has reached. A founder's log gets its first entries.

@@ -57,7 +57,7 @@ pub(super) struct LogComparison {
     /// The voters that a peer has listed for this member when it joined.
     voters_at_join: Vec<MemberId>,
     lost_votes: LostVotes,
-    /// The last term whose leader is known to count on no entry that this member lacks.
+    /// The last term in which this member had all entries that the leader remembered it to have stored.
     matched_in: Term,
     /// Whether the log has all that this member can have confirmed. Only lost votes matter from then on.
     has_caught_up: bool,
@@ -80,7 +80,7 @@ struct Round {
     delayed: Vec<Message>,
 }
 
-/// The member that gets this member's help if raft handles a message.
+/// The candidate that would get this member's vote, or the leader that it would follow, if raft handled a message.
 #[derive(Clone, Copy)]
 enum Helped {
     /// Another member, or this one.
@@ -125,7 +125,8 @@ impl Consensus {
         }
     }
 
-    /// Records that a peer says this member has lost entries. While such reports arrive, this member helps nobody.
+    /// Records that a peer says this member has lost entries. While such reports arrive, this member gives no vote,
+    /// and follows no leader.
     ///
     /// A voter that this member has forgotten can only post its report. Anybody could have sent that, so the member
     /// does not stop unless the sender has a quorum. But the sender may be the only running member with the lost
@@ -171,7 +172,7 @@ impl Consensus {
         if self.has_live_leader() {
             self.ask_about_logs(self.unheard_voters().into_iter().filter(|_| is_timeout_over).collect());
         } else if is_beginning || is_waiting {
-            // If one of the other members is a voter, it campaigns, and need not be asked for long.
+            // Learners and unknown members are asked only at first. One that is really a voter soon campaigns.
             let mut members = self.named_voters();
             members.extend(self.possibly_forgotten_voters().filter(|_| is_beginning));
             self.ask_about_logs(members);
@@ -228,7 +229,7 @@ impl Consensus {
         !self.has_skipped_terms() && is_any_unheard()
     }
 
-    /// Sends pre-votes to the other members among these, without becoming a candidate.
+    /// Sends pre-vote requests to `members`, except this member itself, without becoming a candidate.
     ///
     /// The answer to a pre-vote for the next term says whether the voter's log is newer. A voter that follows a leader
     /// ignores that request, but answers one for the present term with its own term.
@@ -316,7 +317,7 @@ impl Consensus {
     fn helped_by(&self, message: &Message) -> Option<Helped> {
         let id = MemberId(message.from);
         match message.msg_type {
-            // Raft only answers such a message with the newer term.
+            // A message from an earlier term wins no vote and no confirmation, so it need not wait.
             _ if Term(message.term) < self.term() => None,
             // The candidate may have a quorum with voters that this member cannot reach. So it gets the pre-vote, and
             // the wait begins when it requests the real vote.
@@ -367,7 +368,7 @@ impl Consensus {
     }
 }
 
-/// Whether the message makes its recipient follow or succeed the sender.
+/// Whether the message is from a leader, and makes its recipient follow that leader or take over the leadership.
 fn is_from_leader(kind: MessageType) -> bool {
     use MessageType::{MsgAppend, MsgHeartbeat, MsgSnapshot, MsgTimeoutNow};
     matches!(kind, MsgAppend | MsgHeartbeat | MsgSnapshot | MsgTimeoutNow)

@@ -3,7 +3,7 @@
 use crate::kv::index::KeyEntry;
 use crate::kv::key_table::CHUNK_KEYS;
 
-/// A list of index entries, stored in blocks of the size of the index's own chunks.
+/// A list of index entries in blocks of [`CHUNK_KEYS`] entries, which is how the finished index stores them too.
 ///
 /// A step that moves the entries elsewhere frees each block as soon as it has emptied it. Allocators reuse freed memory
 /// mainly for objects of the same size, so with larger blocks each step would take new memory for all entries.

@@ -46,7 +46,7 @@ fn bounds_of(batches: &[EntryList]) -> Vec<Box<[u8]>> {
     bounds
 }
 
-/// Distributes the entries into one list per range.
+/// Splits the index entries into one list for each range of keys. `bounds` are the keys between the ranges.
 fn partition(batches: Vec<EntryList>, bounds: &[Box<[u8]>]) -> Vec<EntryList> {
     let mut pieces: Vec<EntryList> = std::iter::repeat_with(EntryList::default).take(bounds.len() + 1).collect();
     for entry in batches.into_iter().flat_map(EntryList::into_prefetched_entries) {

@@ -29,7 +29,7 @@ pub(super) struct Peer {
     pub heard_at: usize,
     /// When the peer last spoke as a leader. `None` if it has campaigned since.
     pub led_at: Option<usize>,
-    /// The peer's log ends here or earlier. `None` if it may be newer than any other.
+    /// An upper bound for the peer's last log entry. `None` if no bound is known.
     pub log_end: Option<Position>,
     /// The peer knows that the cluster has committed an entry at this position or a later one.
     pub committed: Position,

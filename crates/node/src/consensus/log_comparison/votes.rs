@@ -36,7 +36,7 @@ impl LostVotes {
         Self { term_at_start, ..Self::default() }
     }
 
-    /// The highest term that this member or one of these voters is known to have reached before this member's start.
+    /// The highest of this member's term at its start, and the terms of `voters` when each was first heard.
     fn last_known_term(&self, voters: &BTreeSet<MemberId>) -> Term {
         voters.iter().filter_map(|voter| self.first_terms.get(voter)).copied().fold(self.term_at_start, Term::max)
     }
@@ -50,7 +50,7 @@ impl Consensus {
         let Some(comparison) = &mut self.log_comparison else { return };
         let votes = &mut comparison.lost_votes;
 
-        // Forwarded requests have no term, and need not come from the member that they name.
+        // A message without a term is a forwarded proposal or read, and says nothing about its sender's votes.
         let term = term_of_sender(message);
         if message.term > 0 && votes.first_terms.len() < SENDERS_MAX {
             votes.first_terms.entry(MemberId(message.from)).or_insert(term);
