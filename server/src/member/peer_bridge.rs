@@ -259,7 +259,7 @@ impl PeerBridge {
                 data_loss::record_older_copy(&core, &directory, &found);
                 return core.fail(found);
             }
-            std::thread::sleep(repair::ROUND_INTERVAL);
+            core.lifecycle.sleep(repair::ROUND_INTERVAL);
             bridge.is_checking_report.store(false, Ordering::Release);
         };
         if std::thread::Builder::new().name("loss-report".to_owned()).spawn(body).is_err() {

@@ -281,6 +281,8 @@ impl Running {
         if let Some(backend) = self.backend.take() {
             drop(backend.join());
         }
+        // Threads that no stop waits for may keep the core a while longer. They must not keep the log locked.
+        self.core.log().close();
 
         if let Some((files, _)) = self.outlook.take() {
             files.close(self.core.lifecycle.failure());

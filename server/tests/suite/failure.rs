@@ -22,3 +22,18 @@ fn a_failed_member_answers_proposals() {
     assert!(matches!(receiver.try_recv(), Ok((Err(EtcdError::Stopped), _))));
     assert_eq!(member.wait(), Err("the disk has failed".to_owned()));
 }
+
+/// No stop waits for the threads that ask peers or transfer a database. They may keep the core for a moment longer.
+#[test]
+fn a_member_starts_again_while_a_thread_of_its_last_run_still_works() {
+    let mut member = Member::start();
+    let core = std::sync::Arc::clone(member.core());
+    member.stop();
+
+    let late_thread = std::thread::spawn(move || {
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        drop(core);
+    });
+    member.restart();
+    late_thread.join().unwrap();
+}

@@ -1,6 +1,7 @@
 //! Writes the log: creates it, appends, syncs, and starts new segments.
 
 use std::collections::VecDeque;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,7 +83,7 @@ pub struct Wal {
     pub(super) directory: PathBuf,
     pub(super) options: WalOptions,
     pub(super) metadata: WalMetadata,
-    /// Locked segments, oldest first; the last one is being written. Never empty.
+    /// Locked segments, oldest first; the last one is being written. Empty only after [`Self::close`].
     pub(super) segments: VecDeque<Segment>,
     /// The running CRC-32C over the data of all records so far, across segments.
     pub(super) chain: u32,
@@ -253,6 +254,13 @@ impl Wal {
         self.segments.drain(..below.saturating_sub(1));
     }
 
+    /// Closes and unlocks all segments, for an owner that cannot drop the log yet. Every later append or sync fails.
+    pub fn close(&mut self) {
+        let closed = DiskError::new("write", &self.directory, io::Error::other("the log is closed"));
+        self.failure.get_or_insert(closed);
+        self.segments.clear();
+    }
+
     pub fn metadata(&self) -> WalMetadata {
         self.metadata
     }
@@ -286,7 +294,7 @@ impl Wal {
     }
 
     pub(super) fn last_segment(&self) -> &Segment {
-        self.segments.back().expect("a log always has the segment that it writes")
+        self.segments.back().expect("an open log has the segment that it writes")
     }
 
     fn check_order(&self, entries: &[LogEntry]) {
