@@ -370,7 +370,7 @@ impl Consensus {
 
     /// Passes raft a message that has passed all checks, unless raft must not see it in its present state.
     fn step_checked(&mut self, message: Message) {
-        if self.could_elect_older_log(&message) {
+        if self.could_elect_older_log(&message) || self.is_from_candidate_without_committed_entry(&message) {
             return;
         }
 
@@ -410,6 +410,16 @@ impl Consensus {
         }
 
         self.follow_term_and_role();
+    }
+
+    /// Whether the message asks for a vote that raft would grant, although the candidate lacks an entry that is
+    /// committed here. Such a candidate can win only if a disk has lost a vote or an entry, and would then overwrite
+    /// acknowledged writes.
+    fn is_from_candidate_without_committed_entry(&self, message: &Message) -> bool {
+        let log_end = log_comparison::log_of_candidate(message);
+        matches!(message.msg_type, MessageType::MsgRequestPreVote | MessageType::MsgRequestVote)
+            && self.last_position().is_older_than(log_end)
+            && log_end.index <= self.commit_index()
     }
 
     /// Passes raft the response. If that only reveals a later term, the campaign is repeated at the next tick, instead

@@ -264,7 +264,7 @@ impl Consensus {
             MessageType::MsgRequestPreVoteResponse | MessageType::MsgRequestVoteResponse => {
                 (if message.reject { known } else { known.or(Some(own)) }, false)
             }
-            kind if is_from_leader(kind) => (None, true),
+            kind if claims_leadership(kind) => (None, true),
             _ => return,
         };
         let is_request = matches!(message.msg_type, MessageType::MsgRequestPreVote | MessageType::MsgRequestVote);
@@ -278,7 +278,7 @@ impl Consensus {
 
         let peer = round.peers.entry(sender).or_default();
         (peer.heard_at, peer.log_end) = (*now, log_end);
-        if is_request || is_from_leader(message.msg_type) {
+        if is_request || claims_leadership(message.msg_type) {
             peer.led_at = (!is_request).then_some(*now);
         }
         match state {
@@ -329,7 +329,7 @@ impl Consensus {
                 let own = Helped::Candidate { id: self.id(), log_end: self.last_position() };
                 self.raw.raft.promotable().then_some(own)
             }
-            kind if is_from_leader(kind) => Some(Helped::Leader { id, term: Term(message.term) }),
+            kind if claims_leadership(kind) => Some(Helped::Leader { id, term: Term(message.term) }),
             _ => None,
         }
     }
@@ -369,7 +369,7 @@ impl Consensus {
 }
 
 /// Whether the message is from a leader, and makes its recipient follow that leader or take over the leadership.
-fn is_from_leader(kind: MessageType) -> bool {
+fn claims_leadership(kind: MessageType) -> bool {
     use MessageType::{MsgAppend, MsgHeartbeat, MsgSnapshot, MsgTimeoutNow};
     matches!(kind, MsgAppend | MsgHeartbeat | MsgSnapshot | MsgTimeoutNow)
 }

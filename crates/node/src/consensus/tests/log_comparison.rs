@@ -221,6 +221,18 @@ fn vote_request(from: u64, term: u64) -> raftpb::Message {
     raftpb::Message { r#type: Some(raftpb::MessageType::MsgVote as i32), ..request }
 }
 
+/// The candidate has led a later term with a vote that a disk has lost, and the others have committed entries since.
+#[test]
+fn a_candidate_whose_log_ends_before_the_committed_entries_gets_no_vote() {
+    for (last_index, vote) in [(8, None), (9, None), (10, Some(MemberId(1)))] {
+        let mut member = restarted_member(&[1, 2, 3], &[]);
+        member.log_comparison = None;
+        let request = raftpb::Message { log_term: Some(3), index: Some(last_index), ..vote_request(1, 4) };
+        member.handle_message(request).expect("a valid message");
+        assert_eq!(member.vote(), vote, "a log that ends at {last_index}");
+    }
+}
+
 #[test]
 fn a_member_gives_no_vote_in_a_term_that_began_before_its_start() {
     let mut member = restarted_member(&[1, 2, 3], &[]);
