@@ -343,6 +343,12 @@ impl Config {
         let heartbeat = self.cluster.heartbeat_interval.as_millis().max(1);
         u64::try_from(self.cluster.election_timeout.as_millis() / heartbeat).unwrap_or(u64::MAX)
     }
+
+    /// The shortest TTL of a lease. As in etcd, it is 1.5 election timeouts.
+    pub fn lease_ttl_seconds_min(&self) -> i64 {
+        let milliseconds = u128::from(self.election_ticks()) * 3 / 2 * self.cluster.heartbeat_interval.as_millis();
+        i64::try_from(milliseconds.div_ceil(1_000)).unwrap_or(i64::MAX)
+    }
 }
 
 fn is_on_loopback(url: &Url) -> bool {

@@ -107,7 +107,7 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         member_id: log.metadata.node_id,
         value_budget_bytes: config.store.value_budget_bytes,
         quota_bytes: config.store.quota_backend_bytes,
-        lease_ttl_seconds_min: replay::lease_ttl_seconds_min(config),
+        lease_ttl_seconds_min: config.lease_ttl_seconds_min(),
         lease_checkpoint_persist: config.feature_gates.lease_checkpoint_persist,
         learners_max: usize::try_from(config.cluster.max_learners).unwrap_or(0),
     };

@@ -28,17 +28,11 @@ struct Record {
 )]
 pub struct OtherRules(PathBuf);
 
-/// As in etcd, the shortest TTL of a lease is 1.5 election timeouts.
-pub fn lease_ttl_seconds_min(config: &Config) -> i64 {
-    let milliseconds = u128::from(config.election_ticks()) * 3 / 2 * config.cluster.heartbeat_interval.as_millis();
-    i64::try_from(milliseconds.div_ceil(1_000)).unwrap_or(i64::MAX)
-}
-
 /// Everything outside the log on which the effect of an entry depends.
 fn rules_of(config: &Config) -> String {
     format!(
         "version={KVORUM_VERSION} shortest-lease={} max-learners={} lease-checkpoint-persist={}",
-        lease_ttl_seconds_min(config),
+        config.lease_ttl_seconds_min(),
         config.cluster.max_learners,
         config.feature_gates.lease_checkpoint_persist,
     )
