@@ -23,7 +23,7 @@ use kvorum_peer::{Dialer, PeerTransport, survey};
 use kvorum_store::Member;
 
 use crate::member::core::Core;
-use crate::member::corruption::{self, CoreView};
+use crate::member::corruption::{CoreView, is_contradicted_by_peers};
 use crate::member::data_loss;
 
 /// The name of the file in the data directory that holds the [`Note`].
@@ -141,32 +141,27 @@ pub async fn become_voter(core: &Arc<Core>, dialer: &Dialer, files: &RepairFiles
     while !is_voter() {
         // After a linearizable read, this member has applied everything that was committed a moment ago.
         let is_fit = core.lifecycle.is_ready() && core.linearize().await.is_ok() && core.lifecycle.damage().is_none();
-        if is_fit && !std::mem::replace(&mut is_compared, true) && has_replayed_differently(core, dialer).await {
-            data_loss::refuse_later_starts(&files.places.member, REPLAYED_DIFFERENTLY);
-            return core.fail(REPLAYED_DIFFERENTLY.to_owned());
-        }
-        if is_fit
-            && !is_voter()
-            && let Err(reason) = propose_promotion(core, dialer).await
-        {
-            lines.report(|_| tracing::warn!(%reason, "this repaired member waits for its promotion to a voter"));
+        if is_fit && !is_voter() {
+            let (cluster, survey) = ask_others(core, dialer).await;
+            // etcd and earlier releases may have sent their whole log, which this version need not apply as they did.
+            if is_compared || survey.are_all_kvorum(cluster.cluster_id) {
+                if let Err(reason) = propose_promotion(core, dialer, &survey).await {
+                    lines.report(|_| tracing::warn!(%reason, "this repaired member waits for its promotion"));
+                }
+            } else if is_contradicted_by_peers(&CoreView::new(core, dialer, core.config.request_timeout)).await {
+                data_loss::refuse_later_starts(&files.places.member, REPLAYED_DIFFERENTLY);
+                return core.fail(REPLAYED_DIFFERENTLY.to_owned());
+            } else {
+                is_compared = true;
+            }
         }
         pauses.sleep().await;
     }
     tracing::info!("the repair of this member is complete; it votes again");
 }
 
-/// Whether this new member has other data than its peers. etcd and earlier releases may send it their whole log, whose
-/// entries this version need not apply as they did.
-async fn has_replayed_differently(core: &Arc<Core>, dialer: &Dialer) -> bool {
-    let (cluster, survey) = ask_others(core, dialer).await;
-    let view = CoreView::new(core, dialer, core.config.request_timeout);
-    !survey.are_all_kvorum(cluster.cluster_id) && corruption::is_contradicted_by_peers(&view).await
-}
-
-async fn propose_promotion(core: &Core, dialer: &Dialer) -> anyhow::Result<()> {
-    let (cluster, survey) = ask_others(core, dialer).await;
-    let proposal = repair::promotion(cluster.cluster_id, core.config.member_id, &survey)?;
+async fn propose_promotion(core: &Core, dialer: &Dialer, survey: &Survey) -> anyhow::Result<()> {
+    let proposal = repair::promotion(core.config.cluster_id, core.config.member_id, survey)?;
     Ok(survey::propose(dialer, &proposal).await?)
 }
 
