@@ -583,6 +583,54 @@ fn a_log_that_was_applied_with_other_flags_rebuilds_no_database() {
 }
 
 #[test]
+fn a_missing_database_is_rebuilt_only_with_the_flags_that_applied_the_log() {
+    run(async {
+        let mut member = Member::start(&tools::server_under_test(), &[QUICK_ELECTIONS, QUICK[1]]).expect("it starts");
+        put_account(&member).await;
+        member.stop();
+        std::fs::remove_dir_all(data(&member).join("member/backend")).expect("it exists");
+
+        member.set_flags(vec![SLOW_ELECTIONS.to_owned()]);
+        member.restart().expect_err("a replay could give other data");
+        assert!(member.log().contains("the log cannot rebuild it"), "{}", member.log());
+
+        member.set_flags(vec![QUICK_ELECTIONS.to_owned()]);
+        member.launch().expect("it starts");
+        assert_eq!(read(&member, "account").await.1.as_deref(), Some(VALUE));
+    });
+}
+
+/// The databases of etcd are edited, so that they differ from what their log gives in a replay.
+#[test]
+fn a_member_whose_replay_of_etcds_log_gives_other_data_is_not_promoted() {
+    run(async {
+        let Some(mut cluster) = cluster_with_etcd().await else { return };
+        cluster.members[1].client().put("account", VALUE).await;
+        lose_disk(&mut cluster.members[0]);
+        for member in &cluster.members[1..] {
+            read(member, "account").await;
+        }
+        for member in &mut cluster.members[1..] {
+            member.stop();
+            let path = data(member).join("member/snap/db");
+            let mut bytes = std::fs::read(&path).expect("it exists");
+            while let Some(at) = bytes.windows(VALUE.len()).position(|window| window == VALUE.as_bytes()) {
+                bytes[at] ^= 1;
+            }
+            std::fs::write(path, bytes).expect("it is writable");
+        }
+
+        for member in &mut cluster.members {
+            member.launch().expect("it starts");
+        }
+        cluster.members[0].until_logged("the repair has failed").await;
+        let request = pb::MemberListRequest { linearizable: false };
+        let list = Client::new(cluster.members[1].url()).cluster().member_list(request).await.expect("a member list");
+        assert_eq!(list.into_inner().members.iter().filter(|member| member.is_learner).count(), 1);
+    });
+}
+
+#[test]
 fn a_lone_member_rebuilds_its_database_from_its_log() {
     run(async {
         let member = Member::start(&tools::server_under_test(), &[&QUICK[..], &[REPAIR]].concat()).expect("it starts");
