@@ -40,7 +40,9 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     let repair_time = time_under_load(trial, leader, || repair(&mut repaired.member))?;
 
     replaced.stop()?;
-    std::fs::remove_dir_all(replaced.member.folder().join("data")).map_err(|error| error.to_string())?;
+    // The old data stay, as in a repair. Deleting them would free memory, which a virtual machine reuses much faster.
+    let folder = replaced.member.folder();
+    std::fs::rename(folder.join("data"), folder.join("old-data")).map_err(|error| error.to_string())?;
     replaced.member.set_initial_cluster(members, true);
     let replace_time = time_under_load(trial, leader, || replace(trial, leader, &mut replaced.member))?;
 
