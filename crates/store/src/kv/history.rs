@@ -18,6 +18,9 @@ const STEP_RECORDS: usize = 1000;
 /// about as much, so what a larger read returns would often be read again.
 const HISTORY_BYTES_MAX: usize = 1 << 20;
 
+/// What each event counts towards that size besides its record, because small records also take time and memory.
+const EVENT_COST_BYTES: usize = 256;
+
 /// The events of consecutive, complete revisions. The events come without the previous values of their keys, because
 /// few watchers want those.
 #[derive(Clone, Debug, Default)]
@@ -56,7 +59,7 @@ pub(crate) fn history(
                 return ControlFlow::Break(());
             }
 
-            bytes += stored.bytes().len();
+            bytes += EVENT_COST_BYTES + stored.bytes().len();
             let event = event(revision, tombstone, &stored);
             match history.batches.last_mut() {
                 Some(batch) if !is_new_revision => batch.events.push(event),

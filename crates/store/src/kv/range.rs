@@ -40,6 +40,9 @@ const SORT_KEYS_MAX: usize = 1000;
 /// keys and encodes nothing.
 pub(crate) const VISIT_COST_BYTES: usize = 32;
 
+/// What each value that is looked up in the backend is charged, besides its size.
+const LOOKUP_COST_BYTES: usize = 512;
+
 /// The field number of `RangeResponse.kvs`.
 const KVS_FIELD: u8 = 2;
 
@@ -385,8 +388,8 @@ pub(crate) struct Walk {
     count: usize,
     /// The number of keys that passed the filters. It may stop growing once it exceeds `collect_max`.
     matched: usize,
-    /// The work that `kvs` does not show, in bytes: a charge for each visited key, and the values that were fetched
-    /// only to be measured.
+    /// The work that `kvs` does not show, in bytes: a charge for each visited key and each lookup, and the values
+    /// that were fetched only to be measured.
     visited_bytes: usize,
     /// The matches of a sorted request that may be within its limit. Those with equal sort values are in key order.
     collected: Vec<Match>,
@@ -724,7 +727,8 @@ impl Walk {
     fn fetch_pending(&mut self, shared: &SharedStore, use_backend: bool) -> Result<bool, BackendError> {
         if let Phase::Resolve(start) = self.phase {
             let end = self.collected.len().min(start + STEP_KEYS);
-            let fetched = fetch_values(shared, &mut self.collected[start..end], STEP_BYTES, use_backend)?;
+            let items = &mut self.collected[start..end];
+            let fetched = fetch_values(shared, items, &mut self.visited_bytes, use_backend)?;
             let bytes: usize = self.collected[start..start + fetched].iter().map(|found| sort_value(found).len()).sum();
             self.sort_value_bytes += bytes;
             self.visited_bytes += bytes + fetched * VISIT_COST_BYTES;
@@ -739,7 +743,7 @@ impl Walk {
             return Ok(true);
         }
 
-        let fetched = fetch_values(shared, self.pending.make_contiguous(), STEP_BYTES, use_backend)?;
+        let fetched = fetch_values(shared, self.pending.make_contiguous(), &mut self.visited_bytes, use_backend)?;
         for found in self.pending.drain(..fetched) {
             let value = found.value.as_deref().expect("just fetched");
             if self.kvs.counted_bytes().is_some() {
@@ -762,11 +766,11 @@ fn sort_value(found: &Match) -> &[u8] {
 }
 
 /// Fills in the missing values of `items` in order, from the overlay and, if allowed, the backend, up to about
-/// `bytes_max`. Returns how many leading items have their value.
+/// [`STEP_BYTES`]. Charges the lookups to `effort`. Returns how many leading items have their value.
 fn fetch_values(
     shared: &SharedStore,
     items: &mut [Match],
-    bytes_max: usize,
+    effort: &mut usize,
     use_backend: bool,
 ) -> Result<usize, BackendError> {
     if items.iter().any(|found| found.value.is_none()) {
@@ -783,7 +787,7 @@ fn fetch_values(
     for value in items.iter().map_while(|found| found.value.as_ref()) {
         bytes += value.len();
         fetched += 1;
-        if bytes >= bytes_max {
+        if bytes >= STEP_BYTES {
             return Ok(fetched);
         }
     }
@@ -793,16 +797,17 @@ fn fetch_values(
 
     shared.backend.read(&mut |transaction| {
         // The first missing value needs no prefetch, because it is read immediately.
-        begin_loading(transaction, &items[fetched + 1..], bytes_max - bytes)?;
+        begin_loading(transaction, &items[fetched + 1..], STEP_BYTES - bytes)?;
         for found in &mut items[fetched..] {
             if found.value.is_none() {
                 let key = found.stamp.revision.to_key();
                 transaction.fetch(Bucket::Key, &key, &mut |value| found.value = Some(value.into()))?;
+                *effort += LOOKUP_COST_BYTES;
             }
             let value = found.value.as_ref().ok_or_else(|| shared.missing(found.stamp.revision))?;
             bytes += value.len();
             fetched += 1;
-            if bytes >= bytes_max {
+            if bytes >= STEP_BYTES {
                 break;
             }
         }

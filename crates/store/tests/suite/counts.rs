@@ -299,3 +299,33 @@ fn a_compaction_shows_how_far_it_has_come_whether_keys_were_overwritten_or_delet
         assert!(steps.iter().all(|count| *count > search / 10), "deletes: {deletes}, {steps:?}");
     }
 }
+
+/// A store with small values, none of which is in memory.
+fn store_of_small_values_on_disk(keys: u64) -> Harness {
+    let mut store = Harness::new(config(0), Commits::Eager);
+    for first in (0..keys).step_by(1_000) {
+        put(&mut store, first..first + 1_000);
+    }
+    store
+}
+
+/// Nobody notices during a slice that the client has gone, and a lookup costs much more than copying a small value.
+#[test]
+fn a_slice_looks_up_few_values_however_small_they_are() {
+    const KEYS: u64 = 10_000;
+    let store = store_of_small_values_on_disk(KEYS);
+    let whole = page(&(0..KEYS), 0, 0);
+    for request in [whole.clone(), sorted(RangeRequest { limit: 1, ..whole }, SortTarget::Value, SortOrder::Ascend)] {
+        let mut cursor = store.reader.range(&request).expect("the current revision");
+        let slices =
+            (1..).find(|_| cursor.advance_slice_with_backend(1 << 20).expect("no compaction") == Progress::Done);
+        assert!(slices >= Some(5), "{slices:?} slices");
+    }
+}
+
+#[test]
+fn a_read_of_history_returns_few_events_however_small_they_are() {
+    let store = store_of_small_values_on_disk(10_000);
+    let history = store.reader.history(1, usize::MAX).expect("no compaction");
+    assert!((1..=4).contains(&history.batches.len()), "{} revisions of 1,000 events", history.batches.len());
+}
