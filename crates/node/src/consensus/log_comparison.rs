@@ -30,7 +30,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use self::peer::Peer;
 pub(super) use self::peer::SenderState;
-use self::votes::{LostVotes, term_of_sender};
+use self::votes::{FOR_PRESENT_TERM, LostVotes, term_of_sender};
 use super::{Consensus, Role};
 
 /// A running voter without a leader campaigns at least once in this many election timeouts. The member waits this long
@@ -232,7 +232,8 @@ impl Consensus {
     /// Sends pre-vote requests to `members`, except this member itself, without becoming a candidate.
     ///
     /// The answer to a pre-vote for the next term says whether the voter's log is newer. A voter that follows a leader
-    /// ignores that request, but answers one for the present term with its own term.
+    /// ignores that request, but answers one for the present term. That request goes first, because only its answer
+    /// shows that the voter has not reached the next term.
     fn ask_about_logs(&mut self, mut members: BTreeSet<MemberId>) {
         let own = self.last_position();
         let request = Message {
@@ -246,10 +247,11 @@ impl Consensus {
         let term = self.term().0;
         members.remove(&self.id());
         for member in members {
-            self.raw.raft.msgs.push(Message { to: member.0, term: term + 1, ..request.clone() });
             if self.peer(member).is_none() && term > 0 {
-                self.raw.raft.msgs.push(Message { to: member.0, term, ..request.clone() });
+                let context = FOR_PRESENT_TERM.into();
+                self.raw.raft.msgs.push(Message { to: member.0, term, context, ..request.clone() });
             }
+            self.raw.raft.msgs.push(Message { to: member.0, term: term + 1, ..request.clone() });
         }
     }
 
@@ -303,6 +305,9 @@ impl Consensus {
         }
 
         let waiting = self.helped_by(&message).filter(|helped| self.must_wait(*helped));
+        if waiting.is_none() && self.invites_to_closed_term(&message) {
+            return self.campaign_after_closed_terms();
+        }
         match (waiting, &mut self.log_comparison) {
             // A leader repeats its messages.
             (Some(Helped::Leader { .. }), _) => {}

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use kvorum_api::{MemberId, Term};
+use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Consensus;
@@ -20,6 +21,9 @@ const SKIPPED_TERMS: Range<u64> = 1_000..100_000;
 
 /// Anybody can send messages, so the number of remembered senders has a limit.
 const SENDERS_MAX: usize = 256;
+
+/// The `context` of a request for a pre-vote in its sender's present term, instead of the next one. etcd ignores it.
+pub(super) const FOR_PRESENT_TERM: &[u8] = b"PresentTerm";
 
 /// What this member knows about the terms in which it may have voted before its start.
 #[derive(Default)]
@@ -85,6 +89,22 @@ impl Consensus {
         term < self.term() || self.lost_votes().is_some_and(|votes| term <= votes.last_known_term(&self.named_voters()))
     }
 
+    /// Whether the message would help this member to campaign in a term that it may have won before its start.
+    pub(super) fn invites_to_closed_term(&self, message: &Message) -> bool {
+        message.msg_type == MessageType::MsgRequestPreVoteResponse
+            && !message.reject
+            && self.raw.raft.state == StateRole::PreCandidate
+            && !self.has_skipped_terms()
+            && self.is_closed_for_votes(self.term().next())
+    }
+
+    /// Enters the last term that is closed for votes, and repeats the campaign at the next tick.
+    pub(super) fn campaign_after_closed_terms(&mut self) {
+        let Some(term) = self.lost_votes().map(|votes| votes.last_known_term(&self.named_voters())) else { return };
+        self.enter_term(term);
+        self.raw.raft.election_elapsed = self.election_timeout_ticks;
+    }
+
     /// Passes raft a message that arrives while this member has a leader. Only a transfer of the leadership can then
     /// make this member vote.
     pub(super) fn step_beside_leader(&mut self, mut message: Message) {
@@ -121,9 +141,8 @@ impl Consensus {
 /// The last term in which the sender of the message can have voted or campaigned.
 pub(super) fn term_of_sender(message: &Message) -> Term {
     match message.msg_type {
-        // A pre-vote is about a term in which neither its sender nor a member that grants it has voted.
-        MessageType::MsgRequestPreVote => Term(message.term - 1),
-        MessageType::MsgRequestPreVoteResponse if !message.reject => Term(message.term - 1),
+        MessageType::MsgRequestPreVote if message.context != FOR_PRESENT_TERM => Term(message.term - 1),
+        // A member that grants a pre-vote may be in that term already, if it has voted for the recipient there.
         _ => Term(message.term),
     }
 }

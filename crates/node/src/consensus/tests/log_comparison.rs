@@ -313,14 +313,53 @@ fn the_comparison_ends_without_an_append_if_the_leader_has_no_further_entry() {
     }
 }
 
+/// Raft also grants a pre-vote to the member that it has already voted for in that term.
 #[test]
-fn a_voter_that_grants_a_pre_vote_may_have_voted_in_the_term_before() {
+fn a_voter_that_grants_a_pre_vote_may_have_voted_in_its_term() {
     let mut member = restarted_member(&[1, 2, 3], &[]);
-    let grant = message(raftpb::MessageType::MsgPreVoteResp, 3, 4, etcd());
+    let grant = message(raftpb::MessageType::MsgPreVoteResp, 3, 3, etcd());
     for message in [pre_vote(1, 9, etcd()), grant, vote_request(1, 3)] {
         member.handle_message(message).expect("a valid message");
     }
     assert_eq!(member.vote(), None);
+}
+
+/// The term in which the member first votes for itself, if the others' first answers grant it a pre-vote for `granted`.
+fn term_of_first_campaign(granted: u64) -> Term {
+    let mut member = restarted_member(&[1, 2, 3], &[]);
+    (0..25).for_each(|_| member.tick());
+    let mut term = granted;
+    while member.vote().is_none() {
+        for voter in [1, 3] {
+            let grant = message(raftpb::MessageType::MsgPreVoteResp, voter, term, etcd());
+            member.handle_message(grant).expect("a valid message");
+        }
+        member.tick();
+        term = member.term().0 + 1;
+    }
+    member.term()
+}
+
+#[test]
+fn a_member_does_not_campaign_in_a_term_that_it_may_have_won_before() {
+    assert_eq!(term_of_first_campaign(3), Term(4));
+    assert_eq!(term_of_first_campaign(2), Term(3));
+}
+
+#[test]
+fn a_members_first_question_reveals_its_term() {
+    let mut asker = restarted_member(&[1, 2, 3], &[]);
+    asker.enter_term(Term(3));
+    asker.tick();
+    settle(&mut asker);
+    let question = asker.take_messages().into_iter().next().expect("a question");
+
+    let mut member = restarted_member(&[1, 2, 3], &[]);
+    let question = raftpb::Message { from: Some(3), to: Some(2), ..question };
+    for message in [question, pre_vote(1, 9, etcd()), vote_request(1, 3)] {
+        member.handle_message(message).expect("a valid message");
+    }
+    assert_eq!((member.term(), member.vote()), (Term(3), None));
 }
 
 #[test]
