@@ -509,14 +509,18 @@ impl Generation {
         }
     }
 
-    /// Converts an error of LMDB. If LMDB has met an invalid page, that counts as damage.
+    /// Converts an error of LMDB. If LMDB has met an invalid page, or a tree deeper than any that it builds, that counts
+    /// as damage. Damage can cause most of its other errors too, so these start a scrub.
     fn error(&self, operation: &str, error: heed::Error) -> BackendError {
         match error {
-            heed::Error::Mdb(MdbError::Corrupted | MdbError::PageNotFound) => {
-                self.damaged(Flaw::Unreadable(error.to_string()))
+            heed::Error::Mdb(MdbError::Corrupted | MdbError::PageNotFound | MdbError::CursorFull) => {
+                return self.damaged(Flaw::Unreadable(error.to_string()));
             }
-            _ => backend_error(operation, self.directory(), error),
+            heed::Error::Mdb(MdbError::MapFull | MdbError::ReadersFull) => {}
+            heed::Error::Mdb(_) => _ = self.suspect_loss(),
+            _ => {}
         }
+        backend_error(operation, self.directory(), error)
     }
 }
 

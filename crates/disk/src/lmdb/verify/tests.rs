@@ -348,6 +348,26 @@ fn no_write_follows_a_damaged_branch_key_to_the_wrong_leaf() {
     }
 }
 
+/// A branch page that claims more children than it has may lead back to itself.
+#[test]
+fn a_read_that_goes_round_in_the_tree_is_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let directory = folder.path().join("backend");
+    let backend = LmdbBackend::open(&directory, UNSYNCED).unwrap();
+    commit(&backend, (1..100).map(|main| append(main, &[b'v'; 200])).collect());
+
+    // Byte 10 of a page holds its kind, and byte 16 the offset of its first child's number.
+    let path = directory.join(DATA_FILE);
+    let bytes = std::fs::read(&path).unwrap();
+    let (number, page) = bytes.chunks(BLOCK_BYTES).enumerate().find(|(_, page)| page[10] == 1).unwrap();
+    let at = number * BLOCK_BYTES + usize::from(u16::from_le_bytes([page[16], page[17]]));
+    File::options().write(true).open(&path).unwrap().write_all_at(&page[..4], at as u64).unwrap();
+
+    let key = Revision::new(1, 0).to_key();
+    let read = backend.read(&mut |transaction| transaction.fetch(Bucket::Key, &key, &mut |_| {}).map(drop));
+    assert!(read.is_err() && backend.generation().damage().is_some(), "{read:?}");
+}
+
 /// The write would take the damaged record out of the totals, and leave a file that looks intact.
 #[test]
 fn no_write_removes_a_record_whose_damaged_key_is_that_of_another() {
