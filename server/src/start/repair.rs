@@ -75,6 +75,12 @@ pub fn discard_database(config: &Config, damage: &StartError) -> Result<bool, St
     if wal::first_index(&RealFileSystem, &files.places.wal).is_ok_and(|first| first > LogIndex(0)) {
         return Ok(false);
     }
+
+    // Without a database, nothing but the files `log-id` shows that this is the database's log.
+    let log = kvorum_disk::inspect(&files.places, LogIndex::MAX).ok().filter(|_| log_id::check(&files.places).is_ok());
+    if log.is_none_or(|log| stored_log::judge(config, log, &Restored::default(), false).is_err()) {
+        return Ok(false);
+    }
     if !replay::can_rebuild(config) {
         tracing::warn!(
             record = %replay::path(config).display(),
@@ -85,11 +91,6 @@ pub fn discard_database(config: &Config, damage: &StartError) -> Result<bool, St
         return Ok(false);
     }
 
-    // Without a database, nothing but the files `log-id` shows that this is the database's log.
-    let log = kvorum_disk::inspect(&files.places, LogIndex::MAX).ok().filter(|_| log_id::check(&files.places).is_ok());
-    if log.is_none_or(|log| stored_log::judge(config, log, &Restored::default(), false).is_err()) {
-        return Ok(false);
-    }
     let local = files.look(Remains::Files(Origin::default())).map_err(StartError::of)?;
     if let Err(reason) = repair::check_disk(&local, std::iter::empty()) {
         tracing::warn!(%reason, "the damaged database is not rebuilt from the log");
