@@ -6,7 +6,8 @@
 //!   [`quota_alarm`], `quota_recheck` and [`quota_recovery`] handle the NOSPACE alarm. [`database_copies`] streams the
 //!   database.
 //! - [`housekeeping`] publishes the member, and runs periodic checks, most of them only on the leader.
-//!   [`required_auth`] enables authentication before the first client is served.
+//!   [`required_auth`] enables authentication before the first client is served. Before that, `replay_check` compares
+//!   the data of a new member with a peer's.
 //! - [`peer_bridge`] connects raft with the transport to other members. [`outgoing`] keeps raft's messages in order,
 //!   [`snapshot_transfer`] sends and installs databases, and [`unreachable`](mod@unreachable) lists the members without
 //!   a connection.
@@ -61,6 +62,7 @@ pub mod quota_alarm;
 mod quota_recheck;
 pub mod quota_recovery;
 pub mod repair;
+mod replay_check;
 pub mod reports;
 pub mod required_auth;
 pub mod shared_job;

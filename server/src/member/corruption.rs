@@ -46,6 +46,8 @@ pub trait View {
     fn peers(&self) -> Vec<Member>;
     /// The hashes computed by finished compactions, in ascending order of revision.
     fn finished_hashes(&self) -> Vec<FinishedHash>;
+    /// The current revision of this member's store.
+    fn revision(&self) -> i64;
     /// The hash of this member's data up to `revision`; 0 means the current revision.
     fn own_hash(&self, revision: i64) -> impl Future<Output = Result<HashKv, String>>;
     fn peer_hash(
@@ -163,22 +165,45 @@ pub async fn is_confirmed_by_peer<V: View>(view: &V) -> bool {
     hashes.any(|peer| peer.hash == own.hash && peer.compact_revision == own.compact_revision)
 }
 
-/// Whether another member provably has other keys or revisions than this one, and none has the same.
-pub async fn is_contradicted_by_peers<V: View>(view: &V) -> bool {
-    let Some(own) = view.own_hash(0).await.ok().filter(|own| own.is_comparable) else { return false };
-    let answers = ask_all(view, HashKvQuestion::at(own.hash_revision), &BTreeSet::new()).await;
-    let answered: Vec<PeerHash> = answers.into_iter().filter_map(|answer| answer.result.ok()).collect();
-    let comparable = answered.iter().filter(|peer| peer.compact_revision == own.compact_revision);
-    let hashes: Vec<u32> = comparable.map(|peer| peer.hash).collect();
-    if !hashes.is_empty() && !hashes.contains(&own.hash) {
-        return true;
+/// Whether this member has the same keys and revisions as its peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Comparison {
+    /// At least one peer has the same.
+    Equal,
+    /// At least one peer provably has others, and none has the same.
+    Different,
+    Unknown,
+}
+
+/// Compares this member's data with those of its peers, except those that are `left_out`.
+///
+/// The peers hash up to their own newest revision, not up to this member's. A member that has missed a write has a
+/// lower revision, which they may have compacted.
+pub async fn compare_with_peers<V: View>(view: &V, left_out: &BTreeSet<MemberId>) -> Comparison {
+    let Ok(before) = view.own_hash(0).await else { return Comparison::Unknown };
+    let answers = ask_all(view, HashKvQuestion::at(0), left_out).await;
+    if view.linearize().await.is_err() {
+        return Comparison::Unknown;
     }
 
-    // The hashes end at this member's revision, so they miss a last write that only the peers have made.
-    let Some(reached) = answered.iter().map(|peer| peer.revision).min() else { return false };
-    reached > own.revision
-        && view.linearize().await.is_ok()
-        && view.own_hash(0).await.is_ok_and(|now| now.revision < reached)
+    // A peer with a lower revision lags, or lacks a write that only this member has made.
+    let peers = answers.into_iter().filter_map(|answer| answer.result.ok());
+    let mut outcome = Comparison::Unknown;
+    for peer in peers.filter(|peer| peer.revision >= before.revision) {
+        if view.revision() < peer.revision {
+            outcome = Comparison::Different;
+            continue;
+        }
+
+        let own = if peer.revision == before.revision { Ok(before) } else { view.own_hash(peer.revision).await };
+        match own {
+            Ok(own) if own.compact_revision != peer.compact_revision => {}
+            Ok(own) if own.hash == peer.hash || !own.is_comparable => return Comparison::Equal,
+            Ok(_) => outcome = Comparison::Different,
+            Err(_) => {}
+        }
+    }
+    outcome
 }
 
 /// The leader's periodic corruption checks.

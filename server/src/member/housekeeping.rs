@@ -20,6 +20,7 @@ use crate::member::peer_bridge::PeerBridge;
 use crate::member::quota_recheck;
 use crate::member::quota_recovery;
 use crate::member::repair::{self, RepairFiles};
+use crate::member::replay_check;
 use crate::member::required_auth::RequiredAuth;
 
 use kvorum_base::repeats::RepeatLimit;
@@ -81,7 +82,7 @@ impl Housekeeping {
                     serve();
                 }
             }
-            repair::become_voter(&self.core, &self.dialer, &self.repair_files).await;
+            repair::become_voter(&self.core, &self.dialer).await;
         };
 
         let versions = async { tokio::join!(self.watch_versions(), self.watch_downgrades()) };
@@ -135,21 +136,7 @@ impl Housekeeping {
     async fn publish(&self) {
         let failures = RepeatLimit::per_minute(1);
         loop {
-            let published = if self.is_published() {
-                tokio::select! {
-                    caught_up = self.core.linearize() => caught_up,
-                    never = self.propose_when_log_is_unverified() => match never {},
-                }
-            } else {
-                // The proposal gets no reply if its entry arrives inside a database snapshot, so also watch the member
-                // list.
-                tokio::select! {
-                    proposed = self.core.propose(self.attributes.clone()) => proposed.map(drop),
-                    () = self.become_published() => Ok(()),
-                }
-            };
-
-            match published {
+            match self.try_to_publish().await {
                 Ok(()) => {
                     return tracing::info!(
                         local_member_id = %kvorum_base::ids::to_hex(self.core.config.member_id),
@@ -176,6 +163,25 @@ impl Housekeeping {
                     tokio::time::sleep(CONNECTED_CHECK).await;
                 }
             }
+        }
+    }
+
+    async fn try_to_publish(&self) -> Result<(), EtcdError> {
+        if self.is_published() {
+            return tokio::select! {
+                caught_up = self.core.linearize() => caught_up,
+                never = self.propose_when_log_is_unverified() => match never {},
+            };
+        }
+        if replay_check::is_new(&self.core) {
+            self.core.linearize().await?;
+            replay_check::wait_for_confirmation(&self.core, &self.dialer, &self.repair_files.places.member).await;
+        }
+
+        // The proposal gets no reply if its entry arrives inside a database snapshot, so also watch the member list.
+        tokio::select! {
+            proposed = self.core.propose(self.attributes.clone()) => proposed.map(drop),
+            () = self.become_published() => Ok(()),
         }
     }
 

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kvorum_base::repeats::RepeatLimit;
@@ -23,15 +22,9 @@ use kvorum_peer::{Dialer, PeerTransport, survey};
 use kvorum_store::Member;
 
 use crate::member::core::Core;
-use crate::member::corruption::{CoreView, is_contradicted_by_peers};
-use crate::member::data_loss;
 
 /// The name of the file in the data directory that holds the [`Note`].
 const NOTE: &str = "repair";
-
-const REPLAYED_DIFFERENTLY: &str = "the repair has failed: this member got other data from the leader's log than the \
-    other members have. Finish the migration or upgrade of the others, and then run `kvorumctl member replace` for \
-    this member";
 
 /// The pause between two rounds of questions to the other members.
 pub const ROUND_INTERVAL: Duration = Duration::from_millis(250);
@@ -128,7 +121,7 @@ async fn check_stop(core: &Core, dialer: &Dialer, files: &RepairFiles) -> anyhow
 }
 
 /// If a repair has added this member as a learner, proposes its promotion once it has caught up, until it votes.
-pub async fn become_voter(core: &Arc<Core>, dialer: &Dialer, files: &RepairFiles) {
+pub async fn become_voter(core: &Core, dialer: &Dialer) {
     let own = core.config.member_id;
     let is_voter = || core.reader.members().voters().any(|voter| voter.id == own);
     if !repair::promotes_itself(own) || is_voter() {
@@ -137,31 +130,23 @@ pub async fn become_voter(core: &Arc<Core>, dialer: &Dialer, files: &RepairFiles
 
     let lines = RepeatLimit::per_minute(1);
     let mut pauses = Pauses::default();
-    let mut is_compared = false;
     while !is_voter() {
         // After a linearizable read, this member has applied everything that was committed a moment ago.
         let is_fit = core.lifecycle.is_ready() && core.linearize().await.is_ok() && core.lifecycle.damage().is_none();
-        if is_fit && !is_voter() {
-            let (cluster, survey) = ask_others(core, dialer).await;
-            // etcd and earlier releases may have sent their whole log, which this version need not apply as they did.
-            if is_compared || survey.are_all_kvorum(cluster.cluster_id) {
-                if let Err(reason) = propose_promotion(core, dialer, &survey).await {
-                    lines.report(|_| tracing::warn!(%reason, "this repaired member waits for its promotion"));
-                }
-            } else if is_contradicted_by_peers(&CoreView::new(core, dialer, core.config.request_timeout)).await {
-                data_loss::refuse_later_starts(&files.places.member, REPLAYED_DIFFERENTLY);
-                return core.fail(REPLAYED_DIFFERENTLY.to_owned());
-            } else {
-                is_compared = true;
-            }
+        if is_fit
+            && !is_voter()
+            && let Err(reason) = propose_promotion(core, dialer).await
+        {
+            lines.report(|_| tracing::warn!(%reason, "this repaired member waits for its promotion to a voter"));
         }
         pauses.sleep().await;
     }
     tracing::info!("the repair of this member is complete; it votes again");
 }
 
-async fn propose_promotion(core: &Core, dialer: &Dialer, survey: &Survey) -> anyhow::Result<()> {
-    let proposal = repair::promotion(core.config.cluster_id, core.config.member_id, survey)?;
+async fn propose_promotion(core: &Core, dialer: &Dialer) -> anyhow::Result<()> {
+    let (cluster, survey) = ask_others(core, dialer).await;
+    let proposal = repair::promotion(cluster.cluster_id, core.config.member_id, &survey)?;
     Ok(survey::propose(dialer, &proposal).await?)
 }
 
@@ -192,7 +177,7 @@ pub fn ask_all(core: &Core, transport: &PeerTransport) -> Option<(PeerMembers, S
 }
 
 /// Returns this member's own list, and the answers of the other members in it.
-async fn ask_others(core: &Core, dialer: &Dialer) -> (PeerMembers, Survey) {
+pub async fn ask_others(core: &Core, dialer: &Dialer) -> (PeerMembers, Survey) {
     let members: Vec<_> = core.reader.members().members.values().cloned().collect();
     let others = members.iter().filter(|member| member.id != core.config.member_id);
     let survey = survey::ask(dialer, &others.flat_map(|member| member.peer_urls.clone()).collect()).await;

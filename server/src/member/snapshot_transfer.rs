@@ -180,6 +180,7 @@ impl Snapshots {
         let record = file.save(&self.directory, members)?;
         let append = record.record(log).map_err(Fatal::Log)?;
         core.backend.record_size(self.backend.generation().sizes());
+        core.backend.record_received_database();
         drop(no_commit);
 
         tracing::info!(snapshot_index = index.0, revision = core.reader.revision(), "applied snapshot");

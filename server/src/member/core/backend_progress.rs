@@ -47,6 +47,8 @@ pub struct BackendProgress {
     snapshot_log_bytes: AtomicU64,
     /// The next commit must be followed by a snapshot.
     snapshot_forced: AtomicBool,
+    /// Whether the leader's database has replaced this member's since the start.
+    has_received_database: AtomicBool,
     compactions_scheduled: AtomicU64,
     compactions_finished: AtomicU64,
     /// Wakes the compaction thread.
@@ -77,6 +79,14 @@ impl BackendProgress {
         self.file_bytes.store(sizes.file_bytes, Ordering::Relaxed);
         self.total_bytes.store(sizes.total_bytes, Ordering::Relaxed);
         self.in_use_bytes.store(sizes.in_use_bytes, Ordering::Relaxed);
+    }
+
+    pub fn record_received_database(&self) {
+        self.has_received_database.store(true, Ordering::Relaxed);
+    }
+
+    pub fn has_received_database(&self) -> bool {
+        self.has_received_database.load(Ordering::Relaxed)
     }
 
     /// Updates the size of the backlog: the applied changes that no commit includes yet.

@@ -39,6 +39,10 @@ impl View for &Fake {
         self.finished.clone()
     }
 
+    fn revision(&self) -> i64 {
+        self.own.borrow()[0].revision
+    }
+
     async fn own_hash(&self, _: i64) -> Result<HashKv, String> {
         Ok(next(&self.own))
     }
@@ -88,16 +92,20 @@ fn fake(own: &[HashKv], peers: &[&[PeerAnswer]]) -> Fake {
 }
 
 #[test]
-fn a_repaired_member_is_contradicted_only_if_no_peer_agrees() {
-    for (first, second, is_contradicted) in [
-        (peer(8, 3, 10), peer(8, 3, 10), true),
-        (peer(8, 3, 10), silent(), true),
-        (peer(8, 3, 10), peer(7, 3, 10), false),
-        (peer(8, 4, 10), silent(), false),
-        (peer(7, 3, 11), peer(7, 3, 11), true),
+fn a_new_member_needs_one_peer_with_the_same_data() {
+    use Comparison::{Different, Equal, Unknown};
+    for (first, second, expected) in [
+        (peer(8, 3, 10), peer(8, 3, 10), Different),
+        (peer(8, 3, 10), silent(), Different),
+        (peer(8, 3, 10), peer(7, 3, 10), Equal),
+        (peer(8, 4, 10), silent(), Unknown),
+        (peer(7, 3, 11), peer(7, 3, 11), Different),
+        (peer(8, 11, 11), silent(), Different),
+        (peer(7, 3, 9), silent(), Unknown),
+        (silent(), silent(), Unknown),
     ] {
         let member = fake(&[own(7, 3, 10)], &[&[first], &[second]]);
-        assert_eq!(wait(is_contradicted_by_peers(&&member)), is_contradicted);
+        assert_eq!(wait(compare_with_peers(&&member, &BTreeSet::new())), expected);
     }
 }
 

@@ -53,6 +53,10 @@ impl View for CoreView {
         self.core.reader.finished_hashes()
     }
 
+    fn revision(&self) -> i64 {
+        self.core.reader.revision()
+    }
+
     async fn own_hash(&self, revision: i64) -> Result<HashKv, String> {
         if let Some(text) = self.core.damage_text() {
             return Err(text.to_owned());

@@ -602,7 +602,7 @@ fn a_missing_database_is_rebuilt_only_with_the_flags_that_applied_the_log() {
 
 /// The databases of etcd are edited, so that they differ from what their log gives in a replay.
 #[test]
-fn a_member_whose_replay_of_etcds_log_gives_other_data_is_not_promoted() {
+fn a_member_whose_replay_of_etcds_log_gives_other_data_never_serves() {
     run(async {
         let Some(mut cluster) = cluster_with_etcd().await else { return };
         cluster.members[1].client().put("account", VALUE).await;
@@ -623,10 +623,11 @@ fn a_member_whose_replay_of_etcds_log_gives_other_data_is_not_promoted() {
         for member in &mut cluster.members {
             member.launch().expect("it starts");
         }
-        cluster.members[0].until_logged("the repair has failed").await;
+        cluster.members[0].until_logged("got other data from the leader's log").await;
         let request = pb::MemberListRequest { linearizable: false };
         let list = Client::new(cluster.members[1].url()).cluster().member_list(request).await.expect("a member list");
-        assert_eq!(list.into_inner().members.iter().filter(|member| member.is_learner).count(), 1);
+        let members = list.into_inner().members;
+        assert_eq!(members.iter().filter(|member| member.is_learner && member.name.is_empty()).count(), 1);
     });
 }
 
