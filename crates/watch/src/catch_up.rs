@@ -344,8 +344,8 @@ impl CatchUp {
                 EventRef { event, previous }
             }));
 
-            if !state.append_from_history(watcher, &events) {
-                state.park(watcher, group, window.batches[deliveries[0].batch as usize].revision);
+            if let Some(revision) = state.append_from_history(watcher, &events) {
+                state.park(watcher, group, revision);
             }
         }
     }

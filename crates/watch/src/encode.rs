@@ -154,11 +154,16 @@ impl ResponseShape<'_> {
 /// How many of the leading events go into the next response. A response has at least one whole revision, and further
 /// whole revisions as long as it stays within [`RESPONSE_BYTES_MAX`].
 pub(super) fn response_events(shape: ResponseShape<'_>, events: &[EventRef<'_>]) -> usize {
-    let mut length = shape.header_field.length + shape.watch_id_field().length;
+    events_within(RESPONSE_BYTES_MAX - shape.header_field.length - shape.watch_id_field().length, events)
+}
+
+/// How many of the leading events fit into `bytes_max`, in whole revisions. The first revision always fits.
+pub(super) fn events_within(bytes_max: usize, events: &[EventRef<'_>]) -> usize {
+    let mut length = 0;
     let mut count = 0;
     for revision in events.chunk_by(|left, right| left.event.revision.main == right.event.revision.main) {
         length += revision.iter().map(EventRef::field_length).sum::<usize>();
-        if count > 0 && length > RESPONSE_BYTES_MAX {
+        if count > 0 && length > bytes_max {
             break;
         }
         count += revision.len();
@@ -219,7 +224,7 @@ pub(super) struct LargeResponse {
 }
 
 /// The encoded events of one fragment of a `LargeResponse`.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Fragment {
     pieces: Vec<Bytes>,
     tail: Vec<u8>,
@@ -269,8 +274,19 @@ impl LargeResponse {
         last.events += 1;
     }
 
+    /// Whether the same events would be divided into the same fragments in both responses.
+    pub(super) fn is_divided_like(&self, other: &Self) -> bool {
+        self.fragment_bytes == other.fragment_bytes
+            && (self.fragment_bytes == usize::MAX || self.base.len() == other.base.len())
+    }
+
+    /// Takes over the events of a response that [is divided alike](Self::is_divided_like), without copying them.
+    pub(super) fn share_events_of(&mut self, other: &Self) {
+        self.fragments.clone_from(&other.fragments);
+    }
+
     /// Appends the response to the outbox, in fragments if necessary. Returns the number of events.
-    pub(super) fn append_to(self, outbox: &OutboxHandle) -> usize {
+    pub(super) fn append_to(&self, outbox: &OutboxHandle) -> usize {
         let length =
             |fragments: &[Fragment]| self.base.len() + fragments.iter().map(|fragment| fragment.length).sum::<usize>();
         let events = |fragments: &[Fragment]| fragments.iter().map(|fragment| fragment.events).sum();

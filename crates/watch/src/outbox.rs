@@ -23,6 +23,9 @@ use std::sync::Arc;
 /// Encoded values of this size or more are queued by reference instead of being copied into the outbox's buffer.
 pub(super) const SHARE_BYTES_MIN: usize = 16 * 1024;
 
+/// The same size within a response that alone fills an outbox, because every watcher may have such a response queued.
+const SHARE_BYTES_MIN_IF_LONG: usize = 512;
+
 /// The most bytes that a connection takes from an outbox at once. If the outbox is full, a compaction waits for its
 /// watchers only while the connection keeps taking bytes. Small portions keep a client that slowly reads one huge
 /// response from appearing stalled.
@@ -140,7 +143,7 @@ impl OutboxState {
             long if long.len() > TAKEN_BYTES_MAX => {
                 Chunk { bytes: long.split_to(TAKEN_BYTES_MAX), messages: 0, events: 0, ends_message: false }
             }
-            _ => self.chunks.pop_front()?,
+            _ => self.pop_joined()?,
         };
 
         self.bytes -= chunk.bytes.len();
@@ -164,6 +167,28 @@ impl OutboxState {
             }
         }
         Some(chunk.bytes)
+    }
+
+    /// Takes the first chunk. If it is a small piece of a message, the next small pieces are copied to its end, because
+    /// the connection sends every chunk as a frame of its own.
+    fn pop_joined(&mut self) -> Option<Chunk> {
+        let is_small = |chunk: &Chunk| chunk.bytes.len() < SHARE_BYTES_MIN;
+        let mut joined = self.chunks.pop_front()?;
+        if joined.ends_message || !is_small(&joined) || !self.chunks.front().is_some_and(is_small) {
+            return Some(joined);
+        }
+
+        let chunk_bytes = self.shared.limits.chunk_bytes;
+        let mut bytes = Vec::with_capacity(chunk_bytes + SHARE_BYTES_MIN);
+        bytes.extend_from_slice(&joined.bytes);
+        while !joined.ends_message && bytes.len() < chunk_bytes && self.chunks.front().is_some_and(is_small) {
+            let next = self.chunks.pop_front()?;
+            bytes.extend_from_slice(&next.bytes);
+            joined.messages += next.messages;
+            joined.events += next.events;
+            joined.ends_message = next.ends_message;
+        }
+        Some(Chunk { bytes: bytes.into(), ..joined })
     }
 
     /// Drops everything queued, and updates the counters.
@@ -231,6 +256,13 @@ impl OutboxHandle {
         self.state.borrow().is_full()
     }
 
+    /// How many bytes still fit if the thread is at its limit; `None` if it is not.
+    pub(super) fn scarce_room(&self) -> Option<usize> {
+        let OutboxState { shared, bytes, .. } = &*self.state.borrow();
+        let is_scarce = shared.thread_bytes.get() >= shared.limits.thread_bytes;
+        is_scarce.then(|| shared.limits.outbox_bytes_floor.saturating_sub(*bytes))
+    }
+
     pub(super) fn client(&self) -> Option<SocketAddr> {
         self.state.borrow().client
     }
@@ -269,7 +301,9 @@ impl OutboxHandle {
             state.tail.reserve(total);
         }
         state.tail.put_slice(&head(length));
-        let mut writer = FrameWriter { state: &mut state, written: HEAD_BYTES };
+        let is_long = total > state.shared.limits.outbox_bytes;
+        let share_bytes_min = if is_long { SHARE_BYTES_MIN_IF_LONG } else { SHARE_BYTES_MIN };
+        let mut writer = FrameWriter { state: &mut state, written: HEAD_BYTES, share_bytes_min };
         write(&mut writer);
         assert_eq!(writer.written, total, "a frame must have the announced length");
 
@@ -302,6 +336,7 @@ impl OutboxHandle {
 pub(super) struct FrameWriter<'a> {
     state: &'a mut OutboxState,
     written: usize,
+    share_bytes_min: usize,
 }
 
 /// A destination for the encoded bytes of a message.
@@ -311,9 +346,13 @@ pub(super) trait Sink {
     /// Appends `bytes` by reference, without copying them.
     fn put_piece(&mut self, bytes: Bytes);
 
+    fn share_bytes_min(&self) -> usize {
+        SHARE_BYTES_MIN
+    }
+
     /// Appends an encoded `KeyValue`: by reference if it is large, and otherwise as a copy.
     fn put_shared(&mut self, bytes: &KvBytes) {
-        if bytes.len() < SHARE_BYTES_MIN {
+        if bytes.len() < self.share_bytes_min() {
             self.put(bytes)
         } else {
             self.put_piece(Bytes::from_owner(Arc::clone(bytes)))
@@ -331,6 +370,10 @@ impl Sink for FrameWriter<'_> {
         self.state.close_tail(false);
         self.written += bytes.len();
         self.state.chunks.push_back(Chunk { bytes, messages: 0, events: 0, ends_message: false });
+    }
+
+    fn share_bytes_min(&self) -> usize {
+        self.share_bytes_min
     }
 }
 

@@ -19,8 +19,8 @@ use slab::Slab;
 
 use super::catch_up::CatchUpSignal;
 use super::encode::{
-    EventRef, LargeResponse, ResponseShape, SmallBuffer, append_control, append_events, header, header_field,
-    response_events,
+    EventRef, LargeResponse, ResponseShape, SmallBuffer, append_control, append_events, events_within, header,
+    header_field, response_events,
 };
 use super::outbox::OutboxHandle;
 use super::pin::PinnedHistory;
@@ -756,14 +756,17 @@ impl HubState {
         }
     }
 
-    /// Appends events from history for one watcher, in as few responses as their size allows. Returns false, and
-    /// appends nothing, if the watcher's outbox is full.
-    pub(super) fn append_from_history(&mut self, watcher: u32, mut events: &[EventRef<'_>]) -> bool {
+    /// Appends events from history for one watcher, in as few responses as their size allows. Returns the revision from
+    /// which on the events did not fit into the watcher's outbox.
+    pub(super) fn append_from_history(&mut self, watcher: u32, events: &[EventRef<'_>]) -> Option<i64> {
         let watcher = &mut self.watchers[watcher as usize];
         let stream = &self.streams[watcher.stream];
+        let first_revision = |events: &[EventRef<'_>]| events.first().map(|first| first.event.revision.main);
         if stream.outbox.is_full() {
-            return false;
+            return first_revision(events);
         }
+        let fitting = stream.outbox.scarce_room().map_or(events.len(), |room| events_within(room, events));
+        let (mut events, left) = events.split_at(fitting);
 
         self.queue.counters.add_events(events.len() as u64);
         let field = header_field(&*self.header, self.delivered);
@@ -776,7 +779,7 @@ impl HubState {
             append_events(&stream.outbox, shape, response);
             events = rest;
         }
-        true
+        first_revision(left)
     }
 
     /// Whether a watcher is still in a group whose history is being delivered. No watcher joins such a group, so a
@@ -797,7 +800,7 @@ impl HubState {
     }
 
     /// Appends a finished large response, even if the watcher's outbox has become full since [`Self::begin_large`].
-    pub(super) fn append_large(&mut self, watcher: u32, response: LargeResponse) {
+    pub(super) fn append_large(&mut self, watcher: u32, response: &LargeResponse) {
         let watcher = &mut self.watchers[watcher as usize];
         if let Some(due) = &mut watcher.progress_due {
             *due = false;

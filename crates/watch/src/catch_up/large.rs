@@ -22,6 +22,19 @@ const MATCHED_EVENTS_MAX: usize = 64;
 /// How many events are encoded in one step. Their previous values are fetched with one read.
 const ENCODED_EVENTS_MAX: usize = 1024;
 
+/// How many different responses are kept, so that further watchers of the same events can share them.
+const SHARED_RESPONSES_MAX: usize = 8;
+
+/// How many encoded events take about as long as sharing a response.
+const SHARING_COST_EVENTS: usize = 1024;
+
+/// A complete response, and which events it has.
+struct Encoded {
+    runs: Vec<Range<usize>>,
+    has_previous: bool,
+    response: LargeResponse,
+}
+
 /// Counts processed events, and yields to the thread's other tasks after every `events_per_turn` of them.
 struct YieldBudget {
     events_per_turn: usize,
@@ -51,6 +64,7 @@ pub(super) async fn deliver(
     batch: &EventBatch,
 ) -> Result<(), HistoryFailure> {
     let mut budget = YieldBudget::new(inner);
+    let mut recent: Vec<Encoded> = Vec::new();
     for (watcher, runs) in match_events(inner, group, batch, &mut budget).await {
         let (mut response, wants_previous) = {
             let mut state = inner.state.borrow_mut();
@@ -64,7 +78,14 @@ pub(super) async fn deliver(
             (response, state.wants_previous(watcher))
         };
 
-        let mut events = runs.into_iter().flat_map(|run| &batch.events[run]).peekable();
+        let is_same = |earlier: &&Encoded| {
+            (&earlier.runs, earlier.has_previous) == (&runs, wants_previous)
+                && earlier.response.is_divided_like(&response)
+        };
+        let earlier = recent.iter().find(is_same);
+        let is_shared = earlier.inspect(|earlier| response.share_events_of(&earlier.response)).is_some();
+
+        let mut events = runs.iter().filter(|_| !is_shared).flat_map(|run| &batch.events[run.clone()]).peekable();
         while events.peek().is_some() && inner.state.borrow().is_in_group(watcher, group) {
             let part: Vec<&Event> = events.by_ref().take(ENCODED_EVENTS_MAX.min(budget.events_per_turn)).collect();
             encode(&part, wants_previous.then_some(history), &mut response).await?;
@@ -73,12 +94,18 @@ pub(super) async fn deliver(
             }
             budget.spend(part.len()).await;
         }
+        budget.spend(if is_shared { SHARING_COST_EVENTS } else { 0 }).await;
 
         // Other tasks ran during the encoding, so the watcher may have been canceled or lost its permission.
         let mut state = inner.state.borrow_mut();
         state.check_permissions();
-        if state.is_in_group(watcher, group) {
-            state.append_large(watcher, response);
+        if !state.is_in_group(watcher, group) {
+            continue;
+        }
+        state.append_large(watcher, &response);
+        if !is_shared {
+            recent.truncate(SHARED_RESPONSES_MAX - 1);
+            recent.insert(0, Encoded { runs, has_previous: wants_previous, response });
         }
     }
     Ok(())

@@ -82,3 +82,50 @@ fn no_response_exceeds_4_mib_unless_one_revision_does() {
         }
     });
 }
+
+async fn watchers_of_all_keys(world: &World, count: usize) -> Vec<Client> {
+    let mut clients: Vec<Client> = (0..count).map(|_| world.client()).collect();
+    for (client, watch_id) in clients.iter_mut().zip(1..) {
+        client.watched(WatchCreateRequest { prev_kv: true, watch_id, ..all_keys() }).await;
+    }
+    clients
+}
+
+#[test]
+fn watchers_do_not_copy_the_values_of_a_long_revision_before_their_clients_read() {
+    run(|| async {
+        let world = World::new(WatchConfig::default());
+        let mut clients = watchers_of_all_keys(&world, 3).await;
+        let names: Vec<String> = (0..2_000).map(|number| format!("{number:04}")).collect();
+        let value = "v".repeat(1_000);
+        world.apply(&names.iter().map(|key| (&key[..], Some(&value[..]))).collect::<Vec<_>>());
+        settle().await;
+
+        let holders = || std::sync::Arc::strong_count(&world.store.lock().unwrap().batches[0].events[0].kv);
+        let before = holders();
+        for client in &mut clients {
+            assert!(client.chunk().await > Some(30_000), "the connection takes many values at once");
+            assert_eq!(client.next().await.events.len(), 2_000);
+        }
+        assert_eq!(before - holders(), 3);
+    });
+}
+
+#[test]
+fn watchers_of_the_same_keys_share_the_response_to_a_large_deletion() {
+    run(|| async {
+        let limits = WatchLimits { deliveries_per_turn: 7, ..WatchLimits::default() };
+        let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
+        let names: Vec<String> = (0..100).map(|number| format!("{number:04}")).collect();
+        world.apply(&names.iter().map(|key| (&key[..], Some("v"))).collect::<Vec<_>>());
+        let mut clients = watchers_of_all_keys(&world, 5).await;
+        world.apply_in_bulk(&names.iter().map(|key| (&key[..], None)).collect::<Vec<_>>());
+
+        for (client, watch_id) in clients.iter_mut().zip(1..) {
+            let response = client.next().await;
+            assert_eq!((response.watch_id, response.events.len()), (watch_id, 100));
+            assert!(response.events.iter().all(|event| event.prev_kv.is_some()));
+        }
+        assert_eq!(world.store.lock().unwrap().lookups, 100);
+    });
+}

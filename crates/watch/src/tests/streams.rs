@@ -84,6 +84,29 @@ fn a_thread_has_one_budget_for_all_its_streams() {
 }
 
 #[test]
+fn the_threads_budget_also_binds_watchers_that_resume() {
+    run(|| async {
+        let limits = WatchLimits { thread_bytes: 20_000, outbox_bytes_floor: 500, ..WatchLimits::default() };
+        let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
+        for _ in 0..200 {
+            world.put("a", &"v".repeat(1_000));
+        }
+        let mut clients: Vec<Client> = (0..10).map(|_| world.client()).collect();
+        for client in &clients {
+            client.watch(WatchCreateRequest { start_revision: 1, ..create("a") });
+        }
+        settle().await;
+
+        let statistics = world.publisher.statistics();
+        assert!((200..220).contains(&statistics.pending_events), "{statistics:?}");
+        for client in clients.iter_mut().rev() {
+            assert!(client.next().await.created);
+            assert_eq!(mod_revisions(&client.events(200).await), (2..=201).collect::<Vec<i64>>());
+        }
+    });
+}
+
+#[test]
 fn requests_are_not_read_while_the_outbox_is_full() {
     run(|| async {
         let world = World::new(small_limits());

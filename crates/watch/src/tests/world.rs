@@ -54,6 +54,8 @@ pub(super) struct Store {
     /// Whether events contain the previous value, or only where it is stored.
     pub(super) previous_known: bool,
     pub(super) reads: usize,
+    /// How many previous values were requested.
+    pub(super) lookups: usize,
     /// How often a read yields before it returns.
     pub(super) read_yields: usize,
     pub(super) broken: bool,
@@ -141,7 +143,8 @@ impl HistorySource for History {
             for _ in 0..yields {
                 tokio::task::yield_now().await;
             }
-            let store = store.lock().unwrap();
+            let mut store = store.lock().unwrap();
+            store.lookups += requests.len();
             let answer = |request: &PreviousRequest| {
                 store.value_before(kvorum_store::event::key_of(&request.kv), request.revision)
             };
