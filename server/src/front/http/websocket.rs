@@ -22,6 +22,8 @@ use kvorum_net::pages::failure;
 use sha1::{Digest, Sha1};
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 
 use super::body::ResponseBody;
@@ -30,6 +32,9 @@ use super::gateway;
 use super::shared_stream::SharedStream;
 use crate::front::transport::PortContent;
 use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
+
+/// An unfinished message is sent as a frame once this much of it is ready.
+const FRAME_BYTES_MIN: usize = 64 * 1024;
 
 /// Appended to the client's key to compute the answer (RFC 6455).
 const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -99,7 +104,7 @@ pub async fn serve(context: &HttpContext, connection: SharedStream, received: By
     let mut output = pin!(response.flat_map(|response| BodyDataStream::new(response.into_body())));
     // Pieces of the request that the call has not read yet. Until it has, no more are read from the client.
     let mut pending: VecDeque<Bytes> = VecDeque::new();
-    let mut line = Vec::new();
+    let mut line = Line::default();
     loop {
         tokio::select! {
             permit = sender.reserve(), if !pending.is_empty() => match permit {
@@ -121,25 +126,51 @@ pub async fn serve(context: &HttpContext, connection: SharedStream, received: By
             }
             data = output.next() => {
                 let Some(Ok(data)) = data else { break };
-                for piece in data.bytes().split_inclusive(|byte| *byte == b'\n') {
-                    line.extend_from_slice(piece);
-                    if line.ends_with(b"\n") {
-                        line.pop();
-                        if socket.send(text(std::mem::take(&mut line))).await.is_err() {
-                            return;
-                        }
+                let bytes = data.bytes();
+                let lines = bytes.split_inclusive(|byte| *byte == b'\n');
+                for piece in lines.flat_map(|line| line.chunks(FRAME_BYTES_MIN)) {
+                    if let Some(frame) = line.add(piece)
+                        && socket.send(frame).await.is_err()
+                    {
+                        return;
                     }
                 }
             }
         }
     }
-    if line.is_empty() || socket.send(text(line)).await.is_ok() {
+    if line.is_empty() || socket.send(line.take_frame(true)).await.is_ok() {
         drop(socket.close(None).await);
     }
 }
 
-fn text(line: Vec<u8>) -> Message {
-    Message::Text(String::from_utf8(line).expect("JSON is text").into())
+/// A line of the gateway's output, which becomes one text message. A long line is sent in several frames, so that it is
+/// never in memory as a whole.
+#[derive(Default)]
+struct Line {
+    unsent: Vec<u8>,
+    has_sent_frame: bool,
+}
+
+impl Line {
+    /// Adds the next piece, which may end with the line's newline. Returns a frame if one is due.
+    fn add(&mut self, piece: &[u8]) -> Option<Message> {
+        let last_piece = piece.strip_suffix(
+            b"
+",
+        );
+        self.unsent.extend_from_slice(last_piece.unwrap_or(piece));
+        let is_due = last_piece.is_some() || self.unsent.len() >= FRAME_BYTES_MIN;
+        is_due.then(|| self.take_frame(last_piece.is_some()))
+    }
+
+    fn take_frame(&mut self, is_final: bool) -> Message {
+        let kind = if std::mem::replace(&mut self.has_sent_frame, !is_final) { Data::Continue } else { Data::Text };
+        Message::Frame(Frame::message(std::mem::take(&mut self.unsent), OpCode::Data(kind), is_final))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.unsent.is_empty() && !self.has_sent_frame
+    }
 }
 
 /// The headers for the gateway. Browsers cannot set `Authorization` here, so the token comes in the list of protocols,
