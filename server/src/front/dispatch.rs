@@ -187,7 +187,13 @@ impl Dispatcher {
                 respond.add_to_record(|record| record.record_task(waits));
                 result
             };
-            this.context.replies.finish(call.method, respond, result);
+            match result {
+                // These replies can have any length, and their calls were accepted before the first reply was ready.
+                Ok(frame) if matches!(call.method, M::LeaseTimeToLive | M::LeaseLeases) => {
+                    this.context.replies.finish_pieces(call.method, respond, vec![frame]);
+                }
+                result => this.context.replies.finish(call.method, respond, result),
+            }
         }));
     }
 

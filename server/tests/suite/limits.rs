@@ -14,7 +14,7 @@ use kvorum_testkit::{run, tools};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::{Message as WebMessage, Role};
+use tokio_tungstenite::tungstenite::protocol::{Message as WebMessage, Role, WebSocketConfig};
 
 use crate::embed::raw::{Http2, frame, http1_with};
 use crate::grpc_options::{compressed, with_gzip};
@@ -253,20 +253,43 @@ fn bodies_of_http1_requests() {
     });
 }
 
-#[test]
-fn messages_of_a_web_socket() {
+async fn watch_by_web_socket(url: &str) -> WebSocketStream<Box<dyn Socket>> {
     const UPGRADE: &str = "GET /v3/watch HTTP/1.1\r\nHost: m\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
                            Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+    let mut socket = connect(url, "http/1.1").await;
+    assert_eq!(ask(&mut socket, UPGRADE).await, Some(101));
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(socket.read_u8().await.expect("the rest of the response"));
+    }
+    let config = WebSocketConfig::default().max_frame_size(Some(200_000));
+    WebSocketStream::from_raw_socket(socket, Role::Client, Some(config)).await
+}
+
+/// A member that sent it as one frame would hold all of it in memory. This client refuses long frames.
+#[test]
+fn a_long_response_to_a_web_socket_comes_in_pieces() {
+    run(async {
+        let member = kvorum_testkit::embed::Member::start();
+        let mut socket = watch_by_web_socket(&member.client_url()).await;
+        socket.send(WebMessage::text(r#"{"create_request":{"key":"YQ=="}}"#)).await.expect("it is sent");
+        socket.next().await.expect("a confirmation").expect("a message");
+
+        for value_bytes in [900_000, 3] {
+            member.client().put("a", vec![0; value_bytes]).await;
+            let message = socket.next().await.expect("an event").expect("a message");
+            let json: serde_json::Value = serde_json::from_str(message.to_text().expect("text")).expect("JSON");
+            assert_eq!(json["result"]["events"][0]["kv"]["value"], "AAAA".repeat(value_bytes / 3));
+        }
+    });
+}
+
+#[test]
+fn messages_of_a_web_socket() {
     run(async {
         let servers = start(&[], &[]);
         for url in &servers.urls {
-            let mut socket = connect(url, "http/1.1").await;
-            assert_eq!(ask(&mut socket, UPGRADE).await, Some(101));
-            let mut head = Vec::new();
-            while !head.ends_with(b"\r\n\r\n") {
-                head.push(socket.read_u8().await.expect("the rest of the response"));
-            }
-            let mut socket = WebSocketStream::from_raw_socket(socket, Role::Client, None).await;
+            let mut socket = watch_by_web_socket(url).await;
             for (bytes, is_answered) in [(64 * 1024, true), (64 * 1024 + 1, false)] {
                 drop(
                     socket
@@ -372,6 +395,36 @@ fn unread_replies_of_every_kind() {
             }
             assert!(unread.len() >= 2, "{path}");
         }
+    });
+}
+
+/// All calls are accepted before the first of them has a reply.
+#[test]
+fn unread_keys_of_a_lease() {
+    run(async {
+        let mut member = kvorum_testkit::embed::Member::prepare_with_flags(&[] as &[&str]).expect("valid flags");
+        member.config.requests.connection_limits.held.connection_bytes = 1_000_000;
+        member.restart();
+        let lease = member.client().grant(600).await;
+        member.client().try_put(pb::PutRequest { lease, ..put(&"k".repeat(300_000), "") }).await.expect("a put");
+
+        let socket = connect(&member.client_url(), "h2").await;
+        let handshake = h2::client::Builder::new().initial_window_size(0).handshake::<_, bytes::Bytes>(socket);
+        let (mut sender, connection) = handshake.await.expect("a handshake");
+        tokio::spawn(connection);
+        let mut calls = Vec::new();
+        for _ in 0..20 {
+            let request = http::Request::post("http://m/etcdserverpb.Lease/LeaseTimeToLive");
+            let request = request.header("content-type", "application/grpc").body(()).expect("a request");
+            sender = sender.ready().await.expect("the connection is open");
+            let (response, mut stream) = sender.send_request(request, false).expect("a stream");
+            drop(stream.send_data(frame_of(&pb::LeaseTimeToLiveRequest { id: lease, keys: true }), true));
+            calls.push(response);
+        }
+
+        let responses = futures_util::future::try_join_all(calls).await.expect("responses");
+        let answered = responses.iter().filter(|response| !response.headers().contains_key("grpc-message")).count();
+        assert!((2..=5).contains(&answered), "{answered} replies of 300 KB");
     });
 }
 

@@ -171,6 +171,8 @@ pub struct PendingReply {
     found_bytes: usize,
     kept_bytes: usize,
     kept_bytes_max: usize,
+    /// The memory of the largest sort that must be repeated while the reply is sent.
+    sort_bytes: usize,
 }
 
 /// A read-only transaction whose compares have not chosen a branch yet.
@@ -224,6 +226,7 @@ impl PendingReply {
             found_bytes: 0,
             kept_bytes: 0,
             kept_bytes_max: KEPT_BYTES_MAX,
+            sort_bytes: 0,
         }
     }
 
@@ -238,9 +241,9 @@ impl PendingReply {
         found.max(self.cursor.as_ref().map_or(0, RangeCursor::sort_value_bytes))
     }
 
-    /// Bytes of read results that this reply currently holds in memory.
+    /// Bytes of read results that this reply currently holds in memory, and that it will hold to sort them again.
     pub fn held_bytes(&self) -> usize {
-        self.kept_bytes + self.cursor.as_ref().map_or(0, RangeCursor::encoded_len)
+        self.kept_bytes + self.sort_bytes + self.cursor.as_ref().map_or(0, RangeCursor::encoded_len)
     }
 
     /// Continues the reads until about `budget_bytes` more were visited. Never reads the backend.
@@ -415,11 +418,14 @@ impl PendingReply {
     fn finish_read(&mut self) {
         let Some(cursor) = self.cursor.take() else { return };
         let counted = cursor.counted_bytes();
+        let sort_bytes = cursor.sort_peak_bytes();
         let RangeReply { kvs, more, count, .. } = cursor.finish();
         let bytes = counted.unwrap_or(kvs.len());
         let is_kept = counted.is_none() && self.kept_bytes.saturating_add(bytes) <= self.kept_bytes_max;
         if is_kept {
             self.kept_bytes += bytes;
+        } else {
+            self.sort_bytes = self.sort_bytes.max(sort_bytes);
         }
         self.reads[self.done].found = ReadResult { bytes, more, count, kvs: is_kept.then_some(kvs) };
         self.found_bytes += bytes;

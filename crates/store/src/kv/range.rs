@@ -187,6 +187,14 @@ impl RangeCursor {
         }
     }
 
+    /// The most memory that the range has needed for a sort, with keys and values.
+    pub(crate) fn sort_peak_bytes(&self) -> usize {
+        match &self.0 {
+            Inner::Finished(_) => 0,
+            Inner::Walking(walking) => walking.walk.sort_peak_bytes,
+        }
+    }
+
     /// The work that the range has done so far, in the unit of `budget_bytes`: bytes encoded, plus a charge for each
     /// visited key.
     pub(crate) fn effort(&self) -> usize {
@@ -399,6 +407,7 @@ pub(crate) struct Walk {
     /// Runs before the walk, and may set `rank_to_beat`.
     cut_off_search: Option<CutOffSearch>,
     sort_value_bytes: usize,
+    sort_peak_bytes: usize,
     sorted: std::vec::IntoIter<Match>,
     /// Matches that are next in the reply, in order, and wait until their values are fetched.
     pending: VecDeque<Match>,
@@ -462,6 +471,7 @@ impl Walk {
             rank_to_beat: None,
             cut_off_search,
             sort_value_bytes: 0,
+            sort_peak_bytes: 0,
             sorted: Vec::new().into_iter(),
             pending: VecDeque::new(),
             more: false,
@@ -686,6 +696,10 @@ impl Walk {
     fn sort_collected(&mut self) {
         let sort = self.sort.expect("only a sorted request collects keys");
         let items = &mut self.collected;
+        let key_bytes: usize = items.iter().filter_map(|found| found.key.as_ref()).map(|key| key.len()).sum();
+        let bytes = items.capacity() * size_of::<Match>() + key_bytes + self.sort_value_bytes;
+        self.sort_peak_bytes = self.sort_peak_bytes.max(bytes);
+
         match sort {
             (SortTarget::Value, SortOrder::Descend) => items.sort_by(|a, b| sort_value(b).cmp(sort_value(a))),
             (SortTarget::Value, _) => items.sort_by(|a, b| sort_value(a).cmp(sort_value(b))),

@@ -329,3 +329,17 @@ fn a_read_of_history_returns_few_events_however_small_they_are() {
     let history = store.reader.history(1, usize::MAX).expect("no compaction");
     assert!((1..=4).contains(&history.batches.len()), "{} revisions of 1,000 events", history.batches.len());
 }
+
+/// The reply is sorted a second time while it is sent, for as long as its client takes.
+#[test]
+fn a_long_sorted_reply_counts_what_it_holds_to_sort() {
+    const KEYS: usize = 50_000;
+    let store = store_of_small_values_on_disk(KEYS as u64);
+    for (target, keys_only) in [(SortTarget::Value, false), (SortTarget::Mod, true)] {
+        let request = sorted(RangeRequest { keys_only, ..page(&(0..KEYS as u64), 0, 0) }, target, SortOrder::Descend);
+        let success = vec![RequestOp { request: Some(Request::RequestRange(request)) }; 2];
+        let mut reply = store.reader.read_only_txn(TxnRequest { success, ..Default::default() });
+        while reply.advance_with_backend(1 << 20).expect("no compaction") != Progress::Done {}
+        assert!(reply.held_bytes() > KEYS * 60, "{} bytes, sorted by {target:?}", reply.held_bytes());
+    }
+}
