@@ -25,6 +25,7 @@ use crate::member::archive_clock::ArchiveClock;
 use crate::member::archive_folder::ThreadedFolder;
 use crate::member::archive_tap::{ArchiveTap, LAG_MAX};
 use crate::member::core::{Core, Waiter};
+use crate::member::replay_check;
 use kvorum_telemetry::unix_now;
 
 /// How long a stop waits for the archive to catch up. A stop flushes twice: before it transfers leadership, and after
@@ -143,7 +144,8 @@ impl Member for ArchivedMember {
     }
 
     fn leading_term(&self) -> Option<Term> {
-        self.core.upgrade().filter(|core| core.leader() == Some(core.config.member_id)).map(|core| core.term())
+        let core = self.core.upgrade().filter(|core| !replay_check::is_unconfirmed(core))?;
+        (core.leader() == Some(core.config.member_id)).then(|| core.term())
     }
 
     fn read_index(&self) -> BoxFuture<'_, Option<LogIndex>> {

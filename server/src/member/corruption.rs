@@ -57,6 +57,8 @@ pub trait View {
     ) -> impl Future<Output = Result<PeerHash, HashUnanswered>>;
     /// Returns once this member has applied everything that was committed anywhere when it was called.
     fn linearize(&self) -> impl Future<Output = Result<(), String>>;
+    /// Makes each peer apply everything that is committed now. Returns the peers that have done so.
+    fn linearize_peers(&self) -> impl Future<Output = BTreeSet<MemberId>>;
     /// Raises the CORRUPT alarm for a member; 0 means the whole cluster.
     fn raise(&self, member_id: MemberId) -> impl Future<Output = ()>;
 }
@@ -150,21 +152,6 @@ pub async fn check_at_start<V: View>(view: &V) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether another member has the same keys and revisions as this one, or there is no other member. Two members do not
-/// get the same damage independently, so one that agrees is enough.
-pub async fn is_confirmed_by_peer<V: View>(view: &V) -> bool {
-    if view.peers().is_empty() {
-        return true;
-    }
-    let Ok(own) = view.own_hash(0).await else { return false };
-
-    // Give the peers a moment to apply the revision that was hashed.
-    tokio::time::sleep(CONFIRMATION_PAUSE).await;
-    let answers = ask_all(view, HashKvQuestion::at(own.hash_revision), &BTreeSet::new()).await;
-    let mut hashes = answers.into_iter().filter_map(|answer| answer.result.ok());
-    hashes.any(|peer| peer.hash == own.hash && peer.compact_revision == own.compact_revision)
-}
-
 /// Whether this member has the same keys and revisions as its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Comparison {
@@ -175,32 +162,41 @@ pub enum Comparison {
     Unknown,
 }
 
-/// Compares this member's data with those of its peers, except those that are `left_out`.
-///
-/// The peers hash up to their own newest revision, not up to this member's. A member that has missed a write has a
-/// lower revision, which they may have compacted.
-pub async fn compare_with_peers<V: View>(view: &V, left_out: &BTreeSet<MemberId>) -> Comparison {
+/// Compares this member's data with those of its peers. Two members do not get the same damage independently, so one
+/// that agrees is enough. As for an alarm, a difference counts only if a second comparison finds it too.
+pub async fn compare_with_peers<V: View>(view: &V) -> Comparison {
+    match compare_once(view).await {
+        Comparison::Different => compare_once(view).await,
+        outcome => outcome,
+    }
+}
+
+/// The peers hash between two linearizable reads of theirs and of this member, so their revision must lie between this
+/// member's revisions before and after. They hash up to their own revision, because they may have compacted a lower one.
+async fn compare_once<V: View>(view: &V) -> Comparison {
     let Ok(before) = view.own_hash(0).await else { return Comparison::Unknown };
-    let answers = ask_all(view, HashKvQuestion::at(0), left_out).await;
+    let witnesses = view.linearize_peers().await;
+    // A member without a name is new, and has not compared its own data yet.
+    let left_out = view.peers().into_iter().filter(|peer| peer.name.is_empty() || !witnesses.contains(&peer.id));
+    let answers = ask_all(view, HashKvQuestion::at(0), &left_out.map(|peer| peer.id).collect()).await;
     if view.linearize().await.is_err() {
         return Comparison::Unknown;
     }
 
-    // A peer with a lower revision lags, or lacks a write that only this member has made.
-    let peers = answers.into_iter().filter_map(|answer| answer.result.ok());
     let mut outcome = Comparison::Unknown;
-    for peer in peers.filter(|peer| peer.revision >= before.revision) {
-        if view.revision() < peer.revision {
+    for peer in answers.into_iter().filter_map(|answer| answer.result.ok()) {
+        if !(before.revision..=view.revision()).contains(&peer.revision) {
             outcome = Comparison::Different;
             continue;
         }
 
         let own = if peer.revision == before.revision { Ok(before) } else { view.own_hash(peer.revision).await };
-        match own {
-            Ok(own) if own.compact_revision != peer.compact_revision => {}
-            Ok(own) if own.hash == peer.hash || !own.is_comparable => return Comparison::Equal,
-            Ok(_) => outcome = Comparison::Different,
-            Err(_) => {}
+        let Some(own) = own.ok().filter(|own| own.compact_revision == peer.compact_revision) else { continue };
+        if own.hash == peer.hash {
+            return Comparison::Equal;
+        }
+        if own.is_comparable {
+            outcome = Comparison::Different;
         }
     }
     outcome

@@ -21,9 +21,12 @@ use crate::limits::{
     SHRINK_WRITE_BYTES,
 };
 use crate::member::core::Core;
-use crate::member::corruption::{self, CoreView};
+use crate::member::corruption::{Comparison, CoreView, View as _, compare_with_peers};
 use crate::member::shared_job::SharedJob;
 use kvorum_base::scheduling;
+
+/// A compaction during a comparison with the peers leaves it undecided, so it is tried this often.
+const COMPARISONS_MAX: usize = 3;
 
 /// Defragments the database when a client asks for it.
 pub struct Defragmentation {
@@ -87,7 +90,7 @@ fn target_format(core: &Arc<Core>, backend: &LmdbBackend, dialer: &Dialer) -> Da
     let mut stop = core.lifecycle.watch_stop();
     let compare = async {
         tokio::select! {
-            is_confirmed = corruption::is_confirmed_by_peer(&view) => is_confirmed,
+            is_confirmed = is_confirmed_by_peer(&view) => is_confirmed,
             _ = stop.wait_for(|stopping| *stopping) => false,
         }
     };
@@ -102,6 +105,20 @@ fn target_format(core: &Arc<Core>, backend: &LmdbBackend, dialer: &Dialer) -> Da
          with `kvorumctl endpoint hashkv --cluster`, and defragment again"
     );
     format
+}
+
+/// Whether another member has the same data, or there is no other member.
+async fn is_confirmed_by_peer(view: &CoreView) -> bool {
+    if view.peers().is_empty() {
+        return true;
+    }
+    for _ in 0..COMPARISONS_MAX {
+        match compare_with_peers(view).await {
+            Comparison::Unknown => {}
+            outcome => return outcome == Comparison::Equal,
+        }
+    }
+    false
 }
 
 fn run(core: &Core, backend: &Arc<LmdbBackend>, format: DataFormat) -> Result<(), String> {

@@ -173,7 +173,7 @@ impl Housekeeping {
                 never = self.propose_when_log_is_unverified() => match never {},
             };
         }
-        if replay_check::is_new(&self.core) {
+        if replay_check::is_unconfirmed(&self.core) {
             self.core.linearize().await?;
             replay_check::wait_for_confirmation(&self.core, &self.dialer, &self.repair_files.places.member).await;
         }

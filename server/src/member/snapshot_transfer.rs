@@ -34,6 +34,7 @@ use crate::member::database_copies::{self, CopyEvent};
 use crate::member::defragmentation;
 use crate::member::fatal::Fatal;
 use crate::member::history::HistoryKeeper;
+use crate::member::replay_check;
 use kvorum_peer::{DatabaseFormat, SnapshotSource};
 use kvorum_telemetry::progress::{Task, TaskKind};
 
@@ -74,6 +75,9 @@ impl Snapshots {
         message: &mut raftpb::Message,
         format: DatabaseFormat,
     ) -> Result<SnapshotSource, String> {
+        if replay_check::is_unconfirmed(core) {
+            return Err("no other member has confirmed the data of this new member yet".to_owned());
+        }
         let wanted_index = index_of(message);
 
         let disk = DatabaseDisk {

@@ -30,8 +30,12 @@ impl View for &Fake {
     }
 
     fn peers(&self) -> Vec<Member> {
-        let peer =
-            |id: &u64| Member { id: MemberId(*id), peer_urls: vec!["http://a:1".to_owned()], ..Member::default() };
+        let peer = |id: &u64| Member {
+            id: MemberId(*id),
+            name: id.to_string(),
+            peer_urls: vec!["http://a:1".to_owned()],
+            ..Member::default()
+        };
         self.peers.keys().map(peer).collect()
     }
 
@@ -59,6 +63,10 @@ impl View for &Fake {
 
     async fn linearize(&self) -> Result<(), String> {
         Ok(())
+    }
+
+    async fn linearize_peers(&self) -> BTreeSet<MemberId> {
+        self.peers.keys().copied().map(MemberId).collect()
     }
 
     async fn raise(&self, member_id: MemberId) {
@@ -101,11 +109,18 @@ fn a_new_member_needs_one_peer_with_the_same_data() {
         (peer(8, 4, 10), silent(), Unknown),
         (peer(7, 3, 11), peer(7, 3, 11), Different),
         (peer(8, 11, 11), silent(), Different),
-        (peer(7, 3, 9), silent(), Unknown),
+        (peer(7, 3, 9), silent(), Different),
         (silent(), silent(), Unknown),
     ] {
         let member = fake(&[own(7, 3, 10)], &[&[first], &[second]]);
-        assert_eq!(wait(compare_with_peers(&&member, &BTreeSet::new())), expected);
+        assert_eq!(wait(compare_with_peers(&&member)), expected);
+    }
+
+    let restarted_meanwhile = fake(&[own(7, 3, 10)], &[&[peer(6, 3, 9), peer(7, 3, 10)]]);
+    assert_eq!(wait(compare_with_peers(&&restarted_meanwhile)), Equal);
+    for (hash, expected) in [(7, Equal), (8, Unknown)] {
+        let without_keys = fake(&[HashKv { is_comparable: false, ..own(7, 3, 10) }], &[&[peer(hash, 3, 10)]]);
+        assert_eq!(wait(compare_with_peers(&&without_keys)), expected);
     }
 }
 

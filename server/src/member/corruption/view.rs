@@ -1,5 +1,6 @@
 //! Gives the corruption checks access to the member: its store, its peers and its log.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,7 @@ use parking_lot::Mutex;
 
 use super::{PeerHash, View};
 use crate::member::core::Core;
+use crate::member::repair;
 use kvorum_base::urls::Url;
 use kvorum_peer::questions::{self, HashUnanswered, Unanswered};
 use kvorum_peer::{Dialer, HashKvQuestion};
@@ -92,6 +94,12 @@ impl View for CoreView {
     }
 
     /// Does nothing if the alarm is already raised.
+    async fn linearize_peers(&self) -> BTreeSet<MemberId> {
+        let (cluster, survey) = repair::ask_others(&self.core, &self.dialer).await;
+        let is_current = |peer: &&Member| survey.witness(cluster.cluster_id, peer).is_some_and(|seen| seen.is_current);
+        cluster.members.iter().filter(is_current).map(|peer| peer.id).collect()
+    }
+
     async fn raise(&self, member_id: MemberId) {
         let kind = AlarmType::Corrupt as i32;
         let raised = self.core.reader.alarms();
