@@ -90,6 +90,9 @@ pub struct History {
     /// The index of the sender's last entry.
     #[prost(uint64, optional, tag = "10")]
     pub last_index: ::core::option::Option<u64>,
+    /// The term to which the sender itself has last skipped since its start.
+    #[prost(uint64, optional, tag = "11")]
+    pub skipped_to: ::core::option::Option<u64>,
 }
 /// A member has stored the committed entries up to an index.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -111,7 +111,7 @@ impl Consensus {
             return self.step_checked(message);
         }
 
-        self.record_term_of_sender(&message);
+        self.record_term_of_sender(&message, sender.as_ref());
         self.record_match(&message, sender.as_ref());
         if self.has_live_leader() {
             return self.step_beside_leader(message);
@@ -226,7 +226,7 @@ impl Consensus {
     /// Whether a voter that has not answered may have got this member's vote for the candidate's term.
     fn must_skip_terms_for(&self, candidate: Helped) -> bool {
         let is_any_unheard = || self.voters_of(candidate).is_none() || !self.unheard_voters().is_empty();
-        !self.has_skipped_terms() && is_any_unheard()
+        !self.is_after_skip(self.term()) && is_any_unheard()
     }
 
     /// Sends pre-vote requests to `members`, except this member itself, without becoming a candidate.
@@ -293,8 +293,10 @@ impl Consensus {
             None => {}
         }
 
-        // A voter that is comparing logs too may delay its responses, so take its term from its request.
-        if is_request && is_known_voter && term_of_sender(message) > self.term() {
+        // A voter that is comparing logs too may delay its responses, so take its term from its request. A real vote
+        // is judged in its own term, whoever asks for it.
+        let is_real_vote = message.msg_type == MessageType::MsgRequestVote;
+        if (is_real_vote || (is_request && is_known_voter)) && term_of_sender(message) > self.term() {
             self.enter_term(term_of_sender(message));
         }
     }

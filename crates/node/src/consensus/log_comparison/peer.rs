@@ -11,6 +11,7 @@ pub(in crate::consensus) struct SenderState {
     voters: BTreeSet<MemberId>,
     committed: Position,
     pub(super) last_index: Option<LogIndex>,
+    pub(super) skipped_to: Option<Term>,
 }
 
 impl SenderState {
@@ -19,6 +20,7 @@ impl SenderState {
         Some(Self {
             committed: Position { index: LogIndex(history.commit_index?), term: Term(history.commit_term()) },
             last_index: history.last_index.map(LogIndex),
+            skipped_to: history.skipped_to.map(Term),
             voters: history.voters.iter().copied().map(MemberId).collect(),
         })
     }

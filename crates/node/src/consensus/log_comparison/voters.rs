@@ -66,9 +66,9 @@ impl Consensus {
         self.conf_state().learners.into_iter().map(MemberId).chain(callers.copied())
     }
 
-    /// This member's voters, and those that its peers have named.
+    /// This member's voters, those of the list with which it has joined, and those that its peers have named.
     pub(super) fn named_voters(&self) -> BTreeSet<MemberId> {
         let peers = self.log_comparison.iter().flat_map(|comparison| comparison.round.peers.values());
-        peers.flat_map(|peer| &peer.voters).copied().chain(self.voters()).collect()
+        peers.flat_map(|peer| &peer.voters).copied().chain(self.voters()).chain(self.known_voters()).collect()
     }
 }

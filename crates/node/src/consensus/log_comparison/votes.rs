@@ -5,7 +5,8 @@
 //!
 //! A lost vote went to a voter that had reached the vote's term. So once the member has heard all voters, it only
 //! refuses to vote in the terms that they had reached. While one is silent, that voter may lead any later term, or
-//! still campaign in it. The member then votes only after somebody has skipped far beyond such terms.
+//! still campaign in it. The member then votes only just after a term that it or a peer has chosen at random since its
+//! start. No other jump of the term counts, because the member may have made that jump itself before its disk lost it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -14,10 +15,14 @@ use kvorum_api::{MemberId, Term};
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
-use super::Consensus;
+use super::{Consensus, LogComparison, SenderState};
 
 /// How many terms a member skips. The number is random, because the disk may have lost an earlier skip too.
 const SKIPPED_TERMS: Range<u64> = 1_000..100_000;
+
+/// For how many terms after a skip the member votes. Elections raise the term by one, so a term beyond these may be
+/// from an earlier skip.
+const TERMS_AFTER_SKIP: u64 = 100;
 
 /// Anybody can send messages, so the number of remembered senders has a limit.
 const SENDERS_MAX: usize = 256;
@@ -31,8 +36,10 @@ pub(super) struct LostVotes {
     term_at_start: Term,
     /// The last term in which each member can have voted or campaigned when it was first heard.
     first_terms: BTreeMap<MemberId, Term>,
-    /// Whether this member's term is beyond all that a silent voter may know.
-    has_skipped_terms: bool,
+    /// The highest term to which any member is known to have skipped since this member's start.
+    new_term: Option<Term>,
+    /// The term to which this member itself has last skipped.
+    skipped_to: Option<Term>,
 }
 
 impl LostVotes {
@@ -47,41 +54,46 @@ impl LostVotes {
 }
 
 impl Consensus {
-    /// Records the term of a member that is heard for the first time, and notices a skip by any member.
-    pub(super) fn record_term_of_sender(&mut self, message: &Message) {
-        let voters = self.named_voters();
-        let is_from_voter = voters.contains(&MemberId(message.from));
+    /// Records the term of a member that is heard for the first time, and a skip that this member has made since then.
+    pub(super) fn record_term_of_sender(&mut self, message: &Message, state: Option<&SenderState>) {
         let Some(comparison) = &mut self.log_comparison else { return };
         let votes = &mut comparison.lost_votes;
+        let sender = MemberId(message.from);
 
         // A message without a term is a forwarded proposal or read, and says nothing about its sender's votes.
-        let term = term_of_sender(message);
         if message.term > 0 && votes.first_terms.len() < SENDERS_MAX {
-            votes.first_terms.entry(MemberId(message.from)).or_insert(term);
+            votes.first_terms.entry(sender).or_insert(term_of_sender(message));
         }
-        votes.has_skipped_terms |= is_from_voter && term.0 >= votes.last_known_term(&voters).0 + SKIPPED_TERMS.start;
+        let is_new = |skipped_to: &Term| votes.first_terms.get(&sender).is_some_and(|first| first < skipped_to);
+        votes.new_term = votes.new_term.max(state.and_then(|state| state.skipped_to).filter(is_new));
     }
 
-    /// The other voters that have not been heard since the start. Empty once terms were skipped, because these voters
-    /// then do not matter for a vote.
+    /// The other voters that have not been heard since the start.
     pub(super) fn unheard_voters(&self) -> BTreeSet<MemberId> {
-        let Some(votes) = self.lost_votes().filter(|votes| !votes.has_skipped_terms) else { return BTreeSet::new() };
+        let Some(votes) = self.lost_votes() else { return BTreeSet::new() };
         let mut voters = self.named_voters();
         voters.retain(|voter| *voter != self.id() && !votes.first_terms.contains_key(voter));
         voters
     }
 
-    pub(super) fn has_skipped_terms(&self) -> bool {
-        self.lost_votes().is_some_and(|votes| votes.has_skipped_terms)
+    /// Whether the term follows closely on a skip since the start, so that no silent voter can know it.
+    pub(super) fn is_after_skip(&self, term: Term) -> bool {
+        let new_term = self.lost_votes().and_then(|votes| votes.new_term);
+        new_term.is_some_and(|new_term| (new_term.0..new_term.0 + TERMS_AFTER_SKIP).contains(&term.0))
+    }
+
+    /// The term to which this member has last skipped, for its messages.
+    pub(in crate::consensus) fn skipped_to(&self) -> Option<Term> {
+        self.lost_votes()?.skipped_to
     }
 
     /// Continues in a term in which this member has almost certainly never voted.
     pub(super) fn skip_terms(&mut self) {
-        if let Some(comparison) = &mut self.log_comparison {
-            comparison.lost_votes.has_skipped_terms = true;
-        }
+        let Some(LogComparison { lost_votes: votes, .. }) = &mut self.log_comparison else { return };
         let skipped = SKIPPED_TERMS.start + self.random.below(SKIPPED_TERMS.end - SKIPPED_TERMS.start);
-        self.enter_term(Term(self.term().0 + skipped));
+        let term = Term(self.raw.raft.term.max(votes.new_term.unwrap_or_default().0) + skipped);
+        (votes.new_term, votes.skipped_to) = (Some(term), Some(term));
+        self.enter_term(term);
     }
 
     /// Whether this term is over, or is known to have begun before this member's start.
@@ -94,7 +106,7 @@ impl Consensus {
         message.msg_type == MessageType::MsgRequestPreVoteResponse
             && !message.reject
             && self.raw.raft.state == StateRole::PreCandidate
-            && !self.has_skipped_terms()
+            && !self.is_after_skip(self.term())
             && self.is_closed_for_votes(self.term().next())
     }
 
@@ -108,7 +120,10 @@ impl Consensus {
     /// Passes raft a message that arrives while this member has a leader. Only a transfer of the leadership can then
     /// make this member vote.
     pub(super) fn step_beside_leader(&mut self, mut message: Message) {
-        let is_in_doubt = |term| self.is_closed_for_votes(Term(term)) || !self.unheard_voters().is_empty();
+        let is_in_doubt = |term| {
+            self.is_closed_for_votes(Term(term))
+                || !(self.is_after_skip(Term(term)) || self.unheard_voters().is_empty())
+        };
         match message.msg_type {
             MessageType::MsgRequestVote if is_in_doubt(message.term) => return,
             MessageType::MsgTimeoutNow if message.term == self.term().0 && is_in_doubt(message.term + 1) => {

@@ -233,6 +233,47 @@ fn a_candidate_whose_log_ends_before_the_committed_entries_gets_no_vote() {
     }
 }
 
+/// Lets the member 1 campaign from the term `first` on, and returns the term in which it gets the member's vote.
+fn term_of_first_vote(member: &mut Consensus, first: u64) -> Term {
+    let mut term = first;
+    while member.vote() != Some(MemberId(1)) || member.term() < Term(first) {
+        term = term.max(member.term().0 + u64::from(member.term().0 > term));
+        let own = member.last_position();
+        let request = raftpb::Message { log_term: Some(own.term.0), index: Some(own.index.0), ..vote_request(1, term) };
+        member.handle_message(request).expect("a valid message");
+        member.tick();
+    }
+    member.term()
+}
+
+/// The silent member 3 may lead the term 3, with a vote from the disk that was emptied.
+#[test]
+fn a_joining_member_skips_terms_while_a_voter_of_its_list_is_silent() {
+    let mut cluster = Cluster::new();
+    cluster.join(2, &[1, 2, 3], 1);
+    let member = cluster.member(2);
+    let pre_vote = raftpb::Message { log_term: Some(0), index: Some(0), ..pre_vote(1, 0, etcd()) };
+    member.handle_message(pre_vote).expect("a valid message");
+    assert!(term_of_first_vote(member, 3) > Term(1_000));
+}
+
+/// The member itself may have made that jump, and have voted for the silent member 3 after it.
+#[test]
+fn a_jump_of_the_term_that_another_member_only_passes_on_is_no_skip() {
+    let mut member = restarted_member(&[1, 2, 3], &[]);
+    member.handle_message(pre_vote(1, 9, etcd())).expect("a valid message");
+    assert!(term_of_first_vote(&mut member, 500_000) > Term(501_000));
+
+    // The old jump may also arrive after the member has followed a leader for a while.
+    let term = member.term().0;
+    let entry = raftpb::Entry { term: Some(term), index: Some(10), ..Default::default() };
+    let append = raftpb::Message { term: Some(term), entries: vec![entry], ..append_after(9) };
+    member.handle_message(append).expect("a valid message");
+    settle(&mut member);
+    (0..25).for_each(|_| member.tick());
+    assert!(term_of_first_vote(&mut member, 900_000) > Term(901_000));
+}
+
 #[test]
 fn a_member_gives_no_vote_in_a_term_that_began_before_its_start() {
     let mut member = restarted_member(&[1, 2, 3], &[]);
@@ -271,10 +312,16 @@ fn append_after(index: u64) -> raftpb::Message {
 /// The silent member 3 may be a candidate in term 3, with the vote that this member has lost.
 #[test]
 fn a_transfer_gets_no_vote_in_a_term_that_a_silent_voter_may_win() {
-    for (heard, term, has_voted) in [(&[4, 5][..], 3, false), (&[4, 5], 5_000, true), (&[3, 4, 5], 3, true)] {
+    for (heard, term, skipped_to, has_voted) in [
+        (&[4, 5][..], 3, None, false),
+        (&[4, 5], 5_000, Some(4_999), true),
+        (&[4, 5], 5_000, None, false),
+        (&[3, 4, 5], 3, None, true),
+    ] {
         let mut member = follower_that_has_heard(heard);
         member.handle_message(append_after(9)).expect("a valid message");
-        let request = raftpb::Message { context: Some("CampaignTransfer".into()), ..vote_request(5, term) };
+        let history = Some(raftpb::History { skipped_to, ..kvorum(&[1, 2, 3, 4, 5], 9) });
+        let request = raftpb::Message { context: Some("CampaignTransfer".into()), history, ..vote_request(5, term) };
         member.handle_message(request).expect("a valid message");
         assert_eq!(member.vote().is_some(), has_voted, "{heard:?} {term}");
     }
