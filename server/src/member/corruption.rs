@@ -191,7 +191,9 @@ async fn compare_once<V: View>(view: &V) -> Comparison {
         }
 
         let own = if peer.revision == before.revision { Ok(before) } else { view.own_hash(peer.revision).await };
-        let Some(own) = own.ok().filter(|own| own.compact_revision == peer.compact_revision) else { continue };
+        // Both -1 and 0 mean that nothing was removed.
+        let is_compacted_alike = |own: &HashKv| own.compact_revision.max(0) == peer.compact_revision.max(0);
+        let Some(own) = own.ok().filter(is_compacted_alike) else { continue };
         if own.hash == peer.hash {
             return Comparison::Equal;
         }

@@ -1,4 +1,7 @@
 //! Gives the corruption checks access to the member: its store, its peers and its log.
+//!
+//! After a compaction at revision 0, `HashKV` of revision 0 returns that compaction's saved hash, which covers no key.
+//! The checks mean the current revision by 0, so such a hash is requested again with that revision.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -66,7 +69,11 @@ impl View for CoreView {
 
         let reader = self.core.reader.clone();
         let began = Instant::now();
-        let hashed = tokio::task::spawn_blocking(move || reader.hash_kv(revision)).await;
+        let hash = move || match reader.hash_kv(revision)? {
+            saved if revision == 0 && saved.hash_revision != saved.revision => reader.hash_kv(saved.revision),
+            hash => Ok(hash),
+        };
+        let hashed = tokio::task::spawn_blocking(hash).await;
         *self.own_hash_time.lock() = began.elapsed();
         hashed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
@@ -78,11 +85,17 @@ impl View for CoreView {
         for url in &peer.peer_urls {
             let Ok(url) = Url::parse(url) else { continue };
             let cluster_id = self.core.config.cluster_id;
-            match questions::hash_kv(&self.dialer, &url, cluster_id, question, deadline).await {
-                Ok(answer) => {
-                    let revision = answer.header.map_or(0, |header| header.revision);
-                    return Ok(PeerHash { hash: answer.hash, compact_revision: answer.compact_revision, revision });
+            let ask = async |question| questions::hash_kv(&self.dialer, &url, cluster_id, question, deadline).await;
+            let hashed = async {
+                let mut answer = ask(question).await?;
+                let revision = answer.header.map_or(0, |header| header.revision);
+                if question.revision == 0 && !question.of_compaction && answer.hash_revision != revision {
+                    answer = ask(HashKvQuestion::at(revision)).await?;
                 }
+                Ok(PeerHash { hash: answer.hash, compact_revision: answer.compact_revision, revision })
+            };
+            match hashed.await {
+                Ok(hash) => return Ok(hash),
                 Err(unanswered) => last = unanswered,
             }
         }

@@ -600,7 +600,42 @@ fn a_missing_database_is_rebuilt_only_with_the_flags_that_applied_the_log() {
     });
 }
 
-/// The databases of etcd are edited, so that they differ from what their log gives in a replay.
+/// Makes the database differ from what its log gives in a replay.
+fn stop_and_edit_etcds_database(member: &mut Member) {
+    member.stop();
+    let path = data(member).join("member/snap/db");
+    let mut bytes = std::fs::read(&path).expect("it exists");
+    while let Some(at) = bytes.windows(VALUE.len()).position(|window| window == VALUE.as_bytes()) {
+        bytes[at] ^= 1;
+    }
+    std::fs::write(path, bytes).expect("it is writable");
+}
+
+/// After a compaction at revision 0, all members return the same hash for "the current revision".
+#[test]
+fn a_new_voter_with_other_data_keeps_the_quorum_and_serves_nothing() {
+    run(async {
+        let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+        let mut cluster = Cluster::bootstrap(&[&Program::new("etcd", &etcd)], &[QUICK_ELECTIONS]).await;
+        let mut joiner = cluster.prepare(&kvorum());
+        let founder = &mut cluster.members[0];
+        founder.client().put("account", VALUE).await;
+        stop_and_edit_etcds_database(founder);
+        founder.restart().expect("it starts");
+        read(founder, "account").await;
+        let client = Client::new(founder.url());
+        client.compact(0, true).await.expect("a compaction");
+
+        let request = pb::MemberAddRequest { peer_urls: vec![joiner.peer_url().to_owned()], is_learner: false };
+        let added = until("it is added", async || client.cluster().member_add(request.clone()).await).await;
+        prepare_to_join(&mut joiner, &added.into_inner().members);
+        joiner.launch().expect("it starts");
+        joiner.until_logged("this member votes, but serves no clients").await;
+        until("the cluster takes writes", async || client.try_put(put("later", "")).await).await;
+        assert!(joiner.is_running() && !joiner.log().contains("ready to serve client requests"));
+    });
+}
+
 #[test]
 fn a_member_whose_replay_of_etcds_log_gives_other_data_never_serves() {
     run(async {
@@ -610,15 +645,7 @@ fn a_member_whose_replay_of_etcds_log_gives_other_data_never_serves() {
         for member in &cluster.members[1..] {
             read(member, "account").await;
         }
-        for member in &mut cluster.members[1..] {
-            member.stop();
-            let path = data(member).join("member/snap/db");
-            let mut bytes = std::fs::read(&path).expect("it exists");
-            while let Some(at) = bytes.windows(VALUE.len()).position(|window| window == VALUE.as_bytes()) {
-                bytes[at] ^= 1;
-            }
-            std::fs::write(path, bytes).expect("it is writable");
-        }
+        cluster.members[1..].iter_mut().for_each(stop_and_edit_etcds_database);
 
         for member in &mut cluster.members {
             member.launch().expect("it starts");
