@@ -344,6 +344,16 @@ impl Consensus {
         leads_alone && Term(message.term()) > self.term() && self.raw.raft.prs().get(message.from()).is_none()
     }
 
+    /// Whether the message asks for a vote that raft would grant, although the candidate lacks an entry that is
+    /// committed here: its log ends before that entry, or has one of a later term in its place. Such a candidate can
+    /// win only if a disk has lost a vote or an entry, and would then overwrite acknowledged writes.
+    fn is_from_candidate_without_committed_entry(&self, message: &raftpb::Message) -> bool {
+        let last_term_index = message.history.as_ref().and_then(|history| history.last_term_index);
+        matches!(message.r#type(), raftpb::MessageType::MsgPreVote | raftpb::MessageType::MsgVote)
+            && Term(message.log_term()) > self.last_position().term
+            && LogIndex(last_term_index.unwrap_or(message.index())) <= self.commit_index()
+    }
+
     /// Handles a message from a peer.
     ///
     /// # Errors
@@ -361,6 +371,9 @@ impl Consensus {
         }
 
         self.learn_history(&message);
+        if self.is_from_candidate_without_committed_entry(&message) {
+            return Ok(());
+        }
         let Some(message) = self.force_snapshot(message) else { return Ok(()) };
         let sender = log_comparison::SenderState::of(&message);
         let message = to_raft_message(self.limit_heartbeat(message), kind);
@@ -370,7 +383,7 @@ impl Consensus {
 
     /// Passes raft a message that has passed all checks, unless raft must not see it in its present state.
     fn step_checked(&mut self, message: Message) {
-        if self.could_elect_older_log(&message) || self.is_from_candidate_without_committed_entry(&message) {
+        if self.could_elect_older_log(&message) {
             return;
         }
 
@@ -410,16 +423,6 @@ impl Consensus {
         }
 
         self.follow_term_and_role();
-    }
-
-    /// Whether the message asks for a vote that raft would grant, although the candidate lacks an entry that is
-    /// committed here. Such a candidate can win only if a disk has lost a vote or an entry, and would then overwrite
-    /// acknowledged writes.
-    fn is_from_candidate_without_committed_entry(&self, message: &Message) -> bool {
-        let log_end = log_comparison::log_of_candidate(message);
-        matches!(message.msg_type, MessageType::MsgRequestPreVote | MessageType::MsgRequestVote)
-            && self.last_position().is_older_than(log_end)
-            && log_end.index <= self.commit_index()
     }
 
     /// Passes raft the response. If that only reveals a later term, the campaign is repeated at the next tick, instead

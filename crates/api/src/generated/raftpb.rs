@@ -93,6 +93,9 @@ pub struct History {
     /// The term to which the sender itself has last skipped since its start.
     #[prost(uint64, optional, tag = "11")]
     pub skipped_to: ::core::option::Option<u64>,
+    /// Only in requests for votes: an index from which on all entries of the sender have the term of its last one.
+    #[prost(uint64, optional, tag = "12")]
+    pub last_term_index: ::core::option::Option<u64>,
 }
 /// A member has stored the committed entries up to an index.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

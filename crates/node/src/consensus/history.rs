@@ -319,10 +319,24 @@ impl Consensus {
                 kind if keeps_up && is_from_leader(kind) => Some(self.history.name_only()),
                 _ => Some(self.with_own_state(self.history.to_message(TERM_STARTS_MAX, hearsay_after))),
             };
+            let asks_for_vote = matches!(message.r#type(), MessageType::MsgPreVote | MessageType::MsgVote);
             if let Some(history) = &mut message.history {
                 history.uncommitted_term = self.history.uncommitted.map(|start| start.to_row(self.term()));
+                history.last_term_index =
+                    asks_for_vote.then(|| self.start_of_last_term(LogIndex(message.index.unwrap_or(0))).0);
             }
         }
+    }
+
+    /// The first entry in memory that has the term of the entry at `last`.
+    fn start_of_last_term(&self, last: LogIndex) -> LogIndex {
+        let Some(term) = self.term_of_entry(last) else { return last };
+        let (mut before, mut first) = (0, last.0);
+        while before + 1 < first {
+            let middle = before.midpoint(first);
+            if self.term_of_entry(LogIndex(middle)) == Some(term) { first = middle } else { before = middle }
+        }
+        LogIndex(first)
     }
 
     /// Adds what a restarted recipient needs for its [comparison of logs](super::log_comparison).

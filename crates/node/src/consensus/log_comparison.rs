@@ -76,6 +76,8 @@ struct Round {
     loss_reported_at: Option<usize>,
     /// For how many ticks in a row this member has kept a leader or a majority waiting. It is 0 in a minority.
     waited: usize,
+    /// How often this member has skipped terms.
+    skips: usize,
     /// The messages of elections that wait. Each sender has at most one of each type.
     delayed: Vec<Message>,
 }

@@ -24,6 +24,10 @@ const SKIPPED_TERMS: Range<u64> = 1_000..100_000;
 /// from an earlier skip.
 const TERMS_AFTER_SKIP: u64 = 100;
 
+/// After this many skips without a leader, the member trusts any later jump of the term. Two restarted voters that hear
+/// each other only through a third would otherwise answer each other's skips for ever.
+const SKIPS_IN_A_ROW_MAX: usize = 2;
+
 /// Anybody can send messages, so the number of remembered senders has a limit.
 const SENDERS_MAX: usize = 256;
 
@@ -78,8 +82,9 @@ impl Consensus {
 
     /// Whether the term follows closely on a skip since the start, so that no silent voter can know it.
     pub(super) fn is_after_skip(&self, term: Term) -> bool {
-        let new_term = self.lost_votes().and_then(|votes| votes.new_term);
-        new_term.is_some_and(|new_term| (new_term.0..new_term.0 + TERMS_AFTER_SKIP).contains(&term.0))
+        let Some(LogComparison { lost_votes, round, .. }) = &self.log_comparison else { return false };
+        let distance = lost_votes.new_term.and_then(|new_term| term.0.checked_sub(new_term.0));
+        distance.is_some_and(|distance| distance < TERMS_AFTER_SKIP || round.skips >= SKIPS_IN_A_ROW_MAX)
     }
 
     /// The term to which this member has last skipped, for its messages.
@@ -89,7 +94,8 @@ impl Consensus {
 
     /// Continues in a term in which this member has almost certainly never voted.
     pub(super) fn skip_terms(&mut self) {
-        let Some(LogComparison { lost_votes: votes, .. }) = &mut self.log_comparison else { return };
+        let Some(LogComparison { lost_votes: votes, round, .. }) = &mut self.log_comparison else { return };
+        round.skips += 1;
         let skipped = SKIPPED_TERMS.start + self.random.below(SKIPPED_TERMS.end - SKIPPED_TERMS.start);
         let term = Term(self.raw.raft.term.max(votes.new_term.unwrap_or_default().0) + skipped);
         (votes.new_term, votes.skipped_to) = (Some(term), Some(term));

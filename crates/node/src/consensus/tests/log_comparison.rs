@@ -233,6 +233,48 @@ fn a_candidate_whose_log_ends_before_the_committed_entries_gets_no_vote() {
     }
 }
 
+/// The candidate has appended many entries in a term that it has won with a lost vote, and has committed none.
+#[test]
+fn a_candidate_whose_last_term_begins_among_the_committed_entries_gets_no_vote() {
+    for (last_term_index, vote) in [(9, None), (10, Some(MemberId(1)))] {
+        let mut member = restarted_member(&[1, 2, 3], &[]);
+        member.log_comparison = None;
+        let history = raftpb::History { last_term_index: Some(last_term_index), ..kvorum(&[1, 2, 3], 8) };
+        let request =
+            raftpb::Message { log_term: Some(3), index: Some(50), history: Some(history), ..vote_request(1, 4) };
+        member.handle_message(request).expect("a valid message");
+        assert_eq!(member.vote(), vote, "a last term from {last_term_index}");
+    }
+}
+
+#[test]
+fn a_candidate_says_where_its_last_term_begins() {
+    let mut cluster = Cluster::new();
+    cluster.propose(1, 5);
+    let candidate = cluster.member(2);
+    candidate.campaign();
+    settle(candidate);
+    let request = candidate.take_messages().pop().expect("a request for a vote");
+    assert_eq!(request.history.expect("its state").last_term_index, Some(4), "after three bootstrap entries");
+}
+
+/// Another restarted voter, which this member cannot hear, answers each skip with one of its own.
+#[test]
+fn two_members_do_not_skip_terms_in_turn_for_ever() {
+    let mut member = restarted_member(&[1, 2, 3], &[]);
+    member.handle_message(pre_vote(1, 9, etcd())).expect("a valid message");
+    let mut term = 3;
+    let has_voted = |_: &usize| {
+        if member.term().0 > term {
+            term = member.term().0 + 5_000;
+        }
+        member.handle_message(vote_request(1, term)).expect("a valid message");
+        member.tick();
+        member.vote() == Some(MemberId(1))
+    };
+    assert!((0..100).find(has_voted).is_some());
+}
+
 /// Lets the member 1 campaign from the term `first` on, and returns the term in which it gets the member's vote.
 fn term_of_first_vote(member: &mut Consensus, first: u64) -> Term {
     let mut term = first;
