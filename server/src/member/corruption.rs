@@ -171,8 +171,8 @@ pub async fn compare_with_peers<V: View>(view: &V) -> Comparison {
     }
 }
 
-/// The peers hash between two linearizable reads of theirs and of this member, so their revision must lie between this
-/// member's revisions before and after. They hash up to their own revision, because they may have compacted a lower one.
+/// The peers hash between two linearizable reads, so their revision must lie between this member's revisions before
+/// and after. They hash up to their own revision, because they may have compacted a lower one.
 async fn compare_once<V: View>(view: &V) -> Comparison {
     let Ok(before) = view.own_hash(0).await else { return Comparison::Unknown };
     let witnesses = view.linearize_peers().await;

@@ -26,7 +26,7 @@ use crate::member::fatal::Fatal;
 use crate::member::hashes::HashLimiter;
 use crate::member::outgoing::Peers;
 use crate::member::snapshot_transfer::Snapshots;
-use crate::member::{data_loss, leases, membership_changes, repair, reports};
+use crate::member::{data_loss, leases, membership_changes, repair, replay_check, reports};
 use kvorum_api::GrpcMethod;
 use kvorum_api::{ETCD_VERSION, STORAGE_VERSION};
 use kvorum_auth::matrix;
@@ -519,6 +519,9 @@ impl PeerAnswers for PeerBridge {
         let core = self.core.upgrade();
         Box::pin(async move {
             let core = core.ok_or(LeaseRefusal::Timeout)?;
+            if request.keys && replay_check::is_unconfirmed(&core) {
+                return Err(LeaseRefusal::NotPrimary);
+            }
             leases::times_as_leader(&core, &request).await.map_err(lease_refusal)?.ok_or(LeaseRefusal::NotFound)
         })
     }
@@ -549,7 +552,8 @@ impl PeerAnswers for PeerBridge {
         Box::pin(async move {
             let refused = |error: EtcdError| HashRefusal::Other(error.text().to_owned());
             let (core, bridge) = core.zip(bridge).ok_or_else(|| refused(EtcdError::Stopped))?;
-            if let Some(text) = core.damage_text() {
+            let unconfirmed = replay_check::is_unconfirmed(&core).then_some(replay_check::UNCONFIRMED_TEXT);
+            if let Some(text) = core.damage_text().or(unconfirmed) {
                 return Err(HashRefusal::Other(text.to_owned()));
             }
 

@@ -5,7 +5,6 @@
 //! peer's before it publishes its name. Until then it serves no client, and passes nothing to a peer or the archive.
 //! The missing name tells a later start that the comparison is still due.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,46 +22,52 @@ const REPLAYED_DIFFERENTLY: &str = "this new member got other data from the lead
     Either this version applies an entry differently, or their databases are damaged. Finish the migration or upgrade \
     of the others, and then run `kvorumctl member replace` for this member";
 
-/// How often a voter whose data differ checks whether it has become the leader.
-const LEADERSHIP_CHECK: Duration = Duration::from_secs(1);
+pub const UNCONFIRMED_TEXT: &str = "no other member has confirmed the data of this new member yet";
 
-/// Whether this member has joined by replaying the log, and has not published itself yet. Founders have their names from
-/// the start.
+/// A voter whose data differ checks this often whether it has become the leader, and compares again after this many
+/// checks.
+const LEADERSHIP_CHECK: Duration = Duration::from_secs(1);
+const CHECKS_PER_COMPARISON: usize = 10;
+
+/// Whether this member has joined by replaying the log, and has not published itself yet. Founders have their names
+/// from the start.
 pub fn is_unconfirmed(core: &Core) -> bool {
     let is_new = |own: &Member| own.name.is_empty() && own.client_urls.is_empty();
     !core.backend.has_received_database()
         && core.reader.members().members.get(&core.config.member_id).is_none_or(is_new)
 }
 
-/// Returns once this member's data are known to be right. Never returns if they differ. The member must have caught
-/// up with the leader.
+/// Returns once this member's data are known to be right. If they differ, stops the member and never returns. The
+/// member must have caught up with the leader.
 pub async fn wait_for_confirmation(core: &Arc<Core>, dialer: &Dialer, member_directory: &Path) {
     let view = CoreView::new(core, dialer, core.config.request_timeout);
-    let lines = RepeatLimit::per_minute(1);
+    let (waits, errors) = (RepeatLimit::per_minute(1), RepeatLimit::per_minute(1));
     let mut pauses = Pauses::default();
     while is_unconfirmed(core) {
         match compare_with_peers(&view).await {
             Comparison::Equal => return,
-            Comparison::Different => match stay_out(core, member_directory).await {},
+            // The other voter has no quorum alone, and may be the one whose data are wrong.
+            Comparison::Different if !core.status.is_learner() && core.reader.members().voters().count() == 2 => {
+                let error = REPLAYED_DIFFERENTLY;
+                errors.report(|_| tracing::error!(error, "this member votes, but serves no clients"));
+                keep_handing_over(core).await;
+            }
+            Comparison::Different => {
+                data_loss::refuse_later_starts(member_directory, REPLAYED_DIFFERENTLY);
+                core.fail(REPLAYED_DIFFERENTLY.to_owned());
+                return std::future::pending().await;
+            }
             Comparison::Unknown => {
-                lines.report(|_| tracing::info!("this new member serves once another one has confirmed its data"));
+                waits.report(|_| tracing::info!("this new member serves once another one has confirmed its data"));
                 pauses.sleep().await;
             }
         }
     }
 }
 
-/// Stops a learner. A voter keeps voting and storing the log, because the others may have no quorum without it.
-async fn stay_out(core: &Arc<Core>, member_directory: &Path) -> Infallible {
-    if core.status.is_learner() {
-        data_loss::refuse_later_starts(member_directory, REPLAYED_DIFFERENTLY);
-        core.fail(REPLAYED_DIFFERENTLY.to_owned());
-        return std::future::pending().await;
-    }
-
-    let lines = RepeatLimit::per_minute(1);
-    loop {
-        lines.report(|_| tracing::error!(error = REPLAYED_DIFFERENTLY, "this member votes, but serves no clients"));
+/// Hands over the leadership whenever this member has it, until the next comparison is due.
+async fn keep_handing_over(core: &Arc<Core>) {
+    for _ in 0..CHECKS_PER_COMPARISON {
         let core = Arc::clone(core);
         drop(tokio::task::spawn_blocking(move || membership_changes::transfer_leadership_before_stop(&core)).await);
         tokio::time::sleep(LEADERSHIP_CHECK).await;

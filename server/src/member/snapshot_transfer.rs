@@ -76,7 +76,7 @@ impl Snapshots {
         format: DatabaseFormat,
     ) -> Result<SnapshotSource, String> {
         if replay_check::is_unconfirmed(core) {
-            return Err("no other member has confirmed the data of this new member yet".to_owned());
+            return Err(replay_check::UNCONFIRMED_TEXT.to_owned());
         }
         let wanted_index = index_of(message);
 

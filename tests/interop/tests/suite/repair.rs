@@ -632,6 +632,11 @@ fn a_new_voter_with_other_data_keeps_the_quorum_and_serves_nothing() {
         joiner.launch().expect("it starts");
         joiner.until_logged("this member votes, but serves no clients").await;
         until("the cluster takes writes", async || client.try_put(put("later", "")).await).await;
+
+        // etcd would not start if the joiner gave it another hash.
+        founder.stop();
+        founder.set_flags(vec![QUICK_ELECTIONS.to_owned(), "--feature-gates=InitialCorruptCheck=true".to_owned()]);
+        founder.restart().expect("it starts");
         assert!(joiner.is_running() && !joiner.log().contains("ready to serve client requests"));
     });
 }
