@@ -22,7 +22,7 @@ use super::faults::Fault;
 use super::machine::{CLUSTER_ID, LOG_FOLDER, MEMBER_FOLDER, Machine, sound_disk};
 use super::strangers::STRANGER_MILLISECONDS_MAX;
 use super::{PROGRESS_CHECK_MILLISECONDS, World};
-use crate::options::one_of;
+use crate::options::{Options, one_of};
 use kvorum_history::Violation;
 
 /// How long the cluster is left alone before the stranger comes, so that its members have stored what they know.
@@ -42,15 +42,31 @@ enum Disaster {
     OneNotRestored,
 }
 
+impl Disaster {
+    /// The disaster of a run, and the source of its further choices.
+    fn draw(options: &Options) -> (Self, Random) {
+        use Disaster::*;
+        let mut random = Random::new(mix(options.seed ^ 0xd15a));
+        let all = [RolledBackAlone, RestoredAlone, OthersRolledBack, OthersRestored, OthersRestoredFromAnotherPoint];
+        let mut disaster = one_of(&mut random, &all);
+        if options.voters > 2 && Random::new(mix(options.seed ^ 0xab5e)).chance(300) {
+            disaster = one_of(&mut random, &[OthersRestoredWithoutIt, OthersRestoredWithoutIt, OneNotRestored]);
+        }
+        (disaster, random)
+    }
+}
+
+impl Options {
+    /// Whether a member with data of etcd misses the restore of the others, if the run has restores.
+    pub fn leaves_member_out_of_restore(&self) -> bool {
+        matches!(Disaster::draw(self).0, Disaster::OthersRestoredWithoutIt)
+    }
+}
+
 impl World {
     pub(super) fn run_disaster(&mut self) -> Result<(), Violation> {
         use Disaster::*;
-        let mut random = Random::new(mix(self.options.seed ^ 0xd15a));
-        let all = [RolledBackAlone, RestoredAlone, OthersRolledBack, OthersRestored, OthersRestoredFromAnotherPoint];
-        let mut disaster = one_of(&mut random, &all);
-        if self.options.voters > 2 && Random::new(mix(self.options.seed ^ 0xab5e)).chance(300) {
-            disaster = one_of(&mut random, &[OthersRestoredWithoutIt, OthersRestoredWithoutIt, OneNotRestored]);
-        }
+        let (disaster, mut random) = Disaster::draw(&self.options);
         let mut earlier = World::new(self.options.clone());
         earlier.begin()?;
         let moment = random.between(3_000, self.options.milliseconds - PROGRESS_CHECK_MILLISECONDS);

@@ -20,6 +20,7 @@ fn find(bug: Bug, guarantee: &str, themes: &[Theme]) {
     let loses_disks = matches!(bug, Bug::SilenceCountsAsEmpty | Bug::CallersIgnored | Bug::LogOpenedBeforeVerdict);
     let all = all.map(|options| if loses_disks { options.with_lost_disks() } else { options });
     let all = all.map(|options| if bug.needs_repairs() { options.with_repairs() } else { options });
+    let all = all.filter(|options| bug != Bug::CompactFramesLookLikeEtcd || options.leaves_member_out_of_restore());
     for (tried, options) in (1..=SEEDS_MAX).zip(all.filter(|one| themes.is_empty() || themes.contains(&one.theme))) {
         match run(&options).violation {
             Some(violation) if violation.guarantee == guarantee => {
