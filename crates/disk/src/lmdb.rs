@@ -509,8 +509,8 @@ impl Generation {
         }
     }
 
-    /// Converts an error of LMDB. If LMDB has met an invalid page, or a tree deeper than any that it builds, that counts
-    /// as damage. Damage can cause most of its other errors too, so these start a scrub.
+    /// Converts an error of LMDB. If LMDB has met an invalid page, or a tree deeper than any that it builds, that
+    /// counts as damage. Damage can cause most of its other errors too, so these start a scrub.
     fn error(&self, operation: &str, error: heed::Error) -> BackendError {
         match error {
             heed::Error::Mdb(MdbError::Corrupted | MdbError::PageNotFound | MdbError::CursorFull) => {
