@@ -119,6 +119,8 @@ struct World {
     strangers: BTreeMap<usize, Stranger>,
     /// The member that founds a cluster on an empty disk, although the other founders were restored.
     blank_founder: Option<MemberId>,
+    /// The founder that stays down while the others are restored.
+    absent_founder: Option<MemberId>,
     /// The request id of each operation that was proposed, by its position in the history.
     proposed: BTreeMap<usize, u64>,
     /// The last entry with a request that any member has applied.
@@ -176,6 +178,7 @@ impl World {
             is_restored: false,
             strangers: BTreeMap::new(),
             blank_founder: None,
+            absent_founder: None,
             progress: Progress::default(),
             proposed: BTreeMap::new(),
             applied_index: LogIndex(0),

@@ -159,6 +159,8 @@ impl World {
             self.invariants.fresh_reads.record_received(term, message, *sent, &mut running.evidence);
         }
         let checks_as_go = self.machines[machine].is_go;
+        let is_from_kvorum = envelopes.iter().all(|envelope| envelope.dialect == Dialect::Kvorum);
+        let must_remember = is_from_kvorum && self.remembers_missed_restore(machine) == Some(true);
         let mut fault = None;
         self.step_raft(machine, |raft, _, output| {
             for Envelope { message, .. } in envelopes {
@@ -168,6 +170,9 @@ impl World {
                 raft.handle_message(message, output);
             }
         })?;
+        if must_remember && self.remembers_missed_restore(machine) == Some(false) {
+            return Err(Violation::new("a missed restore is remembered", self.machines[machine].describe()));
+        }
         match fault {
             Some(fault) => Err(Violation::new("members of Go's etcd keep running", fault)),
             None => Ok(()),

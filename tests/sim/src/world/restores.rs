@@ -122,6 +122,7 @@ impl World {
 
         // The cluster never becomes steady without the member, so its progress is not checked.
         self.machines[absent].is_removed = true;
+        self.absent_founder = Some(stranger.id);
         self.begin()?;
         self.record_restored_leases();
         self.run_for(self.options.milliseconds)?;
@@ -154,6 +155,14 @@ impl World {
         self.finish()?;
         self.count("OneNotRestored");
         Ok(())
+    }
+
+    /// Whether the machine still has its record of the founder that has missed the restore. Only a message of etcd may
+    /// make it forget that. `None` if there is no such founder, or the machine is down.
+    pub(super) fn remembers_missed_restore(&self, machine: usize) -> Option<bool> {
+        let absent = self.absent_founder.filter(|absent| self.roster.voters.contains(absent))?;
+        let history = self.machines[machine].running.as_ref()?.raft.consensus().history();
+        Some(history.confirmations.iter().any(|row| row.member_id() == absent.0))
     }
 
     /// Whether a member may refuse a message of `sender`, because one of them is of another history.

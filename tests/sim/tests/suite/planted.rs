@@ -89,7 +89,7 @@ planted! {
     leases_that_never_expire => RevocationsLost, "abandoned leases end";
     a_history_that_is_not_told => HistoryNotTold, "strangers neither vote nor serve";
     a_history_that_is_not_stored => HistoryNotStored, "strangers neither vote nor serve";
-    compact_frames_that_look_like_etcds => CompactFramesLookLikeEtcd, "strangers neither vote nor serve";
+    compact_frames_that_look_like_etcds => CompactFramesLookLikeEtcd, "a missed restore is remembered";
     silence_that_counts_as_an_empty_disk => SilenceCountsAsEmpty, "silence is no evidence";
     a_lone_founder_that_ignores_its_cluster => CallersIgnored, "strangers neither vote nor serve";
     a_refused_start_that_cuts_off_the_log => LogOpenedBeforeVerdict, "a refused start changes nothing";
