@@ -256,7 +256,8 @@ impl OutboxHandle {
         self.state.borrow().is_full()
     }
 
-    /// How many bytes still fit if the thread is at its limit; `None` if it is not.
+    /// How many more bytes this stream may queue while the thread's unread watch events are at their limit. `None` if
+    /// they are below it.
     pub(super) fn scarce_room(&self) -> Option<usize> {
         let OutboxState { shared, bytes, .. } = &*self.state.borrow();
         let is_scarce = shared.thread_bytes.get() >= shared.limits.thread_bytes;

@@ -188,7 +188,8 @@ impl Dispatcher {
                 result
             };
             match result {
-                // These replies can have any length, and their calls were accepted before the first reply was ready.
+                // A list of leases or of a lease's keys can have any length. Many such calls may have been accepted at
+                // once, so check the connection's limit of unread replies again.
                 Ok(frame) if matches!(call.method, M::LeaseTimeToLive | M::LeaseLeases) => {
                     this.context.replies.finish_pieces(call.method, respond, vec![frame]);
                 }

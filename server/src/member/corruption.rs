@@ -57,7 +57,7 @@ pub trait View {
     ) -> impl Future<Output = Result<PeerHash, HashUnanswered>>;
     /// Returns once this member has applied everything that was committed anywhere when it was called.
     fn linearize(&self) -> impl Future<Output = Result<(), String>>;
-    /// Makes each peer apply everything that is committed now. Returns the peers that have done so.
+    /// Asks each peer for a linearizable read, and returns the peers at which that has succeeded.
     fn linearize_peers(&self) -> impl Future<Output = BTreeSet<MemberId>>;
     /// Raises the CORRUPT alarm for a member; 0 means the whole cluster.
     fn raise(&self, member_id: MemberId) -> impl Future<Output = ()>;

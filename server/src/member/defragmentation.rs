@@ -25,7 +25,7 @@ use crate::member::corruption::{Comparison, CoreView, View as _, compare_with_pe
 use crate::member::shared_job::SharedJob;
 use kvorum_base::scheduling;
 
-/// A compaction during a comparison with the peers leaves it undecided, so it is tried this often.
+/// How often a member tries to compare its hash with its peers'. A compaction in between spoils an attempt.
 const COMPARISONS_MAX: usize = 3;
 
 /// Defragments the database when a client asks for it.

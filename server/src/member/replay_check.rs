@@ -1,4 +1,4 @@
-//! Keeps a new member from passing on data that it has built differently from the other members.
+//! Checks that a new member, which has built its database by replaying the log, has the same keys as its peers.
 //!
 //! A leader may send its whole log instead of its database. If etcd or an earlier release has applied those entries,
 //! this version need not apply them alike. So a member that has joined without a database compares its keys with a
@@ -21,6 +21,12 @@ use crate::member::{data_loss, membership_changes};
 const REPLAYED_DIFFERENTLY: &str = "this new member got other data from the leader's log than the other members have. \
     Either this version applies an entry differently, or their databases are damaged. Finish the migration or upgrade \
     of the others, and then run `kvorumctl member replace` for this member";
+
+const WAITING_TEXT: &str = "this new member serves no clients until it has compared the hash of its keys with another \
+    member's. If this line repeats, check that the other members are healthy and reachable";
+
+const ONLY_VOTING_TEXT: &str = "this member votes, but serves no clients, because its keys differ from the other \
+    member's. Keep it running: the cluster has no quorum without it";
 
 pub const UNCONFIRMED_TEXT: &str = "no other member has confirmed the data of this new member yet";
 
@@ -49,7 +55,7 @@ pub async fn wait_for_confirmation(core: &Arc<Core>, dialer: &Dialer, member_dir
             // The other voter has no quorum alone, and may be the one whose data are wrong.
             Comparison::Different if !core.status.is_learner() && core.reader.members().voters().count() == 2 => {
                 let error = REPLAYED_DIFFERENTLY;
-                errors.report(|_| tracing::error!(error, "this member votes, but serves no clients"));
+                errors.report(|_| tracing::error!(error, "{ONLY_VOTING_TEXT}"));
                 keep_handing_over(core).await;
             }
             Comparison::Different => {
@@ -58,7 +64,7 @@ pub async fn wait_for_confirmation(core: &Arc<Core>, dialer: &Dialer, member_dir
                 return std::future::pending().await;
             }
             Comparison::Unknown => {
-                waits.report(|_| tracing::info!("this new member serves once another one has confirmed its data"));
+                waits.report(|_| tracing::info!("{WAITING_TEXT}"));
                 pauses.sleep().await;
             }
         }

@@ -33,7 +33,7 @@ use super::shared_stream::SharedStream;
 use crate::front::transport::PortContent;
 use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
 
-/// An unfinished message is sent as a frame once this much of it is ready.
+/// A long WebSocket message is split into frames. A frame is sent once it has this many bytes.
 const FRAME_BYTES_MIN: usize = 64 * 1024;
 
 /// Appended to the client's key to compute the answer (RFC 6455).
@@ -154,10 +154,7 @@ struct Line {
 impl Line {
     /// Adds the next piece, which may end with the line's newline. Returns a frame if one is due.
     fn add(&mut self, piece: &[u8]) -> Option<Message> {
-        let last_piece = piece.strip_suffix(
-            b"
-",
-        );
+        let last_piece = piece.strip_suffix(b"\n");
         self.unsent.extend_from_slice(last_piece.unwrap_or(piece));
         let is_due = last_piece.is_some() || self.unsent.len() >= FRAME_BYTES_MIN;
         is_due.then(|| self.take_frame(last_piece.is_some()))

@@ -47,7 +47,7 @@ pub struct BackendProgress {
     snapshot_log_bytes: AtomicU64,
     /// The next commit must be followed by a snapshot.
     snapshot_forced: AtomicBool,
-    /// Whether the leader's database has replaced this member's since the start.
+    /// Whether this member has installed a database snapshot from the leader since its start.
     has_received_database: AtomicBool,
     compactions_scheduled: AtomicU64,
     compactions_finished: AtomicU64,

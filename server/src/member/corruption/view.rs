@@ -106,13 +106,13 @@ impl View for CoreView {
         self.core.linearize().await.map_err(|error| error.text().to_owned())
     }
 
-    /// Does nothing if the alarm is already raised.
     async fn linearize_peers(&self) -> BTreeSet<MemberId> {
         let (cluster, survey) = repair::ask_others(&self.core, &self.dialer).await;
         let is_current = |peer: &&Member| survey.witness(cluster.cluster_id, peer).is_some_and(|seen| seen.is_current);
         cluster.members.iter().filter(is_current).map(|peer| peer.id).collect()
     }
 
+    /// Does nothing if the alarm is already raised.
     async fn raise(&self, member_id: MemberId) {
         let kind = AlarmType::Corrupt as i32;
         let raised = self.core.reader.alarms();

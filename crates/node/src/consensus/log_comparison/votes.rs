@@ -58,7 +58,7 @@ impl LostVotes {
 }
 
 impl Consensus {
-    /// Records the term of a member that is heard for the first time, and a skip that this member has made since then.
+    /// Records the term of a member that is heard for the first time, and any skip of terms by it since then.
     pub(super) fn record_term_of_sender(&mut self, message: &Message, state: Option<&SenderState>) {
         let Some(comparison) = &mut self.log_comparison else { return };
         let votes = &mut comparison.lost_votes;
@@ -116,7 +116,7 @@ impl Consensus {
             && self.is_closed_for_votes(self.term().next())
     }
 
-    /// Enters the last term that is closed for votes, and repeats the campaign at the next tick.
+    /// Moves to the last term in which this member may have voted before its start, and campaigns at the next tick.
     pub(super) fn campaign_after_closed_terms(&mut self) {
         let Some(term) = self.lost_votes().map(|votes| votes.last_known_term(&self.named_voters())) else { return };
         self.enter_term(term);
