@@ -93,7 +93,7 @@ pub fn record_older_copy(core: &Core, member_directory: &Path, reason: &str) {
     }
 }
 
-pub fn refuse_later_starts(member_directory: &Path, description: &str) {
+fn refuse_later_starts(member_directory: &Path, description: &str) {
     if let Err(error) = write_data_loss_file(&RealFileSystem, member_directory, description) {
         let directory = member_directory.display();
         tracing::error!(

@@ -86,7 +86,13 @@ impl Housekeeping {
         };
 
         let versions = async { tokio::join!(self.watch_versions(), self.watch_downgrades()) };
-        let hashes = async { tokio::join!(self.compare_all_data(), self.compare_compactions()) };
+        let hashes = async {
+            // An alarm about data that no client can read would stop the cluster's writes for nothing.
+            while replay_check::is_unconfirmed(&self.core) {
+                tokio::time::sleep(CONNECTED_CHECK).await;
+            }
+            tokio::join!(self.compare_all_data(), self.compare_compactions())
+        };
         let quota = async { tokio::join!(quota_recheck::run(&self.core), quota_recovery::run(&self.core)) };
         tokio::join!(
             self.advance_ticks(),
@@ -175,7 +181,7 @@ impl Housekeeping {
         }
         if replay_check::is_unconfirmed(&self.core) {
             self.core.linearize().await?;
-            replay_check::wait_for_confirmation(&self.core, &self.dialer, &self.repair_files.places.member).await;
+            replay_check::wait_for_confirmation(&self.core, &self.dialer).await;
         }
 
         // The proposal gets no reply if its entry arrives inside a database snapshot, so also watch the member list.

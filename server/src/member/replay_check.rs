@@ -4,8 +4,10 @@
 //! this version need not apply them alike. So a member that has joined without a database compares its keys with a
 //! peer's before it publishes its name. Until then it serves no client, and passes nothing to a peer or the archive.
 //! The missing name tells a later start that the comparison is still due.
+//!
+//! A member whose keys differ keeps running, and votes if it is a voter. Its log is sound, and the cluster may need its
+//! vote at any time: another voter may fail, and an operator may promote a learner.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +17,8 @@ use kvorum_store::Member;
 
 use crate::member::core::Core;
 use crate::member::corruption::{Comparison, CoreView, compare_with_peers};
+use crate::member::membership_changes;
 use crate::member::repair::Pauses;
-use crate::member::{data_loss, membership_changes};
 
 const REPLAYED_DIFFERENTLY: &str = "this new member got other data from the leader's log than the other members have. \
     Either this version applies an entry differently, or their databases are damaged. Finish the migration or upgrade \
@@ -25,15 +27,15 @@ const REPLAYED_DIFFERENTLY: &str = "this new member got other data from the lead
 const WAITING_TEXT: &str = "this new member serves no clients until it has compared the hash of its keys with another \
     member's. If this line repeats, check that the other members are healthy and reachable";
 
-const ONLY_VOTING_TEXT: &str = "this member votes, but serves no clients, because its keys differ from the other \
-    member's. Keep it running: the cluster has no quorum without it";
+const DIFFERING_TEXT: &str = "this member serves no clients, because its keys differ from the other members'. It keeps \
+    running, because the cluster may need its vote";
 
 pub const UNCONFIRMED_TEXT: &str = "no other member has confirmed the data of this new member yet";
 
-/// A voter whose data differ checks this often whether it has become the leader, and compares again after this many
+/// A member whose data differ checks this often whether it has become the leader, and compares again after this many
 /// checks.
 const LEADERSHIP_CHECK: Duration = Duration::from_secs(1);
-const CHECKS_PER_COMPARISON: usize = 10;
+const CHECKS_PER_COMPARISON: usize = 60;
 
 /// Whether this member has joined by replaying the log, and has not published itself yet. Founders have their names
 /// from the start.
@@ -43,25 +45,17 @@ pub fn is_unconfirmed(core: &Core) -> bool {
         && core.reader.members().members.get(&core.config.member_id).is_none_or(is_new)
 }
 
-/// Returns once this member's data are known to be right. If they differ, stops the member and never returns. The
-/// member must have caught up with the leader.
-pub async fn wait_for_confirmation(core: &Arc<Core>, dialer: &Dialer, member_directory: &Path) {
+/// Returns once this member's data are known to be right. The member must have caught up with the leader.
+pub async fn wait_for_confirmation(core: &Arc<Core>, dialer: &Dialer) {
     let view = CoreView::new(core, dialer, core.config.request_timeout);
-    let (waits, errors) = (RepeatLimit::per_minute(1), RepeatLimit::per_minute(1));
+    let waits = RepeatLimit::per_minute(1);
     let mut pauses = Pauses::default();
     while is_unconfirmed(core) {
         match compare_with_peers(&view).await {
             Comparison::Equal => return,
-            // The other voter has no quorum alone, and may be the one whose data are wrong.
-            Comparison::Different if !core.status.is_learner() && core.reader.members().voters().count() == 2 => {
-                let error = REPLAYED_DIFFERENTLY;
-                errors.report(|_| tracing::error!(error, "{ONLY_VOTING_TEXT}"));
-                keep_handing_over(core).await;
-            }
             Comparison::Different => {
-                data_loss::refuse_later_starts(member_directory, REPLAYED_DIFFERENTLY);
-                core.fail(REPLAYED_DIFFERENTLY.to_owned());
-                return std::future::pending().await;
+                tracing::error!(error = REPLAYED_DIFFERENTLY, "{DIFFERING_TEXT}");
+                keep_handing_over(core).await;
             }
             Comparison::Unknown => {
                 waits.report(|_| tracing::info!("{WAITING_TEXT}"));
@@ -73,7 +67,7 @@ pub async fn wait_for_confirmation(core: &Arc<Core>, dialer: &Dialer, member_dir
 
 /// Hands over the leadership whenever this member has it, until the next comparison is due.
 async fn keep_handing_over(core: &Arc<Core>) {
-    for _ in 0..CHECKS_PER_COMPARISON {
+    for _ in (0..CHECKS_PER_COMPARISON).take_while(|_| is_unconfirmed(core)) {
         let core = Arc::clone(core);
         drop(tokio::task::spawn_blocking(move || membership_changes::transfer_leadership_before_stop(&core)).await);
         tokio::time::sleep(LEADERSHIP_CHECK).await;

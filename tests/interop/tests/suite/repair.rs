@@ -611,26 +611,51 @@ fn stop_and_edit_etcds_database(member: &mut Member) {
     std::fs::write(path, bytes).expect("it is writable");
 }
 
-/// After a compaction at revision 0, all members return the same hash for "the current revision".
+/// Adds a member to a cluster of one etcd whose database differs from its log, and waits until the new member has found
+/// the difference. Returns the cluster, the new member and its id.
+async fn join_with_other_data(is_learner: bool) -> Option<(Cluster, Member, u64)> {
+    let etcd = tools::or_skip(tools::etcd())?;
+    let mut cluster = Cluster::bootstrap(&[&Program::new("etcd", &etcd)], &[QUICK_ELECTIONS]).await;
+    let mut joiner = cluster.prepare(&kvorum());
+    let founder = &mut cluster.members[0];
+    founder.client().put("account", VALUE).await;
+    stop_and_edit_etcds_database(founder);
+    founder.restart().expect("it starts");
+    read(founder, "account").await;
+
+    // After a compaction at revision 0, all members return the same hash for "the current revision".
+    let client = Client::new(founder.url());
+    client.compact(0, true).await.expect("a compaction");
+
+    let request = pb::MemberAddRequest { peer_urls: vec![joiner.peer_url().to_owned()], is_learner };
+    let added = until("it is added", async || client.cluster().member_add(request.clone()).await).await.into_inner();
+    prepare_to_join(&mut joiner, &added.members);
+    joiner.launch().expect("it starts");
+    joiner.until_logged("got other data from the leader's log").await;
+    Some((cluster, joiner, added.member.expect("the new member").id))
+}
+
+#[test]
+fn a_new_learner_with_other_data_keeps_the_quorum_once_it_is_promoted() {
+    run(async {
+        let Some((cluster, mut joiner, id)) = join_with_other_data(true).await else { return };
+        let client = Client::new(cluster.members[0].url());
+        until("it is promoted", async || client.cluster().member_promote(pb::MemberPromoteRequest { id }).await).await;
+        until("the cluster takes writes", async || client.try_put(put("later", "")).await).await;
+
+        joiner.kill();
+        joiner.launch().expect("it starts");
+        until("the cluster takes writes again", async || client.try_put(put("later", "")).await).await;
+        assert!(joiner.is_running() && !joiner.log().contains("ready to serve client requests"));
+    });
+}
+
 #[test]
 fn a_new_voter_with_other_data_keeps_the_quorum_and_serves_nothing() {
     run(async {
-        let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
-        let mut cluster = Cluster::bootstrap(&[&Program::new("etcd", &etcd)], &[QUICK_ELECTIONS]).await;
-        let mut joiner = cluster.prepare(&kvorum());
+        let Some((mut cluster, mut joiner, _)) = join_with_other_data(false).await else { return };
         let founder = &mut cluster.members[0];
-        founder.client().put("account", VALUE).await;
-        stop_and_edit_etcds_database(founder);
-        founder.restart().expect("it starts");
-        read(founder, "account").await;
         let client = Client::new(founder.url());
-        client.compact(0, true).await.expect("a compaction");
-
-        let request = pb::MemberAddRequest { peer_urls: vec![joiner.peer_url().to_owned()], is_learner: false };
-        let added = until("it is added", async || client.cluster().member_add(request.clone()).await).await;
-        prepare_to_join(&mut joiner, &added.into_inner().members);
-        joiner.launch().expect("it starts");
-        joiner.until_logged("this member votes, but serves no clients").await;
         until("the cluster takes writes", async || client.try_put(put("later", "")).await).await;
 
         // etcd would not start if the joiner gave it another hash.
