@@ -19,7 +19,7 @@ const STEP_RECORDS: usize = 1000;
 const HISTORY_BYTES_MAX: usize = 1 << 20;
 
 /// What each event counts towards that size besides its record, because small records also take time and memory.
-const EVENT_COST_BYTES: usize = 256;
+const EVENT_COST_BYTES: usize = 1024;
 
 /// The events of consecutive, complete revisions. The events come without the previous values of their keys, because
 /// few watchers want those.

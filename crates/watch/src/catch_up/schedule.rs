@@ -3,11 +3,17 @@
 //! Two orders share the reads. The *sweep* stays with one group until that group has caught up, so it collects all
 //! groups that are ahead, and one pass over the history serves them all. The *rotation* gives each group a read in
 //! turn, so a group that is far behind does not delay the others.
+//!
+//! A group that arrives behind the sweep needs another pass. Watchers come in bursts, so a sweep that has just begun
+//! goes back for them. Later it does not, or steady arrivals would keep it from ever finishing.
 
 use std::collections::BTreeMap;
 
-/// The rotation gets one of this many reads. So both orders together read at most a third more than the sweep alone.
-const READS_PER_ROTATION: u64 = 4;
+/// The rotation gets one of this many reads. So both orders together read at most a seventh more than the sweep alone.
+const READS_PER_ROTATION: u64 = 8;
+
+/// For this many reads, a sweep goes back to the group that is furthest behind.
+const GATHERING_READS: u64 = 64;
 
 #[derive(Clone, Copy)]
 enum Order {
@@ -27,6 +33,8 @@ pub(super) struct Schedule {
     reads: u64,
     /// The sweep continues with the first group at or above this revision.
     sweep: i64,
+    /// How many reads the current sweep has had.
+    sweep_reads: u64,
     /// The rotation continues with the first group at or above this revision.
     rotation: i64,
 }
@@ -34,11 +42,16 @@ pub(super) struct Schedule {
 impl Schedule {
     /// Chooses among the waiting groups, which are keyed by the revision that they need next. Returns that revision.
     pub(super) fn choose(&mut self, groups: &BTreeMap<i64, usize>) -> Option<i64> {
-        let from = match Order::of_read(self.reads + 1) {
-            Order::Sweep => self.sweep,
-            Order::Rotation => self.rotation,
+        let lowest = *groups.first_key_value()?.0;
+        let first_from = |from| groups.range(from..).next().map(|(position, _)| *position);
+        let position = match Order::of_read(self.reads + 1) {
+            Order::Sweep => {
+                let ahead = first_from(self.sweep);
+                self.sweep_reads = if ahead.is_some() { self.sweep_reads + 1 } else { 0 };
+                ahead.filter(|_| self.sweep_reads >= GATHERING_READS).unwrap_or(lowest)
+            }
+            Order::Rotation => first_from(self.rotation).unwrap_or(lowest),
         };
-        let position = *groups.range(from..).next().or_else(|| groups.first_key_value())?.0;
 
         self.reads += 1;
         self.record_progress(position);

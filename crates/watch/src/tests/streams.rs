@@ -393,6 +393,33 @@ fn watchers_that_are_far_apart_need_few_more_reads_than_one() {
     });
 }
 
+/// The watchers of a client that reconnects do not all arrive before the first of them has begun to catch up.
+#[test]
+fn watchers_that_arrive_shortly_after_each_other_share_one_pass() {
+    run(|| async {
+        let mut config = WatchConfig::default();
+        config.limits.history_revisions = 10;
+        let world = World::new(config);
+        for _ in 0..2_000 {
+            world.put("busy", "x");
+        }
+        world.put("quiet", "x");
+        let reads = || world.store.lock().unwrap().reads;
+
+        let mut client = world.client();
+        client.watch(WatchCreateRequest { start_revision: 2, ..create("quiet") });
+        while reads() < 10 {
+            tokio::task::yield_now().await;
+        }
+        client.watch(WatchCreateRequest { start_revision: 2, ..create("quiet") });
+        let mut events = 0;
+        while events < 2 {
+            events += client.next().await.events.len();
+        }
+        assert!(reads() < 250, "{} reads, of which one pass needs 200", reads());
+    });
+}
+
 #[test]
 fn a_half_closed_stream_keeps_its_watchers_and_a_dropped_one_does_not() {
     run(|| async {
