@@ -2,7 +2,8 @@
 //! module knows neither client connections nor the configuration. In reading order:
 //!
 //! - [`core`] proposes requests, writes the log, applies entries and delivers replies.
-//! - [`background`] commits to the backend and takes snapshots. [`compaction`] and [`defragmentation`] free space.
+//! - [`background`] runs the [`commits`] to the backend, and takes snapshots. [`compaction`] and [`defragmentation`]
+//!   free space.
 //!   [`quota_alarm`], `quota_recheck` and [`quota_recovery`] handle the NOSPACE alarm. [`database_copies`] streams the
 //!   database.
 //! - [`housekeeping`] publishes the member, and runs periodic checks, most of them only on the leader.
@@ -32,6 +33,7 @@ pub mod archive_tap;
 pub mod archive_thread;
 pub mod archived_data;
 pub mod background;
+pub mod commits;
 pub mod compaction;
 pub mod core;
 pub mod corruption;

@@ -69,6 +69,7 @@ use crate::front::resources::Resources;
 use crate::front::services::shared_answers::SharedAnswers;
 use crate::member::archive_tap::ArchiveTap;
 use crate::member::background::BackendThread;
+use crate::member::commits::run_until_applied;
 use crate::member::core::{Core, CoreConfig, CoreParts, ReplicaParts, Waiter};
 use crate::member::corruption::{self, CoreView};
 use crate::member::database_copies::Databases;
@@ -286,14 +287,14 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
 
     // Apply the committed entries that the database lacks, on this thread. Then begin to exchange raft messages.
     core.set_peers(Arc::clone(&bridge) as Arc<dyn Peers>);
-    core.run_until_idle();
+    run_until_applied(&core, &opened.backend);
     let peer_config = peer_config(config, &core.config, &dialer, shares.peers);
     bridge.connect(|| start_transport(peer_config, &bridge, peers), &opened.initial_peers)?;
 
     // The only voter needs no other member, so it elects itself and publishes its name and URLs right here.
     let is_alone = core.raft().consensus().is_single_voter();
     if is_alone {
-        become_leader(&core, config, &urls.clients)?;
+        become_leader(&core, &opened.backend, config, &urls.clients)?;
         if is_first_run {
             // After a crash, only the record of this election tells the member that it has founded this cluster.
             opened.history.save_now(&core);
@@ -539,9 +540,9 @@ const BECOME_LEADER_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Elects the only voter of a cluster, on the calling thread. Also applies the log, and publishes the member's name and
 /// client URLs, and the cluster version if there is none yet.
-fn become_leader(core: &Core, config: &Config, client_urls: &[Url]) -> Result<(), StartError> {
+fn become_leader(core: &Core, backend: &LmdbBackend, config: &Config, client_urls: &[Url]) -> Result<(), StartError> {
     let began = Instant::now();
-    core.run_until_idle();
+    run_until_applied(core, backend);
 
     while core.leader() != Some(core.config.member_id) {
         if let Some(reason) = core.lifecycle.failure() {
@@ -554,7 +555,7 @@ fn become_leader(core: &Core, config: &Config, client_urls: &[Url]) -> Result<()
             )));
         }
         core.raft().campaign_if_alone();
-        core.run_until_idle();
+        run_until_applied(core, backend);
     }
 
     core.propose_own(attributes(core.config.member_id, config, client_urls), Waiter::Nobody);
@@ -565,7 +566,7 @@ fn become_leader(core: &Core, config: &Config, client_urls: &[Url]) -> Result<()
         };
         core.propose_own(version, Waiter::Nobody);
     }
-    core.run_until_idle();
+    run_until_applied(core, backend);
     core.lifecycle.failure().map_or(Ok(()), |reason| Err(StartError::of(reason)))
 }
 

@@ -95,8 +95,10 @@ pub struct Progress {
     /// Raft must take a step now: it has to follow an applied entry, such as a membership change, or an index that it
     /// waits for is applied.
     pub raft_waits: bool,
-    /// Committed entries are left, because they exceeded the budget of this call.
+    /// Committed entries are left, because they exceeded the budget of this call, or wait for a commit.
     pub is_left: bool,
+    /// The next entry is applied only after [`Machine::take_commit`], whatever the budget.
+    pub waits_for_commit: bool,
 }
 
 /// Why a member must stop.
@@ -128,7 +130,7 @@ pub struct Machine<W> {
     waiter: PhantomData<fn(W)>,
     /// Work from raft that is not done yet.
     queue: VecDeque<Work>,
-    /// The next entry, already decoded, if an earlier call of `apply` left it because of its `ApplyBudget`.
+    /// The next entry, already decoded, if an earlier call of `apply` left it for later.
     postponed: Option<(LogEntry, Command)>,
     /// The request of the entry that was taken from the queue last.
     request: Box<InternalRaftRequest>,
@@ -197,9 +199,13 @@ impl<W> Machine<W> {
         };
 
         let mut entries = 0;
-        let mut is_left = false;
+        let (mut is_left, mut waits_for_commit) = (false, false);
         while let Some((entry, command)) = self.next_entry(shared)? {
-            if entries == entries_max || (budget == ApplyBudget::Inline && command.is_expensive(&self.request)) {
+            // Raft limits the backlog by the size of the entries that it accepts, which misses what they copy.
+            waits_for_commit = self.writer.pending_bytes() > self.config.database_backlog_bytes_max
+                && command.may_copy_values(&self.request);
+            let is_too_slow = budget == ApplyBudget::Inline && command.is_expensive(&self.request);
+            if entries == entries_max || is_too_slow || waits_for_commit {
                 self.postponed = Some((entry, command));
                 is_left = true;
                 break;
@@ -211,7 +217,7 @@ impl<W> Machine<W> {
 
         shared.set_work_left(is_left);
         let raft_waits = shared.report(self.writer.applied().index, &mut self.decisions);
-        Ok(Progress { raft_waits, is_left })
+        Ok(Progress { raft_waits, is_left, waits_for_commit })
     }
 
     /// Takes and decodes the next entry to apply, after handling the changes of leadership that are queued before it.
@@ -442,6 +448,18 @@ impl Command {
             Self::Other => false,
         }
     }
+
+    /// Whether the entry may write stored values again, as a put with `ignore_value` does.
+    fn may_copy_values(self, request: &InternalRaftRequest) -> bool {
+        match self {
+            Self::Request => {
+                request.put.as_ref().is_some_and(|put| put.ignore_value)
+                    || request.txn.as_ref().is_some_and(txn_may_copy_values)
+            }
+            Self::DeepRequest => true,
+            Self::Other => false,
+        }
+    }
 }
 
 /// The id under which the request's waiter is registered.
@@ -492,6 +510,14 @@ fn is_expensive_txn(txn: &TxnRequest) -> bool {
             Some(Request::RequestTxn(_)) => true,
             Some(Request::RequestPut(_)) | None => false,
         })
+}
+
+fn txn_may_copy_values(txn: &TxnRequest) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+        Some(Request::RequestPut(put)) => put.ignore_value,
+        Some(Request::RequestTxn(nested)) => txn_may_copy_values(nested),
+        Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => false,
+    })
 }
 
 fn failure(position: Position, reason: impl ToString) -> MachineFailure {

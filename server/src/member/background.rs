@@ -17,6 +17,7 @@ use kvorum_store::{Backend, Membership, membership_v2_json};
 
 use super::folder_lock::FolderLock;
 use super::give_back::{self, Downgrade};
+use crate::member::commits::{FinishedCommit, commit_applied};
 use crate::member::core::Core;
 use crate::member::core::commit_schedule::PROMPT_INTERVAL;
 use crate::member::fatal::Fatal;
@@ -123,49 +124,7 @@ impl BackendThread {
 
     /// Commits all applied changes to the database, and then takes a snapshot if one is due or was forced.
     fn commit(&mut self) -> Result<(), Fatal> {
-        let core = Arc::clone(&self.core);
-        let gate = core.locks.commits.lock();
-        let is_forced = self.core.backend.take_snapshot_forced();
-
-        // The membership changes only under the state machine's lock. Read the membership while that lock is held, so
-        // that it matches the index of this commit.
-        let operations;
-        let has_ended_backlog;
-        let (commit, members) = {
-            let mut machine = self.core.machine();
-            has_ended_backlog = self.core.backend.begin_commit();
-            operations = machine.writer().pending_operations();
-            (machine.take_commit(), self.core.reader.members())
-        };
-        // Raft holds back writes while too many changes wait for a commit. This commit has taken those changes, so run
-        // a step of raft to let the writes continue.
-        if has_ended_backlog {
-            core.with_raft(|_, _, _| {});
-        }
-        if let Some(audit) = &core.audit {
-            audit.save();
-        }
-
-        // Write the changes. The machine's lock is free meanwhile, so further entries are applied.
-        let is_empty = commit.is_empty();
-        let began = Instant::now();
-        let moment = self.core.exact_time(began);
-        if !is_empty {
-            self.core
-                .records
-                .timeline
-                .begin_background(moment, format!("the backend committed {operations} operations"));
-        }
-        let committed = commit.commit(&*self.backend, &self.core.reader)?;
-        if !is_empty {
-            self.core.metrics.backend_commit_seconds.observe_duration(began.elapsed());
-            self.core.records.timeline.end_background(moment, self.core.exact_time(Instant::now()));
-            let sizes = self.backend.generation().sizes();
-            self.core.backend.record_size(sizes);
-            self.core.machine().writer().set_backend_size(sizes.in_use_bytes);
-        }
-        self.core.backend.record_commit();
-        drop(gate);
+        let FinishedCommit { committed, members, is_empty, is_forced } = commit_applied(&self.core, &self.backend)?;
 
         crate::huge_pages::allow_if_large(0);
         let is_due = self.core.backend.is_snapshot_due(committed.index());

@@ -1,15 +1,16 @@
 //! A store that cannot keep up: its backlog is bounded on the leader and on a follower, and both continue afterwards.
 
-use crate::support::Member;
+use crate::support::{Member, config};
 use bytes::Bytes;
-use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest, PutRequest};
+use kvorum_api::etcdserverpb::request_op::Request;
+use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest};
 use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{HardState, Start};
 use kvorum_replica::limits::{COMMIT_APPLY_GAP_MAX, UNAPPLIED_BYTES_MAX};
 use kvorum_replica::requests::Proposal;
-use kvorum_replica::{ApplyBudget, MachineOutput, NotExecuted};
+use kvorum_replica::{ApplyBudget, MachineOutput, NotExecuted, ReplicaConfig};
 use prost::Message;
 
 const ENTRY_BYTES: usize = 32 * 1024 * 1024;
@@ -160,5 +161,36 @@ fn proposals_that_wait_for_a_leader_or_for_the_disk_are_limited() {
             output.not_executed.len()
         });
         assert_eq!(refused, [0, 0, 1], "{voters} voters, {} bytes", data.len());
+    }
+}
+
+/// The entry of such a put is small, so no limit on proposals bounds what it writes.
+#[test]
+fn a_put_that_copies_a_stored_value_waits_while_the_database_is_behind() {
+    let initial_member =
+        BootstrapMember { id: MemberId(1), name: "one".to_owned(), peer_urls: vec!["http://one:2380".to_owned()] };
+    let config = ReplicaConfig { database_backlog_bytes_max: 25_000, ..config() };
+    let mut member = Member::with_id(1, Start::Bootstrap { members: vec![initial_member] }, config);
+    member.step(|_, _| {});
+    apply(&mut member);
+    member.step(|raft, _| raft.campaign_if_alone());
+
+    let write = PutRequest { key: "k".into(), value: vec![b'v'; 10_000].into(), ..PutRequest::default() };
+    let copy = PutRequest { key: "k".into(), ignore_value: true, ..PutRequest::default() };
+    let put = |put: &PutRequest| InternalRaftRequest { put: Some(put.clone()), ..InternalRaftRequest::default() };
+    let only = |request| TxnRequest { success: vec![RequestOp { request: Some(request) }], ..TxnRequest::default() };
+    let nested = only(Request::RequestTxn(only(Request::RequestPut(copy.clone()))));
+    let txn = InternalRaftRequest { txn: Some(nested), ..InternalRaftRequest::default() };
+    let requests = [put(&write), put(&copy), txn.clone(), put(&write), put(&copy), put(&copy), put(&copy), txn];
+    let deadline = MemberTime::from_millis(7_000);
+    let proposals =
+        requests.iter().map(|request| Proposal { id: 0, data: request.encode_to_vec().into(), deadline, waiter: 0 });
+    member.step(|raft, output| raft.propose(proposals, output));
+
+    for expected in [4, 3, 1] {
+        let mut output = MachineOutput::default();
+        let progress = member.machine.apply(MemberTime::START, &member.shared, ApplyBudget::All, &mut output);
+        assert_eq!((output.events.len(), progress.expect("valid entries").is_left), (expected, expected > 1));
+        drop(member.machine.take_commit());
     }
 }

@@ -28,6 +28,8 @@ pub struct BackendProgress {
     in_use_bytes: AtomicU64,
     /// The estimated memory of the changes that were applied since the last commit began.
     backlog_bytes: AtomicUsize,
+    /// Whether the next entry is applied only once a commit has taken that backlog.
+    is_awaited_by_entry: AtomicBool,
     is_committing: AtomicBool,
     commit_began: Mutex<Option<Instant>>,
     commits: AtomicU64,
@@ -105,6 +107,15 @@ impl BackendProgress {
         self.backlog_bytes.load(Ordering::Relaxed)
     }
 
+    /// Must be called under the machine's lock, like [`Self::begin_commit`], which resets the flag.
+    pub fn set_awaited_by_entry(&self, is_awaited: bool) {
+        self.is_awaited_by_entry.store(is_awaited, Ordering::Release);
+    }
+
+    pub fn is_awaited_by_entry(&self) -> bool {
+        self.is_awaited_by_entry.load(Ordering::Acquire)
+    }
+
     /// Sleeps until a commit is due, the backend thread is woken, or `longest` has passed. Returns whether a commit is
     /// due.
     pub fn wait_for_work(&self, longest: Duration) -> bool {
@@ -160,6 +171,7 @@ impl BackendProgress {
     pub fn begin_commit(&self) -> bool {
         self.is_committing.store(true, Ordering::Relaxed);
         *self.commit_began.lock() = Some(Instant::now());
+        self.set_awaited_by_entry(false);
         self.backlog_bytes.swap(0, Ordering::Relaxed) > DATABASE_BACKLOG_BYTES_MAX
     }
 

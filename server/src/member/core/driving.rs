@@ -200,7 +200,17 @@ impl Core {
         let Some(applying) = self.locks.applying.lock_if(may_wait) else { return Ok(false) };
         self.apply_now(budget, outputs)?;
         drop(applying);
-        Ok(self.shared.has_work())
+        Ok(self.can_apply())
+    }
+
+    fn can_apply(&self) -> bool {
+        self.shared.has_work() && !self.backend.is_awaited_by_entry()
+    }
+
+    /// Lets the proposals and entries continue that have waited for the database's backlog. A commit has just taken it.
+    pub fn resume_after_backlog(&self) {
+        self.with_raft(|_, _, _| {});
+        self.clock.apply_wanted.set();
     }
 
     /// Applies committed entries; the caller holds the `applying` lock. Watch events are published under the machine's
@@ -261,6 +271,7 @@ impl Core {
         // Report the backlog under the machine's lock: a commit that begins afterwards takes all of it, and resets the
         // count.
         self.backend.record_backlog(operations, machine.writer().pending_bytes());
+        self.backend.set_awaited_by_entry(progress.waits_for_commit);
         drop(machine);
 
         // Commit promptly near the quota, because the quota is checked against the database's size at the last commit.
@@ -357,13 +368,13 @@ impl Core {
         self.clock.sync_microseconds.store((before * 15 + took) / 16, Ordering::Relaxed);
     }
 
-    /// Runs raft, the log and the store on the calling thread until nothing is left to do. Used during a start, before
-    /// the other threads run, and during shutdown.
+    /// Runs raft, the log and the store on the calling thread until nothing is left to do, or an entry waits for a
+    /// commit of the database. Used during a start, before the other threads run, and during shutdown.
     pub fn run_until_idle(&self) {
         loop {
             self.write_round(ApplyBudget::All);
             let has_writes = self.raft().has_writes();
-            if !self.may_write_log() || !(has_writes || self.shared.has_work()) {
+            if !self.may_write_log() || !(has_writes || self.can_apply()) {
                 return;
             }
         }
