@@ -135,11 +135,26 @@ pub trait ReadTransaction {
     /// Passes the value to `receive` if the key exists, and returns whether the key exists.
     fn fetch(&self, bucket: Bucket, key: &[u8], receive: &mut dyn FnMut(&[u8])) -> Result<bool, BackendError>;
 
-    /// Begins to load a value from the disk, and does not wait for it. Returns the value's approximate length, or 0 if
-    /// the key does not exist.
-    fn prefetch(&self, bucket: Bucket, key: &[u8]) -> Result<usize, BackendError> {
-        let mut length = 0;
-        self.fetch(bucket, key, &mut |value| length = value.len()).map(|_| length)
+    /// The values of the first `revisions`, in order, until they have reached `bytes_max`. `None` for a revision that
+    /// does not exist. The disk may load these values in parallel.
+    fn fetch_revisions(&self, revisions: &[Revision], bytes_max: usize) -> Result<Vec<Option<KvBytes>>, BackendError> {
+        let (mut values, mut bytes) = (Vec::new(), 0);
+        for revision in revisions {
+            let mut value: Option<KvBytes> = None;
+            self.fetch(Bucket::Key, &revision.to_key(), &mut |found| value = Some(found.into()))?;
+            bytes += value.as_ref().map_or(0, |value| value.len());
+            values.push(value);
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        Ok(values)
+    }
+
+    /// The length of a revision's value. The value need not be read for this, so damage may go unnoticed until it is.
+    fn revision_length(&self, revision: Revision) -> Result<Option<usize>, BackendError> {
+        let mut length = None;
+        self.fetch(Bucket::Key, &revision.to_key(), &mut |value| length = Some(value.len())).map(|_| length)
     }
 
     /// Visits records with `from <= key < until` in key order until `visit` breaks. Without `until`, the scan runs to

@@ -14,6 +14,7 @@ pub(crate) mod index;
 pub(crate) mod key_entry;
 pub(crate) mod key_order;
 pub(crate) mod key_table;
+mod matches;
 pub mod measure;
 pub(crate) mod overlay;
 pub mod pending;

@@ -11,7 +11,7 @@
 
 use kvorum_store::backend::Bucket;
 
-const CHECKSUM_BYTES: usize = 4;
+pub(super) const CHECKSUM_BYTES: usize = 4;
 
 /// The key of the totals in LMDB's unnamed database, beside the names of the trees.
 pub(super) const TOTALS_KEY: &[u8] = b"kvorum-totals";

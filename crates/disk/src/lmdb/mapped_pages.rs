@@ -13,18 +13,35 @@ const RELEASED_BYTES_MIN: usize = 16 * 1024 * 1024;
 /// the kernel maps up to 16 pages around each page that is touched.
 const MAPPED_BYTES_MAX: usize = 2 << 20;
 
-/// Asks the kernel to prefetch exactly the overflow pages of a large value, and does not wait for them. Without this,
-/// the first page fault would load the whole read-ahead window around the value. With a read-ahead of 512 KiB, that is
+/// Asks the kernel to prefetch exactly the overflow pages of large values, and does not wait for them. Without this,
+/// the first page fault would load the whole read-ahead window around a value. With a read-ahead of 512 KiB, that is
 /// 40 times the size of a Kubernetes pod.
 #[allow(unsafe_code)]
-pub(super) fn prefetch(value: &[u8]) {
+pub(super) fn prefetch<'v>(values: impl IntoIterator<Item = &'v [u8]>) {
     let page_bytes = rustix::param::page_size();
-    if value.len() > page_bytes / 2 {
-        let offset = value.as_ptr().addr() % page_bytes;
-        let begin = value.as_ptr().wrapping_sub(offset).cast_mut();
+    let addresses = values.into_iter().filter(|value| value.len() > page_bytes / 2).map(|value| {
+        let begin = value.as_ptr().addr();
+        begin..begin + value.len()
+    });
+    for pages in page_runs(addresses, page_bytes) {
         // SAFETY: this advice changes no memory. Without it, the read is only slower.
-        unsafe { libc::madvise(begin.cast(), offset + value.len(), libc::MADV_WILLNEED) };
+        unsafe { libc::madvise(std::ptr::without_provenance_mut(pages.start), pages.len(), libc::MADV_WILLNEED) };
     }
+}
+
+/// The pages that hold the `addresses`, with neighbours joined, because each run takes a system call.
+fn page_runs(addresses: impl Iterator<Item = Range<usize>>, page_bytes: usize) -> Vec<Range<usize>> {
+    let mut runs: Vec<Range<usize>> =
+        addresses.map(|Range { start, end }| start - start % page_bytes..end.next_multiple_of(page_bytes)).collect();
+    runs.sort_unstable_by_key(|run| run.start);
+    runs.dedup_by(|next, run| {
+        let is_joined = next.start <= run.end;
+        if is_joined {
+            run.end = run.end.max(next.end);
+        }
+        is_joined
+    });
+    runs
 }
 
 /// The range of the memory map that scans have read.
@@ -101,4 +118,15 @@ pub(super) fn release_appended(environment: &Env<WithoutTls>, database: BucketDa
         mapped.add(key);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_on_neighbouring_pages_are_prefetched_together_in_any_order() {
+        let addresses = [310..380, 910..1_001, 110..290, 410..500];
+        assert_eq!(page_runs(addresses.into_iter(), 100), [100..500, 900..1_100]);
+    }
 }

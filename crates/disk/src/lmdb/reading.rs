@@ -4,9 +4,10 @@ use std::ops::{Bound, ControlFlow};
 
 use heed::RoTxn;
 use kvorum_store::backend::{BackendError, Bucket, ReadTransaction};
+use kvorum_store::{KvBytes, Revision};
 
 use super::Generation;
-use super::checksums::{Checksum, Totals, Tree};
+use super::checksums::{CHECKSUM_BYTES, Checksum, Totals, Tree};
 use super::finding::Flaw;
 use super::long_keys::{InKeyOrder, original_record, stored_key};
 use super::mapped_pages::{self, ScannedPages};
@@ -93,14 +94,14 @@ pub(super) struct Reader<'g> {
 }
 
 impl Reader<'_> {
-    /// Looks up a value as LMDB stores it, and asks the kernel to load it. The value itself is not read yet.
+    /// Looks up a value as LMDB stores it. The value itself is not read yet.
     fn locate(&self, bucket: Bucket, stored_key: &[u8]) -> Result<Option<&[u8]>, BackendError> {
         // LMDB rejects empty keys; to callers such a key is merely absent.
         if stored_key.is_empty() {
             return Ok(None);
         }
         let found = self.generation.database(bucket).get(&self.transaction, stored_key);
-        Ok(found.map_err(|error| self.generation.error("read", error))?.inspect(|value| mapped_pages::prefetch(value)))
+        found.map_err(|error| self.generation.error("read", error))
     }
 }
 
@@ -108,6 +109,7 @@ impl ReadTransaction for Reader<'_> {
     fn fetch(&self, bucket: Bucket, key: &[u8], receive: &mut dyn FnMut(&[u8])) -> Result<bool, BackendError> {
         let key = stored_key(key);
         let Some(stored) = self.locate(bucket, &key)? else { return Ok(false) };
+        mapped_pages::prefetch([stored]);
         let Some(value) = self.generation.verified(Tree::Bucket(bucket), (&key, stored), None)? else {
             return Ok(false);
         };
@@ -115,8 +117,33 @@ impl ReadTransaction for Reader<'_> {
         Ok(true)
     }
 
-    fn prefetch(&self, bucket: Bucket, key: &[u8]) -> Result<usize, BackendError> {
-        Ok(self.locate(bucket, &stored_key(key))?.map_or(0, <[u8]>::len))
+    fn fetch_revisions(&self, revisions: &[Revision], bytes_max: usize) -> Result<Vec<Option<KvBytes>>, BackendError> {
+        let (mut located, mut bytes) = (Vec::new(), 0);
+        for key in revisions.iter().map(|revision| revision.to_key()) {
+            let stored = self.locate(Bucket::Key, &key)?;
+            located.push(stored.map(|stored| (key, stored)));
+            bytes += stored.map_or(0, <[u8]>::len);
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        mapped_pages::prefetch(located.iter().flatten().map(|(_, stored)| *stored));
+
+        let mut values = Vec::with_capacity(located.len());
+        for record in &located {
+            let value = match record {
+                Some((key, stored)) => self.generation.verified(Tree::Bucket(Bucket::Key), (key, stored), None)?,
+                None => None,
+            };
+            values.push(value.map(KvBytes::from));
+        }
+        Ok(values)
+    }
+
+    fn revision_length(&self, revision: Revision) -> Result<Option<usize>, BackendError> {
+        let checksum_bytes = if self.generation.has_checksums() { CHECKSUM_BYTES } else { 0 };
+        let stored = self.locate(Bucket::Key, &revision.to_key())?;
+        Ok(stored.map(|stored| stored.len().saturating_sub(checksum_bytes)))
     }
 
     fn scan(

@@ -37,6 +37,11 @@ impl EncodedKeys {
         put_frame(self.field, value, &mut self.bytes);
     }
 
+    /// Counts an encoded `KeyValue` of which only the length is known. Only after [`Self::switch_to_counting`].
+    pub(super) fn add_length(&mut self, length: usize) {
+        *self.counted_bytes.as_mut().expect("keys are only counted") += frame_len(length);
+    }
+
     pub(super) fn add_parts(&mut self, parts: &KeyValueParts<'_>) {
         let length = parts.encoded_len();
         if let Some(counted) = &mut self.counted_bytes {

@@ -17,13 +17,14 @@ use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use super::encoded_keys::EncodedKeys;
 use super::index::{Index, Interval, IntervalEnd, KeyEntry, Stamp};
 use super::key_table::Group;
+use super::matches::{Match, fetch_values, measure_values};
 use super::measure::{RangeMeasurement, RemainingRange};
 use super::selection::{CutOffSearch, Filters, Sort, best_rank, rank};
-use crate::backend::{BackendError, Bucket, ReadTransaction};
+use crate::backend::BackendError;
 use crate::error::ReadError;
 use crate::keyspace::key_value::{KeyValueParts, put_frame};
 use crate::reply::RangeReply;
-use crate::revision::{KvBytes, Revision};
+use crate::revision::Revision;
 use crate::shared::{Pin, SharedStore};
 
 /// How many keys are visited before the index lock is released.
@@ -39,9 +40,6 @@ const SORT_KEYS_MAX: usize = 1000;
 /// What each visited key is charged to the byte budget of `advance`. This makes a range yield even if it only counts
 /// keys and encodes nothing.
 pub(crate) const VISIT_COST_BYTES: usize = 32;
-
-/// What each value that is looked up in the backend is charged, besides its size.
-const LOOKUP_COST_BYTES: usize = 512;
 
 /// The field number of `RangeResponse.kvs`.
 const KVS_FIELD: u8 = 2;
@@ -347,14 +345,6 @@ enum Projection {
     IndexOnly,
     /// For `keys_only` sorted by value: the value is read for sorting, but not sent.
     WithoutValue,
-}
-
-/// A matching key that is not in the reply yet.
-struct Match {
-    stamp: Stamp,
-    value: Option<KvBytes>,
-    /// The key, if the reply needs no values. Otherwise the key is part of `value`.
-    key: Option<Box<[u8]>>,
 }
 
 /// The figures of a [`Walk`] at which its current step ends.
@@ -667,13 +657,13 @@ impl Walk {
                 return;
             }
             let key = index_only.then(|| entry.key().into());
-            self.collected.push(Match { stamp, value: value.cloned(), key });
+            self.collected.push(Match::new(stamp, value.cloned(), key));
         } else if index_only {
             self.kvs.add_parts(&index_parts(entry.key(), &stamp));
         } else if let (Some(value), true) = (value, self.pending.is_empty()) {
             self.kvs.add(value);
         } else {
-            self.pending.push_back(Match { stamp, value: value.cloned(), key: None });
+            self.pending.push_back(Match::new(stamp, value.cloned(), None));
         }
     }
 
@@ -701,8 +691,8 @@ impl Walk {
         self.sort_peak_bytes = self.sort_peak_bytes.max(bytes);
 
         match sort {
-            (SortTarget::Value, SortOrder::Descend) => items.sort_by(|a, b| sort_value(b).cmp(sort_value(a))),
-            (SortTarget::Value, _) => items.sort_by(|a, b| sort_value(a).cmp(sort_value(b))),
+            (SortTarget::Value, SortOrder::Descend) => items.sort_by(|a, b| b.sort_value().cmp(a.sort_value())),
+            (SortTarget::Value, _) => items.sort_by(|a, b| a.sort_value().cmp(b.sort_value())),
             _ => items.sort_by_key(|found| rank(&found.stamp, sort)),
         }
 
@@ -742,8 +732,8 @@ impl Walk {
         if let Phase::Resolve(start) = self.phase {
             let end = self.collected.len().min(start + STEP_KEYS);
             let items = &mut self.collected[start..end];
-            let fetched = fetch_values(shared, items, &mut self.visited_bytes, use_backend)?;
-            let bytes: usize = self.collected[start..start + fetched].iter().map(|found| sort_value(found).len()).sum();
+            let fetched = fetch_values(shared, items, STEP_BYTES, &mut self.visited_bytes, use_backend)?;
+            let bytes: usize = items[..fetched].iter_mut().map(Match::find_sort_value).sum();
             self.sort_value_bytes += bytes;
             self.visited_bytes += bytes + fetched * VISIT_COST_BYTES;
             self.phase = Phase::Resolve(start + fetched);
@@ -757,7 +747,15 @@ impl Walk {
             return Ok(true);
         }
 
-        let fetched = fetch_values(shared, self.pending.make_contiguous(), &mut self.visited_bytes, use_backend)?;
+        let items = self.pending.make_contiguous();
+        if use_backend && self.projection == Projection::Whole && self.kvs.counted_bytes().is_some() {
+            let lengths = measure_values(shared, items, &mut self.visited_bytes)?;
+            lengths.into_iter().for_each(|length| self.kvs.add_length(length));
+            self.pending.clear();
+            return Ok(true);
+        }
+
+        let fetched = fetch_values(shared, items, STEP_BYTES, &mut self.visited_bytes, use_backend)?;
         for found in self.pending.drain(..fetched) {
             let value = found.value.as_deref().expect("just fetched");
             if self.kvs.counted_bytes().is_some() {
@@ -772,78 +770,6 @@ impl Walk {
         }
         Ok(fetched > 0)
     }
-}
-
-fn sort_value(found: &Match) -> &[u8] {
-    let value = found.value.as_deref().expect("fetched before sorting");
-    KeyValueParts::parse(value).map_or(&[], |parts| parts.value)
-}
-
-/// Fills in the missing values of `items` in order, from the overlay and, if allowed, the backend, up to about
-/// [`STEP_BYTES`]. Charges the lookups to `effort`. Returns how many leading items have their value.
-fn fetch_values(
-    shared: &SharedStore,
-    items: &mut [Match],
-    effort: &mut usize,
-    use_backend: bool,
-) -> Result<usize, BackendError> {
-    if items.iter().any(|found| found.value.is_none()) {
-        // Search the overlay for all values before the read transaction begins. A value that has left the overlay by
-        // then is certain to be visible in the transaction.
-        let overlay = shared.overlay.read();
-        for found in items.iter_mut().filter(|found| found.value.is_none()) {
-            found.value = overlay.value(found.stamp.revision);
-        }
-    }
-
-    let mut bytes = 0;
-    let mut fetched = 0;
-    for value in items.iter().map_while(|found| found.value.as_ref()) {
-        bytes += value.len();
-        fetched += 1;
-        if bytes >= STEP_BYTES {
-            return Ok(fetched);
-        }
-    }
-    if fetched == items.len() || !use_backend {
-        return Ok(fetched);
-    }
-
-    shared.backend.read(&mut |transaction| {
-        // The first missing value needs no prefetch, because it is read immediately.
-        begin_loading(transaction, &items[fetched + 1..], STEP_BYTES - bytes)?;
-        for found in &mut items[fetched..] {
-            if found.value.is_none() {
-                let key = found.stamp.revision.to_key();
-                transaction.fetch(Bucket::Key, &key, &mut |value| found.value = Some(value.into()))?;
-                *effort += LOOKUP_COST_BYTES;
-            }
-            let value = found.value.as_ref().ok_or_else(|| shared.missing(found.stamp.revision))?;
-            bytes += value.len();
-            fetched += 1;
-            if bytes >= STEP_BYTES {
-                break;
-            }
-        }
-        Ok(())
-    })?;
-    Ok(fetched)
-}
-
-/// Prefetches the missing values among about the first `bytes_max` of `items`. The values are looked up but not read,
-/// so that the disk loads them in parallel.
-fn begin_loading(transaction: &dyn ReadTransaction, items: &[Match], bytes_max: usize) -> Result<(), BackendError> {
-    let mut bytes = 0;
-    for found in items {
-        match &found.value {
-            Some(value) => bytes += value.len(),
-            None => bytes += transaction.prefetch(Bucket::Key, &found.stamp.revision.to_key())?,
-        }
-        if bytes >= bytes_max {
-            break;
-        }
-    }
-    Ok(())
 }
 
 fn index_parts<'a>(key: &'a [u8], stamp: &Stamp) -> KeyValueParts<'a> {

@@ -281,8 +281,17 @@ impl StreamResponder {
 
     /// Resets the stream, so that the client does not take what was sent for a complete reply.
     pub fn reset(self) {
+        self.reset_with(h2::Reason::INTERNAL_ERROR);
+    }
+
+    /// Resets the stream of a call that has had no effect. Clients take that for `Unavailable`, and repeat the call.
+    pub fn refuse(self) {
+        self.reset_with(h2::Reason::REFUSED_STREAM);
+    }
+
+    fn reset_with(self, reason: h2::Reason) {
         if let StreamSink::Connection { mut stream, .. } = self.sink {
-            stream.send_reset(h2::Reason::INTERNAL_ERROR);
+            stream.send_reset(reason);
         }
     }
 

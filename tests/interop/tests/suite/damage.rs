@@ -65,6 +65,22 @@ fn has_value(backup: &Path) -> bool {
     std::fs::read(backup).expect("a backup").windows(VALUE.len()).any(|window| window == VALUE)
 }
 
+/// The length of such a reply is found without reading its values, so the member meets the damage while it sends.
+#[tokio::test]
+async fn damage_in_the_middle_of_a_long_reply_is_a_reason_to_try_another_member() {
+    let member = Member::start(&tools::server_under_test(), ON_DISK).expect("it starts");
+    for number in 0..12 {
+        member.client().put(&format!("a{number}"), vec![b'.'; 1_000_000]).await;
+    }
+    put_account(&member).await;
+    settle(&member).await;
+    damage::flip_bit(&data_dir(&member), VALUE);
+
+    let all = pb::RangeRequest { range_end: "b".into(), ..key_range("a") };
+    let read = member.client().kv().max_decoding_message_size(usize::MAX).range(all).await;
+    assert_eq!(read.map(drop).expect_err("a value is damaged").code(), Code::Unavailable);
+}
+
 #[tokio::test]
 async fn a_damaged_leader_withdraws_and_keeps_the_quorum() {
     let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], ON_DISK).await;

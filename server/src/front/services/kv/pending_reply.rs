@@ -7,7 +7,7 @@ use kvorum_api::EtcdError;
 use kvorum_store::{PendingReply, Progress, ReplyPieces};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::store_reply::StoreReply;
+use super::store_reply::{ReplyOwner, StoreReply, break_off};
 use crate::front::thread::{on_reader_pool, timed_read};
 use crate::front::transport::{BufferedBytesGuard, Status, begin_frame, finish_head};
 use crate::limits::{BACKEND_SLICE_BYTES, RANGE_SLICE_BYTES};
@@ -94,6 +94,7 @@ async fn read(
 /// Streams a long reply at the client's pace. If it does not have the announced length, the stream is reset.
 async fn stream(reply: StoreReply, mut pieces: ReplyPieces) {
     let message_bytes = pieces.bytes();
+    let is_read_only = matches!(reply.owner, ReplyOwner::ReadOnly(_));
     let Some((mut streamed, mut stream)) = reply.stream(message_bytes) else { return };
     let mut piece = finish_head(begin_frame(0), message_bytes);
     let mut progress = Progress::More;
@@ -114,8 +115,10 @@ async fn stream(reply: StoreReply, mut pieces: ReplyPieces) {
             streamed.reserve(RANGE_SLICE_BYTES).await;
             pieces.advance(RANGE_SLICE_BYTES, false)
         };
-        let Ok(advanced) = advanced else { return stream.reset() };
-        progress = advanced;
+        progress = match advanced {
+            Ok(progress) => progress,
+            Err(error) => return break_off(stream, is_read_only, &error),
+        };
         piece = Bytes::from(pieces.take());
     }
     if streamed.left > 0 {

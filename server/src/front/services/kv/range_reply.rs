@@ -10,7 +10,7 @@ use kvorum_store::{PendingReply, Progress, RangeCursor, RangeMeasurement, RangeR
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::pending_reply;
-use super::store_reply::StoreReply;
+use super::store_reply::{StoreReply, break_off};
 use crate::front::thread::{StreamedCall, on_reader_pool, read_status, timed_read};
 use crate::front::transport::{BufferedBytesGuard, HEAD_BYTES, Status, StreamResponder, begin_frame, finish_head};
 use crate::limits::{BACKEND_SLICE_BYTES, COLLECTED_RANGE_BYTES_MAX, MEASURE_SLICE_KEYS, RANGE_SLICE_BYTES};
@@ -133,7 +133,7 @@ async fn stream(reply: StoreReply, mut cursor: RangeCursor, rest_bytes: usize) {
         progress = match advanced {
             Ok(Progress::Done) => return finish_stream(streamed, cursor, stream).await,
             Ok(progress) => progress,
-            Err(_) => return stream.reset(),
+            Err(error) => return break_off(stream, true, &error),
         };
         if !streamed.send(&mut stream, Bytes::from(cursor.take_encoded())).await {
             return;

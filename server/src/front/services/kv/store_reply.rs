@@ -114,6 +114,12 @@ impl StoreReply {
     }
 }
 
+/// Ends a streamed reply whose rest cannot be read. If this member's database is at fault, another member can answer a
+/// call that only reads.
+pub fn break_off(stream: StreamResponder, is_read_only: bool, error: &ReadError) {
+    if is_read_only && matches!(error, ReadError::Backend(_)) { stream.refuse() } else { stream.reset() }
+}
+
 fn check_size(message_bytes: usize) -> Result<(), Status> {
     if message_bytes > MESSAGE_BYTES_MAX { Err(Status::message_too_large(message_bytes)) } else { Ok(()) }
 }
