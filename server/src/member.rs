@@ -64,7 +64,7 @@ pub mod quota_alarm;
 mod quota_recheck;
 pub mod quota_recovery;
 pub mod repair;
-mod replay_check;
+pub mod replay_check;
 pub mod reports;
 pub mod required_auth;
 pub mod shared_job;

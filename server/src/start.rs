@@ -81,6 +81,7 @@ use crate::member::misplaced_data::MisplacedDataCheck;
 use crate::member::outgoing::Peers;
 use crate::member::peer_bridge::PeerBridge;
 use crate::member::repair::RepairFiles;
+use crate::member::replay_check;
 use crate::member::required_auth::RequiredAuth;
 use crate::member::snapshot_transfer::Snapshots;
 use crate::start::client_port::{PendingClientPort, worker_count, worker_options};
@@ -263,8 +264,9 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     let resources = resources(config, &core, &opened.backend, &dialer)?;
 
     // With the feature gate `InitialCorruptCheck`, a restarting member compares the hash of its database with the other
-    // members' hashes, and refuses to start if they differ. This happens before the log is applied, as in etcd.
-    if opened.is_restart && config.feature_gates.initial_corrupt_check {
+    // members' hashes, and refuses to start if they differ. This happens before the log is applied, as in etcd. A
+    // member that has yet to confirm its keys makes its own comparison, which does not cost its vote.
+    if opened.is_restart && config.feature_gates.initial_corrupt_check && !replay_check::is_unconfirmed(&core) {
         compare_with_others(&core, &dialer)?;
     }
 
@@ -427,6 +429,7 @@ fn audit(config: &Config, replica: &ReplicaParts, metrics: &Arc<Metrics>) -> Opt
 
 fn core_config(config: &Config, member_id: MemberId, cluster_id: u64) -> CoreConfig {
     CoreConfig {
+        name: config.name.clone(),
         member_id,
         cluster_id,
         cluster: config.cluster.clone(),
@@ -558,6 +561,7 @@ fn become_leader(core: &Core, backend: &LmdbBackend, config: &Config, client_url
         run_until_applied(core, backend);
     }
 
+    replay_check::warn_if_unconfirmed(core);
     core.propose_own(attributes(core.config.member_id, config, client_urls), Waiter::Nobody);
     if core.reader.cluster_version().is_none() {
         let version = InternalRaftRequest {

@@ -186,12 +186,14 @@ impl Survey {
         member.peer_urls.iter().filter_map(|url| self.0.get(url)).find(is_member)
     }
 
-    /// The voters of `cluster` that are part of a working quorum, and whose data are not known to be damaged.
+    /// The voters of `cluster` that are part of a working quorum, and whose data are not known to be damaged. A voter
+    /// without a name is new, and no other member has confirmed its data.
     pub fn healthy_voters<'a>(&'a self, cluster: &'a PeerMembers) -> impl Iterator<Item = &'a Member> {
         let is_healthy = |witness: &Witness| {
             witness.is_current && !witness.standing.as_ref().is_some_and(|standing| standing.is_damaged)
         };
-        cluster.voters().filter(move |voter| self.witness(cluster.cluster_id, voter).is_some_and(is_healthy))
+        let named = cluster.voters().filter(|voter| !voter.name.is_empty());
+        named.filter(move |voter| self.witness(cluster.cluster_id, voter).is_some_and(is_healthy))
     }
 
     /// The peer URLs in all member lists.

@@ -95,6 +95,8 @@ pub enum Waiter {
 /// Settings and identifiers that are fixed when the member starts.
 #[derive(Clone, Debug)]
 pub struct CoreConfig {
+    /// `--name`. The member list has it only once the member has published it.
+    pub name: String,
     pub member_id: MemberId,
     pub cluster_id: u64,
     pub cluster: ClusterConfig,

@@ -86,21 +86,18 @@ impl Housekeeping {
         };
 
         let versions = async { tokio::join!(self.watch_versions(), self.watch_downgrades()) };
-        let hashes = async {
+        let alarms = async {
             // An alarm about data that no client can read would stop the cluster's writes for nothing.
-            while replay_check::is_unconfirmed(&self.core) {
-                tokio::time::sleep(CONNECTED_CHECK).await;
-            }
-            tokio::join!(self.compare_all_data(), self.compare_compactions())
+            replay_check::until_confirmed(&self.core).await;
+            tokio::join!(self.compare_all_data(), self.compare_compactions(), quota_recheck::run(&self.core))
         };
-        let quota = async { tokio::join!(quota_recheck::run(&self.core), quota_recovery::run(&self.core)) };
         tokio::join!(
             self.advance_ticks(),
             publish,
             versions,
-            hashes,
+            alarms,
             self.misplaced_data.watch(),
-            quota,
+            quota_recovery::run(&self.core),
             repair::restart_when_damaged(&self.core, &self.dialer, &self.repair_files),
             diagnostics::watch_condition(&self.core)
         );
@@ -181,7 +178,7 @@ impl Housekeeping {
         }
         if replay_check::is_unconfirmed(&self.core) {
             self.core.linearize().await?;
-            replay_check::wait_for_confirmation(&self.core, &self.dialer).await;
+            replay_check::compare_until_confirmed(&self.core, &self.dialer, &self.attributes).await;
         }
 
         // The proposal gets no reply if its entry arrives inside a database snapshot, so also watch the member list.

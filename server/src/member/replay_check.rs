@@ -2,8 +2,8 @@
 //!
 //! A leader may send its whole log instead of its database. If etcd or an earlier release has applied those entries,
 //! this version need not apply them alike. So a member that has joined without a database compares its keys with a
-//! peer's before it publishes its name. Until then it serves no client, and passes nothing to a peer or the archive.
-//! The missing name tells a later start that the comparison is still due.
+//! peer's before it publishes its name. Until then it serves no client, raises no alarm, and passes nothing to a peer
+//! or the archive. The missing name tells a later start, and the other members, that the comparison is still due.
 //!
 //! A member whose keys differ keeps running, and votes if it is a voter. Its log is sound, and the cluster may need its
 //! vote at any time: another voter may fail, and an operator may promote a learner.
@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_peer::Dialer;
 use kvorum_store::Member;
@@ -32,37 +33,73 @@ const DIFFERING_TEXT: &str = "this member serves no clients, because its keys di
 
 pub const UNCONFIRMED_TEXT: &str = "no other member has confirmed the data of this new member yet";
 
+const CONFIRMATION_CHECK: Duration = Duration::from_millis(50);
+
 /// A member whose data differ checks this often whether it has become the leader, and compares again after this many
 /// checks.
 const LEADERSHIP_CHECK: Duration = Duration::from_secs(1);
 const CHECKS_PER_COMPARISON: usize = 60;
 
-/// Whether this member has joined by replaying the log, and has not published itself yet. Founders have their names
-/// from the start.
+/// Whether this member has joined by replaying the log, and has not published its name yet. Founders have their names
+/// from the start. A member with an empty `--name` has only its client URLs to publish.
 pub fn is_unconfirmed(core: &Core) -> bool {
-    let is_new = |own: &Member| own.name.is_empty() && own.client_urls.is_empty();
+    let is_new = |own: &Member| own.name.is_empty() && !(core.config.name.is_empty() && own.has_started());
     !core.backend.has_received_database()
         && core.reader.members().members.get(&core.config.member_id).is_none_or(is_new)
 }
 
-/// Returns once this member's data are known to be right. The member must have caught up with the leader.
-pub async fn wait_for_confirmation(core: &Arc<Core>, dialer: &Dialer) {
+/// Returns once this member's data are known to be right. The member must have caught up with the leader. `attributes`
+/// is the request that publishes it.
+pub async fn compare_until_confirmed(core: &Arc<Core>, dialer: &Dialer, attributes: &InternalRaftRequest) {
     let view = CoreView::new(core, dialer, core.config.request_timeout);
     let waits = RepeatLimit::per_minute(1);
     let mut pauses = Pauses::default();
     while is_unconfirmed(core) {
-        match compare_with_peers(&view).await {
-            Comparison::Equal => return,
-            Comparison::Different => {
-                tracing::error!(error = REPLAYED_DIFFERENTLY, "{DIFFERING_TEXT}");
-                keep_handing_over(core).await;
-            }
-            Comparison::Unknown => {
-                waits.report(|_| tracing::info!("{WAITING_TEXT}"));
-                pauses.sleep().await;
-            }
+        let comparison = compare_with_peers(&view).await;
+        if comparison == Comparison::Equal {
+            return;
+        }
+
+        let is_published = publish_client_urls(core, attributes).await;
+        if comparison == Comparison::Different && is_published {
+            tracing::error!(error = REPLAYED_DIFFERENTLY, "{DIFFERING_TEXT}");
+            keep_handing_over(core).await;
+        } else {
+            waits.report(|_| tracing::info!("{WAITING_TEXT}"));
+            pauses.sleep().await;
         }
     }
+}
+
+/// Returns once [`compare_until_confirmed`] has succeeded, or was not needed.
+pub async fn until_confirmed(core: &Core) {
+    while is_unconfirmed(core) {
+        tokio::time::sleep(CONFIRMATION_CHECK).await;
+    }
+}
+
+/// The only voter has nobody to compare with, and publishes its name at its start.
+pub fn warn_if_unconfirmed(core: &Core) {
+    if is_unconfirmed(core) {
+        tracing::warn!(
+            "this member is the only voter, so it serves its keys although no other member has confirmed them"
+        );
+    }
+}
+
+/// Publishes this member's client URLs without its name. They show that it has run, and so may have acknowledged
+/// writes: after the loss of its disk, it must not join again under its id. Returns false if that must be repeated.
+async fn publish_client_urls(core: &Core, attributes: &InternalRaftRequest) -> bool {
+    let has_started = core.reader.members().members.get(&core.config.member_id).is_some_and(Member::has_started);
+    if has_started || core.config.name.is_empty() {
+        return true;
+    }
+
+    let mut request = attributes.clone();
+    if let Some(published) = request.cluster_member_attr_set.as_mut().and_then(|set| set.member_attributes.as_mut()) {
+        published.name.clear();
+    }
+    core.propose(request).await.is_ok()
 }
 
 /// Hands over the leadership whenever this member has it, until the next comparison is due.

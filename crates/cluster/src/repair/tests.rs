@@ -94,6 +94,8 @@ fn no_repair_begins_that_could_cost_the_quorum_or_get_stuck() {
     assert_eq!(obstacle(|_, survey| survey.0.clear()), Obstacle::NoQuorum);
     assert_eq!(obstacle(|_, survey| drop(survey.0.pop_last())), too_few);
     assert_eq!(obstacle(|_, survey| third(survey).is_damaged = true), too_few);
+    let with_new_voter = survey_of(&[member(1), member(2), Member { name: String::new(), ..member(3) }]);
+    assert_eq!(next_step(&local(), &with_new_voter), Step::Wait(too_few));
     assert_eq!(obstacle(|_, survey| third(survey).connected = [OWN].into()), Obstacle::RunsElsewhere(member(1)));
     assert_eq!(obstacle(|local, _| local.reached_as.clear()), Obstacle::NotReached(member(1)));
     assert_eq!(obstacle(|local, _| local.flags.name = "other".to_owned()), Obstacle::NotListed);

@@ -643,10 +643,21 @@ fn a_new_learner_with_other_data_keeps_the_quorum_once_it_is_promoted() {
         until("it is promoted", async || client.cluster().member_promote(pb::MemberPromoteRequest { id }).await).await;
         until("the cluster takes writes", async || client.try_put(put("later", "")).await).await;
 
+        // Neither the comparison at a start nor the quota is a reason to stop the cluster.
         joiner.kill();
+        let flags = [QUICK_ELECTIONS, "--feature-gates=InitialCorruptCheck=true", "--quota-backend-bytes=200000"];
+        joiner.set_flags(flags.map(str::to_owned).into());
         joiner.launch().expect("it starts");
         until("the cluster takes writes again", async || client.try_put(put("later", "")).await).await;
+        for _ in 0..50 {
+            until("there is no alarm", async || client.try_put(put("large", vec![0; 100_000])).await).await;
+        }
         assert!(joiner.is_running() && !joiner.log().contains("ready to serve client requests"));
+
+        // The member has acknowledged writes, so it must not come back under its id without them.
+        lose_disk(&mut joiner);
+        joiner.launch().expect("it starts");
+        joiner.until_logged("has already been bootstrapped").await;
     });
 }
 
