@@ -789,6 +789,12 @@ impl HubState {
         matches!(location, Some(WatcherLocation::Group { group: current, .. }) if current == group)
     }
 
+    /// Whether the watcher with the highest id of a stream, which is normally its newest, is reading history.
+    pub(super) fn is_newest_unsynced(&self, stream: usize) -> bool {
+        let Some(WatchEntry::Live(watcher)) = self.streams[stream].watches.values().next_back() else { return false };
+        matches!(self.watchers[*watcher as usize].location, WatcherLocation::Group { group, .. } if group != self.synced)
+    }
+
     /// Starts a response from history that has so many events that it is encoded in several steps. Returns `None` if
     /// the watcher's outbox is full.
     pub(super) fn begin_large(&self, watcher: u32) -> Option<LargeResponse> {

@@ -185,8 +185,10 @@ impl OpenStream<'_> {
         let now = Instant::now();
         let served_at = self.retries.borrow_mut().serve_at(now, request);
 
-        // Other watchers wait for the same revision, so a delay would only make this one read the history again.
-        let shares_read = state.by_position.contains_key(&request.start_revision);
+        // If other watchers wait for the same revision, or those of the same burst have just begun to catch up, a delay
+        // would only make this one read the history again.
+        let shares_read =
+            state.by_position.contains_key(&request.start_revision) || state.is_newest_unsynced(self.index);
         (served_at > now && !shares_read).then_some(served_at)
     }
 
