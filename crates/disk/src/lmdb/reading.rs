@@ -20,6 +20,10 @@ pub(super) type KeyRange<'k> = (Bound<&'k [u8]>, Bound<&'k [u8]>);
 
 pub(super) const ALL_KEYS: KeyRange<'static> = (Bound::Unbounded, Bound::Unbounded);
 
+/// A longer value is verified before its length is told. A damaged length could otherwise make a reply too long to be
+/// sent, and then nothing would read the value.
+const UNVERIFIED_LENGTH_MAX: usize = 8 << 20;
+
 impl Generation {
     /// Verifies a stored value, adds its checksum to `seen`, and returns the value without the checksum. Returns `None`
     /// only in a salvage, for a damaged record.
@@ -142,7 +146,11 @@ impl ReadTransaction for Reader<'_> {
 
     fn revision_length(&self, revision: Revision) -> Result<Option<usize>, BackendError> {
         let checksum_bytes = if self.generation.has_checksums() { CHECKSUM_BYTES } else { 0 };
-        let stored = self.locate(Bucket::Key, &revision.to_key())?;
+        let key = revision.to_key();
+        let stored = self.locate(Bucket::Key, &key)?;
+        if let Some(stored) = stored.filter(|stored| stored.len() > UNVERIFIED_LENGTH_MAX) {
+            self.generation.verified(Tree::Bucket(Bucket::Key), (&key, stored), None)?;
+        }
         Ok(stored.map(|stored| stored.len().saturating_sub(checksum_bytes)))
     }
 
