@@ -657,7 +657,7 @@ fn a_new_learner_with_other_data_keeps_the_quorum_once_it_is_promoted() {
         // The member has acknowledged writes, so it must not come back under its id without them.
         lose_disk(&mut joiner);
         joiner.launch().expect("it starts");
-        joiner.until_logged("has already been bootstrapped").await;
+        joiner.until_logged("has run in this cluster before").await;
     });
 }
 
