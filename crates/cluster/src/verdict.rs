@@ -67,6 +67,8 @@ pub enum Pending {
     /// These other members of `--initial-cluster` may have the cluster's data, or know that this member has run before.
     /// No answer from them has ruled that out yet.
     Founders(Vec<Member>),
+    /// These voters do not answer, and may know that this member has run before.
+    Witnesses(Vec<Member>),
     /// No member of the cluster answers.
     Cluster,
     /// Members of another cluster answer at so many of this cluster's addresses that the remaining voters are no
@@ -155,7 +157,8 @@ pub fn decide(evidence: &Evidence) -> Verdict {
 fn before_joining(evidence: &Evidence, is_own: impl Fn(&Member) -> bool) -> Verdict {
     let entries = entries(evidence, |_, member| is_own(member));
     if let Some((cluster, member)) = entries.clone().find(|(_, member)| !has_run(evidence, member.id)) {
-        return Verdict::Join { member_id: member.id, cluster: cluster.clone() };
+        let join = || Verdict::Join { member_id: member.id, cluster: cluster.clone() };
+        return wait_for_witnesses(evidence, cluster, member).unwrap_or_else(join);
     }
     match entries.max_by_key(|(_, member)| member.has_started()) {
         Some((cluster, member)) => lost_everything(cluster, member),
@@ -215,9 +218,11 @@ fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Ve
     let entries = entries(evidence, is_own);
 
     if let Some((cluster, member)) = entries.clone().find(|(_, member)| !has_run(evidence, member.id)) {
-        let awaited = missing_witnesses(evidence, founding, cluster, member);
+        let awaited = missing_witnesses(evidence, &founding.others, cluster, member);
         return Some(if founding.waits_for_all && !awaited.is_empty() {
             Verdict::Wait(Pending::Founders(awaited))
+        } else if let Some(wait) = wait_for_witnesses(evidence, cluster, member) {
+            wait
         } else if (cluster.cluster_id, member.id) == founding.ids() {
             // The other founders have started the cluster without this member.
             Verdict::Found
@@ -237,16 +242,29 @@ fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Ve
         .then_some(Verdict::Add)
 }
 
-/// The other members of `--initial-cluster` that vote in `cluster` and have not sent a member list, if they and
-/// `member` together are a majority; otherwise none. Such a majority could have run without the members that have
-/// answered knowing about it.
-fn missing_witnesses(evidence: &Evidence, founding: &Founding, cluster: &PeerMembers, member: &Member) -> Vec<Member> {
+/// Keeps a member with `--auto-repair` from believing a minority that it has never run. Without the flag it starts, as
+/// in etcd, because the cluster has no quorum without it.
+fn wait_for_witnesses(evidence: &Evidence, cluster: &PeerMembers, member: &Member) -> Option<Verdict> {
+    if !evidence.flags.repairs_itself || !cluster.has_served() {
+        return None;
+    }
+
+    let is_silent = |url: &String| matches!(evidence.answers.get(url), Some(Answer::Silent | Answer::Starting));
+    let others = cluster.members.iter().filter(|other| other.id != member.id);
+    let silent: Vec<Member> = others.filter(|other| other.peer_urls.iter().any(is_silent)).cloned().collect();
+    let awaited = missing_witnesses(evidence, &silent, cluster, member);
+    (!awaited.is_empty()).then_some(Verdict::Wait(Pending::Witnesses(awaited)))
+}
+
+/// Those of `others` that vote in `cluster` and have not sent a member list, if they and `member` together are a
+/// majority; otherwise none. Such a majority could have run without the members that have answered knowing about it.
+fn missing_witnesses(evidence: &Evidence, others: &[Member], cluster: &PeerMembers, member: &Member) -> Vec<Member> {
     let voters: Vec<&Member> = cluster.voters().collect();
     let is_missing = |other: &&Member| {
         let is_voter = voters.iter().any(|voter| voter.peer_urls.iter().any(|url| other.peer_urls.contains(url)));
         is_voter && !evidence.clusters().any(|(url, _)| other.peer_urls.iter().any(|own| own == url))
     };
-    let missing: Vec<Member> = founding.others.iter().filter(is_missing).cloned().collect();
+    let missing: Vec<Member> = others.iter().filter(is_missing).cloned().collect();
 
     let votes = missing.len() + usize::from(!member.is_learner);
     if votes > voters.len() / 2 { missing } else { Vec::new() }

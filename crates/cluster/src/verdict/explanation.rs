@@ -47,6 +47,12 @@ impl Subject<'_> {
                 self.data_dir,
                 awaited.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
             ),
+            Pending::Witnesses(awaited) => format!(
+                "data directory {} is empty. Before this member starts with it, it waits for an answer from {}, which \
+                 may know that it has run before. If you are sure that it has not, start it once without --auto-repair",
+                self.data_dir,
+                awaited.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+            ),
             Pending::Cluster => {
                 format!("data directory {} is empty, and no member of the cluster answers", self.data_dir)
             }

@@ -116,6 +116,25 @@ fn a_peer_that_lags_behind_does_not_hide_that_a_member_has_run() {
     assert!(text.contains("kvorumctl member replace 1`"), "{text}");
 }
 
+/// The silent voter and this member may have acknowledged writes while the voter that answers was down.
+#[test]
+fn with_auto_repair_a_member_does_not_believe_a_minority_that_it_has_never_run() {
+    let stale = list(OWN, &[founder(1), started(2), started(3)]);
+    let joining = |answers: &[Answer]| evidence(Disk::Empty, Intent::JoinAs(MemberId(1)), answers);
+    for start in [joining as fn(&[Answer]) -> Evidence, |answers| founding(3, false, answers)] {
+        let decided = |repairs_itself, third| {
+            let mut evidence = start(&[stale.clone(), third]);
+            evidence.flags.repairs_itself = repairs_itself;
+            decide(&evidence)
+        };
+        assert_eq!(decided(true, Answer::Silent), Verdict::Wait(Pending::Witnesses(vec![started(3)])));
+        assert_eq!(decided(true, list(OWN, &[started(1)])), lost(OWN, started(1)));
+        for (repairs_itself, third) in [(true, stale.clone()), (true, Answer::Empty), (false, Answer::Silent)] {
+            assert!(matches!(decided(repairs_itself, third), Verdict::Found | Verdict::Join { .. }));
+        }
+    }
+}
+
 #[test]
 fn a_replaced_member_does_not_found_its_cluster_again() {
     let replaced = cluster(OWN, &[started(2), replacement()]);
