@@ -46,11 +46,14 @@ impl Unread {
         !self.has_room(self.connection.load(Ordering::Relaxed), 0, CONNECTION_UNREAD_BYTES_MAX)
     }
 
-    /// A client that has read nearly everything gets a reply of any size.
+    /// A client that has read nearly everything gets a reply of any size. Once all connections together are over their
+    /// limit, it gets only small replies.
     fn has_room(&self, own: usize, bytes: usize, bytes_max: usize) -> bool {
         let calls = self.calls.load(Ordering::Relaxed);
         let all = self.all.load(Ordering::Relaxed);
-        own <= CONNECTION_UNREAD_BYTES_FLOOR || (own + calls + bytes <= bytes_max && all + bytes <= UNREAD_BYTES_MAX)
+        let is_exempt =
+            own <= CONNECTION_UNREAD_BYTES_FLOOR && (bytes <= CONNECTION_UNREAD_BYTES_FLOOR || all <= UNREAD_BYTES_MAX);
+        is_exempt || (own + calls + bytes <= bytes_max && all + bytes <= UNREAD_BYTES_MAX)
     }
 
     /// Counts a new call, if the connection has room for it.
@@ -166,6 +169,14 @@ mod tests {
         assert!(modest.is_full());
         drop((held, small));
         assert!(!greedy.is_full() && !modest.is_full());
+    }
+
+    #[test]
+    fn further_connections_get_no_large_replies_once_all_are_over_the_limit() {
+        let all = Arc::default();
+        let hold = |bytes| Unread::new(&all).try_hold(bytes, CONNECTION_UNREAD_BYTES_MAX);
+        let _large = [UNREAD_BYTES_MAX / 2, UNREAD_BYTES_MAX].map(|bytes| hold(bytes).expect("there is room"));
+        assert!(hold(CONNECTION_UNREAD_BYTES_FLOOR + 1).is_none() && hold(CONNECTION_UNREAD_BYTES_FLOOR).is_some());
     }
 
     #[test]
