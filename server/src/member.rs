@@ -45,6 +45,7 @@ pub mod diagnostics;
 pub mod fatal;
 pub mod folder_lock;
 pub mod give_back;
+mod growth;
 pub mod hashes;
 pub mod history;
 pub mod housekeeping;

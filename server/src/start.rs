@@ -312,14 +312,14 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     running.watch_files(config, &opened.backend)?;
     running.start_replica(|last| BackendThread {
         core: Arc::clone(&core),
-        backend: opened.backend,
+        backend: Arc::clone(&opened.backend),
         snapshots: opened.snapshots,
         places: config.member_paths(),
         last,
         folder_lock: opened.lock,
     })?;
     running.start_history(opened.history)?;
-    running.start_compactions(config)?;
+    running.start_compactions(config, &opened.backend)?;
     running.start_archive()?;
 
     // Hand the ports, with the connections that have waited, to the connection threads. These serve the metrics ports

@@ -157,6 +157,7 @@ pub struct LmdbBackend {
     /// The copy that a running defragmentation is making, if any. Commits are also applied to this copy.
     mirror: Mutex<Option<Arc<Mirror>>>,
     open_reads: Arc<Gauge>,
+    written_bytes: AtomicU64,
 }
 
 impl LmdbBackend {
@@ -210,6 +211,7 @@ impl LmdbBackend {
             options,
             next_number,
             mirror: Mutex::default(),
+            written_bytes: AtomicU64::new(0),
             open_reads,
         })
     }
@@ -223,6 +225,11 @@ impl LmdbBackend {
     /// done. Must not be called during a commit.
     pub fn replace(&self, generation: Generation) -> Arc<Generation> {
         self.replace_shared(Arc::new(generation))
+    }
+
+    /// The size of all keys and values that were committed since the backend was opened.
+    pub fn written_bytes(&self) -> u64 {
+        self.written_bytes.load(Ordering::Relaxed)
     }
 
     /// The options that the backend was opened with.
@@ -248,6 +255,9 @@ impl Backend for LmdbBackend {
 
     fn commit(&self, batch: &CommitBatch) -> Result<(), BackendError> {
         self.generation().commit(batch)?;
+        let bytes: usize = batch.operations.iter().map(|operation| operation.bytes()).sum();
+        self.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+
         // Look for a running defragmentation only after the commit. A defragmentation that starts later finds this
         // batch in the live environment, so the batch cannot be missed.
         let mirror = self.mirror.lock().clone();

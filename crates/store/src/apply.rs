@@ -308,6 +308,11 @@ impl Writer {
         self.compactions.record_wait(time, &self.shared, self.size_in_use_bytes, self.config.quota_bytes);
     }
 
+    /// Makes the scheduled compactions stop waiting for readers, because the disk is about to be full.
+    pub fn end_waits(&mut self) {
+        self.compactions.end_waits();
+    }
+
     /// Lets the next compaction of a large store skip computing its hash, unless all members are due to hash that
     /// compaction (`is_hash_due`). `HashKV` at its revision then finds no saved hash, as after a restart.
     pub fn skip_hash_unless_due(&mut self) {

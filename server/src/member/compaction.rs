@@ -1,10 +1,12 @@
 //! The two threads that compact: one removes old revisions in small steps, and one proposes automatic compactions. Both
 //! end when the member stops, and neither holds a lock of the member during a disk call.
 
+use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{CompactionRequest, InternalRaftRequest};
+use kvorum_disk::LmdbBackend;
 use kvorum_replica::auto_compaction::{AutoCompaction, AutoCompactor};
 use kvorum_store::CompactionStep;
 use kvorum_telemetry::progress::TaskKind;
@@ -12,6 +14,7 @@ use kvorum_telemetry::progress::TaskKind;
 use crate::member::core::commit_schedule::AppliedWork;
 use crate::member::core::lifecycle::Lifecycle;
 use crate::member::core::{Core, Waiter};
+use crate::member::growth::Growth;
 
 /// A compaction pauses while more operations than this wait for a backend commit.
 const COMPACTION_BACKLOG_OPERATIONS_MAX: usize = 20_000;
@@ -33,8 +36,9 @@ const READER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the compaction thread sleeps if it has no work.
 const IDLE_TIME: Duration = Duration::from_secs(60);
 
-/// Runs scheduled compactions in steps, with pauses in which other threads can use the store.
-pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
+/// Runs scheduled compactions in steps, with pauses in which other threads can use the store. `folder` is any
+/// folder on the database's disk.
+pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_limit: usize, pause: Duration) {
     let batch_limit = batch_limit.div_ceil(STEPS_PER_BATCH);
     let pause = pause / STEPS_PER_BATCH as u32;
 
@@ -51,6 +55,7 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
         let began = Instant::now();
         let mut pauses = 0u32;
         let mut task = None;
+        let mut growth = None;
 
         // Take steps until the compaction is finished. The store is locked only during a step.
         loop {
@@ -74,6 +79,7 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                 });
             }
 
+            growth.take_if(|_| !matches!(step, Ok(CompactionStep::Blocked)));
             match step {
                 Ok(CompactionStep::Finished) => break,
                 Ok(CompactionStep::Quick) => {
@@ -91,6 +97,11 @@ pub fn run_compactions(core: &Core, batch_limit: usize, pause: Duration) {
                     task = Some(core.records.tasks.begin(TaskKind::Compacting));
                     std::thread::sleep(READER_CHECK_INTERVAL);
                     core.machine().writer().record_wait(READER_CHECK_INTERVAL);
+
+                    let limits = core.config.requests.copy_limits;
+                    if growth.get_or_insert_with(|| Growth::from_now(backend, folder, limits)).shortage().is_some() {
+                        core.machine().writer().end_waits();
+                    }
                     continue;
                 }
                 Ok(CompactionStep::CutOff) => tracing::warn!(

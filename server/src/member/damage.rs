@@ -19,7 +19,7 @@ use kvorum_telemetry::findings::{Cause, catalog};
 
 use crate::limits::{SCRUB_BYTES_PER_SECOND, SCRUB_GROWTH_PERCENT, URGENT_SCRUB_BYTES_PER_SECOND};
 use crate::member::core::Core;
-use crate::member::database_copies::Growth;
+use crate::member::growth::Growth;
 use crate::member::membership_changes;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -9,20 +9,19 @@
 
 use std::cell::Cell;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_disk::LmdbBackend;
-use kvorum_disk::file::available_bytes;
 use kvorum_disk::lmdb::Exported;
 use kvorum_peer::DatabaseFormat;
-use kvorum_store::Backend;
 use kvorum_telemetry::progress::Task;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, watch};
 
 use crate::limits::{DATABASE_COPIES_MAX, DATABASE_PIECE_BYTES, DATABASE_PIECES_MAX};
+use crate::member::growth::{Growth, Shortage};
 use kvorum_config::limits::CopyLimits;
 
 /// How often free disk space is checked while a copy exists.
@@ -95,9 +94,9 @@ impl Databases {
         let growth = Growth::from_now(&self.backend, &self.folder, self.limits);
         loop {
             tokio::time::sleep(SPACE_CHECK).await;
-            if let Some(Shortage { grown, free }) = growth.shortage() {
+            if let Some(Shortage { taken, free }) = growth.shortage() {
                 return format!(
-                    "not enough disk space in {}: writes during this snapshot enlarged the database by {grown} bytes, \
+                    "not enough disk space in {}: writes during this snapshot took up {taken} bytes of the database, \
                      and {free} bytes are free. Free some space, pause writes, or take the snapshot from another \
                      member",
                     self.folder.display()
@@ -117,47 +116,6 @@ impl Databases {
             }
         })
     }
-}
-
-/// The growth of the database file while a long read transaction keeps commits from reusing freed pages.
-pub struct Growth<'a> {
-    backend: &'a LmdbBackend,
-    /// Any folder on the database's disk.
-    folder: &'a Path,
-    initial_bytes: u64,
-    limits: CopyLimits,
-}
-
-/// By how many bytes the database file has grown, and how many are left on its disk.
-pub struct Shortage {
-    grown: u64,
-    free: u64,
-}
-
-impl<'a> Growth<'a> {
-    pub fn from_now(backend: &'a LmdbBackend, folder: &'a Path, limits: CopyLimits) -> Self {
-        Self { backend, folder, initial_bytes: backend.size_bytes(), limits }
-    }
-
-    pub fn grown_bytes(&self) -> u64 {
-        self.backend.size_bytes().saturating_sub(self.initial_bytes)
-    }
-
-    /// `Some` if the transaction must end, to leave disk space for the member.
-    pub fn shortage(&self) -> Option<Shortage> {
-        let grown = self.grown_bytes();
-        // If the file system does not report its free space, the transaction continues.
-        let free = (grown > 0).then(|| available_bytes(self.folder).ok())??;
-        is_short(grown, free, self.limits).then_some(Shortage { grown, free })
-    }
-}
-
-/// Whether a copy that has cost `taken_bytes` of disk space must end.
-///
-/// Low free space alone ends no copy, because a full disk is when a backup is needed most. The copy must also have
-/// taken more than is still free.
-pub fn is_short(taken_bytes: u64, free_bytes: u64, limits: CopyLimits) -> bool {
-    free_bytes < limits.free_bytes_min.min(taken_bytes)
 }
 
 /// Starts a copy of the backend's committed data. Dropping the receiver aborts the copy. If the events stop without

@@ -130,10 +130,13 @@ impl Running {
     }
 
     /// Starts the compaction thread, and the thread for automatic compaction if that is configured.
-    pub(super) fn start_compactions(&mut self, config: &Config) -> Result<(), StartError> {
+    pub(super) fn start_compactions(&mut self, config: &Config, backend: &Arc<LmdbBackend>) -> Result<(), StartError> {
         let limit = clamp(config.store.compaction_batch_limit).max(1);
         let pause = config.store.compaction_sleep_interval;
-        self.start_thread("compaction", move |core| compaction::run_compactions(core, limit, pause))?;
+        let (backend, folder) = (Arc::clone(backend), config.member_dir());
+        self.start_thread("compaction", move |core| {
+            compaction::run_compactions(core, &backend, &folder, limit, pause)
+        })?;
         match config.store.auto_compaction {
             AutoCompaction::Off => Ok(()),
             mode => self.start_thread("auto-compaction", move |core| compaction::run_auto_compaction(core, mode)),

@@ -281,6 +281,10 @@ impl Compactions {
         }
     }
 
+    pub(crate) fn end_waits(&mut self) {
+        self.queue.iter_mut().for_each(|compaction| compaction.wait.end());
+    }
+
     /// Runs one step of the oldest queued compaction, visiting about `limit` revisions or keys. Returns what the step
     /// did and, if the step completed the compaction, the revision compacted to.
     pub(crate) fn step(

@@ -48,6 +48,10 @@ impl Wait {
         };
     }
 
+    pub(crate) fn end(&mut self) {
+        self.is_over = true;
+    }
+
     /// Whether the compaction should keep waiting for readers, if they may go without progress for `idle_timeout`.
     /// False also once the wait as a whole has lasted too long, or the database has grown too much.
     pub(crate) fn continues(&self, idle_timeout: Duration) -> bool {

@@ -22,7 +22,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
 use super::INTERRUPTED;
-use crate::member::database_copies::{CopyEvent, SPACE_CHECK, is_short};
+use crate::member::database_copies::{CopyEvent, SPACE_CHECK};
+use crate::member::growth::is_short;
 
 /// The spool begins when the database file has grown by this share of the rest of the copy.
 const GROWTH_SHARE: u64 = 4;
