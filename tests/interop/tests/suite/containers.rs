@@ -139,6 +139,27 @@ async fn a_slow_backup_leaves_the_member_its_disk() {
 }
 
 #[tokio::test]
+async fn a_compaction_does_not_wait_for_a_slow_reader_until_the_disk_is_full() {
+    let Some(member) = member_on_tight_disk(16 * MEGABYTE as u64).await else { return };
+    let all = pb::RangeRequest { key: "large/".into(), range_end: "large0".into(), ..Default::default() };
+    let mut reader = Client::new(member.url()).kv().max_decoding_message_size(usize::MAX);
+    let mut slow = reader.range_stream(all).await.expect("the list begins").into_inner();
+    slow.message().await.expect("the first keys");
+    // A reader that makes no progress at all would be cut off anyway.
+    let _trickle = tokio::spawn(async move {
+        while let Ok(Some(_)) = slow.message().await {
+            tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+        }
+    });
+
+    let revision = member.client().put("large/9", "").await;
+    member.client().compact(revision, false).await.expect("a compaction");
+    put_megabytes(&member, 10).await;
+    member.until_logged("compaction stopped waiting for slow readers").await;
+    member.client().put("a", "1").await;
+}
+
+#[tokio::test]
 async fn limited_address_space_has_room_for_a_second_database() {
     for gibibytes in [1, 4, 18] {
         let member = start_limited(&format!("-v {}", gibibytes << 20), &["--connection-threads=2"])
