@@ -59,7 +59,7 @@ pub const ALL: &[Table] = &[
         name: "kubernetes",
         cases: &["control-plane"],
         columns: &[WritesPerSecond, WrittenPerSecond, CoreShare, ResidentMemory, Mean, P50],
-        seconds: 10.0,
+        seconds: 30.0,
         ..USUAL
     },
     Table {
