@@ -67,7 +67,8 @@ pub enum Pending {
     /// These other members of `--initial-cluster` may have the cluster's data, or know that this member has run before.
     /// No answer from them has ruled that out yet.
     Founders(Vec<Member>),
-    /// These voters do not answer, and may know that this member has run before.
+    /// These voters have not answered, and may know that this member has run before. The flags need not name them, so
+    /// the caller must ask them too.
     Witnesses(Vec<Member>),
     /// No member of the cluster answers.
     Cluster,
@@ -157,8 +158,7 @@ pub fn decide(evidence: &Evidence) -> Verdict {
 fn before_joining(evidence: &Evidence, is_own: impl Fn(&Member) -> bool) -> Verdict {
     let entries = entries(evidence, |_, member| is_own(member));
     if let Some((cluster, member)) = entries.clone().find(|(_, member)| !has_run(evidence, member.id)) {
-        let join = || Verdict::Join { member_id: member.id, cluster: cluster.clone() };
-        return wait_for_witnesses(evidence, cluster, member).unwrap_or_else(join);
+        return join(evidence, cluster, member);
     }
     match entries.max_by_key(|(_, member)| member.has_started()) {
         Some((cluster, member)) => lost_everything(cluster, member),
@@ -178,7 +178,7 @@ fn before_founding(evidence: &Evidence, founding: &Founding) -> Verdict {
         cluster.is_restored() && is_same_member(&evidence.flags, founding.ids(), cluster, member)
     };
     if let Some((cluster, member)) = entries(evidence, is_restored_own).next() {
-        return Verdict::Join { member_id: member.id, cluster: cluster.clone() };
+        return join(evidence, cluster, member);
     }
 
     // A member that connects with this cluster's id but is not in `--initial-cluster` was added later, which proves
@@ -242,16 +242,22 @@ fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Ve
         .then_some(Verdict::Add)
 }
 
+/// The verdict for a member that `cluster` lists as never having run.
+fn join(evidence: &Evidence, cluster: &PeerMembers, member: &Member) -> Verdict {
+    let wait = wait_for_witnesses(evidence, cluster, member);
+    wait.unwrap_or_else(|| Verdict::Join { member_id: member.id, cluster: cluster.clone() })
+}
+
 /// Keeps a member with `--auto-repair` from believing a minority that it has never run. Without the flag it starts, as
 /// in etcd, because the cluster has no quorum without it.
 fn wait_for_witnesses(evidence: &Evidence, cluster: &PeerMembers, member: &Member) -> Option<Verdict> {
-    if !evidence.flags.repairs_itself || !cluster.has_served() {
+    if !evidence.flags.repairs_itself {
         return None;
     }
 
-    let is_silent = |url: &String| matches!(evidence.answers.get(url), Some(Answer::Silent | Answer::Starting));
+    let has_answered = |url: &String| matches!(evidence.answers.get(url), Some(Answer::Cluster(_) | Answer::Empty));
     let others = cluster.members.iter().filter(|other| other.id != member.id);
-    let silent: Vec<Member> = others.filter(|other| other.peer_urls.iter().any(is_silent)).cloned().collect();
+    let silent: Vec<Member> = others.filter(|other| !other.peer_urls.iter().any(has_answered)).cloned().collect();
     let awaited = missing_witnesses(evidence, &silent, cluster, member);
     (!awaited.is_empty()).then_some(Verdict::Wait(Pending::Witnesses(awaited)))
 }

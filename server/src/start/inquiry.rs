@@ -254,6 +254,11 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
         }
 
         let verdict = verdict::decide(evidence);
+        if let Verdict::Wait(Pending::Witnesses(awaited)) = &verdict {
+            let room = URLS_MAX.saturating_sub(urls.len());
+            urls.extend(awaited.iter().flat_map(|voter| voter.peer_urls.clone()).take(room));
+        }
+
         let waits_for_place = matches!(&evidence.flags.intent, Intent::Found(founding) if founding.waits_for_all);
         let reason = match verdict {
             Verdict::Wait(Pending::Callers) => None,

@@ -136,6 +136,22 @@ fn with_auto_repair_a_member_does_not_believe_a_minority_that_it_has_never_run()
 }
 
 #[test]
+fn with_auto_repair_a_member_also_waits_for_a_restored_voter_and_one_that_its_flags_lack() {
+    let awaited = |mut evidence: Evidence| {
+        evidence.flags.repairs_itself = true;
+        let Verdict::Wait(Pending::Witnesses(awaited)) = decide(&evidence) else { panic!("{:?}", decide(&evidence)) };
+        awaited
+    };
+    let restored = PeerMembers { history: Some(HistoryName(7)), ..cluster(OWN, &[1, 2, 3].map(founder)) };
+    let answers = [Answer::Cluster(restored), Answer::Silent];
+    assert_eq!(awaited(founding(3, true, &answers)), [founder(3)]);
+    assert_eq!(awaited(evidence(Disk::Empty, Intent::JoinAs(MemberId(1)), &answers)), [founder(3)]);
+
+    let grown = list(OWN, &[founder(1), started(2), started(7)]);
+    assert_eq!(awaited(founding(2, false, &[grown])), [started(7)]);
+}
+
+#[test]
 fn a_replaced_member_does_not_found_its_cluster_again() {
     let replaced = cluster(OWN, &[started(2), replacement()]);
     let answers = [Answer::Cluster(replaced.clone()), list(OWN, &[started(1), started(2)])];
