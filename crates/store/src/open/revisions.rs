@@ -180,6 +180,9 @@ impl StoredRevisions {
         if self.is_index_deferred {
             return;
         }
+        if stamp.is_tombstone() {
+            self.waste.delete(key);
+        }
         self.waste.add(key, (size_of::<KeyEntry>() + value.unwrap_or(key).len()) as u64);
         self.batch.add(key, value, stamp, lease);
     }
@@ -245,6 +248,21 @@ mod tests {
         fn start(&mut self, job: Job) {
             std::thread::spawn(job);
         }
+    }
+
+    #[test]
+    fn the_values_of_a_queue_do_not_pile_up() {
+        let mut revisions = StoredRevisions::new(u64::MAX, CallingThread);
+        for number in 1..=1_000 {
+            let key = format!("job/{number}").into_bytes();
+            let created = Revision::new(2 * number, 0);
+            let mut record = Vec::new();
+            KeyValueParts { key: &key, value: &[0; 10_000], version: 1, ..Default::default() }.encode(&mut record);
+            revisions.add(&created.to_key(), &record);
+            revisions.collect(&key, None, Stamp::tombstone(Revision::new(created.main + 1, 0)), LeaseId::NONE);
+        }
+        let held = u64::MAX - revisions.value_bytes_free;
+        assert!((1..100_000).contains(&held), "{held} bytes of values are held");
     }
 
     /// The history of each key, and the records in random order. Every third change is to the same key.

@@ -26,13 +26,11 @@ pub(super) struct Waste {
 impl Waste {
     pub(super) fn add(&mut self, key: &[u8], bytes: u64) {
         self.held_bytes += bytes;
-        let hash = (mix(crc32c::crc32c(key).into()) >> 32) as u32;
+        let hash = hash_of(key);
         if !is_sampled(hash, bytes, self.scale) {
             return;
         }
 
-        // A sampled key also stands for the keys of its size that were left out.
-        let weight = |bytes: u64, scale: u32| bytes.max(1 << scale);
         let known = self.sample.get(&hash).copied();
         if known.is_none_or(|known| known < bytes) {
             self.sample.insert(hash, bytes);
@@ -43,6 +41,14 @@ impl Waste {
             self.scale += 1;
             self.sample.retain(|hash, bytes| is_sampled(*hash, *bytes, self.scale));
             self.needed_bytes = self.sample.values().map(|bytes| weight(*bytes, self.scale)).sum();
+        }
+    }
+
+    /// Records that a key was deleted, so that its revisions so far are waste. They are assumed to be older than the
+    /// deletion, because a database is read roughly in the order in which it was written.
+    pub(super) fn delete(&mut self, key: &[u8]) {
+        if let Some(known) = self.sample.remove(&hash_of(key)) {
+            self.needed_bytes -= weight(known, self.scale);
         }
     }
 
@@ -58,6 +64,15 @@ impl Waste {
     pub(super) fn clear(&mut self) {
         self.held_bytes = self.needed_bytes;
     }
+}
+
+fn hash_of(key: &[u8]) -> u32 {
+    (mix(crc32c::crc32c(key).into()) >> 32) as u32
+}
+
+/// A sampled key also stands for the keys of its size that were left out.
+fn weight(bytes: u64, scale: u32) -> u64 {
+    bytes.max(1 << scale)
 }
 
 fn is_sampled(hash: u32, bytes: u64, scale: u32) -> bool {
