@@ -21,6 +21,7 @@ use kvorum_api::{HistoryName, LogIndex, MemberId};
 use kvorum_node::DataLoss;
 use kvorum_store::Member;
 
+use crate::reconfiguration::majority;
 use crate::{PeerMembers, repair};
 pub use evidence::{
     Answer, Archived, Caller, Data, Disk, Evidence, Exposure, Flags, Founding, Intent, PeerPort, Running,
@@ -200,6 +201,13 @@ fn before_founding(evidence: &Evidence, founding: &Founding) -> Verdict {
         return Verdict::StayOut(Objection::Archive(archived));
     }
 
+    // A minority could elect nobody anyway, and the next founder that starts may show that the cluster exists.
+    let silent = silent_among(evidence, &founding.others);
+    let founders = founding.others.len() + 1;
+    if evidence.flags.repairs_itself && founders - silent.len() < majority(founders) {
+        return Verdict::Wait(Pending::Founders(silent));
+    }
+
     // Members that were added after the founding are not in the flags, so only their connections can reveal them.
     if !has_listened(evidence, LATE_CALLS_TIME) {
         return Verdict::Wait(Pending::Callers);
@@ -255,11 +263,19 @@ fn wait_for_witnesses(evidence: &Evidence, cluster: &PeerMembers, member: &Membe
         return None;
     }
 
+    // Any of the lists may be the newest, so the voters of each one count.
+    let mut lists = entries(evidence, |other, listed| (other.cluster_id, listed.id) == (cluster.cluster_id, member.id));
+    lists.find_map(|(cluster, member)| {
+        let others = cluster.members.iter().filter(|other| other.id != member.id);
+        let awaited = missing_witnesses(evidence, &silent_among(evidence, others), cluster, member);
+        (!awaited.is_empty()).then_some(Verdict::Wait(Pending::Witnesses(awaited)))
+    })
+}
+
+/// The members that have neither sent a member list nor said that their disk is empty.
+fn silent_among<'m>(evidence: &Evidence, members: impl IntoIterator<Item = &'m Member>) -> Vec<Member> {
     let has_answered = |url: &String| matches!(evidence.answers.get(url), Some(Answer::Cluster(_) | Answer::Empty));
-    let others = cluster.members.iter().filter(|other| other.id != member.id);
-    let silent: Vec<Member> = others.filter(|other| !other.peer_urls.iter().any(has_answered)).cloned().collect();
-    let awaited = missing_witnesses(evidence, &silent, cluster, member);
-    (!awaited.is_empty()).then_some(Verdict::Wait(Pending::Witnesses(awaited)))
+    members.into_iter().filter(|member| !member.peer_urls.iter().any(has_answered)).cloned().collect()
 }
 
 /// Those of `others` that vote in `cluster` and have not sent a member list, if they and `member` together are a

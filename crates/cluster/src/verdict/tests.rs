@@ -152,6 +152,25 @@ fn with_auto_repair_a_member_also_waits_for_a_restored_voter_and_one_that_its_fl
 }
 
 #[test]
+fn with_auto_repair_no_outdated_list_and_no_early_start_avoids_that_wait() {
+    let decided = |founders, answers: &[Answer]| {
+        let mut evidence = founding(founders, false, answers);
+        evidence.flags.repairs_itself = true;
+        decide(&evidence)
+    };
+    let old = [founder(1), started(2), started(3)];
+    let grown = [&old[..], &[started(4), started(5)]].concat();
+    let waits = Verdict::Wait(Pending::Witnesses(vec![started(4), started(5)]));
+    assert_eq!(decided(3, &[list(OWN, &old), list(OWN, &grown)]), waits);
+
+    let silent = Answer::Silent;
+    let waits = Verdict::Wait(Pending::Founders(vec![founder(2), founder(3)]));
+    assert_eq!(decided(3, &[silent.clone(), silent.clone()]), waits);
+    assert_eq!(decided(3, &[silent, Answer::Empty]), Verdict::Found);
+    assert_eq!(decided(1, &[]), Verdict::Found);
+}
+
+#[test]
 fn a_replaced_member_does_not_found_its_cluster_again() {
     let replaced = cluster(OWN, &[started(2), replacement()]);
     let answers = [Answer::Cluster(replaced.clone()), list(OWN, &[started(1), started(2)])];
