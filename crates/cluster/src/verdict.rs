@@ -226,7 +226,7 @@ fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Ve
     let entries = entries(evidence, is_own);
 
     if let Some((cluster, member)) = entries.clone().find(|(_, member)| !has_run(evidence, member.id)) {
-        let awaited = missing_witnesses(evidence, &founding.others, cluster, member);
+        let awaited = missing_witnesses(evidence, founding, cluster, member);
         return Some(if founding.waits_for_all && !awaited.is_empty() {
             Verdict::Wait(Pending::Founders(awaited))
         } else if let Some(wait) = wait_for_witnesses(evidence, cluster, member) {
@@ -257,7 +257,10 @@ fn join(evidence: &Evidence, cluster: &PeerMembers, member: &Member) -> Verdict 
 }
 
 /// Keeps a member with `--auto-repair` from believing a minority that it has never run. Without the flag it starts, as
-/// in etcd, because the cluster has no quorum without it.
+/// in etcd, because the cluster may have no quorum without it.
+///
+/// A list may lack the last change of the membership, such as this member's promotion. A majority of the listed voters
+/// overlaps every majority after that change too.
 fn wait_for_witnesses(evidence: &Evidence, cluster: &PeerMembers, member: &Member) -> Option<Verdict> {
     if !evidence.flags.repairs_itself {
         return None;
@@ -266,9 +269,10 @@ fn wait_for_witnesses(evidence: &Evidence, cluster: &PeerMembers, member: &Membe
     // Any of the lists may be the newest, so the voters of each one count.
     let mut lists = entries(evidence, |other, listed| (other.cluster_id, listed.id) == (cluster.cluster_id, member.id));
     lists.find_map(|(cluster, member)| {
-        let others = cluster.members.iter().filter(|other| other.id != member.id);
-        let awaited = missing_witnesses(evidence, &silent_among(evidence, others), cluster, member);
-        (!awaited.is_empty()).then_some(Verdict::Wait(Pending::Witnesses(awaited)))
+        let others: Vec<&Member> = cluster.voters().filter(|voter| voter.id != member.id).collect();
+        let silent = silent_among(evidence, others.iter().copied());
+        let is_minority = others.len() - silent.len() < majority(cluster.voters().count());
+        (is_minority && !silent.is_empty()).then_some(Verdict::Wait(Pending::Witnesses(silent)))
     })
 }
 
@@ -278,15 +282,16 @@ fn silent_among<'m>(evidence: &Evidence, members: impl IntoIterator<Item = &'m M
     members.into_iter().filter(|member| !member.peer_urls.iter().any(has_answered)).cloned().collect()
 }
 
-/// Those of `others` that vote in `cluster` and have not sent a member list, if they and `member` together are a
-/// majority; otherwise none. Such a majority could have run without the members that have answered knowing about it.
-fn missing_witnesses(evidence: &Evidence, others: &[Member], cluster: &PeerMembers, member: &Member) -> Vec<Member> {
+/// The other members of `--initial-cluster` that vote in `cluster` and have not sent a member list, if they and
+/// `member` together are a majority; otherwise none. Such a majority could have run without the members that have
+/// answered knowing about it.
+fn missing_witnesses(evidence: &Evidence, founding: &Founding, cluster: &PeerMembers, member: &Member) -> Vec<Member> {
     let voters: Vec<&Member> = cluster.voters().collect();
     let is_missing = |other: &&Member| {
         let is_voter = voters.iter().any(|voter| voter.peer_urls.iter().any(|url| other.peer_urls.contains(url)));
         is_voter && !evidence.clusters().any(|(url, _)| other.peer_urls.iter().any(|own| own == url))
     };
-    let missing: Vec<Member> = others.iter().filter(is_missing).cloned().collect();
+    let missing: Vec<Member> = founding.others.iter().filter(is_missing).cloned().collect();
 
     let votes = missing.len() + usize::from(!member.is_learner);
     if votes > voters.len() / 2 { missing } else { Vec::new() }

@@ -171,6 +171,21 @@ fn with_auto_repair_no_outdated_list_and_no_early_start_avoids_that_wait() {
 }
 
 #[test]
+fn with_auto_repair_a_learner_needs_a_majority_too_because_it_may_have_been_promoted() {
+    let decided = |voters: u64| {
+        let learner = Member { is_learner: true, ..founder(1) };
+        let members: Vec<Member> = (2..2 + voters).map(started).chain([learner]).collect();
+        let mut answers = vec![list(OWN, &members); voters as usize];
+        answers[0] = Answer::Silent;
+        let mut evidence = evidence(Disk::Empty, Intent::JoinAs(MemberId(1)), &answers);
+        evidence.flags.repairs_itself = true;
+        decide(&evidence)
+    };
+    assert_eq!(decided(2), Verdict::Wait(Pending::Witnesses(vec![started(2)])));
+    assert!(matches!(decided(3), Verdict::Join { .. }));
+}
+
+#[test]
 fn a_replaced_member_does_not_found_its_cluster_again() {
     let replaced = cluster(OWN, &[started(2), replacement()]);
     let answers = [Answer::Cluster(replaced.clone()), list(OWN, &[started(1), started(2)])];
