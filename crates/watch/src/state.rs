@@ -792,7 +792,8 @@ impl HubState {
     /// Whether the watcher with the highest id of a stream, which is normally its newest, is reading history.
     pub(super) fn is_newest_unsynced(&self, stream: usize) -> bool {
         let Some(WatchEntry::Live(watcher)) = self.streams[stream].watches.values().next_back() else { return false };
-        matches!(self.watchers[*watcher as usize].location, WatcherLocation::Group { group, .. } if group != self.synced)
+        let location = self.watchers[*watcher as usize].location;
+        matches!(location, WatcherLocation::Group { group, .. } if group != self.synced)
     }
 
     /// Starts a response from history that has so many events that it is encoded in several steps. Returns `None` if
