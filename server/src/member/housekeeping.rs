@@ -178,7 +178,8 @@ impl Housekeeping {
         }
         if replay_check::is_unconfirmed(&self.core) {
             self.core.linearize().await?;
-            replay_check::compare_until_confirmed(&self.core, &self.dialer, &self.attributes).await;
+            replay_check::publish_client_urls(&self.core, &self.attributes).await?;
+            replay_check::compare_until_confirmed(&self.core, &self.dialer).await;
         }
 
         // The proposal gets no reply if its entry arrives inside a database snapshot, so also watch the member list.

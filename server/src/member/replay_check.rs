@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_peer::Dialer;
@@ -48,25 +49,22 @@ pub fn is_unconfirmed(core: &Core) -> bool {
         && core.reader.members().members.get(&core.config.member_id).is_none_or(is_new)
 }
 
-/// Returns once this member's data are known to be right. The member must have caught up with the leader. `attributes`
-/// is the request that publishes it.
-pub async fn compare_until_confirmed(core: &Arc<Core>, dialer: &Dialer, attributes: &InternalRaftRequest) {
+/// Returns once this member's data are known to be right. The member must have caught up with the leader.
+pub async fn compare_until_confirmed(core: &Arc<Core>, dialer: &Dialer) {
     let view = CoreView::new(core, dialer, core.config.request_timeout);
     let waits = RepeatLimit::per_minute(1);
     let mut pauses = Pauses::default();
     while is_unconfirmed(core) {
-        let comparison = compare_with_peers(&view).await;
-        if comparison == Comparison::Equal {
-            return;
-        }
-
-        let is_published = publish_client_urls(core, attributes).await;
-        if comparison == Comparison::Different && is_published {
-            tracing::error!(error = REPLAYED_DIFFERENTLY, "{DIFFERING_TEXT}");
-            keep_handing_over(core).await;
-        } else {
-            waits.report(|_| tracing::info!("{WAITING_TEXT}"));
-            pauses.sleep().await;
+        match compare_with_peers(&view).await {
+            Comparison::Equal => return,
+            Comparison::Different => {
+                tracing::error!(error = REPLAYED_DIFFERENTLY, "{DIFFERING_TEXT}");
+                keep_handing_over(core).await;
+            }
+            Comparison::Unknown => {
+                waits.report(|_| tracing::info!("{WAITING_TEXT}"));
+                pauses.sleep().await;
+            }
         }
     }
 }
@@ -87,19 +85,24 @@ pub fn warn_if_unconfirmed(core: &Core) {
     }
 }
 
-/// Publishes this member's client URLs without its name. They show that it has run, and so may have acknowledged
-/// writes: after the loss of its disk, it must not join again under its id. Returns false if that must be repeated.
-async fn publish_client_urls(core: &Core, attributes: &InternalRaftRequest) -> bool {
+/// Publishes this member's client URLs without its name, unless it is confirmed. `attributes` is the request that
+/// publishes both. The URLs show that the member has run, and so may have acknowledged writes: after the loss of its
+/// disk, it must not join again under its id.
+pub async fn publish_client_urls(core: &Core, attributes: &InternalRaftRequest) -> Result<(), EtcdError> {
     let has_started = core.reader.members().members.get(&core.config.member_id).is_some_and(Member::has_started);
-    if has_started || core.config.name.is_empty() {
-        return true;
+    if has_started || core.config.name.is_empty() || !is_unconfirmed(core) {
+        return Ok(());
     }
 
     let mut request = attributes.clone();
     if let Some(published) = request.cluster_member_attr_set.as_mut().and_then(|set| set.member_attributes.as_mut()) {
         published.name.clear();
     }
-    core.propose(request).await.is_ok()
+    // The proposal gets no reply if its entry arrives inside a database, which also confirms the member.
+    tokio::select! {
+        proposed = core.propose(request) => proposed.map(drop),
+        () = until_confirmed(core) => Ok(()),
+    }
 }
 
 /// Hands over the leadership whenever this member has it, until the next comparison is due.
