@@ -32,6 +32,9 @@ use kvorum_peer::questions::HttpPeers;
 /// How often a newly started member checks whether other members have connected; as in etcd. Also the pause between two
 /// attempts, or two checks, while the member publishes its name and URLs.
 const CONNECTED_CHECK: Duration = Duration::from_millis(50);
+
+/// How often a member checks that the member list still has its name.
+const NAME_CHECK: Duration = Duration::from_secs(1);
 /// How long a newly started member waits for other members to connect before it gives up on shortening its first
 /// election timeout; as in etcd.
 const CONNECTED_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -82,7 +85,7 @@ impl Housekeeping {
                     serve();
                 }
             }
-            repair::become_voter(&self.core, &self.dialer).await;
+            tokio::join!(repair::become_voter(&self.core, &self.dialer), self.keep_name_published());
         };
 
         let versions = async { tokio::join!(self.watch_versions(), self.watch_downgrades()) };
@@ -165,6 +168,17 @@ impl Housekeeping {
                     });
                     tokio::time::sleep(CONNECTED_CHECK).await;
                 }
+            }
+        }
+    }
+
+    /// A proposal of the client URLs alone can be applied late, after a change of the leader. It then erases the name.
+    async fn keep_name_published(&self) {
+        let is_erased = |own: &Member| own.name.is_empty() && own.has_started() && !self.core.config.name.is_empty();
+        loop {
+            tokio::time::sleep(NAME_CHECK).await;
+            if self.core.reader.members().members.get(&self.core.config.member_id).is_some_and(is_erased) {
+                self.publish().await;
             }
         }
     }
