@@ -97,7 +97,8 @@ pub struct Progress {
     pub raft_waits: bool,
     /// Committed entries are left, because they exceeded the budget of this call, or wait for a commit.
     pub is_left: bool,
-    /// The next entry is applied only after [`Machine::take_commit`], whatever the budget.
+    /// The next entry may copy stored values (`ignore_value`), and too many changes wait for the database. The entry
+    /// waits until a backend commit has taken them ([`Machine::take_commit`]), even with [`ApplyBudget::All`].
     pub waits_for_commit: bool,
 }
 

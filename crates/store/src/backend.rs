@@ -135,13 +135,19 @@ pub trait ReadTransaction {
     /// Passes the value to `receive` if the key exists, and returns whether the key exists.
     fn fetch(&self, bucket: Bucket, key: &[u8], receive: &mut dyn FnMut(&[u8])) -> Result<bool, BackendError>;
 
+    /// The encoded `KeyValue` of a revision, if the revision exists.
+    fn fetch_revision(&self, revision: Revision) -> Result<Option<KvBytes>, BackendError> {
+        let mut found: Option<KvBytes> = None;
+        self.fetch(Bucket::Key, &revision.to_key(), &mut |value| found = Some(value.into()))?;
+        Ok(found)
+    }
+
     /// The values of the first `revisions`, in order, until they have reached `bytes_max`. `None` for a revision that
     /// does not exist. The disk may load these values in parallel.
     fn fetch_revisions(&self, revisions: &[Revision], bytes_max: usize) -> Result<Vec<Option<KvBytes>>, BackendError> {
         let (mut values, mut bytes) = (Vec::new(), 0);
         for revision in revisions {
-            let mut value: Option<KvBytes> = None;
-            self.fetch(Bucket::Key, &revision.to_key(), &mut |found| value = Some(found.into()))?;
+            let value = self.fetch_revision(*revision)?;
             bytes += value.as_ref().map_or(0, |value| value.len());
             values.push(value);
             if bytes >= bytes_max {

@@ -13,7 +13,7 @@ use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
 
 use crate::alarm::Alarms;
 use crate::auth::AuthState;
-use crate::backend::{Backend, BackendError, Bucket, ReadTransaction};
+use crate::backend::{Backend, BackendError};
 use crate::error::ReadError;
 use crate::kv::hash::FinishedHashes;
 use crate::kv::index::Index;
@@ -245,7 +245,7 @@ impl SharedStore {
         }
         let mut found = None;
         self.backend.read(&mut |transaction| {
-            found = fetch_in(transaction, revision)?;
+            found = transaction.fetch_revision(revision)?;
             Ok(())
         })?;
         Ok(found)
@@ -269,10 +269,4 @@ impl SharedStore {
 fn next_generation() -> u64 {
     static LAST: AtomicU64 = AtomicU64::new(0);
     LAST.fetch_add(1, Ordering::Relaxed) + 1
-}
-
-pub(crate) fn fetch_in(transaction: &dyn ReadTransaction, revision: Revision) -> Result<Option<KvBytes>, BackendError> {
-    let mut found: Option<KvBytes> = None;
-    transaction.fetch(Bucket::Key, &revision.to_key(), &mut |value| found = Some(value.into()))?;
-    Ok(found)
 }

@@ -172,7 +172,8 @@ impl Housekeeping {
         }
     }
 
-    /// A proposal of the client URLs alone can be applied late, after a change of the leader. It then erases the name.
+    /// Publishes this member again if the member list loses its name. A new member first proposes its client URLs
+    /// without a name, and after a change of the leader that proposal can be applied last.
     async fn keep_name_published(&self) {
         let is_erased = |own: &Member| own.name.is_empty() && own.has_started() && !self.core.config.name.is_empty();
         loop {

@@ -49,7 +49,8 @@ pub fn is_unconfirmed(core: &Core) -> bool {
         && core.reader.members().members.get(&core.config.member_id).is_none_or(is_new)
 }
 
-/// Returns once this member's data are known to be right. The member must have caught up with the leader.
+/// Compares the hash of this member's keys with its peers' until one matches, or the leader has sent a database
+/// snapshot. The member must have caught up with the leader.
 pub async fn compare_until_confirmed(core: &Arc<Core>, dialer: &Dialer) {
     let view = CoreView::new(core, dialer, core.config.request_timeout);
     let waits = RepeatLimit::per_minute(1);
@@ -76,7 +77,7 @@ pub async fn until_confirmed(core: &Core) {
     }
 }
 
-/// The only voter has nobody to compare with, and publishes its name at its start.
+/// Warns at the start of a cluster's only voter if no peer has confirmed its keys. It serves them anyway.
 pub fn warn_if_unconfirmed(core: &Core) {
     if is_unconfirmed(core) {
         tracing::warn!(
@@ -98,7 +99,8 @@ pub async fn publish_client_urls(core: &Core, attributes: &InternalRaftRequest) 
     if let Some(published) = request.cluster_member_attr_set.as_mut().and_then(|set| set.member_attributes.as_mut()) {
         published.name.clear();
     }
-    // The proposal gets no reply if its entry arrives inside a database, which also confirms the member.
+    // If the leader sends a database snapshot that includes this proposal's entry, the proposal gets no reply. Such a
+    // snapshot makes the comparison unnecessary, so stop waiting then.
     tokio::select! {
         proposed = core.propose(request) => proposed.map(drop),
         () = until_confirmed(core) => Ok(()),

@@ -18,7 +18,7 @@ pub(super) struct Match {
     pub(super) value: Option<KvBytes>,
     /// The key, if the reply needs no values. Otherwise the key is part of `value`.
     pub(super) key: Option<Box<[u8]>>,
-    /// Where in `value` the client's value is, so that a sort need not parse `value` for each comparison.
+    /// The position of `KeyValue.value` within the encoded `KeyValue`. A sort by value compares these bytes.
     sort_value: Range<u32>,
 }
 
@@ -27,7 +27,7 @@ impl Match {
         Self { stamp, value, key, sort_value: 0..0 }
     }
 
-    /// Prepares [`Self::sort_value`], and returns its length. The value must have been fetched.
+    /// Locates `KeyValue.value` in the fetched `KeyValue`, so that a sort parses it only once. Returns its length.
     pub(super) fn find_sort_value(&mut self) -> usize {
         let encoded = self.value.as_deref().expect("fetched before sorting");
         let Some(parts) = KeyValueParts::parse(encoded).filter(|parts| !parts.value.is_empty()) else { return 0 };

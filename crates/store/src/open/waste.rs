@@ -45,7 +45,7 @@ impl Waste {
     }
 
     /// Records that a key was deleted, so that its revisions so far are waste. They are assumed to be older than the
-    /// deletion, because a database is read roughly in the order in which it was written.
+    /// deletion. A revision that is read after its key's deletion still counts as needed.
     pub(super) fn delete(&mut self, key: &[u8]) {
         if let Some(known) = self.sample.remove(&hash_of(key)) {
             self.needed_bytes -= weight(known, self.scale);

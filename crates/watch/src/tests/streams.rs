@@ -363,17 +363,23 @@ fn watchers_of_one_stream_cause_no_reads_while_its_outbox_is_full() {
     });
 }
 
+/// One pass over this history takes 200 reads. Only its last revision changes the key "quiet".
+fn world_with_long_history() -> World {
+    let mut config = WatchConfig::default();
+    config.limits.history_revisions = 10;
+    let world = World::new(config);
+    for _ in 0..2_000 {
+        world.put("busy", "x");
+    }
+    world.put("quiet", "x");
+    world
+}
+
 /// After a restart, clients resume at revisions that are many history reads apart. Here each watch also has a twin.
 #[test]
 fn watchers_that_are_far_apart_need_few_more_reads_than_one() {
     run(|| async {
-        let mut config = WatchConfig::default();
-        config.limits.history_revisions = 10;
-        let world = World::new(config);
-        for _ in 0..2_000 {
-            world.put("busy", "x");
-        }
-        world.put("quiet", "x");
+        let world = world_with_long_history();
         let reads = || world.store.lock().unwrap().reads;
 
         let mut client = world.client();
@@ -397,13 +403,7 @@ fn watchers_that_are_far_apart_need_few_more_reads_than_one() {
 #[test]
 fn watchers_that_arrive_shortly_after_each_other_share_one_pass() {
     run(|| async {
-        let mut config = WatchConfig::default();
-        config.limits.history_revisions = 10;
-        let world = World::new(config);
-        for _ in 0..2_000 {
-            world.put("busy", "x");
-        }
-        world.put("quiet", "x");
+        let world = world_with_long_history();
         let reads = || world.store.lock().unwrap().reads;
 
         let mut client = world.client();

@@ -284,7 +284,8 @@ impl StreamResponder {
         self.reset_with(h2::Reason::INTERNAL_ERROR);
     }
 
-    /// Resets the stream of a call that has had no effect. Clients take that for `Unavailable`, and repeat the call.
+    /// Resets the stream with REFUSED_STREAM, which gRPC clients report as `Unavailable` and may retry. Only for a call
+    /// that has changed nothing.
     pub fn refuse(self) {
         self.reset_with(h2::Reason::REFUSED_STREAM);
     }

@@ -28,7 +28,7 @@ pub struct BackendProgress {
     in_use_bytes: AtomicU64,
     /// The estimated memory of the changes that were applied since the last commit began.
     backlog_bytes: AtomicUsize,
-    /// Whether the next entry is applied only once a commit has taken that backlog.
+    /// Whether the next log entry waits for a backend commit, because it has `ignore_value` and the backlog is full.
     is_awaited_by_entry: AtomicBool,
     is_committing: AtomicBool,
     commit_began: Mutex<Option<Instant>>,
