@@ -20,6 +20,7 @@ pub mod survey;
 pub mod verdict;
 pub mod versions;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
 use std::num::ParseIntError;
@@ -68,6 +69,8 @@ pub struct PeerMembers {
     /// A random number that the first leader after the bootstrap or restore drew. It tells apart two restores of the
     /// same snapshot. `None` if that leader did not run Kvorum, or the peer has dropped the record of its term.
     pub first_election: Option<u64>,
+    /// The members that the peer knows to have acknowledged log entries. etcd and earlier releases report none.
+    pub log_holders: BTreeSet<MemberId>,
 }
 
 /// Why a peer's answer about its cluster cannot be read.
@@ -92,9 +95,13 @@ impl PeerMembers {
         self.members.iter().filter(|member| !member.is_learner)
     }
 
-    /// Whether this list shows that `member_id` has published its client URLs, as it does at its first start.
+    pub fn member(&self, member_id: MemberId) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == member_id)
+    }
+
+    /// Whether the peer knows that `member_id` has run: it has acknowledged log entries, or published its client URLs.
     pub fn has_run(&self, member_id: MemberId) -> bool {
-        self.members.iter().any(|member| member.id == member_id && member.has_started())
+        self.log_holders.contains(&member_id) || self.member(member_id).is_some_and(Member::has_started)
     }
 
     /// Whether the peer's history began with a restore or a forced new cluster.

@@ -160,6 +160,8 @@ pub enum Obstacle {
     NoQuorum,
     #[error("the quorum needs {needed} healthy voters besides this member, and has {healthy}")]
     TooFewVoters { needed: usize, healthy: usize },
+    #[error("{0} is down or has not caught up, so too few voters are known to have the latest writes")]
+    LaggingVoter(Member),
     #[error(
         "the cluster has no member with this --name at these peer URLs. If its list has other URLs for this member, \
          correct them or the flags. If this member was removed, add it with `kvorumctl member add`"
@@ -259,9 +261,7 @@ fn begin(local: &Local, survey: &Survey) -> Result<Step, Obstacle> {
     }
 
     let replaced = match &local.remains {
-        Remains::Nothing if !listed.has_started() => {
-            return Ok(Step::Join { member_id: listed.id, cluster: cluster.clone() });
-        }
+        Remains::Nothing if !survey.has_run(cluster.cluster_id, listed.id) => return join_as(cluster, listed, survey),
         Remains::Nothing => listed.id,
         Remains::Files(origin) => {
             let replaced = replaced_id(origin, cluster, listed)?;
@@ -346,7 +346,7 @@ fn join(local: &Local, replacement: &Replacement, survey: &Survey) -> Result<Ste
     let cluster = list_for(replacement, survey)?;
     match cluster.members.iter().find(|member| local.flags.has_url_of(member)) {
         // This is the new member, or one that an operator has added in its place.
-        Some(listed) if !listed.has_started() => Ok(Step::Join { member_id: listed.id, cluster: cluster.clone() }),
+        Some(listed) if !survey.has_run(cluster.cluster_id, listed.id) => join_as(cluster, listed, survey),
         Some(_) => begin(local, survey),
         None => {
             check_learners(local, cluster, replacement.new_id)?;
@@ -354,6 +354,14 @@ fn join(local: &Local, replacement: &Replacement, survey: &Survey) -> Result<Ste
             let learner = Member { id: replacement.new_id, peer_urls, is_learner: true, ..Member::default() };
             propose(cluster, survey, reconfiguration::add_change(&learner, local.learners_max)).map(Step::Propose)
         }
+    }
+}
+
+/// Joins as `listed`, which is not known to have run.
+fn join_as(cluster: &PeerMembers, listed: &Member, survey: &Survey) -> Result<Step, Obstacle> {
+    match survey.lagging_voters(cluster, listed).pop() {
+        Some(voter) => Err(Obstacle::LaggingVoter(voter)),
+        None => Ok(Step::Join { member_id: listed.id, cluster: cluster.clone() }),
     }
 }
 

@@ -10,6 +10,7 @@ use kvorum_store::Member;
 use serde::{Deserialize, Serialize};
 
 use crate::PeerMembers;
+use crate::reconfiguration::majority;
 
 /// The answers of one round of questions, by the peer URL that gave them. A silent member is missing.
 #[derive(Clone, Debug, Default)]
@@ -194,6 +195,23 @@ impl Survey {
         };
         let named = cluster.voters().filter(|voter| !voter.name.is_empty());
         named.filter(move |voter| self.witness(cluster.cluster_id, voter).is_some_and(is_healthy))
+    }
+
+    /// Whether any member of the cluster with this id knows that the member `id` has run.
+    pub fn has_run(&self, cluster_id: u64, id: MemberId) -> bool {
+        self.of_cluster(cluster_id).any(|witness| witness.cluster.has_run(id))
+    }
+
+    /// The voters that must catch up before `own`, an entry of the current list `cluster`, may start on an empty disk.
+    ///
+    /// There are none once a majority has all committed entries without `own`, because it then does not matter which of
+    /// them `own` had acknowledged. Nor are there any for a learner, whose acknowledgements have never counted.
+    pub fn lagging_voters(&self, cluster: &PeerMembers, own: &Member) -> Vec<Member> {
+        let is_current =
+            |voter: &Member| self.witness(cluster.cluster_id, voter).is_some_and(|witness| witness.is_current);
+        let others = cluster.voters().filter(|voter| voter.id != own.id).cloned();
+        let (current, lagging): (Vec<Member>, Vec<Member>) = others.partition(is_current);
+        if own.is_learner || current.len() >= majority(cluster.voters().count()) { Vec::new() } else { lagging }
     }
 
     /// The peer URLs in all member lists.

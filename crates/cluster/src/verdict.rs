@@ -70,8 +70,8 @@ pub enum Pending {
     /// These other members of `--initial-cluster` may have the cluster's data, or know that this member has run before.
     /// No answer from them has ruled that out yet.
     Founders(Vec<Member>),
-    /// These voters have not answered, and may know that this member has run before. The flags need not name them, so
-    /// the caller must ask them too.
+    /// These voters are silent, or are not known to have caught up. This member may have run before, and acknowledged
+    /// writes that too few of the others have. The caller must take a [survey](Evidence::with_survey) of all voters.
     Witnesses(Vec<Member>),
     /// No member of the cluster answers.
     Cluster,
@@ -446,13 +446,16 @@ fn is_same_member(flags: &Flags, ids: (u64, MemberId), cluster: &PeerMembers, me
         || (flags.has_url_of(member) && (cluster.cluster_id == cluster_id || member.name == flags.name))
 }
 
-/// The entries of all member lists for which `is_own` holds.
+/// The entries of all member lists for which `is_own` holds, except those that a current list shows to be removed.
 fn entries(
     evidence: &Evidence,
     is_own: impl Fn(&PeerMembers, &Member) -> bool + Clone,
 ) -> impl Iterator<Item = (&PeerMembers, &Member)> + Clone {
     let all = evidence.clusters().flat_map(|(_, cluster)| cluster.members.iter().map(move |member| (cluster, member)));
-    all.filter(move |(cluster, member)| is_own(cluster, member))
+    all.filter(move |(cluster, member)| {
+        let current = evidence.survey.current_list(cluster.cluster_id);
+        is_own(cluster, member) && current.is_none_or(|current| current.member(member.id).is_some())
+    })
 }
 
 /// Whether any peer knows that the member has run. A peer that lags behind may not know it yet.

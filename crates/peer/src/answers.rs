@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::SharedTransport;
 use super::contract::{HashKvQuestion, LeaseRefusal};
 use super::http_client::{BodyError, collect};
-use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH, FIRST_ELECTION, HISTORY};
+use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH, FIRST_ELECTION, HISTORY, LOG_HOLDERS};
 use super::reply::{Reply, answer, failure, with_cluster_id, wrong_method};
 use crate::limits::{PEER_LEASE_REQUEST_BYTES_MAX, PEER_REQUEST_BYTES_MAX};
 use kvorum_base::ids::to_hex;
@@ -115,6 +115,7 @@ fn members_page(shared: &SharedTransport, method: &Method) -> Reply {
         members: shared.answers.members(),
         history: shared.answers.history_name(),
         first_election: shared.answers.first_election(),
+        log_holders: shared.answers.log_holders(),
     })
 }
 
@@ -126,6 +127,9 @@ pub(crate) fn members_reply(cluster: &PeerMembers) -> Reply {
     }
     if let Some(number) = cluster.first_election {
         reply.headers_mut().insert(FIRST_ELECTION, identity::hex_value(number));
+    }
+    if !cluster.log_holders.is_empty() {
+        reply.headers_mut().insert(LOG_HOLDERS, identity::hex_list(&cluster.log_holders));
     }
     reply
 }

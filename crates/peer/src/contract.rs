@@ -1,6 +1,7 @@
 //! The interface between the transport and the local member: the events that the transport reports, and the requests on
 //! the peer port that the member answers. This module contains no logic.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
 
@@ -111,6 +112,11 @@ pub trait PeerAnswers: Send + Sync + 'static {
     /// Sent in a header of the response to `/members`.
     fn first_election(&self) -> Option<u64> {
         None
+    }
+
+    /// The members that are known to have acknowledged log entries. Sent in a header of the response to `/members`.
+    fn log_holders(&self) -> BTreeSet<MemberId> {
+        BTreeSet::new()
     }
 
     /// The state of this member, for another one that has lost data (`/kvorum/standing`).

@@ -31,6 +31,8 @@ pub const EXTENSIONS: HeaderName = HeaderName::from_static("x-kvorum-extensions"
 pub const HISTORY: HeaderName = HeaderName::from_static("x-kvorum-history");
 /// A header of the response to `/members`: the random nonce that the cluster's first leader chose for its term.
 pub const FIRST_ELECTION: HeaderName = HeaderName::from_static("x-kvorum-first-election");
+/// A header of the response to `/members`: the ids of the members that are known to have acknowledged log entries.
+pub const LOG_HOLDERS: HeaderName = HeaderName::from_static("x-kvorum-log-holders");
 
 /// Says that the responding member is starting with an empty disk. That member sends it, with the value 1, in its
 /// responses on the peer port.
@@ -179,6 +181,12 @@ impl Identity {
 /// Formats a member or cluster id as a hexadecimal header value.
 pub fn hex_value(id: impl std::fmt::LowerHex) -> HeaderValue {
     HeaderValue::try_from(to_hex(id)).expect("hexadecimal digits are a header value")
+}
+
+/// The ids in hexadecimal, separated by commas.
+pub fn hex_list<'a>(ids: impl IntoIterator<Item = &'a MemberId>) -> HeaderValue {
+    let ids: Vec<String> = ids.into_iter().map(to_hex).collect();
+    HeaderValue::try_from(ids.join(",")).expect("hexadecimal digits and commas are a header value")
 }
 
 /// Parses a hexadecimal id. Like Go's parser, refuses a leading sign.

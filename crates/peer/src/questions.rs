@@ -30,7 +30,9 @@ use super::contract::HashKvQuestion;
 use super::contract::{HASH_COMPACTED, HASH_FUTURE, LeaseRefusal};
 use super::dialer::Dialer;
 use super::http_client::{collect, request};
-use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH, EMPTY_DISK, FIRST_ELECTION, HISTORY, RAFT_TO};
+use super::identity::{
+    self, CLUSTER_ID, CLUSTER_ID_MISMATCH, EMPTY_DISK, FIRST_ELECTION, HISTORY, LOG_HOLDERS, RAFT_TO,
+};
 use super::idle_connections::{RequestConnection, is_closed_by_peer};
 use crate::limits::{PEER_ANSWER_BYTES_MAX, PEER_LEASE_HEDGE_DELAY};
 use kvorum_base::golang;
@@ -366,7 +368,11 @@ impl PeerResponse {
         let cluster_id = identity::text(&self.headers, &CLUSTER_ID).unwrap_or_default();
         let history = identity::text(&self.headers, &HISTORY).and_then(HistoryName::parse);
         let first_election = identity::text(&self.headers, &FIRST_ELECTION).and_then(identity::parse_id);
-        Ok(PeerMembers { history, first_election, ..PeerMembers::read(cluster_id, &self.body).map_err(unclear)? })
+        let holders = identity::text(&self.headers, &LOG_HOLDERS).unwrap_or_default();
+        let log_holders = holders.split(',').filter_map(identity::parse_id).map(MemberId).collect();
+
+        let listed = PeerMembers::read(cluster_id, &self.body).map_err(unclear)?;
+        Ok(PeerMembers { history, first_election, log_holders, ..listed })
     }
 
     pub fn text(&self) -> String {

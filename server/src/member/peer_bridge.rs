@@ -1,7 +1,7 @@
 //! Connects the member to its peers: passes raft's messages to the transport and received messages to raft, and answers
 //! the requests of other members. This module makes no decisions of its own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -478,6 +478,10 @@ impl PeerAnswers for PeerBridge {
 
     fn first_election(&self) -> Option<u64> {
         self.core.upgrade()?.raft().consensus().first_election()
+    }
+
+    fn log_holders(&self) -> BTreeSet<MemberId> {
+        self.core.upgrade().map(|core| core.raft().consensus().log_holders()).unwrap_or_default()
     }
 
     fn standing(&self) -> Standing {

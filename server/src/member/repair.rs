@@ -182,5 +182,5 @@ pub async fn ask_others(core: &Core, dialer: &Dialer) -> (PeerMembers, Survey) {
     let others = members.iter().filter(|member| member.id != core.config.member_id);
     let survey = survey::ask(dialer, &others.flat_map(|member| member.peer_urls.clone()).collect()).await;
     let history = core.history_name();
-    (PeerMembers { cluster_id: core.config.cluster_id, members, history, first_election: None }, survey)
+    (PeerMembers { cluster_id: core.config.cluster_id, members, history, ..PeerMembers::default() }, survey)
 }

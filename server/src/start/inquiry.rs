@@ -20,7 +20,7 @@ use kvorum_config::{ClusterState, Config};
 use kvorum_net::listener::Listener;
 use kvorum_net::tls::IncomingTls;
 use kvorum_peer::questions::{self, HttpPeers};
-use kvorum_peer::{Dialer, StartupDisk, StartupPort};
+use kvorum_peer::{Dialer, StartupDisk, StartupPort, survey};
 use kvorum_store::Member;
 use tokio::time::Instant;
 
@@ -253,10 +253,14 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
             evidence.record(url, if is_overdue { Answer::Silent } else { answer });
         }
 
-        let verdict = verdict::decide(evidence);
-        if let Verdict::Wait(Pending::Witnesses(awaited)) = &verdict {
+        // A survey takes seconds in a cluster without a quorum, so it is taken only if the verdict asks for one.
+        let mut verdict = verdict::decide(evidence);
+        if matches!(verdict, Verdict::Wait(Pending::Witnesses(_))) {
             let room = URLS_MAX.saturating_sub(urls.len());
-            urls.extend(awaited.iter().flat_map(|voter| voter.peer_urls.clone()).take(room));
+            let unknown: BTreeSet<String> =
+                evidence.urls_of_other_voters().filter(|url| !urls.contains(*url)).cloned().collect();
+            urls.extend(unknown.into_iter().take(room));
+            verdict = verdict::decide(&evidence.with_survey(survey::ask(network.dialer, &urls).await));
         }
 
         let waits_for_place = matches!(&evidence.flags.intent, Intent::Found(founding) if founding.waits_for_all);

@@ -44,7 +44,7 @@ pub fn wait_for_others(
         cluster_id: data.cluster_id,
         members: data.members.values().cloned().collect(),
         history: history.name.map(HistoryName),
-        first_election: None,
+        ..PeerMembers::default()
     };
 
     let port = StartupPort::new(StartupDisk::OlderCopy { standing: standing.clone(), cluster: cluster.clone() });

@@ -16,7 +16,7 @@ fn survey_of(members: &[Member]) -> Survey {
         cluster_id: CLUSTER_ID,
         members: members.to_vec(),
         history: Some(HistoryName::ORIGINAL),
-        first_election: None,
+        ..PeerMembers::default()
     };
     let witness = |member: &Member| {
         let standing = Some(Standing { member_id: member.id, ..Standing::default() });
@@ -71,6 +71,20 @@ fn the_files_move_only_after_the_removal_and_the_member_joins_under_its_new_id()
     assert!(learner.is_learner && learner.id != OWN && promotes_itself(learner.id));
     let step = next_step(&local, &survey_of(&[learner.clone(), member(2), member(3)]));
     assert!(matches!(step, Step::Join { member_id, .. } if member_id == learner.id), "{step:?}");
+}
+
+#[test]
+fn an_unpublished_voter_keeps_its_id_only_if_no_write_can_depend_on_it() {
+    let local = Local { remains: Remains::Nothing, ..local() };
+    let mut survey = survey_of(&[Member { client_urls: Vec::new(), ..member(1) }, member(2), member(3)]);
+    assert!(matches!(next_step(&local, &survey), Step::Join { member_id: OWN, .. }));
+
+    let mut lagging = survey.clone();
+    lagging.0.last_entry().expect("it answers").get_mut().is_current = false;
+    assert_eq!(next_step(&local, &lagging), Step::Wait(Obstacle::LaggingVoter(member(3))));
+
+    survey.0.last_entry().expect("it answers").get_mut().cluster.log_holders.insert(OWN);
+    assert_eq!(begun(&local, &survey).pending.expect("a replacement").old_id, OWN);
 }
 
 #[test]

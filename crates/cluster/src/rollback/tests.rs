@@ -10,7 +10,7 @@ fn member(id: u64) -> Member {
 
 fn cluster() -> PeerMembers {
     let members = [1, 2, 3].map(member).into();
-    PeerMembers { cluster_id: 77, members, history: Some(HistoryName::ORIGINAL), first_election: None }
+    PeerMembers { cluster_id: 77, members, history: Some(HistoryName::ORIGINAL), ..PeerMembers::default() }
 }
 
 /// The log of a member in which the term 2 began at entry 5, and the term 3, if it has reached that, at entry 25.

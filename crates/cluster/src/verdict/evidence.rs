@@ -10,7 +10,7 @@ use kvorum_node::DataLoss;
 use kvorum_store::Member;
 
 use crate::PeerMembers;
-use crate::survey::Report;
+use crate::survey::{Report, Survey};
 
 /// Everything that a verdict rests on. A program that asks for a verdict leaves out what it cannot know.
 #[derive(Clone, Debug)]
@@ -19,6 +19,8 @@ pub struct Evidence {
     pub disk: Disk,
     /// What answered at each peer URL that was asked for its member list.
     pub answers: BTreeMap<String, Answer>,
+    /// Which members have completed a linearizable read. Empty except in the result of [`Self::with_survey`].
+    pub survey: Survey,
     pub peer_port: PeerPort,
     /// What the backup archive holds. `None` if the archive is empty, does not answer, or was not asked.
     pub archived: Option<Archived>,
@@ -29,7 +31,15 @@ pub struct Evidence {
 impl Evidence {
     /// The evidence before anybody was asked.
     pub fn of_files(flags: Flags, disk: Disk) -> Self {
-        Self { flags, disk, answers: BTreeMap::new(), peer_port: PeerPort::default(), archived: None, running: None }
+        Self {
+            flags,
+            disk,
+            answers: BTreeMap::new(),
+            survey: Survey::default(),
+            peer_port: PeerPort::default(),
+            archived: None,
+            running: None,
+        }
     }
 
     /// Records what answered at a peer URL. If the URL has given a member list before, a later `Silent` or `Starting`
@@ -39,6 +49,15 @@ impl Evidence {
         if !had_list || matches!(answer, Answer::Empty | Answer::Cluster(_)) {
             self.answers.insert(url, answer);
         }
+    }
+
+    /// This evidence, and a survey that began after all of its answers had arrived.
+    pub fn with_survey(&self, survey: Survey) -> Self {
+        let mut evidence = self.clone();
+        for (url, witness) in &survey.0 {
+            evidence.record(url.clone(), Answer::Cluster(witness.cluster.clone()));
+        }
+        Self { survey, ..evidence }
     }
 
     /// The peer URLs of the members whose member lists could change the verdict. For a member that would found a
@@ -57,6 +76,12 @@ impl Evidence {
 
         let learners = alone.into_iter().flat_map(|data| data.members.values()).filter(|member| member.is_learner);
         callers.chain(learners.flat_map(|learner| &learner.peer_urls).map(String::as_str))
+    }
+
+    /// The peer URLs of the other voters in all member lists. The flags need not name these voters.
+    pub fn urls_of_other_voters(&self) -> impl Iterator<Item = &String> {
+        let voters = self.clusters().flat_map(|(_, cluster)| cluster.voters());
+        voters.filter(|voter| !self.flags.has_url_of(voter)).flat_map(|voter| &voter.peer_urls)
     }
 
     /// The members that have connected with this cluster's id, but that this member's data list neither as members nor

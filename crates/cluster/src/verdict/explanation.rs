@@ -48,8 +48,9 @@ impl Subject<'_> {
                 awaited.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
             ),
             Pending::Witnesses(awaited) => format!(
-                "data directory {} is empty. Before this member starts with it, it waits for an answer from {}, which \
-                 may know that it has run before. If you are sure that it has not, start it once without --auto-repair",
+                "data directory {} is empty. Before this member starts with it, it waits for {} to answer and \
+                 catch up with a leader, in case this member has lost writes with its disk. If you are sure that it \
+                 has never run, start it once without --auto-repair",
                 self.data_dir,
                 awaited.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
             ),

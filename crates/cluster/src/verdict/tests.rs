@@ -1,6 +1,7 @@
 use std::path::PathBuf;
 
 use super::*;
+use crate::survey::{Survey, Witness};
 
 /// The id that the flags give the cluster, and that of another cluster.
 const OWN: u64 = 0xb;
@@ -77,6 +78,16 @@ fn lost(cluster_id: u64, member: Member) -> Verdict {
     Verdict::Replace(Loss::Everything { member, cluster_id })
 }
 
+/// The verdict with `--auto-repair`, after the members with these numbers have completed a linearizable read.
+fn after_reads(mut evidence: Evidence, current: &[u64]) -> Verdict {
+    evidence.flags.repairs_itself = true;
+    let witnesses = evidence.clusters().map(|(at, cluster)| {
+        let is_current = current.iter().any(|number| url(*number) == at);
+        (at.to_owned(), Witness { cluster: cluster.clone(), is_current, standing: None })
+    });
+    decide(&evidence.with_survey(Survey(witnesses.collect())))
+}
+
 fn explained(evidence: &Evidence) -> String {
     decide(evidence).explain(evidence)
 }
@@ -129,7 +140,7 @@ fn with_auto_repair_a_member_does_not_believe_a_minority_that_it_has_never_run()
         };
         assert_eq!(decided(true, Answer::Silent), Verdict::Wait(Pending::Witnesses(vec![started(3)])));
         assert_eq!(decided(true, list(OWN, &[started(1)])), lost(OWN, started(1)));
-        for (repairs_itself, third) in [(true, stale.clone()), (true, Answer::Empty), (false, Answer::Silent)] {
+        for (repairs_itself, third) in [(true, Answer::Empty), (false, Answer::Silent)] {
             assert!(matches!(decided(repairs_itself, third), Verdict::Found | Verdict::Join { .. }));
         }
     }
@@ -171,18 +182,39 @@ fn with_auto_repair_no_outdated_list_and_no_early_start_avoids_that_wait() {
 }
 
 #[test]
-fn with_auto_repair_a_learner_needs_a_majority_too_because_it_may_have_been_promoted() {
-    let decided = |voters: u64| {
-        let learner = Member { is_learner: true, ..founder(1) };
-        let members: Vec<Member> = (2..2 + voters).map(started).chain([learner]).collect();
-        let mut answers = vec![list(OWN, &members); voters as usize];
-        answers[0] = Answer::Silent;
-        let mut evidence = evidence(Disk::Empty, Intent::JoinAs(MemberId(1)), &answers);
-        evidence.flags.repairs_itself = true;
-        decide(&evidence)
+fn with_auto_repair_a_learner_needs_a_current_list_because_it_may_have_been_promoted() {
+    let members = [Member { is_learner: true, ..founder(1) }, started(2), started(3)];
+    let joining = || evidence(Disk::Empty, Intent::JoinAs(MemberId(1)), &[Answer::Silent, list(OWN, &members)]);
+    assert_eq!(after_reads(joining(), &[]), Verdict::Wait(Pending::Witnesses(vec![started(2)])));
+    assert!(matches!(after_reads(joining(), &[3]), Verdict::Join { .. }));
+}
+
+#[test]
+fn with_auto_repair_a_voter_waits_until_a_majority_has_all_writes_without_it() {
+    let decided = |voters: u64, current: &[u64]| {
+        let members: Vec<Member> = (2..=voters).map(started).chain([founder(1)]).collect();
+        after_reads(founding(voters, false, &vec![list(OWN, &members); members.len() - 1]), current)
     };
-    assert_eq!(decided(2), Verdict::Wait(Pending::Witnesses(vec![started(2)])));
-    assert!(matches!(decided(3), Verdict::Join { .. }));
+    let waits_for = |numbers: &[u64]| Verdict::Wait(Pending::Witnesses(numbers.iter().copied().map(started).collect()));
+    assert_eq!(decided(3, &[]), waits_for(&[2, 3]));
+    assert_eq!(decided(3, &[2]), waits_for(&[3]));
+    assert_eq!(decided(3, &[2, 3]), Verdict::Found);
+    assert_eq!(decided(5, &[2, 3]), waits_for(&[4, 5]));
+    assert_eq!(decided(5, &[2, 3, 5]), Verdict::Found);
+    assert_eq!(decided(2, &[]), Verdict::Found, "the other voter has every write, and no quorum");
+}
+
+#[test]
+fn with_auto_repair_a_member_takes_no_id_that_only_an_outdated_list_has() {
+    let successor = Member { id: MemberId(9), ..started(1) };
+    let answers = [founder(1), successor.clone()].map(|own| list(OWN, &[own, started(2), started(3)]));
+    assert_eq!(after_reads(founding(3, false, &answers), &[3]), lost(OWN, successor));
+}
+
+#[test]
+fn a_member_that_has_acknowledged_entries_has_run_although_it_has_published_nothing() {
+    let known = PeerMembers { log_holders: [MemberId(1)].into(), ..cluster(OWN, &[founder(1), started(2)]) };
+    assert_eq!(decide(&founding(2, false, &[Answer::Cluster(known)])), lost(OWN, founder(1)));
 }
 
 #[test]

@@ -1,4 +1,8 @@
 //! Whose answers a member with an empty disk needs before it takes an id that the cluster lists as never having run.
+//!
+//! The lists can be wrong. Suppose that A and the new voter C store a write while B lags, and that C loses its disk
+//! before it has published its client URLs. If C started again under its id and A crashed, B and C would elect a leader
+//! without the write. So C does not rely on having never run: it waits until A and B have all committed entries.
 
 use kvorum_store::Member;
 
@@ -6,24 +10,37 @@ use super::{Answer, Evidence, Founding, Pending, Verdict, entries};
 use crate::PeerMembers;
 use crate::reconfiguration::majority;
 
-/// Keeps a member with `--auto-repair` from believing a minority that it has never run. Without the flag it starts, as
-/// in etcd, because the cluster may have no quorum without it.
-///
-/// A list may lack the last change of the membership, such as this member's promotion. A majority of the listed voters
-/// overlaps every majority after that change too.
+/// Makes a member with `--auto-repair` wait until no committed entry can depend on an earlier run as `member`. Without
+/// the flag the member starts, as in etcd, because the cluster may have no quorum without it.
 pub(super) fn wait_for_witnesses(evidence: &Evidence, cluster: &PeerMembers, member: &Member) -> Option<Verdict> {
     if !evidence.flags.repairs_itself {
         return None;
     }
 
+    let wait_for = |awaited: Vec<Member>| (!awaited.is_empty()).then_some(Verdict::Wait(Pending::Witnesses(awaited)));
+    if let Some(current) = evidence.survey.current_list(cluster.cluster_id) {
+        return wait_for(evidence.survey.lagging_voters(current, current.member(member.id).unwrap_or(member)));
+    }
+
     // Any of the lists may be the newest, so the voters of each one count.
     let mut lists = entries(evidence, |other, listed| (other.cluster_id, listed.id) == (cluster.cluster_id, member.id));
-    lists.find_map(|(cluster, member)| {
-        let others: Vec<&Member> = cluster.voters().filter(|voter| voter.id != member.id).collect();
-        let silent = silent_among(evidence, others.iter().copied());
-        let is_minority = others.len() - silent.len() < majority(cluster.voters().count());
-        (is_minority && !silent.is_empty()).then_some(Verdict::Wait(Pending::Witnesses(silent)))
-    })
+    lists.find_map(|(cluster, member)| wait_for(awaited_without_quorum(evidence, cluster, member)))
+}
+
+/// The voters of `cluster` for which `member` waits while no linearizable read has succeeded.
+///
+/// There are none if all other voters answer, and those with data are no majority, as when a cluster grows from one
+/// voter to two. The cluster then needs `member`, and no entry was committed without each of those voters.
+fn awaited_without_quorum(evidence: &Evidence, cluster: &PeerMembers, member: &Member) -> Vec<Member> {
+    let others = || cluster.voters().filter(|voter| voter.id != member.id);
+    let silent = silent_among(evidence, others());
+    if !silent.is_empty() {
+        return silent;
+    }
+
+    let is_empty = |url: &String| evidence.answers.get(url) == Some(&Answer::Empty);
+    let with_data: Vec<Member> = others().filter(|voter| !voter.peer_urls.iter().any(is_empty)).cloned().collect();
+    if with_data.len() < majority(cluster.voters().count()) { Vec::new() } else { with_data }
 }
 
 /// The members that have neither sent a member list nor said that their disk is empty.

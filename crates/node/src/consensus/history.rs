@@ -223,6 +223,14 @@ impl Consensus {
         (oldest.previous == BOOTSTRAP_TERM).then_some(oldest.nonce)
     }
 
+    /// The members that are known to have acknowledged log entries. A leader knows that before it counts a member's
+    /// acknowledgement, and tells the followers with its next heartbeats.
+    pub fn log_holders(&self) -> BTreeSet<MemberId> {
+        let recorded = self.history.confirmed.iter().chain(&self.history.hearsay).map(|(id, index)| (*id, *index));
+        let matched = self.progress().into_iter().map(|peer| (peer.member_id, peer.matched));
+        recorded.chain(matched).filter(|(_, index)| *index > NO_ENTRY_STORED).map(|(id, _)| id).collect()
+    }
+
     /// The history to save for [`Self::resume_history`] at the next start. Saving it late, or losing it, is safe for
     /// raft, but some data loss may then go undetected.
     pub fn history(&self) -> raftpb::History {

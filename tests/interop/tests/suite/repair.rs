@@ -1,5 +1,7 @@
 //! Members that get their data back by themselves: with `--auto-repair`, or after all disks went back to older copies.
 
+mod unpublished;
+
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;

@@ -257,10 +257,14 @@ impl World {
             (None, _) => (host.refuses_from <= self.now).then_some(Answer::Silent),
             (Some(_), None) => (host.faults.paused_until <= self.now).then_some(Answer::Empty),
             (Some(_), Some(running)) => {
-                let history = running.raft.consensus().history_name();
-                let first_election = running.raft.consensus().first_election();
-                let members = self.served_members(machine)?.members.values().cloned().collect();
-                Some(Answer::Cluster(PeerMembers { cluster_id: CLUSTER_ID, members, history, first_election }))
+                let consensus = running.raft.consensus();
+                Some(Answer::Cluster(PeerMembers {
+                    cluster_id: CLUSTER_ID,
+                    members: self.served_members(machine)?.members.values().cloned().collect(),
+                    history: consensus.history_name(),
+                    first_election: consensus.first_election(),
+                    log_holders: consensus.log_holders(),
+                }))
             }
         }
     }

@@ -49,6 +49,7 @@ impl World {
             members: running.reader.members().members.values().cloned().collect(),
             history: consensus.history_name(),
             first_election: consensus.first_election(),
+            log_holders: consensus.log_holders(),
         };
         Some(Witness { cluster, is_current: self.could_read(machine), standing: Some(standing) })
     }
