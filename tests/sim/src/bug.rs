@@ -105,10 +105,12 @@ pub enum Bug {
     SilentVoterIgnored,
     /// Members on older copies vote as if they had forgotten no entry.
     OlderCopiesVoteFreely,
+    /// A member with an empty disk believes voters that lag behind when they say that it has never run.
+    LaggingWitnessBelieved,
 }
 
 impl Bug {
-    pub const ALL: [Self; 50] = [
+    pub const ALL: [Self; 51] = [
         Self::VoteNotPersisted,
         Self::AckBeforeSync,
         Self::LeaderCountsItself,
@@ -159,6 +161,7 @@ impl Bug {
         Self::RemovalNamesPeerUrl,
         Self::SilentVoterIgnored,
         Self::OlderCopiesVoteFreely,
+        Self::LaggingWitnessBelieved,
     ];
 
     /// Whether the bug shows only in runs with repairs.

@@ -35,6 +35,7 @@ mod state;
 mod strangers;
 mod surveys;
 mod timing;
+mod unpublished_voters;
 mod waiters;
 mod watchers;
 mod wire;

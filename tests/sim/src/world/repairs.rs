@@ -44,9 +44,14 @@ struct Repair {
 
 impl World {
     pub(super) fn run_with_repairs(&mut self) -> Result<(), Violation> {
-        if Random::new(mix(self.options.seed ^ 0x4e9a)).chance(400) {
-            return self.run_with_older_copies();
+        match Random::new(mix(self.options.seed ^ 0x4e9a)).below(1_000) {
+            0..400 => self.run_with_older_copies(),
+            400..850 => self.run_with_replacement(),
+            _ => self.run_with_unpublished_voter(),
         }
+    }
+
+    fn run_with_replacement(&mut self) -> Result<(), Violation> {
         self.begin()?;
         self.run_until_steady()?;
         self.dismiss_holders()?;

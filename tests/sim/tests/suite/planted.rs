@@ -99,4 +99,5 @@ planted! {
     a_repeated_request_that_removes_a_second_member => RemovalNamesPeerUrl, "a repair removes only its old id";
     a_newest_copy_that_is_chosen_while_a_voter_is_silent => SilentVoterIgnored, "the newest copy is chosen";
     older_copies_that_elect_one_of_their_own => OlderCopiesVoteFreely, "committed entries are kept";
+    an_empty_voter_that_believes_a_lagging_one => LaggingWitnessBelieved, "no write depends on a lost disk";
 }

@@ -8,7 +8,7 @@ use kvorum_sim::{Options, run};
 #[ignore = "long"]
 fn members_that_have_lost_data_return_and_break_no_guarantee() {
     let mut seen = BTreeSet::new();
-    for seed in 9_000..9_080 {
+    for seed in 9_000..9_110 {
         let options = Options::from_seed(seed).with_repairs();
         let report = run(&options);
         if let Some(violation) = &report.violation {
@@ -17,7 +17,15 @@ fn members_that_have_lost_data_return_and_break_no_guarantee() {
         seen.extend(report.counts.into_keys());
     }
 
-    for what in ["voter repaired", "repair waits", "donor finds damage", "older copy waits", "older copies resumed"] {
+    for what in [
+        "voter repaired",
+        "repair waits",
+        "donor finds damage",
+        "older copy waits",
+        "older copies resumed",
+        "empty voter waits",
+        "empty voter joins",
+    ] {
         assert!(seen.contains(what), "too rare: {what}");
     }
 }
