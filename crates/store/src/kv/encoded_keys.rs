@@ -11,6 +11,7 @@ const LARGE_REPLY_BYTES: usize = 64 * 1024;
 /// Maximum length of the tag and length before a value.
 const FRAME_BYTES_MAX: usize = 11;
 
+#[derive(Clone)]
 pub(super) struct EncodedKeys {
     /// The protobuf field of the response that contains the keys.
     field: u8,

@@ -12,6 +12,7 @@ use crate::shared::SharedStore;
 const LOOKUP_COST_BYTES: usize = 512;
 
 /// A matching key that is not in the reply yet.
+#[derive(Clone)]
 pub(super) struct Match {
     pub(super) stamp: Stamp,
     /// The encoded `KeyValue`.

@@ -5,8 +5,8 @@
 //! later entries, so the range is deferred, and a pin keeps its revision from being compacted. Deferred reads run in
 //! bounded steps with no lock held in between, and see the state that their operation saw.
 //!
-//! A message's length precedes its bytes, so all results are first read to learn the length. Short results are kept.
-//! Long results are read a second time while the reply is sent, so that a large reply is never in memory as a whole.
+//! A message's length precedes its bytes, but a large reply must never be in memory as a whole. So only the beginning
+//! of the results is read and kept. The rest is first measured, and then read while the reply is sent.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use kvorum_api::etcdserverpb::{RangeRequest, TxnRequest};
 
 use super::compare::{CompareWalk, Compared};
 use super::index::Index;
-use super::range::{Progress, RangeCursor, STEP_KEYS, VISIT_COST_BYTES, View, read_short_range};
+use super::range::{Progress, RangeCursor, STEP_BYTES, STEP_KEYS, VISIT_COST_BYTES, View, Walk, read_short_range};
 use super::txn::check_txn_revision;
 use crate::apply::ReplyTo;
 use crate::error::ReadError;
@@ -25,7 +25,8 @@ use crate::reply::{Encoder, Header, OpReply, RangeReply, Reply, ReplyGap, TxnRep
 use crate::revision::KvBytes;
 use crate::shared::{Pin, SharedStore};
 
-/// How many bytes of read results one reply keeps in memory. Results that do not fit are read again when they are sent.
+/// How many bytes of read results one reply keeps in memory; exceeded by at most the last steps of a range.
+/// Further results are only measured until they are sent.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
 /// How many keys may be read for a reply while its log entry is applied. Further reads are deferred.
@@ -75,14 +76,24 @@ pub(crate) struct PendingRead {
 }
 
 /// The result of a read.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct ReadResult {
     /// Total length of the encoded keys.
     pub(crate) bytes: usize,
     pub(crate) more: bool,
     pub(crate) count: i64,
-    /// The encoded keys; `None` if they are too large to keep, and must be read again when the reply is sent.
-    kvs: Option<Vec<u8>>,
+    /// The encoded keys that precede those of `rest`.
+    kvs: Vec<u8>,
+    rest: Rest,
+}
+
+/// The keys of a result that were only measured, and must be read when the reply is sent.
+#[derive(Default)]
+enum Rest {
+    #[default]
+    Nothing,
+    From(Box<Walk>),
+    All,
 }
 
 impl PendingRead {
@@ -171,7 +182,7 @@ pub struct PendingReply {
     found_bytes: usize,
     kept_bytes: usize,
     kept_bytes_max: usize,
-    /// The memory of the largest sort that must be repeated while the reply is sent.
+    /// The memory of the largest sort that is kept or repeated while the reply is sent.
     sort_bytes: usize,
 }
 
@@ -263,12 +274,20 @@ impl PendingReply {
     pub fn into_short_reply(mut self) -> Result<Reply, Self> {
         let is_short = self.undecided.is_none()
             && self.done == self.reads.len()
-            && self.reads.iter().all(|read| read.found.kvs.is_some());
+            && self.reads.iter().all(|read| matches!(read.found.rest, Rest::Nothing));
         if !is_short {
             return Err(self);
         }
         fill_in_reads(&mut self.reply, &mut self.reads);
         Ok(self.reply)
+    }
+
+    /// Frees the beginning of a long result, which is then read again when it is sent. All reads must be complete.
+    pub fn forget_partial_result(&mut self) {
+        for read in self.reads.iter_mut().filter(|read| matches!(read.found.rest, Rest::From(_))) {
+            self.kept_bytes -= std::mem::take(&mut read.found.kvs).len();
+            read.found.rest = Rest::All;
+        }
     }
 
     /// Starts to encode the reply, once all reads are complete.
@@ -321,7 +340,7 @@ impl PendingReply {
             }
         }
 
-        while let Some(read) = self.reads.get(self.done) {
+        while let Some(read) = self.reads.get_mut(self.done) {
             if left == 0 {
                 return Ok(Progress::More);
             }
@@ -331,15 +350,28 @@ impl PendingReply {
                     let effort = cursor.effort();
                     (cursor, effort)
                 }
-                cursor => (cursor.insert(read.begin(&self.shared)?), 0),
+                cursor => {
+                    let cursor = cursor.insert(read.begin(&self.shared)?);
+                    read.found = ReadResult::default();
+                    if self.kept_bytes > self.kept_bytes_max {
+                        cursor.switch_to_counting();
+                        read.found.rest = Rest::All;
+                    }
+                    (cursor, 0)
+                }
             };
 
-            let progress = cursor.run(left, use_backend)?;
+            // Whatever the caller's budget is, stop in time to notice that the result is too long to keep.
+            let room = self.kept_bytes_max.saturating_sub(self.kept_bytes + cursor.encoded_len());
+            let progress = cursor.run(left.min(room.max(STEP_BYTES)), use_backend)?;
             left = left.saturating_sub(cursor.effort() - before + READ_COST_BYTES);
             match progress {
                 Progress::Done => self.finish_read(),
                 Progress::More => self.count_if_long(),
-                Progress::NeedsBackend => return Ok(progress),
+                Progress::NeedsBackend => {
+                    self.count_if_long();
+                    return Ok(progress);
+                }
             }
         }
         Ok(Progress::Done)
@@ -421,24 +453,38 @@ impl PendingReply {
         let sort_bytes = cursor.sort_peak_bytes();
         let RangeReply { kvs, more, count, .. } = cursor.finish();
         let bytes = counted.unwrap_or(kvs.len());
-        let is_kept = counted.is_none() && self.kept_bytes.saturating_add(bytes) <= self.kept_bytes_max;
-        if is_kept {
+
+        let found = &mut self.reads[self.done].found;
+        found.bytes += bytes;
+        found.more = more;
+        found.count = count;
+        if matches!(found.rest, Rest::Nothing) {
+            found.kvs = kvs;
             self.kept_bytes += bytes;
+        } else if bytes == 0 {
+            found.rest = Rest::Nothing;
         } else {
             self.sort_bytes = self.sort_bytes.max(sort_bytes);
         }
-        self.reads[self.done].found = ReadResult { bytes, more, count, kvs: is_kept.then_some(kvs) };
         self.found_bytes += bytes;
         self.done += 1;
     }
 
-    /// Makes the current read only count its bytes, once its result has become too long to keep in memory.
+    /// Once the current result has become too long to keep, saves what was read and where that ends. The read then only
+    /// counts its remaining bytes.
     fn count_if_long(&mut self) {
-        if let Some(cursor) = &mut self.cursor
-            && self.kept_bytes.saturating_add(cursor.encoded_len()) > self.kept_bytes_max
-        {
-            cursor.switch_to_counting();
+        let Some(cursor) = self.cursor.as_mut().filter(|cursor| cursor.counted_bytes().is_none()) else { return };
+        if self.kept_bytes.saturating_add(cursor.encoded_len()) <= self.kept_bytes_max {
+            return;
         }
+
+        let found = &mut self.reads[self.done].found;
+        found.kvs = cursor.take_encoded();
+        found.bytes = found.kvs.len();
+        found.rest = Rest::From(cursor.save_walk().expect("the range has keys left to read"));
+        cursor.switch_to_counting();
+        self.kept_bytes += found.bytes;
+        self.found_bytes += found.bytes;
     }
 }
 
@@ -457,7 +503,7 @@ fn fill_in_reads(reply: &mut Reply, reads: &mut [PendingRead]) {
         Reply::DeferredPart(DeferredPart { read, place }) => {
             let read = &mut reads[*read];
             let ReadResult { more, count, .. } = read.found;
-            let kvs = read.found.kvs.take().unwrap_or_default();
+            let kvs = std::mem::take(&mut read.found.kvs);
             *reply = match *place {
                 ReplyField::Range => Reply::Range(RangeReply { kvs, more, count, revision: read.view.revision }),
                 ReplyField::Put => Reply::Put { previous: unframe(&kvs).into_iter().next() },
@@ -481,7 +527,7 @@ fn unframe(mut kvs: &[u8]) -> Vec<KvBytes> {
     found
 }
 
-/// Encodes a reply piece by piece while it is sent. Read results that were too long to keep are read a second time.
+/// Encodes a reply piece by piece while it is sent. Results that were only measured are read now.
 pub struct ReplyPieces {
     pending: PendingReply,
     bytes: usize,
@@ -517,7 +563,7 @@ impl ReplyPieces {
             }
 
             // Copy the encoded reply up to the next gap, where the result of a read belongs. Then fill the gap with the
-            // result if it was kept in memory, or else begin to read the result again.
+            // keys that were kept in memory, and begin to read the others.
             let Some(gap) = self.gaps.next() else {
                 self.encoded.extend_from_slice(&self.skeleton[self.copied..]);
                 self.copied = self.skeleton.len();
@@ -527,10 +573,13 @@ impl ReplyPieces {
             self.copied = gap.position;
 
             let read = &mut self.pending.reads[gap.read];
-            match read.found.kvs.take() {
-                Some(kvs) => self.append(kvs),
-                None => self.cursor = Some(read.begin(&self.pending.shared)?),
-            }
+            self.cursor = match std::mem::take(&mut read.found.rest) {
+                Rest::Nothing => None,
+                Rest::From(walk) => Some(RangeCursor::resume(&self.pending.shared, *walk)),
+                Rest::All => Some(read.begin(&self.pending.shared)?),
+            };
+            let kept = std::mem::take(&mut read.found.kvs);
+            self.append(kept);
         }
         Ok(Progress::More)
     }

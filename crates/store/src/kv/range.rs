@@ -31,7 +31,7 @@ use crate::shared::{Pin, SharedStore};
 pub(crate) const STEP_KEYS: usize = 100;
 
 /// How many bytes are copied before the index lock is released; exceeded by at most about one value.
-const STEP_BYTES: usize = 64 * 1024;
+pub(super) const STEP_BYTES: usize = 64 * 1024;
 
 /// The maximum number of keys that are sorted on a thread that serves connections. With more keys, the cursor returns
 /// [`Progress::NeedsBackend`], so that the caller continues on another thread.
@@ -114,9 +114,19 @@ impl RangeCursor {
         if let Some(reply) = read_single_key(index, request, view, usize::MAX) {
             return Ok(Self(Inner::Finished(reply)));
         }
-        let pin = Pin::hold(shared, view.needed_revision());
-        let walk = Walk::new(request, view);
-        Ok(Self(Inner::Walking(Box::new(Walking { shared: shared.clone(), pin, walk }))))
+        Ok(Self::resume(shared, Walk::new(request, view)))
+    }
+
+    /// Continues a walk. The caller keeps its revision from being compacted until this call returns.
+    pub(crate) fn resume(shared: &Arc<SharedStore>, walk: Walk) -> Self {
+        let pin = Pin::hold(shared, walk.view.needed_revision());
+        Self(Inner::Walking(Box::new(Walking { shared: shared.clone(), pin, walk })))
+    }
+
+    /// A copy of the range's progress, for [`Self::resume`]. `None` if the range was answered at once.
+    pub(crate) fn save_walk(&self) -> Option<Box<Walk>> {
+        let Inner::Walking(walking) = &self.0 else { return None };
+        Some(Box::new(walking.walk.clone()))
     }
 
     /// Continues the range for about `budget_bytes` of work: bytes encoded, plus a small charge for each visited key.
@@ -354,6 +364,7 @@ struct StepEnd {
     encoded_bytes: usize,
 }
 
+#[derive(Clone)]
 enum Phase {
     Walk,
     /// Fetching the values to sort by. The number says how many of the collected keys have their value.
@@ -366,6 +377,7 @@ enum Phase {
 
 /// The progress of one range request through the index. The caller supplies the locked index, and keeps the revision
 /// from being compacted.
+#[derive(Clone)]
 pub(crate) struct Walk {
     key: Bytes,
     range_end: Bytes,
@@ -761,11 +773,12 @@ impl Walk {
             if self.kvs.counted_bytes().is_some() {
                 self.visited_bytes += value.len();
             }
-            match KeyValueParts::parse(value) {
-                Some(parts) if self.projection == Projection::WithoutValue => {
-                    self.kvs.add_parts(&KeyValueParts { value: &[], ..parts });
-                }
-                _ => self.kvs.add(value),
+            if self.projection == Projection::WithoutValue
+                && let Some(parts) = KeyValueParts::parse(value)
+            {
+                self.kvs.add_parts(&KeyValueParts { value: &[], ..parts });
+            } else {
+                self.kvs.add(value);
             }
         }
         Ok(fetched > 0)

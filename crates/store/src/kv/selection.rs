@@ -82,6 +82,7 @@ pub(super) fn best_rank(live: &LiveKeys, (target, order): Sort) -> Option<i64> {
 
 /// Looks for a rank beyond which no key is within a range's limit, by reading only the summaries of groups. Without it,
 /// a range that wants the newest key would visit every group if each has newer keys than the one before.
+#[derive(Clone)]
 pub(super) struct CutOffSearch {
     sort: Sort,
     limit: usize,

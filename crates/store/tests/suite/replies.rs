@@ -1,5 +1,6 @@
 //! The replies to applied entries. The reads for a reply cost only the member on which the client waits.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -9,8 +10,8 @@ use kvorum_api::etcdserverpb::*;
 use kvorum_api::{EtcdError, LogIndex, Term};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{
-    Applied, ApplyFailure, Backend, BackendError, CommitBatch, Effects, Header, PendingReply, Position, Progress,
-    ReadError, ReadTransaction, Reply, ReplyTo, Writer, open,
+    Applied, ApplyFailure, Backend, BackendError, Bucket, CommitBatch, Effects, Header, PendingReply, Position,
+    Progress, ReadError, ReadTransaction, Reply, ReplyTo, Revision, Writer, open,
 };
 use prost::Message;
 
@@ -19,6 +20,7 @@ use prost::Message;
 struct CountingBackend {
     inner: MemoryBackend,
     reads: AtomicUsize,
+    fetched_values: AtomicUsize,
     fails: AtomicBool,
 }
 
@@ -31,7 +33,7 @@ impl Backend for CountingBackend {
         if self.fails.load(Ordering::Relaxed) {
             return Err(BackendError("a broken disk".to_owned()));
         }
-        self.inner.read(action)
+        self.inner.read(&mut |inner| action(&CountingTransaction { inner, fetched_values: &self.fetched_values }))
     }
 
     fn commit(&self, batch: &CommitBatch) -> Result<(), BackendError> {
@@ -44,6 +46,32 @@ impl Backend for CountingBackend {
 
     fn size_in_use_bytes(&self) -> u64 {
         self.inner.size_in_use_bytes()
+    }
+}
+
+struct CountingTransaction<'a> {
+    inner: &'a dyn ReadTransaction,
+    fetched_values: &'a AtomicUsize,
+}
+
+impl ReadTransaction for CountingTransaction<'_> {
+    fn fetch(&self, bucket: Bucket, key: &[u8], receive: &mut dyn FnMut(&[u8])) -> Result<bool, BackendError> {
+        self.fetched_values.fetch_add(1, Ordering::Relaxed);
+        self.inner.fetch(bucket, key, receive)
+    }
+
+    fn revision_length(&self, revision: Revision) -> Result<Option<usize>, BackendError> {
+        self.inner.revision_length(revision)
+    }
+
+    fn scan(
+        &self,
+        bucket: Bucket,
+        from: &[u8],
+        until: Option<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<(), BackendError> {
+        self.inner.scan(bucket, from, until, visit)
     }
 }
 
@@ -62,10 +90,14 @@ impl Member {
         for key in ["a", "b", "c"] {
             member.apply(put(key), ReplyTo::Nobody);
         }
-        let batch = member.writer.take_commit().expect("there are changes");
-        member.backend.commit(&batch).expect("memory does not fail");
-        member.writer.reader().committed(batch.sequence);
+        member.commit();
         member
+    }
+
+    fn commit(&mut self) {
+        let batch = self.writer.take_commit().expect("there are changes");
+        self.backend.commit(&batch).expect("memory does not fail");
+        self.writer.reader().committed(batch.sequence);
     }
 
     fn apply(&mut self, request: Request, reply_to: ReplyTo) -> Reply {
@@ -149,6 +181,40 @@ const KEYS: usize = 1_500;
 
 fn key(number: usize) -> String {
     format!("k{number:04}")
+}
+
+#[test]
+fn a_long_reply_fetches_each_value_once() {
+    use range_request::SortTarget::{Key, Mod, Value};
+    const SLICE_BYTES: usize = 1 << 20;
+    for (keys, target, ranges) in [(130, Key, 1), (400, Key, 1), (400, Mod, 1), (400, Value, 1), (400, Key, 3)] {
+        let mut member = Member::new();
+        for number in 0..keys {
+            let value = vec![number as u8; 10_000].into();
+            let put = PutRequest { key: key(number).into(), value, ..Default::default() };
+            member.apply(Request::RequestPut(put), ReplyTo::Nobody);
+        }
+        member.commit();
+
+        let all =
+            RangeRequest { key: "k".into(), range_end: "l".into(), sort_target: target.into(), ..Default::default() };
+        let success = vec![RequestOp { request: Some(Request::RequestRange(all)) }; ranges];
+        let begin =
+            || member.writer.reader().read_only_txn(TxnRequest { success: success.clone(), ..Default::default() });
+        let header = Header::default();
+        let mut expected = Vec::new();
+        begin().into_reply().expect("now").encode(&header, &mut expected);
+
+        member.backend.fetched_values.store(0, Ordering::Relaxed);
+        let mut reply = begin();
+        while reply.advance_with_backend(SLICE_BYTES).expect("now") != Progress::Done {}
+        assert!(target == Value || reply.held_bytes() < 1_300_000, "{} bytes are held", reply.held_bytes());
+        let mut pieces = reply.into_pieces(&header);
+        while pieces.advance(usize::MAX, true).expect("now") != Progress::Done {}
+
+        assert!(pieces.bytes() == expected.len() && pieces.take() == expected, "{keys} keys by {target:?}");
+        assert_eq!(member.backend.fetched_values.load(Ordering::Relaxed), keys * ranges, "{keys} keys by {target:?}");
+    }
 }
 
 fn store_of_many(budget: u64, value_bytes: usize) -> Harness {

@@ -48,11 +48,14 @@ pub async fn read_and_send(
     progress: Progress,
     permit: OwnedSemaphorePermit,
 ) {
-    let pending = match read(&mut reply, pending, progress).await {
+    let mut pending = match read(&mut reply, pending, progress).await {
         Ok(Some(pending)) => pending,
         Ok(None) => return,
         Err(status) => return reply.fail(status),
     };
+    if reply.respond.buffered().is_full() {
+        pending.forget_partial_result();
+    }
     let _held = reply.count(pending.held_bytes());
     drop(permit);
     let revision = pending.revision();
