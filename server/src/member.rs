@@ -4,6 +4,7 @@
 //! - [`core`] proposes requests, writes the log, applies entries and delivers replies.
 //! - [`background`] runs the [`commits`] to the backend, and takes snapshots. [`compaction`] and [`defragmentation`]
 //!   free space. [`quota_alarm`], `quota_recheck` and [`quota_recovery`] handle the NOSPACE alarm.
+//! - `values` loads the current values into memory.
 //! - [`database_copies`] streams the database. `growth` ends a slow reader before it fills the disk.
 //! - [`housekeeping`] publishes the member, and runs periodic checks, most of them only on the leader.
 //!   [`required_auth`] enables authentication before the first client is served. Before that, `replay_check` compares
@@ -71,3 +72,4 @@ pub mod shared_job;
 pub mod snapshot_transfer;
 pub mod task_waits;
 pub mod unreachable;
+mod values;

@@ -157,6 +157,15 @@ pub trait ReadTransaction {
         Ok(values)
     }
 
+    /// Like [`Self::fetch_revisions`], for a caller that keeps the values, so that the backend need not keep them too.
+    fn fetch_revisions_to_keep(
+        &self,
+        revisions: &[Revision],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<KvBytes>>, BackendError> {
+        self.fetch_revisions(revisions, bytes_max)
+    }
+
     /// The length of a revision's value. The value need not be read for this, so damage may go unnoticed until it is.
     fn revision_length(&self, revision: Revision) -> Result<Option<usize>, BackendError> {
         let mut length = None;

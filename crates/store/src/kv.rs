@@ -25,4 +25,5 @@ mod selection;
 mod stamps;
 pub(crate) mod txn;
 pub mod usage;
+pub mod value_loader;
 pub(crate) mod write;

@@ -96,13 +96,16 @@ pub fn has_client_data(backend: &dyn Backend) -> Result<bool, BackendError> {
     Ok(is_found)
 }
 
-/// Opens the store over a backend, which may be empty.
+/// Opens the store over a backend, which may be empty, and loads the current values.
 pub fn open(config: StoreConfig, backend: Arc<dyn Backend>) -> Result<(Writer, Reader, Restored), OpenError> {
     let revisions = StoredRevisions::read(&*backend, config.value_budget_bytes)?;
-    open_with(config, backend, revisions.into_index()?)
+    let (writer, reader, restored) = open_with(config, backend, revisions.into_index()?)?;
+    reader.value_loader().finish()?;
+    Ok((writer, reader, restored))
 }
 
-/// Like [`open`], for a caller that has already scanned the backend and built the index with `StoredRevisions`.
+/// Like [`open`], for a caller that has already scanned the backend and built the index with `StoredRevisions`. No
+/// value is in memory until the caller runs [`Reader::value_loader`].
 pub fn open_with(
     config: StoreConfig,
     backend: Arc<dyn Backend>,
@@ -158,14 +161,16 @@ impl Writer {
     /// # Errors
     /// If the snapshot cannot be read or is too old, or if `switch` fails, the store is unchanged. While a failing
     /// `switch` ran, reads below the snapshot's compact revision may have failed as compacted. The caller decides
-    /// whether the member can continue.
+    /// whether the member can continue. If only the loading of the values fails, the store has the new state.
     pub fn restore(
         &mut self,
         received: &dyn Backend,
         switch: impl FnOnce() -> Result<(), BackendError>,
     ) -> Result<Restored, OpenError> {
         let received = Received::read(&self.config, received)?;
-        self.install(received, switch)
+        let restored = self.install(received, switch)?;
+        self.reader().value_loader().finish()?;
+        Ok(restored)
     }
 
     /// The configuration that [`Received::read`] needs.
@@ -174,7 +179,8 @@ impl Writer {
     }
 
     /// Replaces the state with a snapshot from another member that was already read into memory. The contract is that
-    /// of [`Self::restore`], but the call takes only about as long as `switch` and freeing the old index.
+    /// of [`Self::restore`], but the call takes only about as long as `switch` and freeing the old index. No
+    /// value is in memory until the caller runs [`Reader::value_loader`].
     ///
     /// If the snapshot's index [was deferred](StoredRevisions::defer_index), this method frees the old index first, and
     /// readers wait while it builds the new one. If that fails, all reads of keys fail, and the member must stop.

@@ -22,6 +22,7 @@ use crate::kv::overlay::Chunk;
 use crate::kv::pending::PendingReply;
 use crate::kv::range::RangeCursor;
 use crate::kv::usage::{SpaceUse, space_use};
+use crate::kv::value_loader::ValueLoader;
 use crate::kv::write::bulk::clean_up;
 use crate::lease::LeaseInfo;
 use crate::member::Membership;
@@ -365,6 +366,11 @@ impl Reader {
     /// Counts of the operations on keys since the store was opened, for metrics.
     pub fn operations(&self) -> OperationCounts {
         self.shared.operations.counts()
+    }
+
+    /// Begins to load the current values that are not in memory, as after [`crate::open_with`].
+    pub fn value_loader(&self) -> ValueLoader {
+        ValueLoader::new(self.shared.clone())
     }
 
     /// Frees the values that the index holds, to make room for the index of a received database. Reads get slower, but

@@ -21,6 +21,7 @@ use crate::member::commits::{FinishedCommit, commit_applied};
 use crate::member::core::Core;
 use crate::member::core::commit_schedule::PROMPT_INTERVAL;
 use crate::member::fatal::Fatal;
+use crate::member::values;
 
 /// The state of the thread that commits applied entries to the backend, and records snapshots in the log.
 pub struct BackendThread {
@@ -50,6 +51,7 @@ pub struct SnapshotPolicy {
 
 impl BackendThread {
     pub fn run(mut self) {
+        values::load_in_background(&self.core.reader, &self.core.lifecycle);
         self.plan_snapshot();
         let longest = if self.core.audit.is_some() { PROMPT_INTERVAL } else { IDLE_TIME };
 

@@ -35,6 +35,7 @@ use crate::member::defragmentation;
 use crate::member::fatal::Fatal;
 use crate::member::history::HistoryKeeper;
 use crate::member::replay_check;
+use crate::member::values;
 use kvorum_peer::{DatabaseFormat, SnapshotSource};
 use kvorum_telemetry::progress::{Task, TaskKind};
 
@@ -188,6 +189,7 @@ impl Snapshots {
         drop(no_commit);
 
         tracing::info!(snapshot_index = index.0, revision = core.reader.revision(), "applied snapshot");
+        values::load_in_background(&core.reader, &core.lifecycle);
         if let Some(retired) = retired {
             // Removing a large database takes a while, and needs nothing from the member.
             let remove = move || defragmentation::remove(retired, || false);

@@ -32,6 +32,36 @@ fn an_idle_member_returns_the_memory_that_only_its_start_needed() {
     });
 }
 
+/// A start meets short values before their tombstones, and values with pages of their own after them.
+#[test]
+fn a_start_loads_only_the_current_values() {
+    const DELETED_BYTES: usize = 80_000_000;
+    for value_bytes in [1_500, 4_000] {
+        run(async {
+            let flags = ["--wal-segment-bytes=4000000"];
+            let mut member = Member::start(&tools::server_under_test(), &flags).expect("the member starts");
+            let peak = |member: &Member| usage::memory(member.process_id()).expect("the member runs").peak_bytes;
+            let empty = peak(&member);
+
+            let mut kv = member.client().kv();
+            for round in 0..DELETED_BYTES / value_bytes / 100 {
+                let puts = (0..100).map(|job| put(&format!("job/{round}/{job}"), vec![7; value_bytes]));
+                let success = puts.map(|put| pb::RequestOp { request: Some(Request::RequestPut(put)) }).collect();
+                kv.txn(pb::TxnRequest { success, ..Default::default() }).await.expect("the keys are put");
+            }
+            let jobs = pb::DeleteRangeRequest { key: "job/".into(), range_end: "job0".into(), prev_kv: false };
+            kv.delete_range(jobs).await.expect("the keys are deleted");
+            member.client().put("kept", vec![7; 777_000]).await;
+
+            member.stop();
+            member.restart().expect("the member restarts");
+            let added = peak(&member).saturating_sub(empty) as usize;
+            assert!(added < DELETED_BYTES / 2, "{added} bytes with values of {value_bytes} bytes");
+            member.until_logged(r#""loaded values into memory","size-bytes":7770"#).await;
+        });
+    }
+}
+
 #[test]
 fn a_long_list_is_not_in_memory_as_a_whole_whatever_its_options() {
     const KEYS: usize = 120;

@@ -11,6 +11,7 @@ use super::change_counts::ChangeCounts;
 use super::key_entry::Compacted;
 use super::key_order::key_order;
 use super::key_table::{Counted, Entries, Group, KeyTable, Retention};
+use crate::event::checked_key_of;
 use crate::keyspace::key_value::put_frame;
 use crate::revision::{KvBytes, Revision};
 
@@ -54,8 +55,8 @@ pub(crate) struct Index {
     live_keys: u64,
     value_bytes: u64,
     value_bytes_max: u64,
-    /// The size of all values that [`Self::free_some_values`] has freed.
-    freed_value_bytes: u64,
+    /// The size of all values that [`Self::free_some_values`] has freed; `None` if it was never called.
+    freed_value_bytes: Option<u64>,
 }
 
 impl Index {
@@ -68,7 +69,7 @@ impl Index {
             live_keys: 0,
             value_bytes: 0,
             value_bytes_max,
-            freed_value_bytes: 0,
+            freed_value_bytes: None,
         }
     }
 
@@ -86,7 +87,24 @@ impl Index {
     }
 
     pub(crate) fn freed_value_bytes(&self) -> u64 {
-        self.freed_value_bytes
+        self.freed_value_bytes.unwrap_or(0)
+    }
+
+    /// Whether a value of this size may be loaded. Once values were freed, their room belongs to the index of a
+    /// received database.
+    pub(crate) fn has_room_to_load(&self, bytes: usize) -> bool {
+        self.freed_value_bytes.is_none() && self.value_bytes + bytes as u64 <= self.value_bytes_max
+    }
+
+    /// Keeps the stored `KeyValue` of `revision` in memory, unless its key has changed since that revision.
+    pub(crate) fn load_value(&mut self, revision: Revision, value: KvBytes) {
+        if let Some(entry) = checked_key_of(&value).and_then(|key| self.keys.get_mut(key))
+            && entry.lacks_value()
+            && entry.latest().revision == revision
+        {
+            self.value_bytes += value.len() as u64;
+            entry.set_value(value);
+        }
     }
 
     #[inline]
@@ -268,7 +286,7 @@ impl Index {
             }
             for entry in entries {
                 self.value_bytes -= entry.value_bytes();
-                self.freed_value_bytes += entry.value_bytes();
+                *self.freed_value_bytes.get_or_insert(0) += entry.value_bytes();
                 entry.free_value();
                 *kept_bytes += entry.memory_bytes() as u64;
                 has_freed = true;
@@ -332,7 +350,7 @@ impl Index {
         let entries = std::iter::from_fn(|| {
             let mut entry = revisions.next()?;
             while let Some(later) = revisions.next_if(|later| later.key() == entry.key()) {
-                let older = entry.absorb(later);
+                let older = entry.absorb(&later);
                 assert!(older.is_empty(), "the revisions of a key are sorted");
             }
             Some(entry)
@@ -340,12 +358,11 @@ impl Index {
         Self::from_sorted(entries, value_bytes_max)
     }
 
-    /// Builds an index from one entry for each key, in key order.
+    /// Builds an index from one entry for each key, in key order and without values.
     pub(crate) fn from_sorted(entries: impl Iterator<Item = KeyEntry>, value_bytes_max: u64) -> Self {
         let mut index = Self::new(value_bytes_max);
         index.keys = KeyTable::from_sorted(entries.inspect(|entry| {
             index.live_keys_so_far += u64::from(entry.is_live());
-            index.value_bytes += entry.value_bytes();
         }));
         index.complete();
         index
@@ -356,21 +373,11 @@ impl Index {
         self.keys.into_entries()
     }
 
-    /// Joins indexes that cover disjoint ranges of keys. `parts` must be in key order.
+    /// Joins indexes that cover disjoint ranges of keys. `parts` must be in key order, and without values.
     pub(crate) fn join(parts: Vec<Self>, value_bytes_max: u64) -> Self {
         let live_keys = parts.iter().map(Self::live_keys).sum();
-        let value_bytes = parts.iter().map(Self::value_bytes).sum();
         let keys = KeyTable::join(parts.into_iter().map(|part| part.keys));
-        Self {
-            keys,
-            changes: ChangeCounts::default(),
-            empty_records: Vec::new(),
-            live_keys_so_far: live_keys,
-            live_keys,
-            value_bytes,
-            value_bytes_max,
-            freed_value_bytes: 0,
-        }
+        Self { keys, live_keys_so_far: live_keys, live_keys, ..Self::new(value_bytes_max) }
     }
 
     /// Counts the changes of each revision from `first` on, once the index is built from a database.

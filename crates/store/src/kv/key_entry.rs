@@ -228,6 +228,16 @@ impl KeyEntry {
         self.drop_empty_cold_fields();
     }
 
+    /// Whether the key exists, but its value is not in memory.
+    pub(crate) fn lacks_value(&self) -> bool {
+        self.is_live() && self.content.value().is_none()
+    }
+
+    /// Keeps the encoded `KeyValue` of the latest revision in memory.
+    pub(crate) fn set_value(&mut self, value: KvBytes) {
+        self.content.replace_value(Some(value));
+    }
+
     /// Keeps only the key in memory, so that the value is read from the overlay or the backend.
     pub(crate) fn free_value(&mut self) {
         self.content.replace_value(None);
@@ -242,8 +252,8 @@ impl KeyEntry {
     }
 
     /// Adds the revisions of another entry of the same key that are newer than all of this entry's. Returns the others,
-    /// for [`Self::insert_older`]. Both entries must have been read from a database.
-    pub(crate) fn absorb(&mut self, mut other: Self) -> Vec<Stamp> {
+    /// for [`Self::insert_older`]. Both entries must have been read from a database, without their values.
+    pub(crate) fn absorb(&mut self, other: &Self) -> Vec<Stamp> {
         let known = self.latest().revision;
         let mut older = Vec::new();
         for stamp in other.oldest_first() {
@@ -252,8 +262,6 @@ impl KeyEntry {
 
         if known < other.latest().revision {
             self.set_lease(other.lease());
-            *other.content.numbers_mut() = self.content.numbers();
-            self.content = other.content;
         }
         older
     }

@@ -125,6 +125,13 @@ impl KeyTable {
         Some(&chunk.entries[position])
     }
 
+    /// The caller must not change the entry's revisions, which the chunk's summary describes.
+    pub(crate) fn get_mut(&mut self, key: &[u8]) -> Option<&mut KeyEntry> {
+        let chunk = self.chunk_of_mut(key);
+        let position = chunk.search(key).ok()?;
+        Some(&mut chunk.entries[position])
+    }
+
     /// Calls `change` with the entry of `key`, or with `None` if the key has no entry. In the latter case, inserts the
     /// entry that `change` returns, if any. Both cases take a single search.
     ///

@@ -19,30 +19,23 @@ pub(super) struct Merged {
     entries: EntryList,
     /// Revisions that arrived after a newer revision of their key, and are not in its entry yet.
     late: HashMap<Box<[u8]>, Vec<Stamp>>,
-    /// The size of the values in the entries.
-    value_bytes: u64,
 }
 
 impl Merged {
-    pub(super) fn value_bytes(&self) -> u64 {
-        self.value_bytes
-    }
-
     pub(super) fn add(&mut self, part: Index) {
         let mut old = std::mem::take(&mut self.entries).into_prefetched_entries().peekable();
-        self.value_bytes = 0;
 
         for entry in part.into_entries() {
             while let Some(lower) = old.next_if(|known| known.key() < entry.key()) {
-                self.push(lower);
+                self.entries.push(lower);
             }
             let entry = match old.next_if(|known| known.key() == entry.key()) {
-                Some(known) => self.merge(known, entry),
+                Some(known) => self.merge(known, &entry),
                 None => entry,
             };
-            self.push(entry);
+            self.entries.push(entry);
         }
-        old.for_each(|known| self.push(known));
+        old.for_each(|known| self.entries.push(known));
     }
 
     /// Adds the last part, and returns the index of the whole history.
@@ -65,7 +58,7 @@ impl Merged {
         index
     }
 
-    fn merge(&mut self, mut known: KeyEntry, other: KeyEntry) -> KeyEntry {
+    fn merge(&mut self, mut known: KeyEntry, other: &KeyEntry) -> KeyEntry {
         let mut late = known.absorb(other);
         if late.is_empty() {
             return known;
@@ -81,10 +74,5 @@ impl Merged {
         }
         known.insert_older(late);
         known
-    }
-
-    fn push(&mut self, entry: KeyEntry) {
-        self.value_bytes += entry.value_bytes();
-        self.entries.push(entry);
     }
 }

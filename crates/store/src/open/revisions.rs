@@ -1,4 +1,5 @@
-//! Collects the stored revisions, in any order, and builds the index from them.
+//! Collects the stored revisions, in any order, and builds the index from them. No value is kept:
+//! [`crate::ValueLoader`] adds the current ones later.
 //!
 //! A collected revision takes as much memory as a whole key does in the index, where an old revision takes a few bytes.
 //! So whenever too many of the collected revisions share their keys, they are sorted and merged, which frees the old
@@ -16,7 +17,7 @@ use super::merged::Merged;
 use super::waste::Waste;
 use crate::backend::{Backend, BackendError, Bucket};
 use crate::error::OpenError;
-use crate::event::{KEY_TAG, key_of};
+use crate::event::KEY_TAG;
 use crate::keyspace::key_value::KeyValueParts;
 use crate::kv::index::{Index, KeyEntry, Stamp};
 use crate::revision::Revision;
@@ -39,7 +40,6 @@ pub struct StoredRevisions {
     merged: Merged,
     waste: Waste,
     value_bytes_max: u64,
-    value_bytes_free: u64,
     /// The highest main revision, or 0.
     last: i64,
     empty_records: Vec<i64>,
@@ -66,7 +66,6 @@ impl StoredRevisions {
             merged: Merged::default(),
             waste: Waste::default(),
             value_bytes_max,
-            value_bytes_free: value_bytes_max,
             last: 0,
             empty_records: Vec::new(),
             problem: None,
@@ -114,7 +113,6 @@ impl StoredRevisions {
         let part = self.sort_collected();
         self.merged.add(part);
         self.waste.clear();
-        self.value_bytes_free = self.value_bytes_max - self.merged.value_bytes();
         self.workers.begin_round();
     }
 
@@ -157,7 +155,7 @@ impl StoredRevisions {
             return Err("the KeyValue has no key");
         }
         if tombstone {
-            self.collect(parts.key, None, Stamp::tombstone(revision), LeaseId::NONE);
+            self.collect(parts.key, Stamp::tombstone(revision), LeaseId::NONE);
             return Ok(());
         }
 
@@ -169,22 +167,16 @@ impl StoredRevisions {
             return Err("the KeyValue does not begin with its key");
         }
 
-        // Keep the value in memory if the budget has room for it, and otherwise only the key.
-        let left = self.value_bytes_free.checked_sub(value.len() as u64);
-        self.value_bytes_free = left.unwrap_or(self.value_bytes_free);
-        self.collect(parts.key, left.map(|_| value), stamp, LeaseId(parts.lease));
+        self.collect(parts.key, stamp, LeaseId(parts.lease));
         Ok(())
     }
 
-    fn collect(&mut self, key: &[u8], value: Option<&[u8]>, stamp: Stamp, lease: LeaseId) {
+    fn collect(&mut self, key: &[u8], stamp: Stamp, lease: LeaseId) {
         if self.is_index_deferred {
             return;
         }
-        if stamp.is_tombstone() {
-            self.waste.delete(key);
-        }
-        self.waste.add(key, (size_of::<KeyEntry>() + value.unwrap_or(key).len()) as u64);
-        self.batch.add(key, value, stamp, lease);
+        self.waste.add(key, (size_of::<KeyEntry>() + key.len()) as u64);
+        self.batch.add(key, stamp, lease);
     }
 }
 
@@ -197,9 +189,8 @@ struct Batch {
 }
 
 struct Parsed {
-    /// The position in [`Batch::bytes`] of the encoded `KeyValue` if `has_value` is set, and otherwise of the key.
-    content: Range<usize>,
-    has_value: bool,
+    /// The position of the key in [`Batch::bytes`].
+    key: Range<usize>,
     stamp: Stamp,
     lease: LeaseId,
 }
@@ -216,18 +207,14 @@ impl Batch {
         self.bytes.len() + size_of_val(&self.revisions[..])
     }
 
-    fn add(&mut self, key: &[u8], value: Option<&[u8]>, stamp: Stamp, lease: LeaseId) {
+    fn add(&mut self, key: &[u8], stamp: Stamp, lease: LeaseId) {
         let start = self.bytes.len();
-        self.bytes.extend_from_slice(value.unwrap_or(key));
-        self.revisions.push(Parsed { content: start..self.bytes.len(), has_value: value.is_some(), stamp, lease });
+        self.bytes.extend_from_slice(key);
+        self.revisions.push(Parsed { key: start..self.bytes.len(), stamp, lease });
     }
 
     fn into_entries(self) -> EntryList {
-        let entry = |parsed: &Parsed| {
-            let content = &self.bytes[parsed.content.clone()];
-            let key = if parsed.has_value { key_of(content) } else { content };
-            KeyEntry::new(key, parsed.has_value.then(|| content.into()), parsed.stamp, parsed.lease)
-        };
+        let entry = |parsed: &Parsed| KeyEntry::new(&self.bytes[parsed.key.clone()], None, parsed.stamp, parsed.lease);
         self.revisions.iter().map(entry).collect()
     }
 }
@@ -248,21 +235,6 @@ mod tests {
         fn start(&mut self, job: Job) {
             std::thread::spawn(job);
         }
-    }
-
-    #[test]
-    fn the_values_of_a_queue_do_not_pile_up() {
-        let mut revisions = StoredRevisions::new(u64::MAX, CallingThread);
-        for number in 1..=1_000 {
-            let key = format!("job/{number}").into_bytes();
-            let created = Revision::new(2 * number, 0);
-            let mut record = Vec::new();
-            KeyValueParts { key: &key, value: &[0; 10_000], version: 1, ..Default::default() }.encode(&mut record);
-            revisions.add(&created.to_key(), &record);
-            revisions.collect(&key, None, Stamp::tombstone(Revision::new(created.main + 1, 0)), LeaseId::NONE);
-        }
-        let held = u64::MAX - revisions.value_bytes_free;
-        assert!((1..100_000).contains(&held), "{held} bytes of values are held");
     }
 
     /// The history of each key, and the records in random order. Every third change is to the same key.
@@ -293,12 +265,10 @@ mod tests {
 
     #[test]
     fn the_index_has_every_revision_however_the_work_is_divided() {
-        for (keys, changes, budget) in
-            [(1, 0, 0), (1, 300, 0), (3, 9_000, u64::MAX), (9, 7, 50), (40, 900, 2_000), (3_000, 2_000, u64::MAX)]
-        {
+        for (keys, changes) in [(1, 0), (1, 300), (3, 9_000), (9, 7), (40, 900), (3_000, 2_000)] {
             let (stamps, records) = history(keys, changes);
             for mut revisions in
-                [StoredRevisions::new(budget, CallingThread), StoredRevisions::new(budget, ThreadForEach)]
+                [StoredRevisions::new(u64::MAX, CallingThread), StoredRevisions::new(u64::MAX, ThreadForEach)]
             {
                 records.iter().for_each(|(key, value)| revisions.add(key, value));
                 let index = revisions.into_index().expect("they are valid").index;
@@ -308,27 +278,22 @@ mod tests {
                     let entry = index.entry(key).expect("a search finds it");
                     assert!(entry.newest_first().eq(expected.iter().rev().copied()));
                     assert_eq!(entry.lease(), LeaseId(entry.latest().version));
-                    assert!(budget < u64::MAX || entry.value().is_some() == entry.is_live());
+                    assert_eq!(entry.value(), None);
                 }
                 let live = index.range(&all).filter(|entry| entry.is_live()).count();
                 assert_eq!(index.live_keys(), live as u64);
                 assert_eq!(index.count(&all, Revision::after(changes + 1)).keys, live);
-                assert_eq!(index.value_bytes(), index.range(&all).map(KeyEntry::value_bytes).sum::<u64>());
-                assert!(index.value_bytes() <= budget);
             }
         }
     }
 
-    /// Old values would use up the budget if they stayed in memory until the end.
     #[test]
-    fn old_revisions_are_freed_while_the_records_are_read() {
+    fn old_revisions_are_merged_while_the_records_are_read() {
         let (_, records) = history(20, 5_000);
-        let all_bytes: usize = records.iter().map(|(_, value)| value.len()).sum();
-        let mut revisions = StoredRevisions::new(all_bytes as u64 / 20, CallingThread);
+        let mut revisions = StoredRevisions::new(u64::MAX, CallingThread);
         records.iter().for_each(|(key, value)| revisions.add(key, value));
 
-        let index = revisions.into_index().expect("they are valid").index;
-        assert!(index.live_keys() > 10);
-        assert!(index.range(&Interval::new(b"", &[0])).all(|entry| entry.value().is_some() == entry.is_live()));
+        let unmerged = revisions.entries.finish().iter().flat_map(EntryList::iter).count();
+        assert!(unmerged < 50, "{unmerged} revisions have an entry of their own");
     }
 }

@@ -2,9 +2,10 @@
 //!
 //! The waste is the size of all revisions minus the size of one revision for each key. The second number is estimated
 //! from a sample of the keys. A key's hash decides whether it is in the sample, so a key counts once however often it
-//! occurs. The chance grows with the size of its revision, so large values are not missed.
+//! occurs. The chance grows with the length of the key, so long keys are not missed.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 
 use kvorum_base::random::mix;
 
@@ -13,7 +14,7 @@ const SAMPLE_KEYS_MAX: usize = 4_096;
 
 #[derive(Default)]
 pub(super) struct Waste {
-    /// The size of the largest revision of each sampled key, by the key's hash.
+    /// The size of one revision of each sampled key, by the key's hash.
     sample: HashMap<u32, u64>,
     /// A revision of `2^scale` bytes or more is always sampled, and a smaller one with a chance in proportion.
     scale: u32,
@@ -31,24 +32,15 @@ impl Waste {
             return;
         }
 
-        let known = self.sample.get(&hash).copied();
-        if known.is_none_or(|known| known < bytes) {
-            self.sample.insert(hash, bytes);
-            self.needed_bytes += weight(bytes, self.scale) - known.map_or(0, |known| weight(known, self.scale));
+        if let Entry::Vacant(unknown) = self.sample.entry(hash) {
+            unknown.insert(bytes);
+            self.needed_bytes += weight(bytes, self.scale);
         }
 
         while self.sample.len() > SAMPLE_KEYS_MAX {
             self.scale += 1;
             self.sample.retain(|hash, bytes| is_sampled(*hash, *bytes, self.scale));
             self.needed_bytes = self.sample.values().map(|bytes| weight(*bytes, self.scale)).sum();
-        }
-    }
-
-    /// Records that a key was deleted, so that its revisions so far are waste. They are assumed to be older than the
-    /// deletion. A revision that is read after its key's deletion still counts as needed.
-    pub(super) fn delete(&mut self, key: &[u8]) {
-        if let Some(known) = self.sample.remove(&hash_of(key)) {
-            self.needed_bytes -= weight(known, self.scale);
         }
     }
 

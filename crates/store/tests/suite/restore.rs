@@ -8,7 +8,7 @@ use kvorum_api::{LeaseId, LogIndex, Term};
 use kvorum_store::memory::MemoryBackend;
 use kvorum_store::{
     BackendError, Bucket, CompactionStep, Effects, HistoryError, Job, OpenError, Position, Progress, ReadError, Reader,
-    Received, ReplyTo, StoredRevisions, Workers, Writer, open,
+    Received, ReplyTo, StoredRevisions, Workers, Writer, open, open_with,
 };
 use prost::Message;
 
@@ -181,6 +181,68 @@ fn receive_without_index(member: &Member, database: &MemoryBackend) -> Result<Re
     Received::with(member.writer.config(), database, revisions)
 }
 
+fn put_of(key: u64, value: &str) -> InternalRaftRequest {
+    let put = PutRequest { key: format!("key-{key:04}").into(), value: value.to_owned().into(), ..Default::default() };
+    InternalRaftRequest { put: Some(put), ..Default::default() }
+}
+
+/// A member that has put 2,500 keys, and was then opened as a server does it.
+fn started_without_values(budget: u64) -> Member {
+    let mut member = Member::new(budget);
+    (1..=2_500).for_each(|index| member.apply(index, &put_of(index, "old")));
+    member.commit();
+
+    let mut revisions = StoredRevisions::new(budget, NoWorkers);
+    member.backend.records(Bucket::Key).iter().for_each(|(key, value)| revisions.add(key, value));
+    let index = revisions.into_index().expect("own records");
+    let (writer, reader, _) = open_with(config(budget), member.backend.clone(), index).expect("own records");
+    assert_eq!(reader.statistics().value_bytes, 0);
+    Member { writer, reader, ..member }
+}
+
+#[test]
+fn the_newest_values_are_loaded_until_the_budget_is_full() {
+    let member = started_without_values(10_000);
+    member.reader.value_loader().finish().expect("memory does not fail");
+    assert!((9_970..=10_000).contains(&member.reader.statistics().value_bytes));
+
+    for (key, expected) in [("key-0001", Progress::NeedsBackend), ("key-2500", Progress::Done)] {
+        let mut cursor = member.reader.range(&RangeRequest { key: key.into(), ..Default::default() }).expect("now");
+        assert_eq!(cursor.advance(1_000).expect("now"), expected);
+    }
+}
+
+#[test]
+fn a_loaded_value_never_replaces_a_newer_change() {
+    const BUDGET: u64 = 100_000;
+    let mut member = started_without_values(BUDGET);
+    let mut loader = member.reader.value_loader();
+    while member.reader.statistics().value_bytes == 0 {
+        assert!(loader.step().expect("memory does not fail"));
+    }
+
+    // The long value does not fit the budget, so its key still lacks a value when the loader arrives with the old one.
+    let long = "n".repeat(BUDGET as usize);
+    member.apply(2_501, &put_of(1, &long));
+    member.apply(2_502, &put_of(2, "new"));
+    let delete = DeleteRangeRequest { key: "key-0004".into(), range_end: "l".into(), prev_kv: false };
+    member.apply(2_503, &InternalRaftRequest { delete_range: Some(delete), ..Default::default() });
+    loader.finish().expect("memory does not fail");
+
+    assert_eq!(member.values(0).expect("now"), [&long, "new", "old"]);
+    assert!((40..60).contains(&member.reader.statistics().value_bytes), "two short values are in memory");
+}
+
+#[test]
+fn no_value_is_loaded_into_the_room_for_a_second_index() {
+    let member = started_without_values(u64::MAX);
+    let mut loader = member.reader.value_loader();
+    assert!(loader.step().expect("memory does not fail"));
+    member.reader.make_room_for_second_index();
+    loader.finish().expect("memory does not fail");
+    assert_eq!(member.reader.statistics().value_bytes, 0);
+}
+
 struct NoWorkers;
 
 impl Workers for NoWorkers {
@@ -198,6 +260,7 @@ fn a_deferred_index_is_built_when_the_database_is_installed() {
         Ok(())
     };
     follower.writer.install(received, switch).expect("the leader's records");
+    follower.reader.value_loader().finish().expect("memory does not fail");
 
     assert_eq!(follower.reader.statistics(), leader.reader.statistics());
     assert_eq!(follower.reader.lease_keys(LeaseId(7)), leader.reader.lease_keys(LeaseId(7)));

@@ -47,6 +47,8 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     if found != trial.keys {
         return Err(format!("{found} of {} keys after the restart", trial.keys));
     }
+    // Kvorum loads its values after it has begun to answer.
+    std::thread::sleep(SETTLING_TIME);
     let memory = usage::memory(server.pid())?;
     let restarted = Row::new(format!("restart with {} keys", trial.keys))
         .with(Figure::UntilReady, until_ready.as_secs_f64())

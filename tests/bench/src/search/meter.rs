@@ -10,6 +10,7 @@ use kvorum_testkit::usage;
 
 use super::ACTION_TIME_MAX;
 use crate::server::Server;
+use crate::trial::run_task;
 
 /// The kernel keeps no peak of anonymous memory alone, so that is sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(2);
@@ -123,7 +124,8 @@ impl Meter {
     }
 }
 
-/// Kills the server, and starts it again. `memory_before` is that of the running server.
+/// Kills the server, and starts it again. `memory_before` is that of the running server. The cost includes
+/// what the server does after it has begun to answer, such as loading values.
 pub fn restart(server: &mut Server) -> Result<Cost, String> {
     let memory_before = usage::memory(server.pid())?.anonymous_bytes;
     server.kill();
@@ -131,6 +133,6 @@ pub fn restart(server: &mut Server) -> Result<Cost, String> {
 
     let meter = Meter { cpu_before: Duration::ZERO, ..Meter::start(server.pid())? };
     let ready = server.member.wait_until_ready(6 * ACTION_TIME_MAX);
-    let cost = meter.into_cost(ready.map(|_| Work::of_lost_call()), usage::cpu_time(server.pid())?)?;
+    let cost = run_task(move || meter.finish(ready.map(|_| Work::of_lost_call())))?;
     Ok(Cost { memory_before, ..cost })
 }
