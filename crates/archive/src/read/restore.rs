@@ -19,8 +19,9 @@ use crate::point::Point;
 use crate::prune::read_part;
 use crate::records::{Record, take_record};
 
-/// A restore passes operations to its receiver in batches of about this size.
-const BATCH_BYTES: usize = 4 << 20;
+/// A restore passes operations to its receiver in batches of about this size. A database copies each batch, so it is
+/// in memory twice.
+const BATCH_BYTES: usize = 1 << 20;
 
 /// The TTL that a restore gives to a lease whose grant was not archived. That happens at a point in the middle of a
 /// catch-up, in which the leader archives revisions from its database first and the leases last.
@@ -172,6 +173,7 @@ impl Archive {
         let name = names::part(&copy.copy, number);
         let frame = read_part(&*self.objects, copy, number).await?;
         let body = frame.unpack(frame.header.is_sealed, self.cipher.as_deref()).map_err(|fault| fault.of(&name))?;
+        drop(frame);
 
         let mut rest = &body[..];
         let mut operations = Vec::new();

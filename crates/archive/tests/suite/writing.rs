@@ -359,6 +359,25 @@ fn a_restore_finds_segments_that_are_merged_while_it_runs() {
 }
 
 #[test]
+fn a_restore_passes_on_about_a_megabyte_at_a_time() {
+    let config = Config { object_bytes: 4 << 20, ..config() };
+    let mut cluster = Cluster { config, ..Cluster::new(13) }.start(1);
+    (0..30).for_each(|_| cluster.put("key", &"v".repeat(100_000)));
+    cluster.run(3_000);
+    let latest = cluster.check(At::Latest, None).expect("a point");
+
+    let mut largest = 0;
+    let mut receive = |step| {
+        if let Step::Operations(operations) = step {
+            largest = operations.iter().map(Operation::bytes).sum::<usize>().max(largest);
+        }
+        Ok(())
+    };
+    ready(cluster.archive().restore(&latest, &mut receive)).expect("restored");
+    assert!((100_000..1_200_000).contains(&largest), "a batch has {largest} bytes");
+}
+
+#[test]
 fn a_store_that_overwrites_is_not_written_to() {
     let mut cluster = Cluster::new(14);
     cluster.add(Arc::default());

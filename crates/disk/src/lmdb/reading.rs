@@ -107,6 +107,38 @@ impl Reader<'_> {
         let found = self.generation.database(bucket).get(&self.transaction, stored_key);
         found.map_err(|error| self.generation.error("read", error))
     }
+
+    /// See [`ReadTransaction::fetch_revisions`]. Adds the pages of the values to `read`.
+    fn copy_revisions(
+        &self,
+        revisions: &[Revision],
+        bytes_max: usize,
+        read: &mut ScannedPages,
+    ) -> Result<Vec<Option<KvBytes>>, BackendError> {
+        let (mut located, mut bytes) = (Vec::new(), 0);
+        for key in revisions.iter().map(|revision| revision.to_key()) {
+            let stored = self.locate(Bucket::Key, &key)?;
+            located.push(stored.map(|stored| (key, stored)));
+            bytes += stored.map_or(0, <[u8]>::len);
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        mapped_pages::prefetch(located.iter().flatten().map(|(_, stored)| *stored));
+
+        let mut values = Vec::with_capacity(located.len());
+        for record in &located {
+            let value = match record {
+                Some((key, stored)) => {
+                    read.add(stored);
+                    self.generation.verified(Tree::Bucket(Bucket::Key), (key, stored), None)?
+                }
+                None => None,
+            };
+            values.push(value.map(KvBytes::from));
+        }
+        Ok(values)
+    }
 }
 
 impl ReadTransaction for Reader<'_> {
@@ -122,25 +154,17 @@ impl ReadTransaction for Reader<'_> {
     }
 
     fn fetch_revisions(&self, revisions: &[Revision], bytes_max: usize) -> Result<Vec<Option<KvBytes>>, BackendError> {
-        let (mut located, mut bytes) = (Vec::new(), 0);
-        for key in revisions.iter().map(|revision| revision.to_key()) {
-            let stored = self.locate(Bucket::Key, &key)?;
-            located.push(stored.map(|stored| (key, stored)));
-            bytes += stored.map_or(0, <[u8]>::len);
-            if bytes >= bytes_max {
-                break;
-            }
-        }
-        mapped_pages::prefetch(located.iter().flatten().map(|(_, stored)| *stored));
+        self.copy_revisions(revisions, bytes_max, &mut ScannedPages::default())
+    }
 
-        let mut values = Vec::with_capacity(located.len());
-        for record in &located {
-            let value = match record {
-                Some((key, stored)) => self.generation.verified(Tree::Bucket(Bucket::Key), (key, stored), None)?,
-                None => None,
-            };
-            values.push(value.map(KvBytes::from));
-        }
+    fn fetch_revisions_to_keep(
+        &self,
+        revisions: &[Revision],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<KvBytes>>, BackendError> {
+        let mut read = ScannedPages::default();
+        let values = self.copy_revisions(revisions, bytes_max, &mut read)?;
+        self.generation.add_scanned(&read);
         Ok(values)
     }
 
@@ -176,6 +200,9 @@ impl ReadTransaction for Reader<'_> {
         for record in InKeyOrder::of(records) {
             let (key, value) = record?;
             scanned.add(value);
+            if scanned.is_due() {
+                scanned.release();
+            }
             if visit(key, value).is_break() {
                 is_whole_tree = false;
                 break;

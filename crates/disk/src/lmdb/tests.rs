@@ -335,3 +335,38 @@ fn opening_passes_on_each_revision_once_and_counts_all_records() {
         revisions.into_iter().eq((1_000..3_000).map(|main| (Revision::new(main, 0).to_key().to_vec(), value(main))))
     );
 }
+
+/// How many bytes of the backend's file count as resident memory of this process.
+#[cfg(target_os = "linux")]
+fn mapped_bytes(backend: &LmdbBackend) -> usize {
+    let path = backend.generation().path().canonicalize().unwrap();
+    let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
+    let (_, mapping) = maps.split_once(path.to_str().unwrap()).unwrap();
+    let kibibytes = mapping.split_whitespace().skip_while(|word| *word != "Rss:").nth(1).unwrap();
+    kibibytes.parse::<usize>().unwrap() * 1024
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn reading_all_revisions_does_not_keep_the_whole_file_mapped() {
+    const VALUES: i64 = 80;
+    let folder = tempfile::tempdir().unwrap();
+    let backend = open(&folder);
+    commit(&backend, (1..=VALUES).map(|main| append(main, false, &vec![7; 1 << 20])).collect());
+
+    let mut scan_peak = 0;
+    let mut load_peak = 0;
+    let read = backend.read(&mut |transaction| {
+        transaction.scan(Bucket::Key, &[], None, &mut |_, _| {
+            scan_peak = scan_peak.max(mapped_bytes(&backend));
+            ControlFlow::Continue(())
+        })?;
+        for main in (1..=VALUES).rev() {
+            transaction.fetch_revisions_to_keep(&[Revision::new(main, 0)], usize::MAX)?;
+            load_peak = load_peak.max(mapped_bytes(&backend));
+        }
+        Ok(())
+    });
+    read.unwrap();
+    assert!(scan_peak.max(load_peak) < 40 << 20, "a scan maps {scan_peak} bytes, and loading values {load_peak}");
+}
