@@ -37,6 +37,10 @@ pub const LARGE_MESSAGE_BYTES_MIN: usize = 64 * 1024;
 /// How long a client may take to send a large request. etcd waits forever, and keeps what has arrived.
 pub const LARGE_MESSAGE_TIME_MAX: Duration = Duration::from_secs(60);
 
+/// From this size on, an unanswered request counts towards the bytes that its connection may buffer. Smaller requests
+/// are limited by the number of calls.
+pub const COUNTED_REQUEST_BYTES_MIN: usize = 1024;
+
 /// How often a long reply on a full connection checks whether it may make its next slice.
 pub const SLICE_PAUSE: Duration = Duration::from_millis(20);
 

@@ -15,6 +15,7 @@
 
 use bytes::{Buf, BufMut, BytesMut};
 use kvorum_api::MemberId;
+use kvorum_api::fields::{Content, bytes_fields, take_field};
 use kvorum_api::raftpb::{Entry, History, Message, MessageType};
 use prost::Message as _;
 
@@ -81,6 +82,38 @@ pub fn encode_message(message: &Message, buffer: &mut BytesMut) {
     buffer.reserve(LENGTH_BYTES + length);
     buffer.put_u64(length as u64);
     message.encode(buffer).expect("a growable buffer has room for every message");
+}
+
+/// Decodes a message, and copies its fields.
+pub fn decode_message(encoded: &[u8]) -> Result<Message, FramingError> {
+    check_decoded_size(encoded)?;
+    Message::decode(encoded).map_err(|error| FramingError::Malformed(error.to_string()))
+}
+
+/// Refuses a message that could exceed [`PEER_MESSAGE_BYTES_MAX`] once it is decoded. An empty item of a list has two
+/// bytes on the wire, but up to hundreds in memory.
+fn check_decoded_size(mut encoded: &[u8]) -> Result<(), FramingError> {
+    const ENTRIES: u64 = 7;
+    const SNAPSHOT: u64 = 9;
+    const RESPONSES: u64 = 14;
+    const HISTORY: u64 = 100;
+    const SNAPSHOT_METADATA: u64 = 2;
+
+    // The fields with nested lists are short in real messages, so they are charged the worst case without being read.
+    let worst_case = |content: &[u8]| (content.len() + 1) * size_of::<Message>();
+    let mut bytes = encoded.len();
+    while let Some(field) = take_field(&mut encoded) {
+        bytes += match field {
+            (ENTRIES, _) => ENTRY_OVERHEAD_BYTES,
+            (SNAPSHOT, Content::Bytes(snapshot)) => bytes_fields(snapshot, SNAPSHOT_METADATA).map(worst_case).sum(),
+            (RESPONSES | HISTORY, Content::Bytes(content)) => worst_case(content),
+            _ => 0,
+        };
+        if bytes > PEER_MESSAGE_BYTES_MAX {
+            return Err(FramingError::TooLong);
+        }
+    }
+    Ok(())
 }
 
 /// Encodes one stream. The encoding depends on earlier messages, so every connection needs a new encoder.
@@ -257,6 +290,7 @@ impl Decoder {
     /// Decodes the length-prefixed message that begins `skipped` bytes into the buffer, if it has arrived completely.
     fn next_message(&mut self, skipped: usize) -> Result<Option<Message>, FramingError> {
         let Some(length) = self.complete_length(skipped, PEER_MESSAGE_BYTES_MAX)? else { return Ok(None) };
+        check_decoded_size(&self.buffer[skipped + LENGTH_BYTES..][..length])?;
         self.decode(skipped + LENGTH_BYTES, length).map(Some)
     }
 
@@ -311,8 +345,7 @@ impl EnvelopeDecoder {
         if self.buffer.len() - LENGTH_BYTES < length {
             return Ok(None);
         }
-        let message = Message::decode(&self.buffer[LENGTH_BYTES..LENGTH_BYTES + length]);
-        let message = message.map_err(|error| FramingError::Malformed(error.to_string()))?;
+        let message = decode_message(&self.buffer[LENGTH_BYTES..LENGTH_BYTES + length])?;
         self.buffer.advance(LENGTH_BYTES + length);
         Ok(Some((message, std::mem::take(&mut self.buffer))))
     }

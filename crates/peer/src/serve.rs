@@ -16,7 +16,7 @@ use prost::Message as _;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-use super::framing::{EnvelopeDecoder, StreamKind};
+use super::framing::{EnvelopeDecoder, StreamKind, decode_message};
 use super::http_client::{collect, next_piece};
 use super::identity::{self, Dialect, EXTENSIONS, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION};
 use super::origin;
@@ -234,7 +234,7 @@ async fn receive_body(shared: &Arc<SharedTransport>, dialect: Dialect, body: &mu
     };
 
     // Decode from a slice, which copies the fields. Otherwise one field could keep the whole request body in memory.
-    let mut message = match Message::decode(&bytes[..]) {
+    let mut message = match decode_message(&bytes) {
         Ok(message) => message,
         Err(error) => {
             tracing::warn!(for_why = false, local_member_id = local.as_str(), error = %error,

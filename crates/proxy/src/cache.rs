@@ -68,6 +68,12 @@ impl CacheKey {
         Self { token: token.cloned(), request: request.encode_to_vec().into() }
     }
 
+    /// The keys of the request. They share its memory, so [`Self::size`] covers them.
+    fn keys(&self) -> Keys {
+        let request = RangeRequest::decode(self.request.clone()).expect("the proxy has encoded the request");
+        Keys { key: request.key, end: request.range_end }
+    }
+
     fn size(&self) -> usize {
         self.request.len() + self.token.as_ref().map_or(0, |token| token.len())
     }
@@ -146,7 +152,7 @@ impl Cache {
     /// Stores the reply to a request that was sent at the time `asked`, unless one of its keys was written since.
     pub fn add(&mut self, cache_key: CacheKey, request: &RangeRequest, reply: &[u8], asked: Asked) {
         let Asked { time, order: asked } = asked;
-        let keys = Keys::new(&request.key, &request.range_end);
+        let keys = cache_key.keys();
         let is_current = request.revision <= 0;
         let is_outdated = is_current
             && (asked < self.forgotten
@@ -307,6 +313,14 @@ mod tests {
         cache.invalidate(&Keys::new(&request.slice(..1), &[]));
         cache.invalidate(&Keys::new(&request, &[]));
         assert!(request.is_unique() && cache.writes.iter().all(|(_, keys)| keys.key.len() <= 1));
+    }
+
+    #[test]
+    fn a_long_key_is_in_memory_only_once() {
+        let mut cache = Cache::default();
+        add(&mut cache, &RangeRequest { key: vec![1; 1 << 20].into(), ..RangeRequest::default() });
+        let (counted, entry) = cache.entries.iter().next().expect("the reply is cached");
+        assert!(counted.request.as_ptr_range().contains(&entry.keys.key.as_ptr()));
     }
 
     #[test]

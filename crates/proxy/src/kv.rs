@@ -209,6 +209,11 @@ impl Kv {
         let request: TxnRequest = decode(message.clone())?;
         let mut written = Vec::new();
         collect_writes(&request, true, &mut written, TXN_LEVELS_MAX)?;
+        // Decoded operations and their keys take many times the size of the request, which is all that the connection
+        // counts. So neither is kept while the cluster works.
+        if written.len() > CACHE_INVALIDATED_KEYS_MAX {
+            written = vec![Keys::ALL];
+        }
         if self.namespace.is_empty() {
             drop(request);
             return self.write(&written, connection.forward(path, message)).await;
@@ -219,7 +224,9 @@ impl Kv {
         let mut whole = RequestOp { request: Some(request_op::Request::RequestTxn(request)) };
         namespace::enter_operation(&self.namespace, &mut whole);
         let Some(request_op::Request::RequestTxn(request)) = whole.request else { return Err(malformed()) };
-        let reply = self.write(&written, connection.forward(path, encode(&request))).await?;
+        let message = encode(&request);
+        drop(request);
+        let reply = self.write(&written, connection.forward(path, message)).await?;
         let mut reply: TxnResponse = decode(reply)?;
         reply.responses.iter_mut().for_each(|response| namespace::leave_operation(&self.namespace, response));
         Ok(encode(&reply))
@@ -238,11 +245,14 @@ impl Kv {
         let whole = TxnRequest { success: vec![RequestOp { request: Some(write.clone()) }], ..TxnRequest::default() };
         let mut written = Vec::new();
         collect_writes(&whole, false, &mut written, TXN_LEVELS_MAX)?;
+        drop(whole);
         let Some(ownership) = self.ownership.as_ref().filter(|_| !written.is_empty()) else {
             // A transaction that only reads.
+            drop(write);
             return self.txn(path, connection, message).await;
         };
         let guarded = encode(&ownership.guard(write, &written));
+        drop(written);
         let mut pause = OWNER_PAUSE_MIN;
         loop {
             let owners = match ownership::outcome(decode(self.txn(TXN, connection, guarded.clone()).await?)?) {
@@ -296,9 +306,6 @@ struct Invalidation<'a> {
 impl Invalidation<'_> {
     fn run(&self) {
         let mut cache = self.cache.lock();
-        if self.written.len() > CACHE_INVALIDATED_KEYS_MAX {
-            return cache.invalidate(&Keys::ALL);
-        }
         self.written.iter().for_each(|keys| cache.invalidate(keys));
     }
 }

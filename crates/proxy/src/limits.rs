@@ -60,6 +60,10 @@ pub const TOKEN_COPIES: usize = 5;
 /// requests".
 pub const WATCH_KEY_COPIES: usize = 2;
 
+/// What a watch counts besides its keys. This limits the watches of a connection to little more than
+/// [`STREAM_WATCHES_MAX`], however many streams it has.
+pub const WATCH_BYTES: usize = 1024;
+
 /// A reply up to this size is never refused for lack of room.
 pub const SMALL_REPLY_BYTES_MAX: usize = 1024;
 

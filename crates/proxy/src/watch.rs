@@ -22,7 +22,7 @@ use kvorum_client::{Connection, namespace};
 
 use crate::grpc::{Reply, ReplyStream, Requests, Status};
 use crate::kv::{decode, encode};
-use crate::limits::{PROGRESS_TIME_MAX, STREAM_WATCHES_MAX, WATCH_KEY_COPIES};
+use crate::limits::{PROGRESS_TIME_MAX, STREAM_WATCHES_MAX, WATCH_BYTES, WATCH_KEY_COPIES};
 use crate::unread::{CallGuard, Unread};
 use crate::upstream::{Caller, Upstream};
 
@@ -95,7 +95,7 @@ struct Stream<'a> {
     /// Leaving a feed is what dropping a membership does.
     watches: HashMap<i64, Membership>,
     unread: Arc<Unread>,
-    /// Counts the keys of each watch towards the memory of the connection.
+    /// Counts each watch and its keys towards the memory of the connection.
     keys: HashMap<i64, CallGuard>,
     next_id: i64,
     progress: Option<ProgressRequest>,
@@ -162,7 +162,8 @@ impl Stream<'_> {
         if request.start_revision < 0 {
             return refuse(EtcdError::Compacted.text());
         }
-        let counted = self.unread.add_to_calls(WATCH_KEY_COPIES * (request.key.len() + request.range_end.len()));
+        let key_bytes = request.key.len() + request.range_end.len();
+        let counted = self.unread.add_to_calls(WATCH_BYTES + WATCH_KEY_COPIES * key_bytes);
         let Some(counted) = counted.filter(|_| self.watches.len() < STREAM_WATCHES_MAX) else {
             return refuse(EtcdError::RequestTooManyRequests.text());
         };

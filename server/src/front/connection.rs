@@ -279,7 +279,6 @@ fn begin_call(
         }
         Poll::Pending => {
             let dispatcher = Rc::clone(dispatcher);
-            let has_encoding = headers.encoding.is_some();
             tokio::task::spawn_local(async move {
                 let message = tokio::select! {
                     message = poll_fn(|context| messages.poll_message(context)) => message,
@@ -288,9 +287,6 @@ fn begin_call(
                 // As in etcd, the time until a request has arrived does not count: any client could otherwise fill the
                 // list of the slowest requests.
                 respond.add_to_record(|record| record.began = Instant::now());
-                if let (true, Some(Ok(message))) = (has_encoding, &message) {
-                    respond.count_request(message.len());
-                }
                 dispatcher.begin_unary(call, message, respond);
                 await_request_end(messages).await;
             });

@@ -25,7 +25,7 @@ use crate::front::services::routes::{CompositeMethod, Route, StreamMethod, TaskM
 use crate::front::services::watch::{Watch, WatchStreams};
 use crate::front::services::{auth, cluster, election, health, keys, lock, maintenance, range_stream, snapshot};
 use crate::front::thread::{CallContext, LeaderCheck};
-use crate::front::transport::{BufferedBytesGuard, Call, MessageReader, Responder, Status, add_wait, deadline_reached};
+use crate::front::transport::{Call, MessageReader, Responder, Status, add_wait, deadline_reached};
 use crate::member::core::Core;
 use crate::member::hashes::HashLimiter;
 use crate::member::task_waits;
@@ -57,6 +57,7 @@ impl Dispatcher {
             }
             Some(Ok(message)) => {
                 respond.add_to_record(|record| record.record_request(&message));
+                respond.count_request(message.len());
                 self.context.core.metrics.client_received_bytes_total.add(message.len() as u64);
                 self.authorize(call, message, respond);
             }
@@ -85,16 +86,13 @@ impl Dispatcher {
         }
     }
 
-    /// Delays a call that requires a leader until the running election has ended. Meanwhile the request counts towards
-    /// the bytes that its connection may buffer.
+    /// Delays a call that requires a leader until the running election has ended.
     #[cold]
     fn hold(self: &Rc<Self>, call: Call, message: Bytes, mut respond: Responder) {
-        let held_bytes = BufferedBytesGuard::new(respond.buffered(), message.len());
         let this = Rc::clone(self);
         tokio::task::spawn_local(async move {
             let CallContext { core, replies, .. } = &*this.context;
             let check = respond.unless_canceled(LeaderCheck::after_election(core, &call)).await;
-            drop(held_bytes);
             match check {
                 Some(LeaderCheck::Passed) => this.identify(call, message, respond),
                 Some(_) => replies.fail(call.method, respond, EtcdError::NoLeader),

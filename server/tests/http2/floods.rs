@@ -270,7 +270,10 @@ fn contains(frame: &Frame, bytes: &[u8]) -> bool {
 
 /// The header block of a KV call.
 fn kv_request(method: &str) -> Vec<u8> {
-    let path = format!("/etcdserverpb.KV/{method}");
+    request_to(&format!("/etcdserverpb.KV/{method}"))
+}
+
+fn request_to(path: &str) -> Vec<u8> {
     let mut block = vec![0x83, 0x86, 0x04, path.len() as u8];
     block.extend_from_slice(path.as_bytes());
     block.extend_from_slice(b"\x01\x09localhost");
@@ -372,6 +375,30 @@ fn incomplete_messages_are_limited() {
         refused += 1;
     }
     expect_served(&member, "beside incomplete messages");
+}
+
+/// A complete request counts until it is answered. These calls wait for a lock; others wait for a quorum.
+#[test]
+fn unanswered_requests_are_limited() {
+    use kvorum_api::v3lockpb::LockRequest;
+    let member = start_with(|config| config.requests.connection_limits = LIMITS);
+    let mut client = Client::connect(&member);
+    client.acknowledge();
+    let lock = |client: &mut Client, stream: u32| {
+        client.send(HEADERS, END_HEADERS, stream, &request_to("/v3lockpb.Lock/Lock"));
+        client.send(DATA, END_STREAM, stream, &framed(&LockRequest { name: vec![7; 10_000].into(), lease: 0 }));
+    };
+    lock(&mut client, 1);
+    assert!(client.end().1.len() > 10_000, "the first call gets the lock");
+
+    // A short call follows each of the others, and is answered until the connection is full.
+    let is_refused = |call: u32| {
+        lock(&mut client, 4 * call - 1);
+        request(&mut client, 4 * call + 1, &first_request("localhost"));
+        contains(&client.end().0, TOO_MANY_REQUESTS)
+    };
+    assert!((1..=60).any(is_refused), "600 KB of requests wait");
+    expect_served(&member, "beside unanswered requests");
 }
 
 /// A client that disconnects while responses wait for it affects no other client. (With debug assertions, h2 panics in

@@ -3,14 +3,15 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use futures_util::{SinkExt, StreamExt};
 use kvorum_api::etcdserverpb::{self as pb, request_op::Request};
 use kvorum_api::framing::frame_of;
 use kvorum_api::prost::Message;
 use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::ports::free_address;
-use kvorum_testkit::process::{Member, Proxy};
-use kvorum_testkit::{run, tools};
+use kvorum_testkit::process::{Member, Proxy, Signal};
+use kvorum_testkit::{run, tools, usage};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_tungstenite::WebSocketStream;
@@ -445,5 +446,73 @@ fn keys_of_watches_at_the_proxy() {
         watch.send(pb::watch_request::RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 }));
         watch.create(request);
         assert_eq!([watch.next().await.canceled, watch.next().await.canceled], [true, false]);
+    });
+}
+
+#[test]
+fn watches_with_short_keys_count_at_the_proxy() {
+    run(async {
+        let servers = start(&[], &[]);
+        let client = servers.proxy.client();
+        let request = |bytes| pb::WatchCreateRequest { key: vec![1; bytes].into(), ..Default::default() };
+
+        // These watches leave less than 256 KiB of the connection's limit.
+        let mut long = client.watch_stream().await;
+        for _ in 0..64 {
+            long.create(request((1 << 20) - 2048));
+            assert!(!long.next().await.canceled);
+        }
+
+        let mut short = client.watch_stream().await;
+        let mut accepted = 0;
+        for _ in 0..300 {
+            short.create(request(1));
+            accepted += usize::from(!short.next().await.canceled);
+        }
+        assert!((100..256).contains(&accepted), "{accepted} watches were accepted");
+    });
+}
+
+#[test]
+fn the_proxy_keeps_no_list_of_keys_for_long_transactions_that_wait() {
+    run(async {
+        let mut servers = start(&[], &[]);
+        assert_eq!(servers.proxy.client().get("none").await, None);
+        let peak = || usage::memory(servers.proxy.process_id()).expect("the proxy runs").peak_bytes;
+        let before = peak();
+        servers.member.signal(Signal::STOP);
+
+        // Each request has 160 KB, and the list of its keys would take 2 MB.
+        let compare = vec![pb::Compare { key: "k".into(), ..Default::default() }; 32_000];
+        let txn = frame_of(&pb::TxnRequest { compare, ..Default::default() });
+        let connection = http2(servers.proxy.address()).await;
+        let timeout = |head: &mut http::Request<()>| {
+            head.headers_mut().insert("grpc-timeout", http::HeaderValue::from_static("5S"));
+        };
+        join_all((0..64).map(|_| connection.call("/etcdserverpb.KV/Txn", txn.clone(), timeout))).await;
+
+        let added = peak() - before;
+        assert!(added < 120_000_000, "{added} bytes");
+    });
+}
+
+#[test]
+fn a_short_raft_message_cannot_decode_to_more_than_its_limit() {
+    run(async {
+        let member = Member::start(&tools::server_under_test(), &[]).expect("the member starts");
+        let cluster_id = member.client().status().await.header.expect("a header").cluster_id;
+        let peak = || usage::memory(member.process_id()).expect("the member runs").peak_bytes;
+        let before = peak();
+
+        // The two bytes are an empty item of `entries`, and of `responses`.
+        for body in ["\x3a\0".repeat(8_000_000), "\x72\0".repeat(2_000_000)] {
+            let headers = format!("X-Etcd-Cluster-ID: {cluster_id:x}\r\nContent-Length: {}", body.len());
+            let versions = "X-Server-Version: 3.7.0\r\nX-Min-Cluster-Version: 3.0.0";
+            let request = format!("POST /raft HTTP/1.1\r\nHost: m\r\n{versions}\r\n{headers}\r\n\r\n{body}");
+            let code = status_code(member.peer_url(), &request).await;
+
+            let added = peak() - before;
+            assert!(code == 400 && added < 200_000_000, "status {code} after {added} bytes");
+        }
     });
 }

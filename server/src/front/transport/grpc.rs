@@ -27,6 +27,7 @@ use super::inflate_turns::{InflateTurns, Turn};
 use super::payload::Payload;
 use super::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
 use super::stream_meter::StreamMeter;
+use crate::limits::COUNTED_REQUEST_BYTES_MIN;
 
 pub use kvorum_api::framing::{HEAD_BYTES, frame_of};
 pub use kvorum_api::status::{MESSAGE_BYTES_MAX, Status};
@@ -133,9 +134,12 @@ impl Responder {
         self.meter = Some(Box::new(meter));
     }
 
-    /// Counts an inflated request as buffered until it is answered, because it has cost its client next to nothing.
+    /// Counts a request as buffered until it is answered. A call holds its request while it waits, for example for a
+    /// leader, a read index or the check of a token.
     pub fn count_request(&mut self, bytes: usize) {
-        self.request = Some(Box::new(BufferedBytesGuard::new(&self.buffered, bytes)));
+        if bytes >= COUNTED_REQUEST_BYTES_MIN {
+            self.request = Some(Box::new(BufferedBytesGuard::new(&self.buffered, bytes)));
+        }
     }
 
     /// Takes what is known of the call, for a reply that is streamed.
