@@ -109,6 +109,12 @@ impl PeerMembers {
         self.history.is_some_and(|name| name != HistoryName::ORIGINAL)
     }
 
+    /// Whether the cluster may have taken writes since it was founded or restored. A peer that lags behind may have
+    /// entries from a leader, but none of the publications yet.
+    pub fn may_have_served(&self) -> bool {
+        self.has_served() || !self.log_holders.is_empty()
+    }
+
     /// Whether any member has published its client URLs. The cluster has then had a leader, and may hold data.
     pub fn has_served(&self) -> bool {
         self.members.iter().any(Member::has_started)

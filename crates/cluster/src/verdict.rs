@@ -22,13 +22,12 @@ use kvorum_api::{HistoryName, LogIndex, MemberId};
 use kvorum_node::DataLoss;
 use kvorum_store::Member;
 
-use crate::reconfiguration::majority;
 use crate::{PeerMembers, repair};
 pub use evidence::{
     Answer, Archived, Caller, Data, Disk, Evidence, Exposure, Flags, Founding, Intent, PeerPort, Running,
 };
 pub use explanation::REMOVED;
-use witnesses::{missing_witnesses, silent_among, wait_for_witnesses};
+use witnesses::{missing_witnesses, wait_for_silent_founders, wait_for_witnesses};
 
 /// How long a starting member waits for other members to connect to its peer port. Members retry a refused connection
 /// every 100 ms, so every member that expects a peer at this address has connected within this time.
@@ -49,7 +48,7 @@ pub enum Verdict {
     /// initial members have started this cluster and this member has never run in it.
     Found,
     /// The disk is empty, and the member joins `cluster` as `member_id`: that member was added and has never run, or is
-    /// an initial member of a restored cluster.
+    /// an initial member of a restored cluster. With `--auto-repair`, an initial member that starts late joins too.
     Join { member_id: MemberId, cluster: PeerMembers },
     /// The disk is empty, and the cluster exists but does not list this member. The member must be added to the cluster
     /// first.
@@ -203,11 +202,8 @@ fn before_founding(evidence: &Evidence, founding: &Founding) -> Verdict {
         return Verdict::StayOut(Objection::Archive(archived));
     }
 
-    // A minority could elect nobody anyway, and the next founder that starts may show that the cluster exists.
-    let silent = silent_among(evidence, &founding.others);
-    let founders = founding.others.len() + 1;
-    if evidence.flags.repairs_itself && founders - silent.len() < majority(founders) {
-        return Verdict::Wait(Pending::Founders(silent));
+    if let Some(wait) = wait_for_silent_founders(evidence, founding) {
+        return wait;
     }
 
     // Members that were added after the founding are not in the flags, so only their connections can reveal them.
@@ -223,20 +219,24 @@ fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Ve
     let flags = &evidence.flags;
     let is_own = |cluster: &PeerMembers, member: &Member| {
         let was_added_here = member.name.is_empty() && flags.has_url_of(member);
-        cluster.has_served() && (was_added_here || is_same_member(flags, founding.ids(), cluster, member))
+        // Until a restored cluster has served, the rule for restored clusters applies instead.
+        let is_running = if cluster.is_restored() { cluster.has_served() } else { cluster.may_have_served() };
+        is_running && (was_added_here || is_same_member(flags, founding.ids(), cluster, member))
     };
     let entries = entries(evidence, is_own);
 
     if let Some((cluster, member)) = entries.clone().find(|(_, member)| !has_run(evidence, member.id)) {
+        let is_late_founder = (cluster.cluster_id, member.id) == founding.ids();
         let awaited = missing_witnesses(evidence, founding, cluster, member);
         return Some(if founding.waits_for_all && !awaited.is_empty() {
             Verdict::Wait(Pending::Founders(awaited))
         } else if let Some(wait) = wait_for_witnesses(evidence, cluster, member) {
             wait
-        } else if (cluster.cluster_id, member.id) == founding.ids() {
-            // The other founders have started the cluster without this member.
+        } else if is_late_founder && !flags.repairs_itself {
             Verdict::Found
-        } else if founding.waits_for_all || repair::promotes_itself(member.id) {
+        } else if is_late_founder || founding.waits_for_all || repair::promotes_itself(member.id) {
+            // A founder that bootstraps looks like one of a new cluster until it gets the data, and could found the
+            // cluster again with a member that loses its disk meanwhile. A founder that joins cannot.
             Verdict::Join { member_id: member.id, cluster: cluster.clone() }
         } else {
             Verdict::StayOut(Objection::ExpectedToJoin { member: member.clone(), cluster_id: cluster.cluster_id })

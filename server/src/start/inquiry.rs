@@ -117,11 +117,12 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
             (Verdict::Found, plan) | (Verdict::Join { .. }, plan @ BootstrapPlan::Join { .. }) => plan,
             (
                 Verdict::Join { member_id, cluster: PeerMembers { cluster_id, members, .. } },
-                BootstrapPlan::New { .. },
+                BootstrapPlan::New { member_id: founder_id, .. },
             ) => {
-                // Leave `remotes` empty if the other members have not had a leader yet, as after a restore. That skips
-                // the version check of `check_admission`: they may not have decided their cluster version yet.
-                let remotes = if evidence.shows_running_cluster() { members.clone() } else { Vec::new() };
+                // Leave `remotes` empty for an initial member, also for one of a restored cluster. That skips the
+                // version check of `check_admission`: the others may not have decided their cluster version yet.
+                let was_added = member_id != founder_id && evidence.shows_running_cluster();
+                let remotes = if was_added { members.clone() } else { Vec::new() };
                 BootstrapPlan::Join { cluster_id, member_id, members, remotes }
             }
             (verdict, _) => {

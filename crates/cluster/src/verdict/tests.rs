@@ -140,9 +140,8 @@ fn with_auto_repair_a_member_does_not_believe_a_minority_that_it_has_never_run()
         };
         assert_eq!(decided(true, Answer::Silent), Verdict::Wait(Pending::Witnesses(vec![started(3)])));
         assert_eq!(decided(true, list(OWN, &[started(1)])), lost(OWN, started(1)));
-        for (repairs_itself, third) in [(true, Answer::Empty), (false, Answer::Silent)] {
-            assert!(matches!(decided(repairs_itself, third), Verdict::Found | Verdict::Join { .. }));
-        }
+        assert!(matches!(decided(true, Answer::Empty), Verdict::Wait(_)), "two empty voters could elect a leader");
+        assert!(matches!(decided(false, Answer::Silent), Verdict::Found | Verdict::Join { .. }));
     }
 }
 
@@ -198,10 +197,10 @@ fn with_auto_repair_a_voter_waits_until_a_majority_has_all_writes_without_it() {
     let waits_for = |numbers: &[u64]| Verdict::Wait(Pending::Witnesses(numbers.iter().copied().map(started).collect()));
     assert_eq!(decided(3, &[]), waits_for(&[2, 3]));
     assert_eq!(decided(3, &[2]), waits_for(&[3]));
-    assert_eq!(decided(3, &[2, 3]), Verdict::Found);
+    assert!(matches!(decided(3, &[2, 3]), Verdict::Join { .. }));
     assert_eq!(decided(5, &[2, 3]), waits_for(&[4, 5]));
-    assert_eq!(decided(5, &[2, 3, 5]), Verdict::Found);
-    assert_eq!(decided(2, &[]), Verdict::Found, "the other voter has every write, and no quorum");
+    assert!(matches!(decided(5, &[2, 3, 5]), Verdict::Join { .. }));
+    assert!(matches!(decided(2, &[]), Verdict::Join { .. }), "the other voter has every write, and no quorum");
 }
 
 #[test]
@@ -209,6 +208,24 @@ fn with_auto_repair_a_member_takes_no_id_that_only_an_outdated_list_has() {
     let successor = Member { id: MemberId(9), ..started(1) };
     let answers = [founder(1), successor.clone()].map(|own| list(OWN, &[own, started(2), started(3)]));
     assert_eq!(after_reads(founding(3, false, &answers), &[3]), lost(OWN, successor));
+}
+
+#[test]
+fn with_auto_repair_no_cluster_is_founded_beside_a_peer_that_is_still_getting_the_data() {
+    let decided = |peer| after_reads(founding(3, false, &[Answer::Cluster(peer), Answer::Silent]), &[]);
+    let founded = cluster(OWN, &[1, 2, 3].map(founder));
+    assert_eq!(decided(founded.clone()), Verdict::Found);
+
+    let with_first_entry = PeerMembers { log_holders: [MemberId(2)].into(), ..founded };
+    assert_eq!(decided(with_first_entry), Verdict::Wait(Pending::Witnesses(vec![founder(3)])));
+    assert_eq!(decided(cluster(OWN, &[])), Verdict::Wait(Pending::Founders(vec![founder(3)])));
+}
+
+#[test]
+fn with_auto_repair_empty_founders_join_the_only_restored_one() {
+    let restored = PeerMembers { history: Some(HistoryName(7)), ..cluster(OWN, &[1, 2, 3].map(founder)) };
+    let verdict = after_reads(founding(3, false, &[Answer::Cluster(restored), Answer::Empty]), &[]);
+    assert!(matches!(verdict, Verdict::Join { .. }), "{verdict:?}");
 }
 
 #[test]

@@ -30,7 +30,8 @@ pub(super) fn wait_for_witnesses(evidence: &Evidence, cluster: &PeerMembers, mem
 /// The voters of `cluster` for which `member` waits while no linearizable read has succeeded.
 ///
 /// There are none if all other voters answer, and those with data are no majority, as when a cluster grows from one
-/// voter to two. The cluster then needs `member`, and no entry was committed without each of those voters.
+/// voter to two. The cluster then needs `member`, and no entry was committed without each of those voters. But in a
+/// cluster that has served, the empty voters must be no majority either, or they could elect one of themselves.
 fn awaited_without_quorum(evidence: &Evidence, cluster: &PeerMembers, member: &Member) -> Vec<Member> {
     let others = || cluster.voters().filter(|voter| voter.id != member.id);
     let silent = silent_among(evidence, others());
@@ -39,12 +40,31 @@ fn awaited_without_quorum(evidence: &Evidence, cluster: &PeerMembers, member: &M
     }
 
     let is_empty = |url: &String| evidence.answers.get(url) == Some(&Answer::Empty);
-    let with_data: Vec<Member> = others().filter(|voter| !voter.peer_urls.iter().any(is_empty)).cloned().collect();
-    if with_data.len() < majority(cluster.voters().count()) { Vec::new() } else { with_data }
+    let with_data = others().filter(|voter| !voter.peer_urls.iter().any(is_empty)).count();
+    let voters = cluster.voters().count();
+    let is_needed = with_data < majority(voters);
+    let could_outvote_data = cluster.has_served() && voters - with_data >= majority(voters);
+    if is_needed && !could_outvote_data { Vec::new() } else { others().cloned().collect() }
+}
+
+/// Makes a member with `--auto-repair` wait for the silent founders, instead of founding the cluster without them:
+///
+/// - while the others are a minority. They could elect nobody, and the next answer may show that the cluster exists;
+/// - while a peer is joining. That peer has no member list yet, but has seen that a cluster exists.
+pub(super) fn wait_for_silent_founders(evidence: &Evidence, founding: &Founding) -> Option<Verdict> {
+    let silent = silent_among(evidence, &founding.others);
+    if !evidence.flags.repairs_itself || silent.is_empty() {
+        return None;
+    }
+
+    let founders = founding.others.len() + 1;
+    let is_minority = founders - silent.len() < majority(founders);
+    let is_joining = |answer: &Answer| matches!(answer, Answer::Cluster(cluster) if cluster.members.is_empty());
+    (is_minority || evidence.answers.values().any(is_joining)).then_some(Verdict::Wait(Pending::Founders(silent)))
 }
 
 /// The members that have neither sent a member list nor said that their disk is empty.
-pub(super) fn silent_among<'m>(evidence: &Evidence, members: impl IntoIterator<Item = &'m Member>) -> Vec<Member> {
+fn silent_among<'m>(evidence: &Evidence, members: impl IntoIterator<Item = &'m Member>) -> Vec<Member> {
     let has_answered = |url: &String| matches!(evidence.answers.get(url), Some(Answer::Cluster(_) | Answer::Empty));
     members.into_iter().filter(|member| !member.peer_urls.iter().any(has_answered)).cloned().collect()
 }

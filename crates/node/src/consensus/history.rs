@@ -228,7 +228,8 @@ impl Consensus {
     pub fn log_holders(&self) -> BTreeSet<MemberId> {
         let recorded = self.history.confirmed.iter().chain(&self.history.hearsay).map(|(id, index)| (*id, *index));
         let matched = self.progress().into_iter().map(|peer| (peer.member_id, peer.matched));
-        recorded.chain(matched).filter(|(_, index)| *index > NO_ENTRY_STORED).map(|(id, _)| id).collect()
+        let others = recorded.chain(matched).filter(|(_, index)| *index > NO_ENTRY_STORED).map(|(id, _)| id);
+        others.chain(self.has_entries().then(|| self.id())).collect()
     }
 
     /// The history to save for [`Self::resume_history`] at the next start. Saving it late, or losing it, is safe for
