@@ -70,7 +70,7 @@ pub enum Pending {
     /// No answer from them has ruled that out yet.
     Founders(Vec<Member>),
     /// These voters are silent, or are not known to have caught up. This member may have run before, and acknowledged
-    /// writes that too few of the others have. The caller must take a [survey](Evidence::with_survey) of all voters.
+    /// writes that too few of the others have. The caller must take a [survey](Evidence::record_survey) of all voters.
     Witnesses(Vec<Member>),
     /// No member of the cluster answers.
     Cluster,

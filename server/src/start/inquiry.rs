@@ -148,12 +148,15 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
              cluster, which stops if the archive turns out to have data"
         );
     }
-    Ok((plan, inquiry(evidence, network, archive)))
+
+    let has_seen_quorum =
+        matches!(plan, BootstrapPlan::Join { cluster_id, .. } if evidence.survey.current_list(cluster_id).is_some());
+    Ok((plan, Inquiry { has_seen_quorum, ..inquiry(evidence, network, archive) }))
 }
 
 /// What the checks of the running member take over from a start that has replaced the member.
 pub fn after_repair(config: &Config, network: &Network<'_>) -> Inquiry {
-    inquiry(Evidence::of_files(config.verdict_flags(), Disk::Empty), network, None)
+    Inquiry { has_seen_quorum: true, ..inquiry(Evidence::of_files(config.verdict_flags(), Disk::Empty), network, None) }
 }
 
 /// The newest timeline with keys in the archive, for `kvorum --check`. `None` also if the archive is not a folder,
@@ -261,7 +264,8 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
             let unknown: BTreeSet<String> =
                 evidence.urls_of_other_voters().filter(|url| !urls.contains(*url)).cloned().collect();
             urls.extend(unknown.into_iter().take(room));
-            verdict = verdict::decide(&evidence.with_survey(survey::ask(network.dialer, &urls).await));
+            evidence.record_survey(survey::ask(network.dialer, &urls).await);
+            verdict = verdict::decide(evidence);
         }
 
         let waits_for_place = matches!(&evidence.flags.intent, Intent::Found(founding) if founding.waits_for_all);
@@ -307,5 +311,6 @@ fn inquiry(evidence: Evidence, network: &Network<'_>, archive: Option<ArchiveLoo
         calls_queued_since: is_plain.then_some(network.opened),
         listened: evidence.peer_port.listened,
         archive,
+        has_seen_quorum: false,
     }
 }

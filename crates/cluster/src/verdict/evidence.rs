@@ -19,7 +19,7 @@ pub struct Evidence {
     pub disk: Disk,
     /// What answered at each peer URL that was asked for its member list.
     pub answers: BTreeMap<String, Answer>,
-    /// Which members have completed a linearizable read. Empty except in the result of [`Self::with_survey`].
+    /// Which members have completed a linearizable read; see [`Self::record_survey`].
     pub survey: Survey,
     pub peer_port: PeerPort,
     /// What the backup archive holds. `None` if the archive is empty, does not answer, or was not asked.
@@ -45,19 +45,19 @@ impl Evidence {
     /// Records what answered at a peer URL. If the URL has given a member list before, a later `Silent` or `Starting`
     /// does not replace that list.
     pub fn record(&mut self, url: String, answer: Answer) {
+        self.survey = Survey::default();
         let had_list = matches!(self.answers.get(&url), Some(Answer::Cluster(_)));
         if !had_list || matches!(answer, Answer::Empty | Answer::Cluster(_)) {
             self.answers.insert(url, answer);
         }
     }
 
-    /// This evidence, and a survey that began after all of its answers had arrived.
-    pub fn with_survey(&self, survey: Survey) -> Self {
-        let mut evidence = self.clone();
+    /// Records a survey that began after all other answers had arrived. It counts until the next answer is recorded.
+    pub fn record_survey(&mut self, survey: Survey) {
         for (url, witness) in &survey.0 {
-            evidence.record(url.clone(), Answer::Cluster(witness.cluster.clone()));
+            self.record(url.clone(), Answer::Cluster(witness.cluster.clone()));
         }
-        Self { survey, ..evidence }
+        self.survey = survey;
     }
 
     /// The peer URLs of the members whose member lists could change the verdict. For a member that would found a

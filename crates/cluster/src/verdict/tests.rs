@@ -85,7 +85,9 @@ fn after_reads(mut evidence: Evidence, current: &[u64]) -> Verdict {
         let is_current = current.iter().any(|number| url(*number) == at);
         (at.to_owned(), Witness { cluster: cluster.clone(), is_current, standing: None })
     });
-    decide(&evidence.with_survey(Survey(witnesses.collect())))
+    let survey = Survey(witnesses.collect());
+    evidence.record_survey(survey);
+    decide(&evidence)
 }
 
 fn explained(evidence: &Evidence) -> String {

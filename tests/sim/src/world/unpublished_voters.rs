@@ -51,7 +51,7 @@ impl World {
         let id = self.machines[emptied].id;
         let flags = self.machines[emptied].flags(&self.options);
         let flags = Flags { intent: Intent::JoinAs(id), repairs_itself: true, ..flags };
-        let evidence = Evidence::of_files(flags, Disk::Empty);
+        let mut evidence = Evidence::of_files(flags, Disk::Empty);
 
         let began = self.now;
         let fault_chance = one_of(&mut self.random, &[0, 100, 300]);
@@ -63,7 +63,8 @@ impl World {
                 survey.0.values_mut().for_each(|witness| witness.is_current = true);
             }
 
-            if matches!(verdict::decide(&evidence.with_survey(survey)), Verdict::Join { .. }) {
+            evidence.record_survey(survey);
+            if matches!(verdict::decide(&evidence), Verdict::Join { .. }) {
                 self.count("empty voter joins");
                 return Ok(());
             }
