@@ -50,6 +50,9 @@ const WAITING_INTERVAL: Duration = Duration::from_millis(250);
 /// can announce more URLs.
 pub const URLS_MAX: usize = 64;
 
+/// Stands for the URL of the peer whose member list a plan was made from. The plan does not say which peer that was.
+const SOURCE_OF_PLAN: &str = "";
+
 /// The revision of an empty store.
 const FIRST_REVISION: i64 = 1;
 
@@ -208,14 +211,13 @@ pub fn evidence_of_plan(config: &Config, plan: &BootstrapPlan) -> (Evidence, Vec
         }
         BootstrapPlan::Join { remotes, .. } => {
             evidence.flags.intent = Intent::JoinAs(*member_id);
-            // The plan was made from a peer's member list. That list counts as an answer, under an empty URL because
-            // the plan does not say which peer gave it.
+            // The plan was made from a peer's member list. That list counts as an answer.
             let answer = Answer::Cluster(PeerMembers {
                 cluster_id: *cluster_id,
                 members: remotes.clone(),
                 ..PeerMembers::default()
             });
-            evidence.answers.insert(String::new(), answer);
+            evidence.answers.insert(SOURCE_OF_PLAN.to_owned(), answer);
         }
     }
     (evidence, others)
@@ -289,6 +291,9 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
         let pause = if reason.is_some() { WAITING_INTERVAL } else { LISTENING_INTERVAL };
         network.wait_reason.set(reason);
         tokio::time::sleep(pause).await;
+
+        // No answer updates the plan's list, so it would keep this member waiting for a voter that was removed since.
+        evidence.answers.remove(SOURCE_OF_PLAN);
     }
 }
 
