@@ -209,11 +209,7 @@ impl Kv {
         let request: TxnRequest = decode(message.clone())?;
         let mut written = Vec::new();
         collect_writes(&request, true, &mut written, TXN_LEVELS_MAX)?;
-        // Decoded operations and their keys take many times the size of the request, which is all that the connection
-        // counts. So neither is kept while the cluster works.
-        if written.len() > CACHE_INVALIDATED_KEYS_MAX {
-            written = vec![Keys::ALL];
-        }
+        let written = all_if_many(written);
         if self.namespace.is_empty() {
             drop(request);
             return self.write(&written, connection.forward(path, message)).await;
@@ -314,6 +310,12 @@ impl Drop for Invalidation<'_> {
     fn drop(&mut self) {
         self.run();
     }
+}
+
+/// Replaces a long list of keys by the range of all keys. The list would be kept while the cluster works, and takes
+/// many times the size of its request, which is all that the connection counts.
+fn all_if_many(written: Vec<Keys>) -> Vec<Keys> {
+    if written.len() > CACHE_INVALIDATED_KEYS_MAX { vec![Keys::ALL] } else { written }
 }
 
 /// The keys that a transaction may write, and `with_compared` those that it compares. etcd's proxy drops compared keys
@@ -441,7 +443,7 @@ mod tests {
             let read = RangeRequest { key: "a".into(), ..RangeRequest::default() };
             cache.add(CacheKey::new(None, &read), &read, b"reply", cache.asked(Instant::now()));
             let cache = Mutex::new(cache);
-            drop(Invalidation { cache: &cache, written: &vec![Keys::new(b"b", b""); keys] });
+            drop(Invalidation { cache: &cache, written: &all_if_many(vec![Keys::new(b"b", b""); keys]) });
             assert_eq!(cache.lock().count(), left);
         }
     }
