@@ -232,11 +232,14 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     }
 
     // Decide whether the member may start on this disk. If so, open or create its database and log.
+    let advertised = config.advertised_client_urls(&urls.clients);
+    let client_urls = if advertised.is_empty() { &urls.clients } else { &advertised };
     let network = Network {
         dialer: &dialer,
         peer_ports: &peers,
         opened: ports_opened,
         wait_reason: startup_listener.wait_reason(),
+        client_urls: client_urls.iter().map(Url::to_string).collect(),
     };
     let opened = open(config, &network, &tasks)?;
     // Lock memory after the database is open, so that a limit too low for the database is reported here.

@@ -261,7 +261,10 @@ fn begin(local: &Local, survey: &Survey) -> Result<Step, Obstacle> {
     }
 
     let replaced = match &local.remains {
-        Remains::Nothing if !survey.has_run(cluster.cluster_id, listed.id) => return join_as(cluster, listed, survey),
+        // A voter is replaced even if nobody knows that it has run, because it may have acknowledged writes.
+        Remains::Nothing if listed.is_learner && !survey.has_run(cluster.cluster_id, listed.id) => {
+            return join_as(cluster, listed, survey);
+        }
         Remains::Nothing => listed.id,
         Remains::Files(origin) => {
             let replaced = replaced_id(origin, cluster, listed)?;

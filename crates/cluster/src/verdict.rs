@@ -27,6 +27,7 @@ pub use evidence::{
     Answer, Archived, Caller, Data, Disk, Evidence, Exposure, Flags, Founding, Intent, PeerPort, Running,
 };
 pub use explanation::REMOVED;
+pub use witnesses::Publication;
 use witnesses::{missing_witnesses, wait_for_silent_founders, wait_for_witnesses};
 
 /// How long a starting member waits for other members to connect to its peer port. Members retry a refused connection
@@ -72,6 +73,8 @@ pub enum Pending {
     /// These voters are silent, or are not known to have caught up. This member may have run before, and acknowledged
     /// writes that too few of the others have. The caller must take a [survey](Evidence::record_survey) of all voters.
     Witnesses(Vec<Member>),
+    /// The caller must propose this publication, and set [`Evidence::published_as`].
+    Publication(Publication),
     /// No member of the cluster answers.
     Cluster,
     /// Members of another cluster answer at so many of this cluster's addresses that the remaining voters are no
@@ -226,21 +229,7 @@ fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Ve
     let entries = entries(evidence, is_own);
 
     if let Some((cluster, member)) = entries.clone().find(|(_, member)| !has_run(evidence, member.id)) {
-        let is_late_founder = (cluster.cluster_id, member.id) == founding.ids();
-        let awaited = missing_witnesses(evidence, founding, cluster, member);
-        return Some(if founding.waits_for_all && !awaited.is_empty() {
-            Verdict::Wait(Pending::Founders(awaited))
-        } else if let Some(wait) = wait_for_witnesses(evidence, cluster, member) {
-            wait
-        } else if is_late_founder && !flags.repairs_itself {
-            Verdict::Found
-        } else if is_late_founder || founding.waits_for_all || repair::promotes_itself(member.id) {
-            // A founder that bootstraps looks like one of a new cluster until it gets the data, and could found the
-            // cluster again with a member that loses its disk meanwhile. A founder that joins cannot.
-            Verdict::Join { member_id: member.id, cluster: cluster.clone() }
-        } else {
-            Verdict::StayOut(Objection::ExpectedToJoin { member: member.clone(), cluster_id: cluster.cluster_id })
-        });
+        return Some(enter_running_cluster(evidence, founding, cluster, member));
     }
     if let Some((cluster, member)) = entries.max_by_key(|(_, member)| member.has_started()) {
         return Some(lost_everything(cluster, member));
@@ -250,6 +239,30 @@ fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Ve
     clusters
         .any(|(_, cluster)| cluster.cluster_id == founding.cluster_id && cluster.has_served())
         .then_some(Verdict::Add)
+}
+
+/// The verdict for a member that would found a cluster, if the running `cluster` lists it as `member`, which has never
+/// run.
+fn enter_running_cluster(evidence: &Evidence, founding: &Founding, cluster: &PeerMembers, member: &Member) -> Verdict {
+    let awaited = missing_witnesses(evidence, founding, cluster, member);
+    if founding.waits_for_all && !awaited.is_empty() {
+        return Verdict::Wait(Pending::Founders(awaited));
+    }
+
+    // A late founder that bootstraps looks like one of a new cluster until it gets the data, and could found the
+    // cluster again with a member that loses its disk meanwhile. So with `--auto-repair`, it joins instead.
+    let is_late_founder = (cluster.cluster_id, member.id) == founding.ids();
+    if is_late_founder && !evidence.flags.repairs_itself {
+        return Verdict::Found;
+    }
+
+    let has_begun_to_join = repair::promotes_itself(member.id) || evidence.published_as == Some(member.id);
+    match join(evidence, cluster, member) {
+        verdict if is_late_founder || founding.waits_for_all || has_begun_to_join => verdict,
+        // Further answers may show that the member has run, and needs a repair instead of other flags.
+        wait @ Verdict::Wait(Pending::Witnesses(_)) => wait,
+        _ => Verdict::StayOut(Objection::ExpectedToJoin { member: member.clone(), cluster_id: cluster.cluster_id }),
+    }
 }
 
 /// The verdict for a member that `cluster` lists as never having run.
@@ -460,7 +473,12 @@ fn entries(
 
 /// Whether any peer knows that the member has run. A peer that lags behind may not know it yet.
 fn has_run(evidence: &Evidence, id: MemberId) -> bool {
-    evidence.clusters().any(|(_, cluster)| cluster.has_run(id))
+    let mut clusters = evidence.clusters().map(|(_, cluster)| cluster);
+    if evidence.published_as == Some(id) {
+        clusters.any(|cluster| cluster.log_holders.contains(&id))
+    } else {
+        clusters.any(|cluster| cluster.has_run(id))
+    }
 }
 
 fn lost_everything(cluster: &PeerMembers, member: &Member) -> Verdict {

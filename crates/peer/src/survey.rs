@@ -7,9 +7,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, StatusCode};
+use kvorum_api::raftpb;
 use kvorum_base::urls::Url;
 use kvorum_cluster::repair::Proposal;
 use kvorum_cluster::survey::{Standing, Survey, Witness};
+use kvorum_store::Member;
 use prost::Message as _;
 
 use crate::answers::STANDING;
@@ -57,13 +59,22 @@ pub enum NotTaken {
 
 /// Hands a membership change to its recipient's raft. Success does not mean that the change will be committed.
 pub async fn propose(dialer: &Dialer, proposal: &Proposal) -> Result<(), NotTaken> {
-    let message = proposal.to_message();
+    post(dialer, proposal.cluster_id, &proposal.recipient, &proposal.to_message()).await
+}
+
+/// Hands a raft message to `recipient`, a member of the cluster with this id.
+pub async fn post(
+    dialer: &Dialer,
+    cluster_id: u64,
+    recipient: &Member,
+    message: &raftpb::Message,
+) -> Result<(), NotTaken> {
     let mut last = Unanswered::Unreachable("no URLs".to_owned());
-    for url in proposal.recipient.peer_urls.iter().filter_map(|url| Url::parse(url).ok()) {
+    for url in recipient.peer_urls.iter().filter_map(|url| Url::parse(url).ok()) {
         let body = message.encode_to_vec().into();
         let mut request = PeerRequest { method: Method::POST, body, ..PeerRequest::get("/raft") };
         request.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/protobuf"));
-        identity::add_sender(&mut request.headers, proposal.cluster_id, message.sender());
+        identity::add_sender(&mut request.headers, cluster_id, message.sender());
 
         last = match send_request(dialer, &url, request, ANSWER_TIME_MAX).await {
             Ok(answer) if answer.status.is_success() => return Ok(()),

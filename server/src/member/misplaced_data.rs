@@ -45,8 +45,6 @@ pub struct Inquiry {
     /// The pending request to the archive, if the cluster was founded before the archive had said whether it holds
     /// data.
     pub archive: Option<ArchiveLookup>,
-    /// The member joins on an empty disk, and a linearizable read has just succeeded without it.
-    pub has_seen_quorum: bool,
 }
 
 pub struct MisplacedDataCheck {
@@ -63,7 +61,7 @@ pub struct MisplacedDataCheck {
 impl MisplacedDataCheck {
     /// `is_first_run` says that this is the first run on these data: the member is new, or was just restored.
     pub fn new(core: &Arc<Core>, bridge: &Arc<PeerBridge>, inquiry: Inquiry, is_first_run: bool) -> Self {
-        let Inquiry { flags, calls_queued_since, listened, archive, .. } = inquiry;
+        let Inquiry { flags, calls_queued_since, listened, archive } = inquiry;
         Self {
             core: Arc::clone(core),
             bridge: Arc::clone(bridge),

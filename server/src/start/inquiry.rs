@@ -15,7 +15,9 @@ use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, BootstrapError, BootstrapPlan, InitialCluster};
-use kvorum_cluster::verdict::{self, Answer, Archived, Disk, Evidence, Founding, Intent, Pending, Verdict};
+use kvorum_cluster::verdict::{
+    self, Answer, Archived, Disk, Evidence, Founding, Intent, Pending, Publication, Verdict,
+};
 use kvorum_config::{ClusterState, Config};
 use kvorum_net::listener::Listener;
 use kvorum_net::tls::IncomingTls;
@@ -63,6 +65,8 @@ pub struct Network<'a> {
     /// When the peer ports were bound. Connections have queued in the kernel since then.
     pub opened: Instant,
     pub wait_reason: &'a WaitReason,
+    /// The URLs at which clients will reach this member.
+    pub client_urls: Vec<String>,
 }
 
 /// Decides whether a member whose disk is not empty may start. The error explains a refusal to the operator.
@@ -151,15 +155,12 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
              cluster, which stops if the archive turns out to have data"
         );
     }
-
-    let has_seen_quorum =
-        matches!(plan, BootstrapPlan::Join { cluster_id, .. } if evidence.survey.current_list(cluster_id).is_some());
-    Ok((plan, Inquiry { has_seen_quorum, ..inquiry(evidence, network, archive) }))
+    Ok((plan, inquiry(evidence, network, archive)))
 }
 
 /// What the checks of the running member take over from a start that has replaced the member.
 pub fn after_repair(config: &Config, network: &Network<'_>) -> Inquiry {
-    Inquiry { has_seen_quorum: true, ..inquiry(Evidence::of_files(config.verdict_flags(), Disk::Empty), network, None) }
+    inquiry(Evidence::of_files(config.verdict_flags(), Disk::Empty), network, None)
 }
 
 /// The newest timeline with keys in the archive, for `kvorum --check`. `None` also if the archive is not a folder,
@@ -273,6 +274,11 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
         let waits_for_place = matches!(&evidence.flags.intent, Intent::Found(founding) if founding.waits_for_all);
         let reason = match verdict {
             Verdict::Wait(Pending::Callers) => None,
+            Verdict::Wait(Pending::Publication(ref publication)) => {
+                let is_repeated = evidence.published_as.replace(publication.own.id).is_some();
+                publish(publication, network).await;
+                is_repeated.then(|| verdict.explain(evidence))
+            }
             Verdict::Wait(_) => Some(verdict.explain(evidence)),
             // With `--wait-for-founders`, wait until `kvorumctl member start` has replaced or added this member.
             Verdict::Replace(_) if waits_for_place && !evidence.flags.repairs_itself => Some(verdict.explain(evidence)),
@@ -283,17 +289,24 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
             }
         };
 
-        // Waiting whether other members connect is a normal part of a start, so only other waits are reported to the
-        // operator.
+        // Waiting for callers, or for a first publication, is a normal part of a start. Only other waits are reported.
         if let Some(reason) = &reason {
             lines.report(|_| tracing::warn!(for_why = false, reason, "this member waits, and serves nothing"));
         }
-        let pause = if reason.is_some() { WAITING_INTERVAL } else { LISTENING_INTERVAL };
+        let pause = if verdict == Verdict::Wait(Pending::Callers) { LISTENING_INTERVAL } else { WAITING_INTERVAL };
         network.wait_reason.set(reason);
         tokio::time::sleep(pause).await;
 
         // No answer updates the plan's list, so it would keep this member waiting for a voter that was removed since.
         evidence.answers.remove(SOURCE_OF_PLAN);
+    }
+}
+
+/// Proposes this member's client URLs. The next survey shows whether they have reached the member list.
+async fn publish(publication: &Publication, network: &Network<'_>) {
+    let message = publication.to_message(network.client_urls.clone());
+    if let Err(error) = survey::post(network.dialer, publication.cluster_id, &publication.recipient, &message).await {
+        tracing::debug!(%error, "failed to publish this member's client URLs");
     }
 }
 
@@ -316,6 +329,5 @@ fn inquiry(evidence: Evidence, network: &Network<'_>, archive: Option<ArchiveLoo
         calls_queued_since: is_plain.then_some(network.opened),
         listened: evidence.peer_port.listened,
         archive,
-        has_seen_quorum: false,
     }
 }

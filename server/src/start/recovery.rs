@@ -147,9 +147,6 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
     };
     consensus.resume_after_rollback(resumption.as_ref().map(Resumption::floor).unwrap_or_default());
     consensus.compare_logs_before_voting(voters_at_join);
-    if inquiry.has_seen_quorum {
-        consensus.await_heartbeat_before_voting();
-    }
     let history = resume_history(config, &file_system, is_restart, &mut consensus, &reader)?;
 
     // Give each stored lease a timer, and collect the settings of the replica.

@@ -74,17 +74,28 @@ fn the_files_move_only_after_the_removal_and_the_member_joins_under_its_new_id()
 }
 
 #[test]
-fn an_unpublished_voter_keeps_its_id_only_if_no_write_can_depend_on_it() {
+fn an_empty_member_keeps_its_id_only_if_it_is_a_learner_that_has_never_run() {
     let local = Local { remains: Remains::Nothing, ..local() };
-    let mut survey = survey_of(&[Member { client_urls: Vec::new(), ..member(1) }, member(2), member(3)]);
+    let listed =
+        |is_learner| survey_of(&[Member { client_urls: Vec::new(), is_learner, ..member(1) }, member(2), member(3)]);
+    assert_eq!(begun(&local, &listed(false)).pending.expect("a replacement").old_id, OWN);
+
+    let mut survey = listed(true);
     assert!(matches!(next_step(&local, &survey), Step::Join { member_id: OWN, .. }));
-
-    let mut lagging = survey.clone();
-    lagging.0.last_entry().expect("it answers").get_mut().is_current = false;
-    assert_eq!(next_step(&local, &lagging), Step::Wait(Obstacle::LaggingVoter(member(3))));
-
     survey.0.last_entry().expect("it answers").get_mut().cluster.log_holders.insert(OWN);
     assert_eq!(begun(&local, &survey).pending.expect("a replacement").old_id, OWN);
+}
+
+#[test]
+fn a_voter_that_an_operator_has_added_during_the_repair_waits_for_a_lagging_one() {
+    let note = Some(begun(&local(), &three()).at(Stage::Joining));
+    let local = Local { remains: Remains::Nothing, note, ..local() };
+    let mut survey =
+        survey_of(&[Member { id: MemberId(9), client_urls: Vec::new(), ..member(1) }, member(2), member(3)]);
+    assert!(matches!(next_step(&local, &survey), Step::Join { member_id: MemberId(9), .. }));
+
+    survey.0.last_entry().expect("it answers").get_mut().is_current = false;
+    assert_eq!(next_step(&local, &survey), Step::Wait(Obstacle::LaggingVoter(member(3))));
 }
 
 #[test]

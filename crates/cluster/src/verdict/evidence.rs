@@ -21,6 +21,9 @@ pub struct Evidence {
     pub answers: BTreeMap<String, Answer>,
     /// Which members have completed a linearizable read; see [`Self::record_survey`].
     pub survey: Survey,
+    /// The id for which this start has proposed a [publication](super::Publication). The client URLs of that id are
+    /// then no sign of an earlier run.
+    pub published_as: Option<MemberId>,
     pub peer_port: PeerPort,
     /// What the backup archive holds. `None` if the archive is empty, does not answer, or was not asked.
     pub archived: Option<Archived>,
@@ -36,6 +39,7 @@ impl Evidence {
             disk,
             answers: BTreeMap::new(),
             survey: Survey::default(),
+            published_as: None,
             peer_port: PeerPort::default(),
             archived: None,
             running: None,

@@ -54,6 +54,11 @@ impl Subject<'_> {
                 self.data_dir,
                 awaited.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
             ),
+            Pending::Publication(publication) => format!(
+                "data directory {} is empty. Before this member starts with it, the cluster must record its client \
+                 URLs, which it has sent to {}. Check that the cluster takes writes",
+                self.data_dir, publication.recipient
+            ),
             Pending::Cluster => {
                 format!("data directory {} is empty, and no member of the cluster answers", self.data_dir)
             }

@@ -199,10 +199,29 @@ fn with_auto_repair_a_voter_waits_until_a_majority_has_all_writes_without_it() {
     let waits_for = |numbers: &[u64]| Verdict::Wait(Pending::Witnesses(numbers.iter().copied().map(started).collect()));
     assert_eq!(decided(3, &[]), waits_for(&[2, 3]));
     assert_eq!(decided(3, &[2]), waits_for(&[3]));
-    assert!(matches!(decided(3, &[2, 3]), Verdict::Join { .. }));
+    assert!(matches!(decided(3, &[2, 3]), Verdict::Wait(Pending::Publication(_))));
     assert_eq!(decided(5, &[2, 3]), waits_for(&[4, 5]));
-    assert!(matches!(decided(5, &[2, 3, 5]), Verdict::Join { .. }));
+    assert!(matches!(decided(5, &[2, 3, 5]), Verdict::Wait(Pending::Publication(_))));
     assert!(matches!(decided(2, &[]), Verdict::Join { .. }), "the other voter has every write, and no quorum");
+}
+
+#[test]
+fn with_auto_repair_a_voter_joins_once_its_own_publication_is_committed() {
+    let decided = |published_as, log_holders: &[MemberId]| {
+        let log_holders = log_holders.iter().copied().collect();
+        let published = Answer::Cluster(PeerMembers { log_holders, ..cluster(OWN, &[1, 2, 3].map(started)) });
+        after_reads(Evidence { published_as, ..founding(3, false, &[published, Answer::Silent]) }, &[])
+    };
+    assert!(matches!(decided(Some(MemberId(1)), &[]), Verdict::Join { .. }));
+    assert_eq!(decided(None, &[]), lost(OWN, started(1)));
+    assert_eq!(decided(Some(MemberId(1)), &[MemberId(1)]), lost(OWN, started(1)));
+}
+
+#[test]
+fn a_voter_that_needs_other_flags_publishes_nothing() {
+    let added = list(OWN, &[Member { is_learner: false, ..replacement() }, started(2), started(3)]);
+    let verdict = after_reads(founding(3, false, &[added.clone(), added]), &[2, 3]);
+    assert!(matches!(verdict, Verdict::StayOut(Objection::ExpectedToJoin { .. })), "{verdict:?}");
 }
 
 #[test]

@@ -2,13 +2,49 @@
 //!
 //! The lists can be wrong. Suppose that A and the new voter C store a write while B lags, and that C loses its disk
 //! before it has published its client URLs. If C started again under its id and A crashed, B and C would elect a leader
-//! without the write. So C does not rely on having never run: it waits until A and B have all committed entries.
+//! without the write.
+//!
+//! So C publishes its client URLs first, and starts only when A and B have stored that entry. Whatever C may have
+//! acknowledged before precedes the entry in the log, and no longer needs C. A read would not do: the leader may commit
+//! an entry later, with an acknowledgement from the lost disk.
 
+use kvorum_api::etcdserverpb::{InternalRaftRequest, RequestHeader};
+use kvorum_api::membershippb::{Attributes, ClusterMemberAttrSetRequest};
+use kvorum_api::raftpb;
 use kvorum_store::Member;
+use prost::Message as _;
 
 use super::{Answer, Evidence, Founding, Pending, Verdict, entries};
 use crate::PeerMembers;
 use crate::reconfiguration::majority;
+
+/// The proposal that records the client URLs of a voter before it starts, to be sent to another voter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Publication {
+    pub cluster_id: u64,
+    pub recipient: Member,
+    /// This member's entry in the list. Its name stays as it is: an added member has none until its keys are confirmed.
+    pub own: Member,
+}
+
+impl Publication {
+    pub fn to_message(&self, client_urls: Vec<String>) -> raftpb::Message {
+        let member_attributes = Some(Attributes { name: self.own.name.clone(), client_urls });
+        let request = InternalRaftRequest {
+            // Nobody waits for the result, so the request needs no id. But etcd requires a header.
+            header: Some(RequestHeader::default()),
+            cluster_member_attr_set: Some(ClusterMemberAttrSetRequest { member_id: self.own.id.0, member_attributes }),
+            ..InternalRaftRequest::default()
+        };
+        raftpb::Message {
+            r#type: Some(raftpb::MessageType::MsgProp.into()),
+            from: Some(self.own.id.0),
+            to: Some(self.recipient.id.0),
+            entries: vec![raftpb::Entry { data: Some(request.encode_to_vec().into()), ..raftpb::Entry::default() }],
+            ..raftpb::Message::default()
+        }
+    }
+}
 
 /// Makes a member with `--auto-repair` wait until no committed entry can depend on an earlier run as `member`. Without
 /// the flag the member starts, as in etcd, because the cluster may have no quorum without it.
@@ -17,14 +53,38 @@ pub(super) fn wait_for_witnesses(evidence: &Evidence, cluster: &PeerMembers, mem
         return None;
     }
 
-    let wait_for = |awaited: Vec<Member>| (!awaited.is_empty()).then_some(Verdict::Wait(Pending::Witnesses(awaited)));
+    // No peer knows of an earlier run, so client URLs in a list come from this start, and were committed without it.
+    let mut lists = entries(evidence, |other, listed| (other.cluster_id, listed.id) == (cluster.cluster_id, member.id));
+    if lists.clone().any(|(_, listed)| listed.has_started()) {
+        return None;
+    }
     if let Some(current) = evidence.survey.current_list(cluster.cluster_id) {
-        return wait_for(evidence.survey.lagging_voters(current, current.member(member.id).unwrap_or(member)));
+        return wait_beside_quorum(evidence, current, current.member(member.id).unwrap_or(member));
     }
 
     // Any of the lists may be the newest, so the voters of each one count.
-    let mut lists = entries(evidence, |other, listed| (other.cluster_id, listed.id) == (cluster.cluster_id, member.id));
     lists.find_map(|(cluster, member)| wait_for(awaited_without_quorum(evidence, cluster, member)))
+}
+
+fn wait_for(voters: Vec<Member>) -> Option<Verdict> {
+    (!voters.is_empty()).then_some(Verdict::Wait(Pending::Witnesses(voters)))
+}
+
+/// What `own`, an entry of the current list `cluster`, waits for.
+fn wait_beside_quorum(evidence: &Evidence, cluster: &PeerMembers, own: &Member) -> Option<Verdict> {
+    // A learner's acknowledgements have never counted.
+    if own.is_learner {
+        return None;
+    }
+
+    // A start that ends after the publication costs the member its id, so publish only if that is likely to succeed.
+    let survey = &evidence.survey;
+    let recipient = cluster.voters().find(|voter| survey.current_witness(cluster.cluster_id, voter.id).is_some());
+    wait_for(survey.lagging_voters(cluster, own)).or_else(|| {
+        let publication =
+            Publication { cluster_id: cluster.cluster_id, recipient: recipient?.clone(), own: own.clone() };
+        Some(Verdict::Wait(Pending::Publication(publication)))
+    })
 }
 
 /// The voters of `cluster` for which `member` waits while no linearizable read has succeeded.

@@ -56,8 +56,6 @@ pub(super) struct LogComparison {
     pre_vote: bool,
     /// The voters that a peer has listed for this member when it joined.
     voters_at_join: Vec<MemberId>,
-    /// See [`Consensus::await_heartbeat_before_voting`].
-    awaits_heartbeat: bool,
     lost_votes: LostVotes,
     /// The last term in which this member had all entries that the leader remembered it to have stored.
     matched_in: Term,
@@ -108,27 +106,11 @@ impl Consensus {
         self.log_comparison = Some(LogComparison { pre_vote, voters_at_join, lost_votes, ..Default::default() });
     }
 
-    /// Keeps this member from voting until it has accepted a heartbeat or an entry. For a member that joins on an empty
-    /// disk, and has just seen a quorum work without it. Must follow [`Self::compare_logs_before_voting`].
-    ///
-    /// The leader may still count what this member acknowledged before it lost its disk, and commit those entries
-    /// later. If the leader runs etcd, only the commit index in its heartbeat reveals that.
-    pub fn await_heartbeat_before_voting(&mut self) {
-        if let Some(comparison) = &mut self.log_comparison {
-            comparison.awaits_heartbeat = true;
-        }
-    }
-
     /// Passes raft the message, unless it must wait for the comparison.
     pub(super) fn step_after_log_comparison(&mut self, message: Message, sender: Option<SenderState>) {
         self.follow_leader_in_log_comparison();
-        let is_empty = self.last_index() == LogIndex(0);
-        let Some(comparison) = &mut self.log_comparison else { return self.step_checked(message) };
-
-        comparison.awaits_heartbeat &= is_empty && message.msg_type != MessageType::MsgHeartbeat;
-        let asks_for_vote = matches!(message.msg_type, MessageType::MsgRequestPreVote | MessageType::MsgRequestVote);
-        if asks_for_vote && comparison.awaits_heartbeat {
-            return;
+        if self.log_comparison.is_none() {
+            return self.step_checked(message);
         }
 
         self.record_term_of_sender(&message, sender.as_ref());

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_api::MemberId;
+use kvorum_api::{MemberId, raftpb};
 use kvorum_base::random::{Random, mix};
 use kvorum_cluster::reconfiguration::remove_change;
 use kvorum_cluster::repair::{self, Local, Origin, Proposal, Remains, Room, Stage, Step};
@@ -182,8 +182,14 @@ impl World {
 
     fn post_proposal(&mut self, from: usize, proposal: &Proposal) {
         let to = self.machine_of(proposal.recipient.id).expect("it has answered");
-        let envelope = Envelope { message: proposal.to_message(), sent: self.stamp(), dialect: Dialect::Kvorum };
         self.trace("repair proposes", to, proposal.change.node_id());
+        self.post_message(from, proposal.to_message());
+    }
+
+    /// Sends a raft message from a machine on which no raft runs, to a member that has answered its survey.
+    pub(super) fn post_message(&mut self, from: usize, message: raftpb::Message) {
+        let to = self.machine_of(message.recipient()).expect("it has answered");
+        let envelope = Envelope { message, sent: self.stamp(), dialect: Dialect::Kvorum };
         self.post(from, to, envelope, 1, ROUND_MILLISECONDS);
     }
 

@@ -1,5 +1,5 @@
-//! A voter loses its disk before the cluster has recorded that it has run. Under a leader that runs etcd, that record is
-//! only the publication of the voter's client URLs, and the voter acknowledges writes before it.
+//! A voter loses its disk before the cluster has recorded that it has run. Under a leader that runs etcd, only the
+//! voter's client URLs record that, and a founder acknowledges writes before it has published them.
 //!
 //! The run hides all traces of one voter from the answers that this voter gets. It checks when [`verdict::decide`] lets
 //! the voter take its id again.
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use kvorum_api::{LogIndex, MemberId};
 use kvorum_cluster::survey::Survey;
-use kvorum_cluster::verdict::{self, Disk, Evidence, Flags, Intent, Verdict};
+use kvorum_cluster::verdict::{self, Disk, Evidence, Flags, Intent, Pending, Verdict};
 use kvorum_history::Violation;
 
 use super::World;
@@ -18,6 +18,9 @@ use crate::options::one_of;
 
 /// For how long clients write while some voters are cut off from the leader, before the disk is lost.
 const LAG_MILLISECONDS: u64 = 600;
+
+/// Tells the publication after the loss of the disk from the hidden one before it.
+const NEW_CLIENT_URL: &str = "http://emptied:2379";
 
 impl World {
     pub(super) fn run_with_unpublished_voter(&mut self) -> Result<(), Violation> {
@@ -64,11 +67,18 @@ impl World {
             }
 
             evidence.record_survey(survey);
-            if matches!(verdict::decide(&evidence), Verdict::Join { .. }) {
-                self.count("empty voter joins");
-                return Ok(());
+            match verdict::decide(&evidence) {
+                Verdict::Wait(Pending::Publication(_)) if self.has(Bug::LaggingWitnessBelieved) => return Ok(()),
+                Verdict::Wait(Pending::Publication(publication)) => {
+                    evidence.published_as = Some(id);
+                    self.post_message(emptied, publication.to_message(vec![NEW_CLIENT_URL.to_owned()]));
+                }
+                Verdict::Join { .. } => {
+                    self.count("empty voter joins");
+                    return Ok(());
+                }
+                _ => self.count("empty voter waits"),
             }
-            self.count("empty voter waits");
             self.run_for(ROUND_MILLISECONDS)?;
         }
         Err(Violation::new("sound members serve", format!("member {id:x} never joins")))
@@ -90,6 +100,8 @@ impl World {
 fn hide_run_of(id: MemberId, survey: &mut Survey) {
     for cluster in survey.0.values_mut().map(|witness| &mut witness.cluster) {
         cluster.log_holders.remove(&id);
-        cluster.members.iter_mut().filter(|member| member.id == id).for_each(|member| member.client_urls.clear());
+        for member in cluster.members.iter_mut().filter(|member| member.id == id) {
+            member.client_urls.retain(|url| url == NEW_CLIENT_URL);
+        }
     }
 }

@@ -509,24 +509,6 @@ fn a_member_helps_to_elect_nobody_while_a_forgotten_voter_reports_its_loss() {
 }
 
 #[test]
-fn a_member_that_joins_a_working_quorum_votes_only_after_a_heartbeat() {
-    let ticks_until_vote = |heartbeat: Option<raftpb::Message>| {
-        let mut cluster = Cluster::new();
-        cluster.join(2, &[1, 2, 3], 1);
-        let mut member = cluster.members.remove(1);
-        member.await_heartbeat_before_voting();
-        if let Some(heartbeat) = heartbeat {
-            member.handle_message(heartbeat).expect("a valid message");
-            settle(&mut member);
-            member.take_messages();
-        }
-        ticks_until_help(member, &[pre_vote(1, 9, etcd()), pre_vote(3, 9, etcd())])
-    };
-    assert_eq!(ticks_until_vote(None), None);
-    assert!(ticks_until_vote(Some(heartbeat(etcd()))).is_some());
-}
-
-#[test]
 fn a_joining_member_votes_at_once_for_the_only_other_voter() {
     for history in [kvorum(&[1, 2], 9), etcd()] {
         let mut cluster = Cluster::new();
