@@ -225,11 +225,14 @@ impl Consensus {
 
     /// The members that are known to have acknowledged log entries. A leader knows that before it counts a member's
     /// acknowledgement, and tells the followers with its next heartbeats.
+    ///
+    /// This member counts as soon as it has heard a leader, so that an empty result means that it knows of no election.
     pub fn log_holders(&self) -> BTreeSet<MemberId> {
         let recorded = self.history.confirmed.iter().chain(&self.history.hearsay).map(|(id, index)| (*id, *index));
         let matched = self.progress().into_iter().map(|peer| (peer.member_id, peer.matched));
         let others = recorded.chain(matched).filter(|(_, index)| *index > NO_ENTRY_STORED).map(|(id, _)| id);
-        others.chain(self.has_entries().then(|| self.id())).collect()
+        let has_had_leader = self.has_entries() || self.history.followed > BOOTSTRAP_TERM;
+        others.chain(has_had_leader.then(|| self.id())).collect()
     }
 
     /// The history to save for [`Self::resume_history`] at the next start. Saving it late, or losing it, is safe for
