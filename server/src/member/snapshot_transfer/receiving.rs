@@ -8,14 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use kvorum_api::raftpb;
+use kvorum_api::{LogIndex, Term, raftpb};
 use kvorum_base::ids::to_hex;
 use kvorum_disk::IncomingDatabase;
 use kvorum_disk::lmdb::{ImportStep, RecordStream, Records, record_bytes};
+use kvorum_node::conf_state;
+use kvorum_node::restart::read_position;
 use kvorum_peer::limits::PEER_SNAPSHOT_PIECE_BYTES;
 use kvorum_peer::{DatabaseFormat, IncomingSnapshot};
 use kvorum_replica::ApplyBudget;
-use kvorum_store::{Received, StoredRevisions};
+use kvorum_store::{Received, Restored, StoredRevisions};
 use kvorum_telemetry::progress::TaskKind;
 
 use super::{Prepared, Snapshots, index_of};
@@ -74,7 +76,7 @@ impl Snapshots {
         // the reply to an earlier snapshot, and tells a deposed leader of the newer term.
         let mut needed = None;
         core.with_raft(|raft, _, output| needed = raft.offer_database(message, output));
-        let Some(message) = needed else {
+        let Some(mut message) = needed else {
             tracing::info!(
                 snapshot_index = index.0,
                 "ignored a database snapshot: this member has its data already, or a newer leader"
@@ -83,8 +85,10 @@ impl Snapshots {
         };
 
         let prepared = prepare(&message)?;
-        let held = prepared.received.applied().index;
-        anyhow::ensure!(held == index, "it was announced with entries up to {index}, but holds those up to {held}");
+        if prepared.received.applied().index != index {
+            let metadata = metadata_of_newer_database(index, &read_position(&*prepared.generation.received())?)?;
+            message.snapshot.get_or_insert_default().metadata = Some(metadata);
+        }
 
         // Mark the database before raft can install it, so that a start after a crash knows where it came from.
         prepared.generation.mark_received()?;
@@ -138,6 +142,19 @@ impl Snapshots {
     }
 }
 
+/// Describes a database that has entries after the `announced` one. Refuses a database that lacks entries.
+///
+/// After a crash, etcd's database can be ahead of the commit index in its log, and etcd announces that index. It may be
+/// unable to commit anything until this member has accepted the database.
+fn metadata_of_newer_database(announced: LogIndex, held: &Restored) -> anyhow::Result<raftpb::SnapshotMetadata> {
+    let (index, term) = (held.consistent_index, held.consistent_term);
+    let Some(json) = held.conf_state.as_deref().filter(|_| index > announced && term > Term(0)) else {
+        anyhow::bail!("it was announced with entries up to {announced}, but holds those up to {index}");
+    };
+    let conf_state = conf_state::of_database(json, &held.membership)?;
+    Ok(raftpb::SnapshotMetadata { conf_state: Some(conf_state), index: Some(index.0), term: Some(term.0) })
+}
+
 /// Clears `Snapshots::receiving` when it is dropped, so that the next database can be imported.
 struct Receiving<'s>(&'s Snapshots);
 
@@ -157,4 +174,25 @@ fn record_saved(core: &Core, message: &raftpb::Message, bytes: u64, began: Insta
         incoming_snapshot_size_bytes = bytes,
         "received and saved database snapshot"
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_may_be_newer_than_announced_but_not_older() {
+        let held = Restored {
+            consistent_index: LogIndex(10),
+            consistent_term: Term(3),
+            conf_state: Some(br#"{"voters":[1,2]}"#.to_vec()),
+            ..Restored::default()
+        };
+        let metadata = metadata_of_newer_database(LogIndex(9), &held).expect("it has all announced entries");
+        assert_eq!((metadata.index(), metadata.term()), (10, 3));
+        assert_eq!(metadata.conf_state.expect("a configuration").voters, [1, 2]);
+
+        assert!(metadata_of_newer_database(LogIndex(11), &held).is_err());
+        assert!(metadata_of_newer_database(LogIndex(9), &Restored { consistent_term: Term(0), ..held }).is_err());
+    }
 }
