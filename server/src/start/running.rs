@@ -204,11 +204,11 @@ impl Running {
         &self.core
     }
 
-    /// Whether the member has found damage in its database.
+    /// Whether the member has found damage in its database, or has missed a record there that no scrub has looked for.
     #[doc(hidden)]
     pub fn has_found_damage(&self) -> bool {
         self.core.lifecycle.damage().is_some()
-            || self.core.files.database().is_some_and(|database| database.damage().is_some())
+            || self.core.files.database().is_some_and(|database| database.damage().is_some() || database.wants_scrub())
     }
 
     /// Waits until the member serves clients. Returns an error if the member stops first.
