@@ -72,4 +72,4 @@ pub mod shared_job;
 pub mod snapshot_transfer;
 pub mod task_waits;
 pub mod unreachable;
-mod values;
+pub(crate) mod values;

@@ -84,6 +84,7 @@ use crate::member::repair::RepairFiles;
 use crate::member::replay_check;
 use crate::member::required_auth::RequiredAuth;
 use crate::member::snapshot_transfer::Snapshots;
+use crate::member::values;
 use crate::start::client_port::{PendingClientPort, worker_count, worker_options};
 use crate::start::inquiry::Network;
 use crate::start::ports::Ports;
@@ -324,6 +325,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     running.start_history(opened.history)?;
     running.start_compactions(config, &opened.backend)?;
     running.start_archive()?;
+    values::load_in_background(&core.reader, &core.lifecycle);
 
     // Hand the ports, with the connections that have waited, to the connection threads. These serve the metrics ports
     // at once, and the client ports after `start_serving`.

@@ -21,7 +21,6 @@ use crate::member::commits::{FinishedCommit, commit_applied};
 use crate::member::core::Core;
 use crate::member::core::commit_schedule::PROMPT_INTERVAL;
 use crate::member::fatal::Fatal;
-use crate::member::values;
 
 /// The state of the thread that commits applied entries to the backend, and records snapshots in the log.
 pub struct BackendThread {
@@ -51,7 +50,6 @@ pub struct SnapshotPolicy {
 
 impl BackendThread {
     pub fn run(mut self) {
-        values::load_in_background(&self.core.reader, &self.core.lifecycle);
         self.plan_snapshot();
         let longest = if self.core.audit.is_some() { PROMPT_INTERVAL } else { IDLE_TIME };
 
