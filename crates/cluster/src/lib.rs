@@ -16,6 +16,7 @@ pub mod registry;
 pub mod repair;
 pub mod rollback;
 pub mod srv;
+pub mod start_mark;
 pub mod survey;
 pub mod verdict;
 pub mod versions;
@@ -101,7 +102,7 @@ impl PeerMembers {
 
     /// Whether the peer knows that `member_id` has run: it has acknowledged log entries, or published its client URLs.
     pub fn has_run(&self, member_id: MemberId) -> bool {
-        self.log_holders.contains(&member_id) || self.member(member_id).is_some_and(Member::has_started)
+        self.log_holders.contains(&member_id) || self.member(member_id).is_some_and(start_mark::has_published)
     }
 
     /// Whether the peer's history began with a restore or a forced new cluster.

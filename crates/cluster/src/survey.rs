@@ -204,8 +204,8 @@ impl Survey {
 
     /// The voters that must catch up before `own`, an entry of the current list `cluster`, may start on an empty disk.
     ///
-    /// There are none once a majority has all committed entries without `own`. Nor are there any for a learner, whose
-    /// acknowledgements have never counted.
+    /// There are none once a majority has all committed entries without `own`. Nor are there any for a learner, on
+    /// which no committed entry depends.
     pub fn lagging_voters(&self, cluster: &PeerMembers, own: &Member) -> Vec<Member> {
         let is_current =
             |voter: &Member| self.witness(cluster.cluster_id, voter).is_some_and(|witness| witness.is_current);

@@ -22,6 +22,7 @@ use kvorum_api::{HistoryName, LogIndex, MemberId};
 use kvorum_node::DataLoss;
 use kvorum_store::Member;
 
+use crate::start_mark::StartMark;
 use crate::{PeerMembers, repair};
 pub use evidence::{
     Answer, Archived, Caller, Data, Disk, Evidence, Exposure, Flags, Founding, Intent, PeerPort, Running,
@@ -73,7 +74,7 @@ pub enum Pending {
     /// These voters are silent, or are not known to have caught up. This member may have run before, and acknowledged
     /// writes that too few of the others have. The caller must take a [survey](Evidence::record_survey) of all voters.
     Witnesses(Vec<Member>),
-    /// The caller must propose this publication, and set [`Evidence::published_as`].
+    /// The caller must propose this publication, and ask again.
     Publication(Publication),
     /// No member of the cluster answers.
     Cluster,
@@ -256,7 +257,7 @@ fn enter_running_cluster(evidence: &Evidence, founding: &Founding, cluster: &Pee
         return Verdict::Found;
     }
 
-    let has_begun_to_join = repair::promotes_itself(member.id) || evidence.published_as == Some(member.id);
+    let has_begun_to_join = repair::promotes_itself(member.id) || StartMark::of(member) == Some(evidence.mark);
     match join(evidence, cluster, member) {
         verdict if is_late_founder || founding.waits_for_all || has_begun_to_join => verdict,
         // Further answers may show that the member has run, and needs a repair instead of other flags.
@@ -473,12 +474,7 @@ fn entries(
 
 /// Whether any peer knows that the member has run. A peer that lags behind may not know it yet.
 fn has_run(evidence: &Evidence, id: MemberId) -> bool {
-    let mut clusters = evidence.clusters().map(|(_, cluster)| cluster);
-    if evidence.published_as == Some(id) {
-        clusters.any(|cluster| cluster.log_holders.contains(&id))
-    } else {
-        clusters.any(|cluster| cluster.has_run(id))
-    }
+    evidence.clusters().any(|(_, cluster)| cluster.has_run(id))
 }
 
 fn lost_everything(cluster: &PeerMembers, member: &Member) -> Verdict {

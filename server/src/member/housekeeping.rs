@@ -26,6 +26,7 @@ use crate::member::required_auth::RequiredAuth;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::bootstrap::ticks_to_skip;
 use kvorum_cluster::monitor::{CLUSTER_VERSION_INTERVAL, Monitor, Observer};
+use kvorum_cluster::start_mark::StartMark;
 use kvorum_peer::Dialer;
 use kvorum_peer::questions::HttpPeers;
 
@@ -172,10 +173,11 @@ impl Housekeeping {
         }
     }
 
-    /// Publishes this member again if the member list loses its name. A new member first proposes its client URLs
-    /// without a name, and after a change of the leader that proposal can be applied last.
+    /// Publishes this member again if the member list loses its name, or gets its marked client URLs. A new member
+    /// proposes such attributes first, and after a change of the leader that proposal can be applied last.
     async fn keep_name_published(&self) {
-        let is_erased = |own: &Member| own.name.is_empty() && own.has_started() && !self.core.config.name.is_empty();
+        let lacks_name = |own: &Member| own.name.is_empty() && own.has_started() && !self.core.config.name.is_empty();
+        let is_erased = |own: &Member| lacks_name(own) || StartMark::of(own).is_some();
         loop {
             tokio::time::sleep(NAME_CHECK).await;
             if self.core.reader.members().members.get(&self.core.config.member_id).is_some_and(is_erased) {

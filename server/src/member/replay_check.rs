@@ -14,6 +14,7 @@ use std::time::Duration;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_base::repeats::RepeatLimit;
+use kvorum_cluster::start_mark::has_published;
 use kvorum_peer::Dialer;
 use kvorum_store::Member;
 
@@ -44,7 +45,7 @@ const CHECKS_PER_COMPARISON: usize = 60;
 /// Whether this member has joined by replaying the log, and has not published its name yet. Founders have their names
 /// from the start. A member with an empty `--name` has only its client URLs to publish.
 pub fn is_unconfirmed(core: &Core) -> bool {
-    let is_new = |own: &Member| own.name.is_empty() && !(core.config.name.is_empty() && own.has_started());
+    let is_new = |own: &Member| own.name.is_empty() && !(core.config.name.is_empty() && has_published(own));
     !core.backend.has_received_database()
         && core.reader.members().members.get(&core.config.member_id).is_none_or(is_new)
 }
@@ -90,7 +91,7 @@ pub fn warn_if_unconfirmed(core: &Core) {
 /// publishes both. The URLs show that the member has run, and so may have acknowledged writes: after the loss of its
 /// disk, it must not join again under its id.
 pub async fn publish_client_urls(core: &Core, attributes: &InternalRaftRequest) -> Result<(), EtcdError> {
-    let has_started = core.reader.members().members.get(&core.config.member_id).is_some_and(Member::has_started);
+    let has_started = core.reader.members().members.get(&core.config.member_id).is_some_and(has_published);
     if has_started || core.config.name.is_empty() || !is_unconfirmed(core) {
         return Ok(());
     }

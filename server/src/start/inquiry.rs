@@ -6,6 +6,7 @@
 //! reveal a cluster that the flags do not name, such as one that has grown since it was founded.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, BootstrapError, BootstrapPlan, InitialCluster};
+use kvorum_cluster::start_mark::StartMark;
 use kvorum_cluster::verdict::{
     self, Answer, Archived, Disk, Evidence, Founding, Intent, Pending, Publication, Verdict,
 };
@@ -246,6 +248,8 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
     let began = Instant::now();
     let mut urls: BTreeSet<String> = others.iter().flat_map(|member| member.peer_urls.clone()).collect();
     let lines = RepeatLimit::per_minute(2);
+    let mut has_proposed = false;
+    evidence.mark = StartMark(RandomState::new().hash_one(began));
 
     loop {
         // Record who has connected to the peer port, and add the peer URLs that unknown members among them announce.
@@ -275,7 +279,7 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
         let reason = match verdict {
             Verdict::Wait(Pending::Callers) => None,
             Verdict::Wait(Pending::Publication(ref publication)) => {
-                let is_repeated = evidence.published_as.replace(publication.own.id).is_some();
+                let is_repeated = std::mem::replace(&mut has_proposed, true);
                 publish(publication, network).await;
                 is_repeated.then(|| verdict.explain(evidence))
             }
@@ -304,7 +308,7 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
 
 /// Proposes this member's client URLs. The next survey shows whether they have reached the member list.
 async fn publish(publication: &Publication, network: &Network<'_>) {
-    let message = publication.to_message(network.client_urls.clone());
+    let message = publication.to_message(&network.client_urls);
     if let Err(error) = survey::post(network.dialer, publication.cluster_id, &publication.recipient, &message).await {
         tracing::debug!(%error, "failed to publish this member's client URLs");
     }

@@ -10,6 +10,7 @@ use kvorum_node::DataLoss;
 use kvorum_store::Member;
 
 use crate::PeerMembers;
+use crate::start_mark::StartMark;
 use crate::survey::{Report, Survey};
 
 /// Everything that a verdict rests on. A program that asks for a verdict leaves out what it cannot know.
@@ -21,9 +22,8 @@ pub struct Evidence {
     pub answers: BTreeMap<String, Answer>,
     /// Which members have completed a linearizable read; see [`Self::record_survey`].
     pub survey: Survey,
-    /// The id for which this start has proposed a [publication](super::Publication). The client URLs of that id are
-    /// then no sign of an earlier run.
-    pub published_as: Option<MemberId>,
+    /// The mark of this start's [publication](super::Publication). A caller that publishes must draw it at random.
+    pub mark: StartMark,
     pub peer_port: PeerPort,
     /// What the backup archive holds. `None` if the archive is empty, does not answer, or was not asked.
     pub archived: Option<Archived>,
@@ -39,7 +39,7 @@ impl Evidence {
             disk,
             answers: BTreeMap::new(),
             survey: Survey::default(),
-            published_as: None,
+            mark: StartMark::default(),
             peer_port: PeerPort::default(),
             archived: None,
             running: None,

@@ -187,7 +187,7 @@ fn with_auto_repair_a_learner_needs_a_current_list_because_it_may_have_been_prom
     let members = [Member { is_learner: true, ..founder(1) }, started(2), started(3)];
     let joining = || evidence(Disk::Empty, Intent::JoinAs(MemberId(1)), &[Answer::Silent, list(OWN, &members)]);
     assert_eq!(after_reads(joining(), &[]), Verdict::Wait(Pending::Witnesses(vec![started(2)])));
-    assert!(matches!(after_reads(joining(), &[3]), Verdict::Join { .. }));
+    assert!(matches!(after_reads(joining(), &[3]), Verdict::Wait(Pending::Publication(_))));
 }
 
 #[test]
@@ -207,14 +207,17 @@ fn with_auto_repair_a_voter_waits_until_a_majority_has_all_writes_without_it() {
 
 #[test]
 fn with_auto_repair_a_voter_joins_once_its_own_publication_is_committed() {
-    let decided = |published_as, log_holders: &[MemberId]| {
-        let log_holders = log_holders.iter().copied().collect();
-        let published = Answer::Cluster(PeerMembers { log_holders, ..cluster(OWN, &[1, 2, 3].map(started)) });
-        after_reads(Evidence { published_as, ..founding(3, false, &[published, Answer::Silent]) }, &[])
+    let marked = |number| Member { client_urls: vec![StartMark(number).add_to("http://b1:2379")], ..founder(1) };
+    let decided = |own, current: &[u64]| {
+        let answer = list(OWN, &[own, started(2), started(3)]);
+        after_reads(Evidence { mark: StartMark(7), ..founding(3, false, &[answer.clone(), answer]) }, current)
     };
-    assert!(matches!(decided(Some(MemberId(1)), &[]), Verdict::Join { .. }));
-    assert_eq!(decided(None, &[]), lost(OWN, started(1)));
-    assert_eq!(decided(Some(MemberId(1)), &[MemberId(1)]), lost(OWN, started(1)));
+    assert!(matches!(decided(marked(7), &[]), Verdict::Join { .. }));
+    assert_eq!(decided(started(1), &[2, 3]), lost(OWN, started(1)));
+
+    // The mark of an interrupted start neither admits the member, nor costs it its id.
+    assert!(matches!(decided(marked(6), &[2, 3]), Verdict::Wait(Pending::Publication(_))));
+    assert_eq!(decide(&founding(3, false, &[list(OWN, &[marked(6), started(2), started(3)])])), Verdict::Found);
 }
 
 #[test]

@@ -17,18 +17,21 @@ use prost::Message as _;
 use super::{Answer, Evidence, Founding, Pending, Verdict, entries};
 use crate::PeerMembers;
 use crate::reconfiguration::majority;
+use crate::start_mark::StartMark;
 
-/// The proposal that records the client URLs of a voter before it starts, to be sent to another voter.
+/// The proposal that records the marked client URLs of a member before it starts, to be sent to a voter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publication {
     pub cluster_id: u64,
     pub recipient: Member,
     /// This member's entry in the list. Its name stays as it is: an added member has none until its keys are confirmed.
     pub own: Member,
+    pub mark: StartMark,
 }
 
 impl Publication {
-    pub fn to_message(&self, client_urls: Vec<String>) -> raftpb::Message {
+    pub fn to_message(&self, client_urls: &[String]) -> raftpb::Message {
+        let client_urls = client_urls.iter().map(|url| self.mark.add_to(url)).collect();
         let member_attributes = Some(Attributes { name: self.own.name.clone(), client_urls });
         let request = InternalRaftRequest {
             // Nobody waits for the result, so the request needs no id. But etcd requires a header.
@@ -53,9 +56,9 @@ pub(super) fn wait_for_witnesses(evidence: &Evidence, cluster: &PeerMembers, mem
         return None;
     }
 
-    // No peer knows of an earlier run, so client URLs in a list come from this start, and were committed without it.
+    // If any list has this start's mark, a majority has stored the publication without this member.
     let mut lists = entries(evidence, |other, listed| (other.cluster_id, listed.id) == (cluster.cluster_id, member.id));
-    if lists.clone().any(|(_, listed)| listed.has_started()) {
+    if lists.clone().any(|(_, listed)| StartMark::of(listed) == Some(evidence.mark)) {
         return None;
     }
     if let Some(current) = evidence.survey.current_list(cluster.cluster_id) {
@@ -72,17 +75,16 @@ fn wait_for(voters: Vec<Member>) -> Option<Verdict> {
 
 /// What `own`, an entry of the current list `cluster`, waits for.
 fn wait_beside_quorum(evidence: &Evidence, cluster: &PeerMembers, own: &Member) -> Option<Verdict> {
-    // A learner's acknowledgements have never counted.
-    if own.is_learner {
-        return None;
-    }
-
-    // A start that ends after the publication costs the member its id, so publish only if that is likely to succeed.
+    // A learner publishes too: its promotion may be in the log, and its acknowledgements would then count.
     let survey = &evidence.survey;
     let recipient = cluster.voters().find(|voter| survey.current_witness(cluster.cluster_id, voter.id).is_some());
     wait_for(survey.lagging_voters(cluster, own)).or_else(|| {
-        let publication =
-            Publication { cluster_id: cluster.cluster_id, recipient: recipient?.clone(), own: own.clone() };
+        let publication = Publication {
+            cluster_id: cluster.cluster_id,
+            recipient: recipient?.clone(),
+            own: own.clone(),
+            mark: evidence.mark,
+        };
         Some(Verdict::Wait(Pending::Publication(publication)))
     })
 }

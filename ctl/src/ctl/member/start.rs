@@ -338,11 +338,7 @@ async fn promote_for(settings: &Settings, local: &Local<'_>, server: i64) -> Res
         }
         require_quorum(roster)?;
         if !local.founders.is_empty() && matches!(disk(local)?, Disk::Empty) {
-            // A server with `--auto-repair` replaces itself if that is needed. It also publishes its client URLs before
-            // it creates its log, which looks like a lost disk from here.
-            if !(local.repairs_itself && at_urls(roster, &local.peer_urls).is_some()) {
-                make_place(settings, roster, local).await?;
-            }
+            make_place(settings, roster, local).await?;
             return Err(Hold::Wait(format!("{} has not joined yet", printable(local.name))));
         }
         match at_urls(roster, &local.peer_urls) {

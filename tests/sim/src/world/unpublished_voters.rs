@@ -70,8 +70,7 @@ impl World {
             match verdict::decide(&evidence) {
                 Verdict::Wait(Pending::Publication(_)) if self.has(Bug::LaggingWitnessBelieved) => return Ok(()),
                 Verdict::Wait(Pending::Publication(publication)) => {
-                    evidence.published_as = Some(id);
-                    self.post_message(emptied, publication.to_message(vec![NEW_CLIENT_URL.to_owned()]));
+                    self.post_message(emptied, publication.to_message(&[NEW_CLIENT_URL.to_owned()]));
                 }
                 Verdict::Join { .. } => {
                     self.count("empty voter joins");
@@ -101,7 +100,7 @@ fn hide_run_of(id: MemberId, survey: &mut Survey) {
     for cluster in survey.0.values_mut().map(|witness| &mut witness.cluster) {
         cluster.log_holders.remove(&id);
         for member in cluster.members.iter_mut().filter(|member| member.id == id) {
-            member.client_urls.retain(|url| url == NEW_CLIENT_URL);
+            member.client_urls.retain(|url| url.starts_with(NEW_CLIENT_URL));
         }
     }
 }
