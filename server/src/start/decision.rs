@@ -74,9 +74,10 @@ pub fn obtain_verdict(
     if pending.is_none() && loss.fault == Some(DataFault::Database) && repair::discard_database(config, &loss)? {
         return Ok((lock, judge(config, network, stored_data::examine(config, tasks))?));
     }
-    let plan = Some(repair::replace(config, network, &loss, is_empty)?);
+    let plan = repair::replace(config, network, &loss, is_empty)?;
+    let inquiry = inquiry::after_repair(config, network, &plan)?;
     let stored = stored_data::examine(config, tasks)?;
-    Ok((lock, Allowed { stored, plan, inquiry: inquiry::after_repair(config, network) }))
+    Ok((lock, Allowed { stored, plan: Some(plan), inquiry }))
 }
 
 pub fn create_and_lock(config: &Config) -> Result<FolderLock, StartError> {
