@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::PeerMembers;
 use crate::reconfiguration::{self, healthy_voters_for_promotion, healthy_voters_for_removal, majority};
+use crate::start_mark::has_published;
 use crate::survey::{Standing, Survey, Witness};
 use crate::verdict::Flags;
 
@@ -311,7 +312,7 @@ fn replaced_id(origin: &Origin, cluster: &PeerMembers, listed: &Member) -> Resul
         Some((cluster_id, owner)) if cluster_id == cluster.cluster_id => {
             if owner == listed.id || is_successor(listed, owner) {
                 Ok(listed.id)
-            } else if !is_listed(&owner) && !listed.has_started() {
+            } else if !is_listed(&owner) && !has_published(listed) {
                 Ok(owner)
             } else {
                 Err(Obstacle::FilesOfOtherMember(listed.clone()))

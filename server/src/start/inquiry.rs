@@ -16,7 +16,6 @@ use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, BootstrapError, BootstrapPlan, InitialCluster};
-use kvorum_cluster::repair::promotes_itself;
 use kvorum_cluster::start_mark::StartMark;
 use kvorum_cluster::verdict::{
     self, Answer, Archived, Disk, Evidence, Founding, Intent, Pending, Publication, Verdict,
@@ -161,14 +160,9 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
     Ok((plan, inquiry(evidence, network, archive)))
 }
 
-/// Waits until a member may join as its repair has planned. If an operator has added the plan's id, the rules for any
-/// empty disk apply, because that id may have run before. An id that a repair has added cannot have counted: it asks
-/// for its promotion only after it has published itself.
+/// Waits until a member may join as its repair has planned. The rules for any empty disk apply, because the plan's id
+/// may have run before.
 pub fn after_repair(config: &Config, network: &Network<'_>, plan: &BootstrapPlan) -> Result<Inquiry, StartError> {
-    if matches!(plan, BootstrapPlan::Join { member_id, .. } if promotes_itself(*member_id)) {
-        return Ok(inquiry(Evidence::of_files(config.verdict_flags(), Disk::Empty), network, None));
-    }
-
     let (mut evidence, others) = evidence_of_plan(config, plan);
     let port = StartupPort::new(StartupDisk::Unusable);
     match while_serving(&port, network, async || ask(&mut evidence, &others, &port, network).await)? {

@@ -221,6 +221,13 @@ fn with_auto_repair_a_voter_joins_once_its_own_publication_is_committed() {
 }
 
 #[test]
+fn with_auto_repair_a_learner_waits_if_only_another_learner_answers() {
+    let members = [Member { is_learner: true, ..founder(1) }, Member { is_learner: true, ..started(2) }, started(3)];
+    let joining = evidence(Disk::Empty, Intent::JoinAs(MemberId(1)), &[list(OWN, &members)]);
+    assert_eq!(after_reads(joining, &[2]), Verdict::Wait(Pending::Witnesses(vec![started(3)])));
+}
+
+#[test]
 fn a_voter_that_needs_other_flags_publishes_nothing() {
     let added = list(OWN, &[Member { is_learner: false, ..replacement() }, started(2), started(3)]);
     let verdict = after_reads(founding(3, false, &[added.clone(), added]), &[2, 3]);

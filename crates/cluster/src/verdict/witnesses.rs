@@ -66,7 +66,10 @@ pub(super) fn wait_for_witnesses(evidence: &Evidence, cluster: &PeerMembers, mem
     }
 
     // Any of the lists may be the newest, so the voters of each one count.
-    lists.find_map(|(cluster, member)| wait_for(awaited_without_quorum(evidence, cluster, member)))
+    let silent_in =
+        |cluster: &PeerMembers| silent_among(evidence, cluster.voters().filter(|voter| voter.id != member.id));
+    let wait = lists.clone().find_map(|(cluster, _)| wait_for(silent_in(cluster)));
+    wait.or_else(|| lists.find_map(|(cluster, member)| wait_for(awaited_without_quorum(evidence, cluster, member))))
 }
 
 fn wait_for(voters: Vec<Member>) -> Option<Verdict> {
@@ -77,30 +80,22 @@ fn wait_for(voters: Vec<Member>) -> Option<Verdict> {
 fn wait_beside_quorum(evidence: &Evidence, cluster: &PeerMembers, own: &Member) -> Option<Verdict> {
     // A learner publishes too: its promotion may be in the log, and its acknowledgements would then count.
     let survey = &evidence.survey;
-    let recipient = cluster.voters().find(|voter| survey.current_witness(cluster.cluster_id, voter.id).is_some());
-    wait_for(survey.lagging_voters(cluster, own)).or_else(|| {
-        let publication = Publication {
-            cluster_id: cluster.cluster_id,
-            recipient: recipient?.clone(),
-            own: own.clone(),
-            mark: evidence.mark,
-        };
-        Some(Verdict::Wait(Pending::Publication(publication)))
-    })
+    let is_current = |voter: &&Member| survey.current_witness(cluster.cluster_id, voter.id).is_some();
+    let Some(recipient) = cluster.voters().find(is_current).cloned() else {
+        return wait_for(cluster.voters().cloned().collect());
+    };
+
+    let publication = Publication { cluster_id: cluster.cluster_id, recipient, own: own.clone(), mark: evidence.mark };
+    wait_for(survey.lagging_voters(cluster, own)).or(Some(Verdict::Wait(Pending::Publication(publication))))
 }
 
-/// The voters of `cluster` for which `member` waits while no linearizable read has succeeded.
+/// The voters of `cluster` for which `member` waits while all of them answer, but no linearizable read has succeeded.
 ///
-/// There are none if all other voters answer, and those with data are no majority, as when a cluster grows from one
-/// voter to two. The cluster then needs `member`, and no entry was committed without each of those voters. But in a
-/// cluster that has served, the empty voters must be no majority either, or they could elect one of themselves.
+/// There are none if those with data are no majority, as when a cluster grows from one voter to two. The cluster then
+/// needs `member`, and no entry was committed without each of those voters. But in a cluster that has served, the empty
+/// voters must be no majority either, or they could elect one of themselves.
 fn awaited_without_quorum(evidence: &Evidence, cluster: &PeerMembers, member: &Member) -> Vec<Member> {
     let others = || cluster.voters().filter(|voter| voter.id != member.id);
-    let silent = silent_among(evidence, others());
-    if !silent.is_empty() {
-        return silent;
-    }
-
     let is_empty = |url: &String| evidence.answers.get(url) == Some(&Answer::Empty);
     let with_data = others().filter(|voter| !voter.peer_urls.iter().any(is_empty)).count();
     let voters = cluster.voters().count();
