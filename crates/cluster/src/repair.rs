@@ -262,7 +262,8 @@ fn begin(local: &Local, survey: &Survey) -> Result<Step, Obstacle> {
     }
 
     let replaced = match &local.remains {
-        // A voter is replaced even if nobody knows that it has run, because it may have acknowledged writes.
+        // With an empty disk, only a learner that has never run keeps its id. A voter gets a new id, because it may
+        // have acknowledged writes before the cluster recorded its first start.
         Remains::Nothing if listed.is_learner && !survey.has_run(cluster.cluster_id, listed.id) => {
             return join_as(cluster, listed, survey);
         }

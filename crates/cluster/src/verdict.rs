@@ -460,7 +460,8 @@ fn is_same_member(flags: &Flags, ids: (u64, MemberId), cluster: &PeerMembers, me
         || (flags.has_url_of(member) && (cluster.cluster_id == cluster_id || member.name == flags.name))
 }
 
-/// The entries of all member lists for which `is_own` holds, except those that a current list shows to be removed.
+/// The members in all peers' lists for which `is_own` holds. A member is left out as removed if a peer lacks it after a
+/// linearizable read.
 fn entries(
     evidence: &Evidence,
     is_own: impl Fn(&PeerMembers, &Member) -> bool + Clone,

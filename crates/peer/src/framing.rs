@@ -84,7 +84,7 @@ pub fn encode_message(message: &Message, buffer: &mut BytesMut) {
     message.encode(buffer).expect("a growable buffer has room for every message");
 }
 
-/// Decodes a message, and copies its fields.
+/// Decodes a raft message, unless it would exceed the size limit. The result shares no memory with `encoded`.
 pub fn decode_message(encoded: &[u8]) -> Result<Message, FramingError> {
     check_decoded_size(encoded)?;
     Message::decode(encoded).map_err(|error| FramingError::Malformed(error.to_string()))

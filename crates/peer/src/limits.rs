@@ -24,7 +24,7 @@ pub const PEER_WRITE_BYTES: usize = 256 * 1024;
 pub const PEER_READ_BYTES: usize = 16 * 1024;
 
 /// The size limit of one message or entry from a peer, as in etcd. A larger message or entry ends its connection.
-/// The memory of the decoded lists counts too.
+/// The limit also counts the memory that a message's entries and other repeated fields take once they are decoded.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// The size limit of the `MsgSnap` that precedes a snapshot's database, as in etcd. A larger message is refused.

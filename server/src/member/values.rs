@@ -19,7 +19,7 @@ pub(crate) fn load_in_background(reader: &Reader, lifecycle: &Arc<Lifecycle>) {
 }
 
 fn load(reader: &Reader, lifecycle: &Lifecycle) -> Result<(), BackendError> {
-    // Until the member is ready, it applies the end of its log, which may delete or replace many values.
+    // Load nothing while the member replays its write-ahead log, whose entries may delete or overwrite many keys.
     if !lifecycle.wait_until_ready() {
         return Ok(());
     }
@@ -36,5 +36,5 @@ fn load(reader: &Reader, lifecycle: &Lifecycle) -> Result<(), BackendError> {
 }
 
 fn warn_of_failure(error: &dyn std::error::Error) {
-    tracing::warn!(%error, "cannot load values into memory; reads are slower until the member is restarted");
+    tracing::warn!(%error, "cannot cache the keys' values, so reads are slower; check the disk, then restart");
 }

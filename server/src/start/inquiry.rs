@@ -299,7 +299,8 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
             }
         };
 
-        // Waiting for callers, or for a first publication, is a normal part of a start. Only other waits are reported.
+        // Two short waits are normal, and are not logged: for other members to connect, and for the first proposal of
+        // this member's client URLs.
         if let Some(reason) = &reason {
             lines.report(|_| tracing::warn!(for_why = false, reason, "this member waits, and serves nothing"));
         }
@@ -316,7 +317,7 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
 async fn publish(publication: &Publication, network: &Network<'_>) {
     let message = publication.to_message(&network.client_urls);
     if let Err(error) = survey::post(network.dialer, publication.cluster_id, &publication.recipient, &message).await {
-        tracing::debug!(%error, "failed to publish this member's client URLs");
+        tracing::debug!(%error, "failed to send this new member's client URLs to the cluster; retrying");
     }
 }
 

@@ -22,7 +22,8 @@ pub struct Evidence {
     pub answers: BTreeMap<String, Answer>,
     /// Which members have completed a linearizable read; see [`Self::record_survey`].
     pub survey: Survey,
-    /// The mark of this start's [publication](super::Publication). A caller that publishes must draw it at random.
+    /// The number that this member appends to the client URLs in its [publication](super::Publication), to recognize
+    /// them in a member list. It must be drawn at random for each start.
     pub mark: StartMark,
     pub peer_port: PeerPort,
     /// What the backup archive holds. `None` if the archive is empty, does not answer, or was not asked.

@@ -226,7 +226,8 @@ impl Consensus {
     /// The members that are known to have acknowledged log entries. A leader knows that before it counts a member's
     /// acknowledgement, and tells the followers with its next heartbeats.
     ///
-    /// This member counts as soon as it has heard a leader, so that an empty result means that it knows of no election.
+    /// The result includes this member once it has heard from a leader, even without an entry. A peer with an empty
+    /// disk learns from this that the cluster already exists.
     pub fn log_holders(&self) -> BTreeSet<MemberId> {
         let recorded = self.history.confirmed.iter().chain(&self.history.hearsay).map(|(id, index)| (*id, *index));
         let matched = self.progress().into_iter().map(|peer| (peer.member_id, peer.matched));

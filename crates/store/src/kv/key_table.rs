@@ -125,7 +125,8 @@ impl KeyTable {
         Some(&chunk.entries[position])
     }
 
-    /// The caller must not change the entry's revisions, which the chunk's summary describes.
+    /// The index entry of `key`. The caller may change its value, but not its revisions: the table caches a summary of
+    /// those for each chunk of keys.
     pub(crate) fn get_mut(&mut self, key: &[u8]) -> Option<&mut KeyEntry> {
         let chunk = self.chunk_of_mut(key);
         let position = chunk.search(key).ok()?;

@@ -26,7 +26,7 @@ use crate::revision::KvBytes;
 use crate::shared::{Pin, SharedStore};
 
 /// How many bytes of read results one reply keeps in memory; exceeded by at most the last steps of a range.
-/// Further results are only measured until they are sent.
+/// For keys beyond this limit, the reply first computes only their length, and reads them when they are sent.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
 /// How many keys may be read for a reply while its log entry is applied. Further reads are deferred.
@@ -527,7 +527,7 @@ fn unframe(mut kvs: &[u8]) -> Vec<KvBytes> {
     found
 }
 
-/// Encodes a reply piece by piece while it is sent. Results that were only measured are read now.
+/// Encodes a reply piece by piece while it is sent. Keys that did not fit into memory are read when their piece is due.
 pub struct ReplyPieces {
     pending: PendingReply,
     bytes: usize,

@@ -49,7 +49,7 @@ impl World {
         self.check_copies(self.machines[emptied].id, committed)
     }
 
-    /// Asks the other members until the verdict is to join.
+    /// Lets the member with the empty disk query the other members until it may join the cluster.
     fn wait_for_verdict(&mut self, emptied: usize) -> Result<(), Violation> {
         let id = self.machines[emptied].id;
         let flags = self.machines[emptied].flags(&self.options);
