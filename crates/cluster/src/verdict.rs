@@ -280,7 +280,7 @@ fn join(evidence: &Evidence, cluster: &PeerMembers, member: &Member) -> Verdict 
 fn is_awaited(evidence: &Evidence, founding: &Founding, other: &Member) -> bool {
     let mut answers = other.peer_urls.iter().filter_map(|url| evidence.answers.get(url));
     let was_empty = |answer: &Answer| match answer {
-        Answer::Empty => true,
+        Answer::Empty | Answer::Joining => true,
         // The other founder has just founded this cluster, which has not served yet.
         Answer::Cluster(cluster) => cluster.cluster_id == founding.cluster_id && !cluster.members.is_empty(),
         Answer::Silent | Answer::Starting => false,

@@ -38,6 +38,9 @@ pub const LOG_HOLDERS: HeaderName = HeaderName::from_static("x-kvorum-log-holder
 /// responses on the peer port.
 pub const EMPTY_DISK: HeaderName = HeaderName::from_static("x-kvorum-empty-disk");
 
+/// Accompanies [`EMPTY_DISK`] once the responding member has learned that its cluster exists.
+pub const JOINING: HeaderName = HeaderName::from_static("x-kvorum-joining");
+
 /// [`CLUSTER_VERSION_MIN`] as a header value.
 const MIN_CLUSTER: &str = "3.0.0";
 

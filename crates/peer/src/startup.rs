@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -32,7 +33,7 @@ use tokio::net::TcpStream;
 use super::answers::{STANDING, members_reply, standing_reply};
 use super::callers::Callers;
 use super::http_client::collect;
-use super::identity::{self, CLUSTER_ID, EMPTY_DISK, RAFT_TO};
+use super::identity::{self, CLUSTER_ID, EMPTY_DISK, JOINING, RAFT_TO};
 use super::reply::{Reply, failure};
 use super::timed;
 
@@ -69,11 +70,23 @@ pub struct StartupPort {
     callers: Callers,
     addressees: Mutex<BTreeSet<(u64, MemberId)>>,
     report: Mutex<Option<Report>>,
+    is_joining: AtomicBool,
 }
 
 impl StartupPort {
     pub fn new(disk: StartupDisk) -> Self {
-        Self { disk, callers: Callers::default(), addressees: Mutex::default(), report: Mutex::default() }
+        Self {
+            disk,
+            callers: Callers::default(),
+            addressees: Mutex::default(),
+            report: Mutex::default(),
+            is_joining: AtomicBool::new(false),
+        }
+    }
+
+    /// From now on, an empty member also tells the others that its cluster exists.
+    pub fn announce_joining(&self) {
+        self.is_joining.store(true, Ordering::Relaxed);
     }
 
     /// The cluster ids and member ids to which requests were addressed. Their peer URLs lead to this process.
@@ -175,6 +188,9 @@ impl StartupPort {
             (StartupDisk::Empty, _) => {
                 self.callers.record_stranger(headers);
                 unavailable.headers_mut().insert(EMPTY_DISK, 1.into());
+                if self.is_joining.load(Ordering::Relaxed) {
+                    unavailable.headers_mut().insert(JOINING, 1.into());
+                }
             }
         }
         unavailable

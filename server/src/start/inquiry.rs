@@ -226,7 +226,7 @@ pub fn evidence_of_plan(config: &Config, plan: &BootstrapPlan) -> (Evidence, Vec
                 members: remotes.clone(),
                 ..PeerMembers::default()
             });
-            evidence.answers.insert(SOURCE_OF_PLAN.to_owned(), answer);
+            evidence.record(SOURCE_OF_PLAN.to_owned(), answer);
         }
     }
     (evidence, others)
@@ -268,6 +268,9 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
         for (url, answer) in answers.await {
             let is_overdue = answer == Answer::Starting && began.elapsed() > STARTING_PEER_TIME_MAX;
             evidence.record(url, if is_overdue { Answer::Silent } else { answer });
+        }
+        if evidence.own_answer() == Answer::Joining {
+            port.announce_joining();
         }
 
         // A survey takes seconds in a cluster without a quorum, so it is taken only if the verdict asks for one.

@@ -20,6 +20,9 @@ pub struct Evidence {
     pub disk: Disk,
     /// What answered at each peer URL that was asked for its member list.
     pub answers: BTreeMap<String, Answer>,
+    /// An answer has shown, at any time during this start, that the member's cluster exists. A member with an empty
+    /// disk passes that on as [`Answer::Joining`], so it is not forgotten when one waiting member restarts.
+    pub has_met_cluster: bool,
     /// Which members have completed a linearizable read; see [`Self::record_survey`].
     pub survey: Survey,
     /// The number that this member appends to the client URLs in its [publication](super::Publication), to recognize
@@ -39,6 +42,7 @@ impl Evidence {
             flags,
             disk,
             answers: BTreeMap::new(),
+            has_met_cluster: false,
             survey: Survey::default(),
             mark: StartMark::default(),
             peer_port: PeerPort::default(),
@@ -51,10 +55,26 @@ impl Evidence {
     /// does not replace that list.
     pub fn record(&mut self, url: String, answer: Answer) {
         self.survey = Survey::default();
+        self.has_met_cluster |= self.shows_own_cluster(&answer);
+
         let had_list = matches!(self.answers.get(&url), Some(Answer::Cluster(_)));
-        if !had_list || matches!(answer, Answer::Empty | Answer::Cluster(_)) {
+        if !had_list || answer.describes_disk() {
             self.answers.insert(url, answer);
         }
+    }
+
+    /// Whether the answer shows a cluster that may have data, and that this member may belong to.
+    fn shows_own_cluster(&self, answer: &Answer) -> bool {
+        let Answer::Cluster(cluster) = answer else { return *answer == Answer::Joining };
+        // A peer has no member list while it waits for the data of the cluster that it has joined.
+        let is_joining = cluster.members.is_empty();
+        let is_listed = cluster.members.iter().any(|member| self.flags.has_url_of(member));
+        is_joining || (is_listed && (cluster.may_have_served() || cluster.is_restored()))
+    }
+
+    /// What this member answers to other members while its disk is empty.
+    pub fn own_answer(&self) -> Answer {
+        if self.has_met_cluster { Answer::Joining } else { Answer::Empty }
     }
 
     /// Records a survey that began after all other answers had arrived. It counts until the next answer is recorded.
@@ -231,7 +251,20 @@ pub enum Answer {
     Starting,
     /// A member that is starting with an empty disk.
     Empty,
+    /// A member that is starting with an empty disk, and has learned that its cluster exists.
+    Joining,
     Cluster(PeerMembers),
+}
+
+impl Answer {
+    pub fn is_empty_disk(&self) -> bool {
+        matches!(self, Self::Empty | Self::Joining)
+    }
+
+    /// Whether the peer has sent a member list, or said that its disk is empty.
+    pub(super) fn describes_disk(&self) -> bool {
+        !matches!(self, Self::Silent | Self::Starting)
+    }
 }
 
 /// Who has connected to this member's peer port.

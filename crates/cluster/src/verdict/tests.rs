@@ -50,7 +50,9 @@ fn evidence(disk: Disk, intent: Intent, answers: &[Answer]) -> Evidence {
         ..Flags::default()
     };
     let mut evidence = Evidence::of_files(flags, disk);
-    evidence.answers = (2..).map(url).zip(answers.iter().cloned()).collect();
+    for (url, answer) in (2..).map(url).zip(answers) {
+        evidence.record(url, answer.clone());
+    }
     evidence.peer_port.listened = Duration::from_secs(60);
     evidence
 }
@@ -239,6 +241,19 @@ fn with_auto_repair_a_member_takes_no_id_that_only_an_outdated_list_has() {
     let successor = Member { id: MemberId(9), ..started(1) };
     let answers = [founder(1), successor.clone()].map(|own| list(OWN, &[own, started(2), started(3)]));
     assert_eq!(after_reads(founding(3, false, &answers), &[3]), lost(OWN, successor));
+}
+
+#[test]
+fn with_auto_repair_a_cluster_that_was_seen_is_founded_again_only_when_all_founders_are_empty() {
+    for sign in [Answer::Joining, list(OWN, &[]), list(OWN, &[founder(1), started(2), started(3)])] {
+        let mut evidence = founding(3, false, &[sign, Answer::Silent]);
+        evidence.record(url(2), Answer::Empty);
+        assert_eq!(evidence.own_answer(), Answer::Joining);
+        assert_eq!(after_reads(evidence.clone(), &[]), Verdict::Wait(Pending::Founders(vec![founder(3)])));
+
+        evidence.record(url(3), Answer::Joining);
+        assert_eq!(after_reads(evidence, &[]), Verdict::Found);
+    }
 }
 
 #[test]

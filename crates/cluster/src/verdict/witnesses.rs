@@ -96,7 +96,7 @@ fn wait_beside_quorum(evidence: &Evidence, cluster: &PeerMembers, own: &Member) 
 /// voters must be no majority either, or they could elect one of themselves.
 fn awaited_without_quorum(evidence: &Evidence, cluster: &PeerMembers, member: &Member) -> Vec<Member> {
     let others = || cluster.voters().filter(|voter| voter.id != member.id);
-    let is_empty = |url: &String| evidence.answers.get(url) == Some(&Answer::Empty);
+    let is_empty = |url: &String| evidence.answers.get(url).is_some_and(Answer::is_empty_disk);
     let with_data = others().filter(|voter| !voter.peer_urls.iter().any(is_empty)).count();
     let voters = cluster.voters().count();
     let is_needed = with_data < majority(voters);
@@ -107,7 +107,7 @@ fn awaited_without_quorum(evidence: &Evidence, cluster: &PeerMembers, member: &M
 /// Makes a member with `--auto-repair` wait for the silent founders, instead of founding the cluster without them:
 ///
 /// - while the others are a minority. They could elect nobody, and the next answer may show that the cluster exists;
-/// - while a peer is joining. That peer has no member list yet, but has seen that a cluster exists.
+/// - once this member or a peer has seen that the cluster exists. The silent founders may have its only data.
 pub(super) fn wait_for_silent_founders(evidence: &Evidence, founding: &Founding) -> Option<Verdict> {
     let silent = silent_among(evidence, &founding.others);
     if !evidence.flags.repairs_itself || silent.is_empty() {
@@ -116,13 +116,12 @@ pub(super) fn wait_for_silent_founders(evidence: &Evidence, founding: &Founding)
 
     let founders = founding.others.len() + 1;
     let is_minority = founders - silent.len() < majority(founders);
-    let is_joining = |answer: &Answer| matches!(answer, Answer::Cluster(cluster) if cluster.members.is_empty());
-    (is_minority || evidence.answers.values().any(is_joining)).then_some(Verdict::Wait(Pending::Founders(silent)))
+    (is_minority || evidence.has_met_cluster).then_some(Verdict::Wait(Pending::Founders(silent)))
 }
 
 /// The members that have neither sent a member list nor said that their disk is empty.
 fn silent_among<'m>(evidence: &Evidence, members: impl IntoIterator<Item = &'m Member>) -> Vec<Member> {
-    let has_answered = |url: &String| matches!(evidence.answers.get(url), Some(Answer::Cluster(_) | Answer::Empty));
+    let has_answered = |url: &String| evidence.answers.get(url).is_some_and(Answer::describes_disk);
     members.into_iter().filter(|member| !member.peer_urls.iter().any(has_answered)).cloned().collect()
 }
 

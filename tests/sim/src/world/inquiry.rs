@@ -255,7 +255,7 @@ impl World {
         let host = self.host(machine);
         match (&host.inquiry, &host.running) {
             (None, _) => (host.refuses_from <= self.now).then_some(Answer::Silent),
-            (Some(_), None) => (host.faults.paused_until <= self.now).then_some(Answer::Empty),
+            (Some(inquiry), None) => (host.faults.paused_until <= self.now).then(|| inquiry.evidence.own_answer()),
             (Some(_), Some(running)) => {
                 let consensus = running.raft.consensus();
                 Some(Answer::Cluster(PeerMembers {

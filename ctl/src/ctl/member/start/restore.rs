@@ -79,7 +79,7 @@ impl Restore {
         let others: Vec<_> = local.founders().filter(|(name, _)| *name != local.name).collect();
         let answers = local.peer_ports.ask(others.iter().map(|(_, url)| *url)).await;
         let answers = answers.map_err(|error| Failure::new(EXIT_ERROR, error))?;
-        let is_empty = |name| others.iter().any(|(other, url)| *other == name && answers[*url] == Answer::Empty);
+        let is_empty = |name| others.iter().any(|(other, url)| *other == name && Answer::is_empty_disk(&answers[*url]));
         match others.iter().find(|(name, _)| !is_empty(*name)) {
             None => Ok(()),
             Some((name, _)) => {
