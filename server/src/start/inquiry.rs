@@ -44,9 +44,8 @@ const STARTING_PEER_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long a founder waits for the archive to say whether it holds data. After that, it decides without the archive.
 const ARCHIVE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The pause between two checks of the evidence while a starting member only waits whether other members connect to its
-/// peer port.
-const LISTENING_INTERVAL: Duration = Duration::from_millis(10);
+/// The pause between two checks of the evidence during the short waits that are part of an ordinary start.
+const SHORT_INTERVAL: Duration = Duration::from_millis(10);
 /// The pause between two checks of the evidence while a starting member waits for other members to answer or to act.
 const WAITING_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -254,7 +253,7 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
     let began = Instant::now();
     let mut urls: BTreeSet<String> = others.iter().flat_map(|member| member.peer_urls.clone()).collect();
     let lines = RepeatLimit::per_minute(2);
-    let mut has_proposed = false;
+    let mut proposed_at: Option<Instant> = None;
     evidence.mark = StartMark(RandomState::new().hash_one(began));
 
     loop {
@@ -287,8 +286,11 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
         let waits_for_place = matches!(&evidence.flags.intent, Intent::Found(founding) if founding.waits_for_all);
         let reason = match verdict {
             Verdict::Wait(Pending::Callers) => None,
+            Verdict::Wait(Pending::Publication(_)) if proposed_at.is_some_and(|at| at.elapsed() < WAITING_INTERVAL) => {
+                None
+            }
             Verdict::Wait(Pending::Publication(ref publication)) => {
-                let is_repeated = std::mem::replace(&mut has_proposed, true);
+                let is_repeated = proposed_at.replace(Instant::now()).is_some();
                 publish(publication, network).await;
                 is_repeated.then(|| verdict.explain(evidence))
             }
@@ -307,7 +309,7 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
         if let Some(reason) = &reason {
             lines.report(|_| tracing::warn!(for_why = false, reason, "this member waits, and serves nothing"));
         }
-        let pause = if verdict == Verdict::Wait(Pending::Callers) { LISTENING_INTERVAL } else { WAITING_INTERVAL };
+        let pause = if reason.is_none() { SHORT_INTERVAL } else { WAITING_INTERVAL };
         network.wait_reason.set(reason);
         tokio::time::sleep(pause).await;
 
