@@ -1,6 +1,7 @@
 //! The interface to durable storage. Buckets, keys and values are etcd's, so that hashes and exports match byte for
 //! byte; the layout on disk is up to the implementation.
 
+use std::borrow::Cow;
 use std::ops::ControlFlow;
 
 use crate::revision::{KvBytes, REVISION_KEY_LENGTH, Revision};
@@ -144,10 +145,15 @@ pub trait ReadTransaction {
 
     /// The values of the first `revisions`, in order, until they have reached `bytes_max`. `None` for a revision that
     /// does not exist. The disk may load these values in parallel.
-    fn fetch_revisions(&self, revisions: &[Revision], bytes_max: usize) -> Result<Vec<Option<KvBytes>>, BackendError> {
+    fn fetch_revisions(
+        &self,
+        revisions: &[Revision],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<Cow<'_, [u8]>>>, BackendError> {
         let (mut values, mut bytes) = (Vec::new(), 0);
         for revision in revisions {
-            let value = self.fetch_revision(*revision)?;
+            let mut value: Option<Cow<'_, [u8]>> = None;
+            self.fetch(Bucket::Key, &revision.to_key(), &mut |found| value = Some(found.to_vec().into()))?;
             bytes += value.as_ref().map_or(0, |value| value.len());
             values.push(value);
             if bytes >= bytes_max {
@@ -163,7 +169,7 @@ pub trait ReadTransaction {
         revisions: &[Revision],
         bytes_max: usize,
     ) -> Result<Vec<Option<KvBytes>>, BackendError> {
-        self.fetch_revisions(revisions, bytes_max)
+        Ok(self.fetch_revisions(revisions, bytes_max)?.into_iter().map(|value| value.map(KvBytes::from)).collect())
     }
 
     /// The length of a revision's value. The value need not be read for this, so damage may go unnoticed until it is.

@@ -22,6 +22,7 @@ pub mod range;
 pub(crate) mod reader_wait;
 pub(crate) mod records;
 mod selection;
+mod sort_values;
 mod stamps;
 pub(crate) mod txn;
 pub mod usage;

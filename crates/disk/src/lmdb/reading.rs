@@ -1,5 +1,6 @@
 //! Reads records of a generation. Every record passes [`Generation::verified`] on its way out of LMDB.
 
+use std::borrow::Cow;
 use std::ops::{Bound, ControlFlow};
 
 use heed::RoTxn;
@@ -30,7 +31,7 @@ impl Generation {
     fn verified<'t>(
         &self,
         tree: Tree,
-        (key, stored): Record<'t>,
+        (key, stored): (&[u8], &'t [u8]),
         seen: Option<&mut Totals>,
     ) -> Result<Option<&'t [u8]>, BackendError> {
         if !self.has_checksums() {
@@ -107,38 +108,6 @@ impl Reader<'_> {
         let found = self.generation.database(bucket).get(&self.transaction, stored_key);
         found.map_err(|error| self.generation.error("read", error))
     }
-
-    /// See [`ReadTransaction::fetch_revisions`]. Adds the pages of the values to `read`.
-    fn copy_revisions(
-        &self,
-        revisions: &[Revision],
-        bytes_max: usize,
-        read: &mut ScannedPages,
-    ) -> Result<Vec<Option<KvBytes>>, BackendError> {
-        let (mut located, mut bytes) = (Vec::new(), 0);
-        for key in revisions.iter().map(|revision| revision.to_key()) {
-            let stored = self.locate(Bucket::Key, &key)?;
-            located.push(stored.map(|stored| (key, stored)));
-            bytes += stored.map_or(0, <[u8]>::len);
-            if bytes >= bytes_max {
-                break;
-            }
-        }
-        mapped_pages::prefetch(located.iter().flatten().map(|(_, stored)| *stored));
-
-        let mut values = Vec::with_capacity(located.len());
-        for record in &located {
-            let value = match record {
-                Some((key, stored)) => {
-                    read.add(stored);
-                    self.generation.verified(Tree::Bucket(Bucket::Key), (key, stored), None)?
-                }
-                None => None,
-            };
-            values.push(value.map(KvBytes::from));
-        }
-        Ok(values)
-    }
 }
 
 impl ReadTransaction for Reader<'_> {
@@ -153,8 +122,31 @@ impl ReadTransaction for Reader<'_> {
         Ok(true)
     }
 
-    fn fetch_revisions(&self, revisions: &[Revision], bytes_max: usize) -> Result<Vec<Option<KvBytes>>, BackendError> {
-        self.copy_revisions(revisions, bytes_max, &mut ScannedPages::default())
+    fn fetch_revisions(
+        &self,
+        revisions: &[Revision],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<Cow<'_, [u8]>>>, BackendError> {
+        let (mut located, mut bytes) = (Vec::new(), 0);
+        for key in revisions.iter().map(|revision| revision.to_key()) {
+            let stored = self.locate(Bucket::Key, &key)?;
+            located.push(stored.map(|stored| (key, stored)));
+            bytes += stored.map_or(0, <[u8]>::len);
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        mapped_pages::prefetch(located.iter().flatten().map(|(_, stored)| *stored));
+
+        let mut values = Vec::with_capacity(located.len());
+        for record in &located {
+            let value = match record {
+                Some((key, stored)) => self.generation.verified(Tree::Bucket(Bucket::Key), (key, stored), None)?,
+                None => None,
+            };
+            values.push(value.map(Cow::Borrowed));
+        }
+        Ok(values)
     }
 
     fn fetch_revisions_to_keep(
@@ -162,10 +154,17 @@ impl ReadTransaction for Reader<'_> {
         revisions: &[Revision],
         bytes_max: usize,
     ) -> Result<Vec<Option<KvBytes>>, BackendError> {
+        let mapped = self.fetch_revisions(revisions, bytes_max)?;
+        let copies = mapped.iter().map(|value| value.as_deref().map(KvBytes::from)).collect();
+
         let mut read = ScannedPages::default();
-        let values = self.copy_revisions(revisions, bytes_max, &mut read)?;
+        for value in mapped {
+            if let Some(Cow::Borrowed(value)) = value {
+                read.add(value);
+            }
+        }
         self.generation.add_scanned(&read);
-        Ok(values)
+        Ok(copies)
     }
 
     fn revision_length(&self, revision: Revision) -> Result<Option<usize>, BackendError> {

@@ -17,6 +17,8 @@ pub(super) struct EncodedKeys {
     field: u8,
     bytes: Vec<u8>,
     taken_bytes: usize,
+    /// The length of the value that was added last.
+    last_value_bytes: usize,
     /// The encoded length of the keys that were not taken. `None` until `switch_to_counting`, after which keys are
     /// only measured and not copied.
     counted_bytes: Option<usize>,
@@ -24,7 +26,7 @@ pub(super) struct EncodedKeys {
 
 impl EncodedKeys {
     pub(super) fn new(field: u8) -> Self {
-        Self { field, bytes: Vec::new(), taken_bytes: 0, counted_bytes: None }
+        Self { field, bytes: Vec::new(), taken_bytes: 0, last_value_bytes: 0, counted_bytes: None }
     }
 
     /// Adds an encoded `KeyValue`.
@@ -34,6 +36,7 @@ impl EncodedKeys {
             *counted += frame_len(value.len());
             return;
         }
+        self.last_value_bytes = value.len();
         self.reserve(value.len());
         put_frame(self.field, value, &mut self.bytes);
     }
@@ -63,6 +66,15 @@ impl EncodedKeys {
             && (SMALL_REPLY_BYTES..LARGE_REPLY_BYTES).contains(&length)
         {
             self.bytes.reserve(LARGE_REPLY_BYTES + value_bytes + FRAME_BYTES_MAX - length);
+        }
+    }
+
+    /// Makes room for `count` values like the last one, but only until they have reached `bytes_max`. Otherwise a long
+    /// reply would be copied each time that its buffer doubles.
+    pub(super) fn expect_values(&mut self, count: usize, bytes_max: usize) {
+        let frame_bytes = self.last_value_bytes + FRAME_BYTES_MAX;
+        if self.counted_bytes.is_none() && self.bytes.len() + frame_bytes > self.bytes.capacity() {
+            self.bytes.reserve(frame_bytes * count.min(bytes_max.div_ceil(frame_bytes)));
         }
     }
 

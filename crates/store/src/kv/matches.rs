@@ -21,11 +21,20 @@ pub(super) struct Match {
     pub(super) key: Option<Box<[u8]>>,
     /// The position of `KeyValue.value` within the encoded `KeyValue`. A sort by value compares these bytes.
     sort_value: Range<u32>,
+    /// `value` has only the beginning of `KeyValue.value`; see [`super::sort_values`].
+    pub(super) is_shortened: bool,
 }
 
 impl Match {
     pub(super) fn new(stamp: Stamp, value: Option<KvBytes>, key: Option<Box<[u8]>>) -> Self {
-        Self { stamp, value, key, sort_value: 0..0 }
+        Self { stamp, value, key, sort_value: 0..0, is_shortened: false }
+    }
+
+    /// Drops a shortened value, so that it is fetched again as a whole.
+    pub(super) fn forget_shortened_value(&mut self) {
+        if std::mem::take(&mut self.is_shortened) {
+            self.value = None;
+        }
     }
 
     /// Locates `KeyValue.value` in the fetched `KeyValue`, so that a sort parses it only once. Returns its length.
@@ -44,32 +53,43 @@ impl Match {
     }
 }
 
-/// Fills in the missing values of `items` in order, from the overlay and, if allowed, the backend, up to about
-/// `bytes_max`. Charges the lookups to `effort`. Returns how many leading items have their value.
-pub(super) fn fetch_values(
+/// Calls `receive` once, with the values of the leading `items`, up to about `bytes_max`. Missing values come from the
+/// overlay and, if allowed, from the backend, which lends them without a copy. Charges the lookups to `effort`.
+pub(super) fn lend_values(
     shared: &SharedStore,
     items: &mut [Match],
     bytes_max: usize,
     effort: &mut usize,
     use_backend: bool,
-) -> Result<usize, BackendError> {
+    receive: &mut dyn FnMut(&[(&Match, &[u8])]),
+) -> Result<(), BackendError> {
     fill_from_overlay(shared, items);
-    let (ready, bytes) = leading_values(items, bytes_max);
-    if ready == items.len() || bytes >= bytes_max || !use_backend {
-        return Ok(ready);
+    let (in_memory, bytes) = leading_values(items, std::iter::empty(), bytes_max);
+    if in_memory.len() == items.len() || bytes >= bytes_max || !use_backend {
+        receive(&in_memory);
+        return Ok(());
     }
 
+    // Values in memory count towards the limit too, so keys that lie behind many of them are not looked up yet.
+    let mut room = bytes_max;
+    let reachable = items.iter().take_while(|found| {
+        let has_room = room > 0;
+        room = room.saturating_sub(found.value.as_ref().map_or(0, |value| value.len()));
+        has_room
+    });
+    let items = &items[..reachable.count()];
     let missing: Vec<Revision> =
         items.iter().filter(|found| found.value.is_none()).map(|found| found.stamp.revision).collect();
+
     shared.backend.read(&mut |transaction| {
-        let values = transaction.fetch_revisions(&missing, bytes_max - bytes)?;
-        *effort += values.len() * LOOKUP_COST_BYTES;
-        for (found, value) in items.iter_mut().filter(|found| found.value.is_none()).zip(values) {
-            found.value = Some(value.ok_or_else(|| shared.missing(found.stamp.revision))?);
+        let stored = transaction.fetch_revisions(&missing, bytes_max - bytes)?;
+        *effort += stored.len() * LOOKUP_COST_BYTES;
+        if let Some(position) = stored.iter().position(Option::is_none) {
+            return Err(shared.missing(missing[position]));
         }
+        receive(&leading_values(items, stored.iter().flatten().map(AsRef::as_ref), usize::MAX).0);
         Ok(())
-    })?;
-    Ok(leading_values(items, bytes_max).0)
+    })
 }
 
 /// The lengths of the items' values, for which the backend reads none of them. Charges the lookups to `effort`.
@@ -106,15 +126,21 @@ fn fill_from_overlay(shared: &SharedStore, items: &mut [Match]) {
     }
 }
 
-/// The number and the size of the leading items that have their value, up to the one that reaches `bytes_max`.
-fn leading_values(items: &[Match], bytes_max: usize) -> (usize, usize) {
-    let (mut count, mut bytes) = (0, 0);
-    for value in items.iter().map_while(|found| found.value.as_ref()) {
-        count += 1;
+/// The leading items with their values, up to the one that reaches `bytes_max`, and the size of these values. An item
+/// without a value takes the next one of `stored`.
+fn leading_values<'a>(
+    items: &'a [Match],
+    mut stored: impl Iterator<Item = &'a [u8]>,
+    bytes_max: usize,
+) -> (Vec<(&'a Match, &'a [u8])>, usize) {
+    let (mut values, mut bytes) = (Vec::with_capacity(items.len()), 0);
+    for found in items {
+        let Some(value) = found.value.as_deref().or_else(|| stored.next()) else { break };
+        values.push((found, value));
         bytes += value.len();
         if bytes >= bytes_max {
             break;
         }
     }
-    (count, bytes)
+    (values, bytes)
 }

@@ -17,9 +17,10 @@ use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use super::encoded_keys::EncodedKeys;
 use super::index::{Index, Interval, IntervalEnd, KeyEntry, Stamp};
 use super::key_table::Group;
-use super::matches::{Match, fetch_values, measure_values};
+use super::matches::{Match, lend_values, measure_values};
 use super::measure::{RangeMeasurement, RemainingRange};
 use super::selection::{CutOffSearch, Filters, Sort, best_rank, rank};
+use super::sort_values::SortValues;
 use crate::backend::BackendError;
 use crate::error::ReadError;
 use crate::keyspace::key_value::{KeyValueParts, put_frame};
@@ -191,7 +192,7 @@ impl RangeCursor {
     pub fn sort_value_bytes(&self) -> usize {
         match &self.0 {
             Inner::Finished(_) => 0,
-            Inner::Walking(walking) => walking.walk.sort_value_bytes,
+            Inner::Walking(walking) => walking.walk.sort_values.bytes(),
         }
     }
 
@@ -267,6 +268,7 @@ impl Walking {
                 return Ok(Progress::More);
             }
             if self.walk.has_pending() {
+                self.walk.kvs.expect_values(self.walk.pending.len(), target - self.walk.effort());
                 continue;
             }
 
@@ -277,7 +279,7 @@ impl Walking {
                 }
                 Phase::Sort => self.walk.sort_collected(),
                 Phase::Emit => self.walk.emit_sorted(),
-                Phase::Resolve(_) | Phase::Done => {}
+                Phase::Resolve | Phase::Done => {}
             }
         }
     }
@@ -340,7 +342,7 @@ pub(crate) fn read_short_range(
             _ if walk.has_pending() => {}
             Phase::Sort => walk.sort_collected(),
             Phase::Emit => walk.emit_sorted(),
-            Phase::Walk | Phase::Resolve(_) | Phase::Done => {}
+            Phase::Walk | Phase::Resolve | Phase::Done => {}
         }
     }
 
@@ -367,8 +369,8 @@ struct StepEnd {
 #[derive(Clone)]
 enum Phase {
     Walk,
-    /// Fetching the values to sort by. The number says how many of the collected keys have their value.
-    Resolve(usize),
+    /// Fetching the values to sort by.
+    Resolve,
     /// The collected keys can be sorted.
     Sort,
     Emit,
@@ -408,7 +410,7 @@ pub(crate) struct Walk {
     rank_to_beat: Option<i64>,
     /// Runs before the walk, and may set `rank_to_beat`.
     cut_off_search: Option<CutOffSearch>,
-    sort_value_bytes: usize,
+    sort_values: SortValues,
     sort_peak_bytes: usize,
     sorted: std::vec::IntoIter<Match>,
     /// Matches that are next in the reply, in order, and wait until their values are fetched.
@@ -472,7 +474,7 @@ impl Walk {
             collected: Vec::new(),
             rank_to_beat: None,
             cut_off_search,
-            sort_value_bytes: 0,
+            sort_values: SortValues::default(),
             sort_peak_bytes: 0,
             sorted: Vec::new().into_iter(),
             pending: VecDeque::new(),
@@ -689,8 +691,8 @@ impl Walk {
     }
 
     fn begin_sort(&mut self) {
-        self.sort_value_bytes = 0;
-        self.phase = if matches!(self.sort, Some((SortTarget::Value, _))) { Phase::Resolve(0) } else { Phase::Sort };
+        self.sort_values.rewind();
+        self.phase = if matches!(self.sort, Some((SortTarget::Value, _))) { Phase::Resolve } else { Phase::Sort };
     }
 
     /// Sorts the collected keys and applies the limit. The keys were collected in ascending key order and the sort is
@@ -699,7 +701,7 @@ impl Walk {
         let sort = self.sort.expect("only a sorted request collects keys");
         let items = &mut self.collected;
         let key_bytes: usize = items.iter().filter_map(|found| found.key.as_ref()).map(|key| key.len()).sum();
-        let bytes = items.capacity() * size_of::<Match>() + key_bytes + self.sort_value_bytes;
+        let bytes = items.capacity() * size_of::<Match>() + key_bytes + self.sort_values.bytes();
         self.sort_peak_bytes = self.sort_peak_bytes.max(bytes);
 
         match sort {
@@ -727,10 +729,13 @@ impl Walk {
     /// Adds the next sorted keys to the reply, or to `pending` if they need their values.
     fn emit_sorted(&mut self) {
         for _ in 0..STEP_KEYS {
-            let Some(found) = self.sorted.next() else {
+            let Some(mut found) = self.sorted.next() else {
                 self.phase = Phase::Done;
                 return;
             };
+            if self.projection == Projection::Whole {
+                found.forget_shortened_value();
+            }
             match &found.key {
                 Some(key) => self.kvs.add_parts(&index_parts(key, &found.stamp)),
                 None => self.pending.push_back(found),
@@ -741,18 +746,13 @@ impl Walk {
     /// Fetches the next missing values, either for sorting or to copy them into the reply. Returns false if that needs
     /// the backend and `use_backend` is false.
     fn fetch_pending(&mut self, shared: &SharedStore, use_backend: bool) -> Result<bool, BackendError> {
-        if let Phase::Resolve(start) = self.phase {
-            let end = self.collected.len().min(start + STEP_KEYS);
-            let items = &mut self.collected[start..end];
-            let fetched = fetch_values(shared, items, STEP_BYTES, &mut self.visited_bytes, use_backend)?;
-            let bytes: usize = items[..fetched].iter_mut().map(Match::find_sort_value).sum();
-            self.sort_value_bytes += bytes;
-            self.visited_bytes += bytes + fetched * VISIT_COST_BYTES;
-            self.phase = Phase::Resolve(start + fetched);
-            if start + fetched == self.collected.len() {
+        if matches!(self.phase, Phase::Resolve) {
+            let has_advanced =
+                self.sort_values.step(shared, &mut self.collected, &mut self.visited_bytes, use_backend)?;
+            if self.sort_values.has_all_of(&self.collected) {
                 self.phase = Phase::Sort;
             }
-            return Ok(fetched > 0 || start == end);
+            return Ok(has_advanced);
         }
 
         if self.pending.is_empty() {
@@ -767,19 +767,23 @@ impl Walk {
             return Ok(true);
         }
 
-        let fetched = fetch_values(shared, items, STEP_BYTES, &mut self.visited_bytes, use_backend)?;
-        for found in self.pending.drain(..fetched) {
-            let value = found.value.as_deref().expect("just fetched");
-            if self.kvs.counted_bytes().is_some() {
-                self.visited_bytes += value.len();
+        let (mut fetched, mut fetched_bytes) = (0, 0);
+        lend_values(shared, items, STEP_BYTES, &mut self.visited_bytes, use_backend, &mut |values| {
+            for (_, value) in values {
+                fetched += 1;
+                fetched_bytes += value.len();
+                if self.projection == Projection::WithoutValue
+                    && let Some(parts) = KeyValueParts::parse(value)
+                {
+                    self.kvs.add_parts(&KeyValueParts { value: &[], ..parts });
+                } else {
+                    self.kvs.add(value);
+                }
             }
-            if self.projection == Projection::WithoutValue
-                && let Some(parts) = KeyValueParts::parse(value)
-            {
-                self.kvs.add_parts(&KeyValueParts { value: &[], ..parts });
-            } else {
-                self.kvs.add(value);
-            }
+        })?;
+        self.pending.drain(..fetched);
+        if self.kvs.counted_bytes().is_some() {
+            self.visited_bytes += fetched_bytes;
         }
         Ok(fetched > 0)
     }

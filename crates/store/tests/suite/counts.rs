@@ -300,6 +300,38 @@ fn a_compaction_shows_how_far_it_has_come_whether_keys_were_overwritten_or_delet
     }
 }
 
+#[test]
+fn long_values_are_sorted_by_their_beginnings_unless_these_are_alike() {
+    const KEYS: u64 = 130;
+    const VALUE_BYTES: usize = 40_000;
+    // From the key `first_alike` on, values differ only in their length and their last byte.
+    for (first_alike, budget) in [(KEYS, 0), (0, 0), (120, 0), (120, 30 * VALUE_BYTES as u64)] {
+        let mut store = Harness::new(config(budget), Commits::Eager);
+        for number in 0..KEYS {
+            let length = [VALUE_BYTES, 1_024, VALUE_BYTES, 1_023, 1_025][number as usize % 5];
+            let mut value = vec![if number < first_alike { (number * 37 % 251) as u8 } else { 0 }; length];
+            value[length - 1] = (number % 3) as u8;
+            let put = Some(PutRequest { key: key(number), value: value.into(), ..Default::default() });
+            store.apply(InternalRaftRequest { put, ..Default::default() }).expect("applied");
+        }
+        let decoded = |kvs: Vec<u8>| RangeResponse::decode(&kvs[..]).expect("encoded keys").kvs;
+        let mut all = decoded(store.range(&page(&(0..KEYS), 0, 0)).expect("now").kvs);
+        all.sort_by(|a, b| a.value.cmp(&b.value));
+
+        for (limit, keys_only) in [(KEYS, false), (KEYS, true), (9, false)] {
+            let request = RangeRequest { keys_only, ..page(&(0..KEYS), limit as i64, 0) };
+            let mut cursor = store.reader.range(&sorted(request, SortTarget::Value, SortOrder::Ascend)).expect("now");
+            run(&mut cursor);
+            let held = cursor.sort_value_bytes();
+            assert!(first_alike < KEYS || held <= KEYS as usize * 1_025, "{held} bytes are held");
+
+            let mut expected = all[..limit as usize].to_vec();
+            expected.iter_mut().filter(|_| keys_only).for_each(|found| found.value.clear());
+            assert!(decoded(cursor.finish().kvs) == expected, "{first_alike}, {budget}, {limit}, {keys_only}");
+        }
+    }
+}
+
 /// A store with small values, none of which is in memory.
 fn store_of_small_values_on_disk(keys: u64) -> Harness {
     let mut store = Harness::new(config(0), Commits::Eager);
