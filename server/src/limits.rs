@@ -47,7 +47,7 @@ pub const SLICE_PAUSE: Duration = Duration::from_millis(20);
 /// Size of the slices in which a range reply is read from the backend, on another thread.
 pub const BACKEND_SLICE_BYTES: usize = 1024 * 1024;
 
-/// A range reply whose length is not known in advance is collected up to this size. A longer one is walked twice:
+/// A range reply whose length is not known in advance is collected up to this size. Its rest is walked twice:
 /// first to learn its length, and then while it is sent.
 pub const COLLECTED_RANGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 

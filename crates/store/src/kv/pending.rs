@@ -8,6 +8,7 @@
 //! A message's length precedes its bytes, but a large reply must never be in memory as a whole. So only the beginning
 //! of the results is read and kept. The rest is first measured, and then read while the reply is sent.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use kvorum_api::EtcdError;
@@ -82,7 +83,9 @@ pub(crate) struct ReadResult {
     pub(crate) bytes: usize,
     pub(crate) more: bool,
     pub(crate) count: i64,
-    /// The encoded keys that precede those of `rest`.
+    /// The encoded keys that precede those of `rest`, if there is a rest.
+    beginning: VecDeque<Vec<u8>>,
+    /// The encoded keys of a result that is short enough to be kept.
     kvs: Vec<u8>,
     rest: Rest,
 }
@@ -214,14 +217,22 @@ impl PendingReply {
         Self { revision, undecided, ..Self::new(shared, pin, Reply::Empty, Vec::new()) }
     }
 
-    /// Starts a range again, at the same revision, after its reply has turned out too long to be in memory as a whole.
+    /// Continues a range whose reply has turned out too long to be in memory as a whole. `taken` are the pieces that
+    /// were taken from the cursor.
     ///
     /// # Panics
     /// If the cursor was done from the start.
-    pub fn of_range(cursor: RangeCursor, request: RangeRequest) -> Self {
-        let (shared, pin, view) = cursor.into_view().expect("the range has keys left to read");
+    pub fn of_range(cursor: RangeCursor, taken: Vec<Vec<u8>>, request: RangeRequest) -> Self {
+        let (shared, view) = cursor.view().expect("the range has keys left to read");
+        let pin = Pin::hold(&shared, view.needed_revision());
         let reply = Reply::DeferredPart(DeferredPart { read: 0, place: ReplyField::Range });
-        Self { revision: view.revision, ..Self::new(&shared, pin, reply, vec![PendingRead::new(request, view)]) }
+        let found = ReadResult { beginning: taken.into(), ..ReadResult::default() };
+
+        let reads = vec![PendingRead { request, view, found }];
+        let mut pending =
+            Self { revision: view.revision, cursor: Some(cursor), ..Self::new(&shared, pin, reply, reads) };
+        pending.count_rest();
+        pending
     }
 
     fn new(shared: &Arc<SharedStore>, pin: Pin, reply: Reply, reads: Vec<PendingRead>) -> Self {
@@ -285,7 +296,7 @@ impl PendingReply {
     /// Frees the beginning of a long result, which is then read again when it is sent. All reads must be complete.
     pub fn forget_partial_result(&mut self) {
         for read in self.reads.iter_mut().filter(|read| matches!(read.found.rest, Rest::From(_))) {
-            self.kept_bytes -= std::mem::take(&mut read.found.kvs).len();
+            self.kept_bytes -= read.found.beginning.drain(..).map(|piece| piece.len()).sum::<usize>();
             read.found.rest = Rest::All;
         }
     }
@@ -312,6 +323,7 @@ impl PendingReply {
             skeleton,
             copied: 0,
             gaps: gaps.into_iter(),
+            kept: VecDeque::new(),
             cursor: None,
             encoded: Vec::new(),
         }
@@ -461,7 +473,7 @@ impl PendingReply {
         if matches!(found.rest, Rest::Nothing) {
             found.kvs = kvs;
             self.kept_bytes += bytes;
-        } else if bytes == 0 {
+        } else if found.bytes == 0 {
             found.rest = Rest::Nothing;
         } else {
             self.sort_bytes = self.sort_bytes.max(sort_bytes);
@@ -470,17 +482,19 @@ impl PendingReply {
         self.done += 1;
     }
 
-    /// Once the current result has become too long to keep, saves what was read and where that ends. The read then only
-    /// counts its remaining bytes.
     fn count_if_long(&mut self) {
-        let Some(cursor) = self.cursor.as_mut().filter(|cursor| cursor.counted_bytes().is_none()) else { return };
-        if self.kept_bytes.saturating_add(cursor.encoded_len()) <= self.kept_bytes_max {
-            return;
+        let Some(cursor) = self.cursor.as_ref().filter(|cursor| cursor.counted_bytes().is_none()) else { return };
+        if self.kept_bytes.saturating_add(cursor.encoded_len()) > self.kept_bytes_max {
+            self.count_rest();
         }
+    }
 
+    /// Saves what was read of the current result, and where that ends. The read then only counts its remaining bytes.
+    fn count_rest(&mut self) {
+        let cursor = self.cursor.as_mut().expect("a read is under way");
         let found = &mut self.reads[self.done].found;
-        found.kvs = cursor.take_encoded();
-        found.bytes = found.kvs.len();
+        found.beginning.push_back(cursor.take_encoded());
+        found.bytes = found.beginning.iter().map(Vec::len).sum();
         found.rest = Rest::From(cursor.save_walk().expect("the range has keys left to read"));
         cursor.switch_to_counting();
         self.kept_bytes += found.bytes;
@@ -535,6 +549,8 @@ pub struct ReplyPieces {
     skeleton: Vec<u8>,
     copied: usize,
     gaps: std::vec::IntoIter<ReplyGap>,
+    /// The pieces of the current result that precede those of `cursor`.
+    kept: VecDeque<Vec<u8>>,
     cursor: Option<RangeCursor>,
     encoded: Vec<u8>,
 }
@@ -550,6 +566,16 @@ impl ReplyPieces {
     pub fn advance(&mut self, budget_bytes: usize, use_backend: bool) -> Result<Progress, ReadError> {
         self.pending.pin.record_progress();
         while self.encoded.len() < budget_bytes {
+            if let Some(piece) = self.kept.pop_front() {
+                // A long piece goes out on its own, which saves a copy.
+                if piece.len() >= budget_bytes && !self.encoded.is_empty() {
+                    self.kept.push_front(piece);
+                    break;
+                }
+                self.append(piece);
+                continue;
+            }
+
             if let Some(cursor) = &mut self.cursor {
                 let progress = cursor.run(budget_bytes - self.encoded.len(), use_backend)?;
                 if progress == Progress::Done {
@@ -578,8 +604,8 @@ impl ReplyPieces {
                 Rest::From(walk) => Some(RangeCursor::resume(&self.pending.shared, *walk)),
                 Rest::All => Some(read.begin(&self.pending.shared)?),
             };
-            let kept = std::mem::take(&mut read.found.kvs);
-            self.append(kept);
+            self.kept.append(&mut read.found.beginning);
+            self.kept.push_back(std::mem::take(&mut read.found.kvs));
         }
         Ok(Progress::More)
     }

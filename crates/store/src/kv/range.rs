@@ -233,11 +233,11 @@ impl RangeCursor {
         }
     }
 
-    /// Gives up what was read, and returns what another cursor needs to read the same revision. `None` if the range was
-    /// answered at once, and so has pinned nothing.
-    pub(super) fn into_view(self) -> Option<(Arc<SharedStore>, Pin, View)> {
-        let Inner::Walking(walking) = self.0 else { return None };
-        Some((walking.shared, walking.pin, walking.walk.view))
+    /// What another cursor needs to read the same revision. `None` if the range was answered at once, and so has pinned
+    /// nothing.
+    pub(super) fn view(&self) -> Option<(Arc<SharedStore>, View)> {
+        let Inner::Walking(walking) = &self.0 else { return None };
+        Some((walking.shared.clone(), walking.walk.view))
     }
 
     /// The reply; complete only after [`Progress::Done`].

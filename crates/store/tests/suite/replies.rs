@@ -184,6 +184,39 @@ fn key(number: usize) -> String {
 }
 
 #[test]
+fn a_range_that_turns_out_long_keeps_what_it_has_read() {
+    const KEYS: usize = 100;
+    let mut member = Member::new();
+    for number in 0..KEYS {
+        let put =
+            PutRequest { key: key(number).into(), value: vec![number as u8; 10_000].into(), ..Default::default() };
+        member.apply(Request::RequestPut(put), ReplyTo::Nobody);
+    }
+    member.commit();
+    let all = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+
+    for forgets in [false, true] {
+        member.backend.fetched_values.store(0, Ordering::Relaxed);
+        let mut cursor = member.writer.reader().range(&all).expect("now");
+        let mut taken = Vec::new();
+        for _ in 0..3 {
+            taken.push(cursor.take_encoded());
+            assert_eq!(cursor.advance_slice_with_backend(100_000).expect("now"), Progress::More);
+        }
+        let mut reply = PendingReply::of_range(cursor, taken, all.clone());
+        assert_eq!(reply.advance_with_backend(usize::MAX).expect("now"), Progress::Done);
+        if forgets {
+            reply.forget_partial_result();
+            assert_eq!(reply.held_bytes(), 0);
+        }
+
+        let sent = RangeResponse::decode(&encode_in_pieces(reply, 50_000).expect("now")[..]).expect("a whole reply");
+        assert!(sent.kvs.iter().map(|found| usize::from(found.value[0])).eq(0..KEYS) && sent.count == KEYS as i64);
+        assert_eq!(member.backend.fetched_values.load(Ordering::Relaxed) > KEYS, forgets);
+    }
+}
+
+#[test]
 fn a_long_reply_fetches_each_value_once() {
     use range_request::SortTarget::{Key, Mod, Value};
     const SLICE_BYTES: usize = 1 << 20;

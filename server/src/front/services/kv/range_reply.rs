@@ -81,9 +81,10 @@ async fn finish(
     let collected = collect_range(&mut reply, cursor, progress).await;
     drop(first_slice);
     match collected {
-        Ok(Collected::Whole(pieces, last)) => reply.send_range(pieces, last),
-        Ok(Collected::TooLong(cursor)) => {
-            pending_reply::read_and_send(reply, PendingReply::of_range(cursor, request), Progress::More, permit).await;
+        Ok(Collected::Whole(pieces, last)) => reply.send_range(pieces.into_iter().map(Bytes::from).collect(), last),
+        Ok(Collected::TooLong(pieces, cursor)) => {
+            let pending = PendingReply::of_range(cursor, pieces, request);
+            pending_reply::read_and_send(reply, pending, Progress::More, permit).await;
         }
         Ok(Collected::Abandoned) => {}
         Err(status) => reply.fail(status),
@@ -161,8 +162,8 @@ async fn finish_stream(mut streamed: StreamedCall, cursor: RangeCursor, mut stre
 
 enum Collected {
     /// The encoded keys of the first slices, and the rest of the reply.
-    Whole(Vec<Bytes>, RangeReply),
-    TooLong(RangeCursor),
+    Whole(Vec<Vec<u8>>, RangeReply),
+    TooLong(Vec<Vec<u8>>, RangeCursor),
     /// The client has gone.
     Abandoned,
 }
@@ -180,13 +181,13 @@ async fn collect_range(
         match progress {
             Progress::Done => return Ok(Collected::Whole(pieces, cursor.finish())),
             _ if pieces_bytes + cursor.encoded_len() > COLLECTED_RANGE_BYTES_MAX => {
-                return Ok(Collected::TooLong(cursor));
+                return Ok(Collected::TooLong(pieces, cursor));
             }
             Progress::More => {
                 let piece = cursor.take_encoded();
                 if !piece.is_empty() {
                     pieces_bytes += piece.len();
-                    pieces.push(Bytes::from(piece));
+                    pieces.push(piece);
                 }
                 tokio::task::yield_now().await;
                 progress = cursor.advance(RANGE_SLICE_BYTES).map_err(|error| read_status(&error))?;
