@@ -399,6 +399,30 @@ fn unread_replies_of_every_kind() {
     });
 }
 
+/// The client neither reads the reply nor cancels its call.
+#[test]
+fn a_long_reply_is_not_sent_beyond_its_deadline() {
+    run(async {
+        let member = Member::start(&tools::server_under_test(), &[]).expect("the member starts");
+        for key in ["a", "b", "c"] {
+            member.client().put(key, vec![0; 300_000]).await;
+        }
+        let handshake = h2::client::Builder::new().initial_window_size(0).handshake(connect(member.url(), "h2").await);
+        let (sender, connection) = handshake.await.expect("a handshake");
+        tokio::spawn(connection);
+
+        let request = http::Request::post("http://m/etcdserverpb.KV/Range").header("content-type", "application/grpc");
+        let request = request.header("grpc-timeout", "5S").body(()).expect("a request");
+        let mut sender = sender.ready().await.expect("the connection is open");
+        let (response, mut stream) = sender.send_request(request, false).expect("a stream");
+        stream.send_data(frame_of(&kvorum_testkit::client::whole_range()), true).expect("sent");
+
+        let mut body = response.await.expect("the reply begins").into_body();
+        let end = tokio::time::timeout(kvorum_testkit::wait::LONG, body.data()).await.expect("the reply ends");
+        assert_eq!(end.and_then(|end| end.err()?.reason()), Some(h2::Reason::CANCEL));
+    });
+}
+
 /// All calls are accepted before the first of them has a reply.
 #[test]
 fn unread_keys_of_a_lease() {

@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 use super::ended_call::EndedCall;
 use crate::front::transport::{
     BufferedBytes, Call, CallRecord, HEAD_BYTES, Responder, Slice, Status, StreamMeter, StreamResponder, add_wait,
+    deadline_reached,
 };
 use crate::limits::{LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD, NAMED_WATCHERS_MIN};
 use crate::member::core::Core;
@@ -93,7 +94,13 @@ impl Replies {
 
     /// Begins a reply that is sent at the client's pace: for the metrics and the log the call ends now, for the
     /// member's records when the result is dropped.
-    pub fn begin_streamed(self: &Rc<Self>, method: GrpcMethod, respond: &mut Responder, bytes: usize) -> StreamedCall {
+    pub fn begin_streamed(
+        self: &Rc<Self>,
+        method: GrpcMethod,
+        deadline: Option<Instant>,
+        respond: &mut Responder,
+        bytes: usize,
+    ) -> StreamedCall {
         let record = respond.take_record();
         if let Some(record) = &record {
             let ended = EndedCall::new(&self.core, method, record, Ok(bytes));
@@ -102,7 +109,7 @@ impl Replies {
         }
         let replies = Rc::clone(self);
         let buffered = Rc::clone(respond.buffered());
-        StreamedCall { replies, method, record, bytes, left: HEAD_BYTES + bytes, buffered, slice: None }
+        StreamedCall { replies, method, deadline, record, bytes, left: HEAD_BYTES + bytes, buffered, slice: None }
     }
 
     /// Counts a streaming call in the metrics, until the result is dropped.
@@ -173,6 +180,7 @@ impl Replies {
 pub struct StreamedCall {
     replies: Rc<Replies>,
     method: GrpcMethod,
+    deadline: Option<Instant>,
     record: Option<Box<CallRecord>>,
     bytes: usize,
     /// Bytes that were announced and are not sent yet.
@@ -187,7 +195,7 @@ impl StreamedCall {
         self.slice = Some(Slice::reserve(&self.buffered, expected_bytes).await);
     }
 
-    /// Sends a part of the reply. Returns false once the client has disconnected.
+    /// Sends a part of the reply. Returns false once the client has disconnected, or its deadline has passed.
     pub async fn send(&mut self, stream: &mut StreamResponder, piece: Bytes) -> bool {
         self.left = self.left.saturating_sub(piece.len());
         self.replies.core.metrics.client_sent_bytes_total.add(piece.len() as u64);
@@ -196,7 +204,14 @@ impl StreamedCall {
             slice.bytes.set(piece.len());
         }
         let began = Instant::now();
-        let is_sent = stream.send(piece).await;
+        let is_sent = tokio::select! {
+            biased;
+            () = deadline_reached(self.deadline) => {
+                stream.cancel();
+                false
+            }
+            is_sent = stream.send(piece) => is_sent,
+        };
         if let Some(record) = &mut self.record {
             add_wait(&mut record.waited.client, began.elapsed());
         }

@@ -284,18 +284,23 @@ impl StreamResponder {
     }
 
     /// Resets the stream, so that the client does not take what was sent for a complete reply.
-    pub fn reset(self) {
+    pub fn reset(mut self) {
         self.reset_with(h2::Reason::INTERNAL_ERROR);
     }
 
     /// Resets the stream with REFUSED_STREAM, which gRPC clients report as `Unavailable` and may retry. Only for a call
     /// that has changed nothing.
-    pub fn refuse(self) {
+    pub fn refuse(mut self) {
         self.reset_with(h2::Reason::REFUSED_STREAM);
     }
 
-    fn reset_with(self, reason: h2::Reason) {
-        if let StreamSink::Connection { mut stream, .. } = self.sink {
+    /// Resets the stream with CANCEL, which gRPC clients report as `DeadlineExceeded` once their deadline has passed.
+    pub fn cancel(&mut self) {
+        self.reset_with(h2::Reason::CANCEL);
+    }
+
+    fn reset_with(&mut self, reason: h2::Reason) {
+        if let StreamSink::Connection { stream, .. } = &mut self.sink {
             stream.send_reset(reason);
         }
     }

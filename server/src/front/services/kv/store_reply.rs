@@ -102,7 +102,12 @@ impl StoreReply {
             self.fail(status);
             return None;
         }
-        let streamed = self.context.replies.begin_streamed(self.owner.method(), &mut self.respond, message_bytes);
+        let deadline = match &self.owner {
+            ReplyOwner::ReadOnly(call) => call.deadline,
+            ReplyOwner::AppliedEntry { .. } => None,
+        };
+        let streamed =
+            self.context.replies.begin_streamed(self.owner.method(), deadline, &mut self.respond, message_bytes);
         Some((streamed, self.respond.stream()?))
     }
 
