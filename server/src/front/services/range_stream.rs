@@ -7,14 +7,14 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::RangeRequest;
 use kvorum_api::{Code, EtcdError};
-use kvorum_store::{Access, Progress, RangeCursor, Reply, check_range};
+use kvorum_store::{Access, Progress, RangeCursor, ReadError, Reply, check_range};
 
 use super::kv::range_reply::is_in_key_order;
 use crate::front::thread::{CallContext, ServerStream, StreamAborted, linearize, on_reader_pool, read_status};
 use crate::front::transport::{
-    BufferedBytes, Call, MessageReader, Responder, Slice, Status, begin_frame, finish_frame,
+    BufferedBytes, BufferedBytesGuard, Call, MessageReader, Responder, Slice, Status, begin_frame, finish_frame,
 };
-use crate::limits::RANGE_SLICE_BYTES;
+use crate::limits::{BACKEND_SLICE_BYTES, RANGE_SLICE_BYTES};
 
 /// `RangeStreamResponse.range_response` (field 1, length-delimited).
 const RANGE_RESPONSE_TAG: u8 = 1 << 3 | 2;
@@ -58,30 +58,25 @@ async fn send(
     stream: &mut ServerStream<'_>,
     buffered: &Rc<BufferedBytes>,
 ) -> Result<(), StreamAborted> {
-    let mut slice = stream.unless_aborted(Slice::reserve(buffered, RANGE_SLICE_BYTES)).await?;
-    let mut progress = cursor.advance(RANGE_SLICE_BYTES).map_err(|error| read_status(&error))?;
-    loop {
-        let piece = match progress {
-            Progress::Done => break,
-            Progress::More => cursor.take_encoded(),
-            Progress::NeedsBackend => {
-                let read = on_reader_pool(move || (cursor.advance_slice_with_backend(RANGE_SLICE_BYTES), cursor));
-                let (advanced, rest) = stream.unless_aborted(read).await??;
-                progress = advanced.map_err(|error| read_status(&error))?;
-                cursor = rest;
-                continue;
-            }
+    let mut progress = Progress::More;
+    while progress != Progress::Done {
+        let needs_backend = progress == Progress::NeedsBackend;
+        let expected_bytes = if needs_backend { BACKEND_SLICE_BYTES } else { RANGE_SLICE_BYTES };
+        let mut slice = stream.unless_aborted(Slice::reserve(buffered, expected_bytes)).await?;
+        let read;
+        (read, cursor) = match needs_backend {
+            true => stream.unless_aborted(on_reader_pool(move || (read_slice(&mut cursor, true), cursor))).await??,
+            false => (read_slice(&mut cursor, false), cursor),
         };
-        if !piece.is_empty() {
-            let message = frame(&piece);
-            drop(piece);
-            slice.bytes.set(message.len());
+
+        let messages;
+        (messages, progress) = read.map_err(|error| read_status(&error))?;
+        slice.bytes.set(messages.iter().map(Bytes::len).sum::<usize>() + cursor.encoded_len());
+        for message in messages {
             stream.send(message).await?;
         }
-        drop(slice);
-        slice = stream.unless_aborted(Slice::reserve(buffered, RANGE_SLICE_BYTES)).await?;
-        progress = cursor.advance(RANGE_SLICE_BYTES).map_err(|error| read_status(&error))?;
     }
+
     let last = cursor.finish();
     context.callers.check_auth_revision(call)?;
     let header = context.core.header(last.revision);
@@ -90,8 +85,29 @@ async fn send(
     reply.encode(&header, &mut message);
     let framed = frame(&message);
     drop((reply, message));
-    slice.bytes.set(framed.len());
+    let _held = BufferedBytesGuard::new(buffered, framed.len());
     stream.send(framed).await
+}
+
+/// Reads the next messages, but leaves the keys of the last one in the cursor. With the backend, it reads several,
+/// because the change of threads costs as much as one message.
+fn read_slice(cursor: &mut RangeCursor, use_backend: bool) -> Result<(Vec<Bytes>, Progress), ReadError> {
+    let mut messages = Vec::new();
+    let mut budget_bytes = if use_backend { BACKEND_SLICE_BYTES } else { RANGE_SLICE_BYTES };
+    while budget_bytes > 0 {
+        let progress = match use_backend {
+            true => cursor.advance_slice_with_backend(RANGE_SLICE_BYTES)?,
+            false => cursor.advance(RANGE_SLICE_BYTES)?,
+        };
+        if progress != Progress::More {
+            return Ok((messages, progress));
+        }
+
+        let piece = cursor.take_encoded();
+        budget_bytes = budget_bytes.saturating_sub(piece.len().max(RANGE_SLICE_BYTES));
+        messages.extend((!piece.is_empty()).then(|| frame(&piece)));
+    }
+    Ok((messages, Progress::More))
 }
 
 /// Wraps an encoded `RangeResponse` in a `RangeStreamResponse` frame. A part of a response's keys is itself a valid
