@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use kvorum_api::etcdserverpb::LeaseGrantRequest;
 use kvorum_api::{EtcdError, LeaseId};
@@ -59,14 +60,15 @@ pub(crate) struct LeaseState {
     pub(crate) info: LeaseInfo,
     /// The attached keys, each with the revision that attached it, or 0 if it was loaded from the backend. Sorted, so
     /// that a revocation deletes them in the same order on every member. A key that a later bulk deletion has covered
-    /// is still listed, but does not count: see [`Leases::cleared`].
-    keys: BTreeMap<Box<[u8]>, i64>,
+    /// is still listed, but does not count: see [`Leases::cleared`]. Readers share the keys, so that none copies them
+    /// under the lock.
+    keys: BTreeMap<Arc<[u8]>, i64>,
 }
 
 /// A key that an entry moves from one lease to another. Either id may be [`LeaseId::NONE`].
 #[derive(Debug)]
 pub(crate) struct LeaseMove {
-    pub(crate) key: Box<[u8]>,
+    pub(crate) key: Arc<[u8]>,
     pub(crate) from: LeaseId,
     pub(crate) to: LeaseId,
 }
@@ -91,7 +93,7 @@ pub(crate) struct Leases {
     by_id: BTreeMap<LeaseId, LeaseState>,
     /// Changes by a large log entry that are not in `by_id` yet: lease id → key → true if attached, false if detached.
     /// Readers see these changes at once, and the writer merges them into `by_id` in small steps.
-    unmerged: BTreeMap<LeaseId, BTreeMap<Box<[u8]>, bool>>,
+    unmerged: BTreeMap<LeaseId, BTreeMap<Arc<[u8]>, bool>>,
     /// The key ranges that were deleted in bulk, a fast path that leaves the keys listed in `by_id` until after the
     /// next backend commit. A key that was attached before its range was deleted does not count as attached. Each map
     /// key starts a range that ends at the next map key. The value is the revision at which that range was deleted, or
@@ -139,8 +141,12 @@ impl Leases {
         self.by_id.get(&id).map_or(0, |lease| lease.keys.len())
     }
 
-    /// The keys attached to a lease, in no particular order; none if there is no such lease.
-    pub(crate) fn keys(&self, id: LeaseId) -> impl Iterator<Item = &Box<[u8]>> {
+    pub(crate) fn has_unmerged_keys(&self, id: LeaseId) -> bool {
+        self.unmerged.contains_key(&id)
+    }
+
+    /// The keys attached to a lease; none if there is no such lease. They are in order unless some are unmerged.
+    pub(crate) fn keys(&self, id: LeaseId) -> impl Iterator<Item = &Arc<[u8]>> {
         let lease = self.by_id.get(&id);
         let moved = self.unmerged.get(&id).filter(|_| lease.is_some());
         let known = lease.into_iter().flat_map(|lease| self.attached(lease, Bound::Unbounded));
@@ -166,10 +172,10 @@ impl Leases {
     pub(crate) fn keys_from(&self, id: LeaseId, from: Bound<&[u8]>, limit: usize) -> Vec<Box<[u8]>> {
         assert!(self.unmerged.is_empty(), "the moves of an entry are merged before the next is applied");
         let Some(lease) = self.by_id.get(&id) else { return Vec::new() };
-        self.attached(lease, from).take(limit).cloned().collect()
+        self.attached(lease, from).take(limit).map(|key| Box::from(&**key)).collect()
     }
 
-    fn attached<'a>(&'a self, lease: &'a LeaseState, from: Bound<&[u8]>) -> impl Iterator<Item = &'a Box<[u8]>> {
+    fn attached<'a>(&'a self, lease: &'a LeaseState, from: Bound<&[u8]>) -> impl Iterator<Item = &'a Arc<[u8]>> {
         let keys = lease.keys.range::<[u8], _>((from, Bound::Unbounded));
         keys.filter(|(key, attached)| **attached >= self.cleared_at(key)).map(|(key, _)| key)
     }
@@ -216,7 +222,7 @@ impl Leases {
     }
 
     /// Attaches a key to a lease. Returns false if there is no such lease.
-    pub(crate) fn attach(&mut self, id: LeaseId, key: Box<[u8]>, revision: i64) -> bool {
+    pub(crate) fn attach(&mut self, id: LeaseId, key: Arc<[u8]>, revision: i64) -> bool {
         let Some(lease) = self.by_id.get_mut(&id) else { return false };
         lease.keys.insert(key, revision);
         true
@@ -269,12 +275,12 @@ impl Leases {
 /// leases are locked.
 #[derive(Debug, Default)]
 pub(crate) struct MovedKeys {
-    by_lease: BTreeMap<LeaseId, BTreeMap<Box<[u8]>, bool>>,
+    by_lease: BTreeMap<LeaseId, BTreeMap<Arc<[u8]>, bool>>,
 }
 
 impl MovedKeys {
     pub(crate) fn new(moves: impl Iterator<Item = LeaseMove>) -> Self {
-        let mut by_lease: BTreeMap<LeaseId, BTreeMap<Box<[u8]>, bool>> = BTreeMap::new();
+        let mut by_lease: BTreeMap<LeaseId, BTreeMap<Arc<[u8]>, bool>> = BTreeMap::new();
         for LeaseMove { key, from, to } in moves {
             if from != LeaseId::NONE {
                 by_lease.entry(from).or_default().insert(key.clone(), false);

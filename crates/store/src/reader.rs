@@ -312,7 +312,7 @@ impl Reader {
 
     /// Up to `limit` keys of a lease, and the total number of its keys. After a log entry that changed many keys, the
     /// total may be out of date until the next backend commit.
-    pub fn first_lease_keys(&self, id: LeaseId, limit: usize) -> (Vec<Box<[u8]>>, usize) {
+    pub fn first_lease_keys(&self, id: LeaseId, limit: usize) -> (Vec<Arc<[u8]>>, usize) {
         let leases = self.shared.leases.read();
         (leases.keys(id).take(limit).cloned().collect(), leases.key_count(id))
     }
@@ -331,9 +331,13 @@ impl Reader {
     }
 
     /// The keys attached to a lease, sorted; empty if there is no such lease.
-    pub fn lease_keys(&self, id: LeaseId) -> Vec<Box<[u8]>> {
-        let mut keys: Vec<Box<[u8]>> = self.shared.leases.read().keys(id).cloned().collect();
-        keys.sort_unstable();
+    pub fn lease_keys(&self, id: LeaseId) -> Vec<Arc<[u8]>> {
+        let leases = self.shared.leases.read();
+        let mut keys: Vec<Arc<[u8]>> = leases.keys(id).cloned().collect();
+        if leases.has_unmerged_keys(id) {
+            drop(leases);
+            keys.sort_unstable();
+        }
         keys
     }
 

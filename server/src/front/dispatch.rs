@@ -177,14 +177,21 @@ impl Dispatcher {
                     () = deadline_reached(call.deadline) => Err(late_status()),
                 }
             };
-            let result = if matches!(call.method, M::Hash | M::HashKv) {
-                let left = || Err(Status::new(Code::Canceled, "context canceled"));
-                respond.unless_canceled(work).await.unwrap_or_else(left)
-            } else {
-                let (result, waits) = task_waits::observe(work).await;
-                respond.add_to_record(|record| record.record_task(waits));
-                result
+            // Long reads end when their client leaves. Other calls may have begun a change, and must complete it.
+            let work = task_waits::observe(work);
+            let observed = match call.method {
+                M::Hash | M::HashKv | M::LeaseTimeToLive => respond.unless_canceled(work).await,
+                _ => Some(work.await),
             };
+            let Some((result, waits)) = observed else {
+                return this.context.replies.fail(
+                    call.method,
+                    respond,
+                    Status::new(Code::Canceled, "context canceled"),
+                );
+            };
+            respond.add_to_record(|record| record.record_task(waits));
+
             match result {
                 // A list of leases or of a lease's keys can have any length. Many such calls may have been accepted at
                 // once, so check the connection's limit of unread replies again.

@@ -336,7 +336,7 @@ pub async fn times_as_leader(
 
     let Some((granted_ttl, ttl)) = found else { return Ok(None) };
     let keys = match request.keys {
-        true => core.reader.lease_keys(LeaseId(request.id)).into_iter().map(Bytes::from).collect(),
+        true => core.reader.lease_keys(LeaseId(request.id)).into_iter().map(Bytes::from_owner).collect(),
         false => Vec::new(),
     };
     let header = core.response_header(core.reader.revision());

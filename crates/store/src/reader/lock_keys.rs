@@ -1,6 +1,8 @@
 //! Finds the keys of locks and elections, for the diagnosis. etcd's recipes name such a key after its own lease:
 //! `NAME/LEASE`, with the id in hexadecimal. The oldest key of a name holds the lock, and the others wait.
 
+use std::sync::Arc;
+
 use kvorum_api::LeaseId;
 
 use crate::shared::SharedStore;
@@ -31,10 +33,10 @@ pub(crate) fn lock_keys(shared: &SharedStore) -> Vec<LockKey> {
 fn keys_of(shared: &SharedStore, lease: LeaseId) -> Vec<LockKey> {
     let suffix = format!("/{:x}", lease.0);
     let is_lock_key = |key: &[u8]| key.len() <= KEY_BYTES_MAX && key.ends_with(suffix.as_bytes());
-    let keys: Vec<Box<[u8]>> =
+    let keys: Vec<Arc<[u8]>> =
         shared.leases.read().keys(lease).take(KEYS_PER_LEASE_MAX).filter(|key| is_lock_key(key)).cloned().collect();
 
-    let described = |key: Box<[u8]>| {
+    let described = |key: Arc<[u8]>| {
         let create_revision = shared.index.read().entry(&key)?.live_at(shared.revision())?.create_revision;
         Some(LockKey { name: key[..key.len() - suffix.len()].to_vec(), lease, create_revision })
     };

@@ -87,7 +87,7 @@ fn only_puts_after_a_bulk_deletion_stay_attached_to_their_lease() {
     let txn = Some(TxnRequest { success, ..Default::default() });
     store.apply(InternalRaftRequest { txn, ..Default::default() }).expect("valid");
     store.apply(put(1, 1)).expect("valid");
-    let expected = [0, 1].map(|number| key(number).into_bytes().into_boxed_slice());
+    let expected = [0, 1].map(|number| Arc::<[u8]>::from(key(number).into_bytes()));
     assert_eq!(store.reader.lease_keys(LeaseId(1)), expected);
     store.commit();
     assert_eq!(store.reader.first_lease_keys(LeaseId(1), 9), (expected.to_vec(), 2));

@@ -522,7 +522,7 @@ impl Run {
         assert!(statistics.value_bytes <= self.store.config.value_budget_bytes);
         assert_eq!(statistics.keys, self.model.live_at(self.model.revision).len() as u64);
         for (id, keys) in &self.model.leases {
-            let got: Vec<Vec<u8>> = self.store.reader.lease_keys(LeaseId(*id)).into_iter().map(Vec::from).collect();
+            let got: Vec<Vec<u8>> = self.store.reader.lease_keys(LeaseId(*id)).iter().map(|key| key.to_vec()).collect();
             assert_eq!(got, keys.iter().cloned().collect::<Vec<_>>());
         }
     }

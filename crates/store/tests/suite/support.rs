@@ -57,7 +57,7 @@ struct Observation {
     all: RangeReply,
     before: Option<RangeReply>,
     keys: u64,
-    leases: Vec<(LeaseId, Option<LeaseInfo>, Vec<Box<[u8]>>)>,
+    leases: Vec<(LeaseId, Option<LeaseInfo>, Vec<Arc<[u8]>>)>,
     history: Vec<EventBatch>,
     hash: u32,
     values: Vec<Option<KvBytes>>,

@@ -1,6 +1,8 @@
 //! The unary calls of the Lease service: grants and revocations go through the log, remaining times come from the
 //! leader's timers.
 
+use std::time::Instant;
+
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{
     InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeRequest,
@@ -56,6 +58,13 @@ pub async fn time_to_live(
 ) -> Result<Bytes, Status> {
     let request: LeaseTimeToLiveRequest = decode(&message)?;
     let found = times(core, dialer, &request).await?;
+    if request.keys {
+        // A long list of keys is not checked and encoded if the client has left while it was collected.
+        tokio::task::yield_now().await;
+        if call.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+            return Err(Status::deadline_exceeded());
+        }
+    }
     if let Some(found) = found.as_ref().filter(|found| !found.keys.is_empty())
         && callers.are_checked()
     {
@@ -99,7 +108,7 @@ pub async fn first_keys(core: &Core, callers: &Callers, call: &Call, message: By
     let FirstLeaseKeysRequest { lease } = decode(&message)?;
     callers.linearize(call).await?;
     let (keys, count) = core.reader.first_lease_keys(LeaseId(lease), FIRST_LEASE_KEYS_MAX);
-    let keys: Vec<Bytes> = keys.into_iter().map(Bytes::from).collect();
+    let keys: Vec<Bytes> = keys.into_iter().map(Bytes::from_owner).collect();
     check_may_read(callers, call, &keys)?;
     Ok(frame_of(&FirstLeaseKeysResponse { header: core.current_header(), keys, count: count as u64 }))
 }

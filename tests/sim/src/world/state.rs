@@ -106,7 +106,7 @@ struct Lease {
     id: i64,
     /// As granted, and as of the last checkpoint.
     ttl_seconds: Option<(i64, i64)>,
-    keys: Vec<Box<[u8]>>,
+    keys: Vec<std::sync::Arc<[u8]>>,
 }
 
 fn rest<'a>(reader: &Reader, conf_state: &'a ConfState, initial_members: u64) -> Rest<'a> {

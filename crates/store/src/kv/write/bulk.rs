@@ -74,7 +74,11 @@ impl WriteSession<'_> {
         let resume = self.index.delete_some(interval, self.revoked, first, self.pauses.bulk.step_keys, deleted);
         if deleted.count > 0 {
             self.changes += deleted.count as i64;
-            let moves = deleted.just_attached.drain(..).map(|(key, from)| LeaseMove { key, from, to: LeaseId::NONE });
+            let moves = deleted.just_attached.drain(..).map(|(key, from)| LeaseMove {
+                key: key.into(),
+                from,
+                to: LeaseId::NONE,
+            });
             self.uncommitted.lease_changes.moves.extend(moves);
             let tombstones = Tombstones::new(first, deleted.count, &deleted.records, deleted.last_record);
             self.omit_events(&tombstones);
