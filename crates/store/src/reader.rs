@@ -30,6 +30,7 @@ use crate::operations::OperationCounts;
 use crate::revision::{KvBytes, Revision};
 use crate::shared::{Pin, SharedStore};
 use crate::version::{FIRST_STORAGE_VERSION, Version};
+use crate::watch::Interest;
 
 /// A second index of this size matters little beside the memory that every member needs.
 const SMALL_INDEX_BYTES: u64 = 8 * 1024 * 1024;
@@ -181,7 +182,17 @@ impl Reader {
     /// The events from revision `from` on: at most `limit_revisions` complete revisions, and not much more than 1 MiB.
     /// May read the backend.
     pub fn history(&self, from: i64, limit_revisions: usize) -> Result<PastEvents, HistoryError> {
-        history(&self.shared, self.pin.as_deref(), from, limit_revisions)
+        self.history_of(&Interest::everything(), from, limit_revisions)
+    }
+
+    /// Like [`Self::history`], but returns only the events in `interest`. The limits count the other events too.
+    pub fn history_of(
+        &self,
+        interest: &Interest,
+        from: i64,
+        limit_revisions: usize,
+    ) -> Result<PastEvents, HistoryError> {
+        history(&self.shared, self.pin.as_deref(), interest, from, limit_revisions)
     }
 
     /// The value of a key just before `revision`; `None` if the key did not exist or `revision - 1` is compacted. May

@@ -5,6 +5,7 @@
 //! of the number of ranges, never on the number of all watchers. The registry uses no clock, sends nothing, and keeps
 //! no events. Callers identify their watchers by [`Watch::watcher`].
 
+mod interest;
 mod interval;
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::event::{Event, EventBatch, EventKind, OmittedDeletions};
+pub use interest::Interest;
 use interval::{Intervals, NodeIndex};
 
 /// The end of a watched range.
@@ -149,6 +151,7 @@ pub struct Registry {
     keys: HashMap<Arc<[u8]>, u32>,
     ranges: Intervals,
     previous_watchers: usize,
+    interest: Interest,
 }
 
 impl Registry {
@@ -169,10 +172,16 @@ impl Registry {
         self.previous_watchers > 0
     }
 
+    /// Includes the events of every watcher that was ever inserted.
+    pub fn interest(&self) -> &Interest {
+        &self.interest
+    }
+
     pub fn insert(&mut self, watch: Watch) -> WatchSlot {
         let index = self.vacant_slot();
         self.count += 1;
         self.previous_watchers += usize::from(watch.wants_previous);
+        self.interest.widen(&Interest::of(&watch));
 
         let key = Arc::clone(&watch.key);
         let (range, head) = match &watch.end {

@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvorum_store::watch::{Deliveries, Delivery};
+use kvorum_store::watch::{Deliveries, Delivery, Interest};
 use kvorum_store::{Event, EventBatch, KvBytes, Previous};
 use tokio::sync::Notify;
 
@@ -62,6 +62,7 @@ struct CatchUp {
 struct Prefetched {
     from: i64,
     is_pinned: bool,
+    interest: Interest,
     reading: HistoryFuture<HistoryWindow>,
 }
 
@@ -130,11 +131,23 @@ impl CatchUp {
 
     async fn read(&mut self, group: usize, position: i64) -> Result<HistoryWindow, HistoryFailure> {
         let pin = self.pin_of(group);
-        let reading = match self.prefetched.take() {
+        let interest = self.interest_from(group, position);
+        let reading = match self.prefetched.take().filter(|next| next.interest.covers(&interest)) {
             Some(next) if next.from == position && next.is_pinned == pin.is_some() => next.reading,
-            _ => self.source(pin.as_ref()).history(position, self.revisions_max()),
+            _ => self.source(pin.as_ref()).history(interest, position, self.revisions_max()),
         };
         reading.await
+    }
+
+    /// The events that a read from `position` on must return: those of `group`, and of the groups that it may reach.
+    fn interest_from(&self, group: usize, position: i64) -> Interest {
+        let state = self.inner.state.borrow();
+        let end = position.saturating_add_unsigned(self.revisions_max() as u64);
+        let mut interest = state.groups[group].registry.interest().clone();
+        for (_, other) in state.by_position.range(position..end) {
+            interest.widen(state.groups[*other].registry.interest());
+        }
+        interest
     }
 
     fn prefetch(&mut self, group: usize, next: i64) {
@@ -143,8 +156,9 @@ impl CatchUp {
         if next <= state.delivered && state.by_position.is_empty() {
             drop(state);
             let pin = self.pin_of(group);
-            let reading = self.source(pin.as_ref()).history(next, self.revisions_max());
-            self.prefetched = Some(Prefetched { from: next, is_pinned: pin.is_some(), reading });
+            let interest = self.interest_from(group, next);
+            let reading = self.source(pin.as_ref()).history(interest.clone(), next, self.revisions_max());
+            self.prefetched = Some(Prefetched { from: next, is_pinned: pin.is_some(), interest, reading });
         }
     }
 
@@ -232,7 +246,7 @@ impl CatchUp {
 
             self.deliver(group, window, &previous);
             start = slice.end;
-            match self.advance_group(group, slice.next, window.next) {
+            match self.advance_group(group, slice.next, window) {
                 WindowProgress::Finished(group) => return Ok(group),
                 WindowProgress::Continues(merged) => group = merged,
             }
@@ -242,7 +256,7 @@ impl CatchUp {
 
     /// Records that a group of watchers needs revision `next`, and merges it with any queued group that needs the same
     /// revision.
-    fn advance_group(&self, mut group: usize, next: i64, window_next: i64) -> WindowProgress {
+    fn advance_group(&self, mut group: usize, next: i64, window: &HistoryWindow) -> WindowProgress {
         let mut state = self.inner.state.borrow_mut();
         let advanced = &mut state.groups[group];
         advanced.position = next;
@@ -250,7 +264,11 @@ impl CatchUp {
         if let Some(other) = state.by_position.remove(&next) {
             group = state.merge(group, other);
         }
-        if next >= window_next || next > state.delivered || state.groups[group].registry.is_empty() {
+
+        // A group that was queued after the read began may want events that the window lacks.
+        let registry = &state.groups[group].registry;
+        let is_used_up = next >= window.next || !window.interest.covers(registry.interest());
+        if is_used_up || next > state.delivered || registry.is_empty() {
             WindowProgress::Finished(group)
         } else {
             WindowProgress::Continues(group)

@@ -4,15 +4,17 @@
 use std::future::Future;
 use std::pin::Pin;
 
+use kvorum_store::watch::Interest;
 use kvorum_store::{Event, EventBatch, KvBytes, Previous};
 
 /// A read in progress. It need not be `Send`: it is awaited on the thread that started it.
 pub type HistoryFuture<T> = Pin<Box<dyn Future<Output = Result<T, HistoryFailure>>>>;
 
-/// The result of one history read: the complete event batches of consecutive revisions.
+/// The result of one history read: the events of consecutive revisions.
 #[derive(Debug)]
 pub struct HistoryWindow {
-    /// All batches from the requested revision up to, but not including, `next`; in order.
+    pub interest: Interest,
+    /// All events in `interest` from the requested revision up to, but not including, `next`; in order.
     pub batches: Vec<EventBatch>,
     /// The first revision that `batches` does not cover; the current revision plus one if everything was read. If the
     /// requested revision was already published, `next` is above it.
@@ -52,13 +54,13 @@ pub enum HistoryFailure {
 
 /// Reads the store's history outside the connection threads.
 pub trait HistorySource {
-    /// Returns the batches from revision `from` on: at most `revisions_max`, of bounded size, and at least one if any
-    /// exists.
+    /// Returns the events in `interest` from revision `from` on. It reads at most `revisions_max` revisions, of bounded
+    /// size, and at least one if any exists.
     ///
     /// The read must see everything that was published before the call. As in etcd, `from` may equal the compact
     /// revision, because a compaction keeps the events of its own revision. Events need not contain their previous
     /// values: unless `previous` is `Previous::Known`, the caller asks `previous_values`.
-    fn history(&self, from: i64, revisions_max: usize) -> HistoryFuture<HistoryWindow>;
+    fn history(&self, interest: Interest, from: i64, revisions_max: usize) -> HistoryFuture<HistoryWindow>;
 
     /// Returns the previous value for each request, in order. Once the values are large, it may leave out the requests
     /// of all further revisions: small events can have previous values of any size.

@@ -1,6 +1,7 @@
 //! Implements `HistorySource` with a reader of the store.
 
 use kvorum_store::event::key_of;
+use kvorum_store::watch::Interest;
 use kvorum_store::{HistoryError, KvBytes, Reader};
 
 use super::history::{HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest};
@@ -14,12 +15,12 @@ const PREVIOUS_BYTES_MAX: usize = 4 << 20;
 pub struct StoreHistory(pub Reader);
 
 impl HistorySource for StoreHistory {
-    fn history(&self, from: i64, revisions_max: usize) -> HistoryFuture<HistoryWindow> {
+    fn history(&self, interest: Interest, from: i64, revisions_max: usize) -> HistoryFuture<HistoryWindow> {
         let reader = self.0.clone();
         let compact_revision = reader.compact_revision();
         read(move || {
-            let history = reader.history(from, revisions_max).map_err(failure)?;
-            Ok(HistoryWindow { batches: history.batches, next: history.next, compact_revision })
+            let history = reader.history_of(&interest, from, revisions_max).map_err(failure)?;
+            Ok(HistoryWindow { interest, batches: history.batches, next: history.next, compact_revision })
         })
     }
 

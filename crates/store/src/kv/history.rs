@@ -10,6 +10,7 @@ use crate::event::{Event, EventBatch, EventKind, Previous, key_of};
 use crate::keyspace::key_value::KeyValueParts;
 use crate::revision::{KvBytes, Revision};
 use crate::shared::{Pin, SharedStore};
+use crate::watch::Interest;
 
 /// Records read in one backend transaction.
 const STEP_RECORDS: usize = 1000;
@@ -33,6 +34,7 @@ pub struct PastEvents {
 pub(crate) fn history(
     shared: &SharedStore,
     pin: Option<&Pin>,
+    interest: &Interest,
     from: i64,
     limit_revisions: usize,
 ) -> Result<PastEvents, HistoryError> {
@@ -60,14 +62,18 @@ pub(crate) fn history(
             }
 
             bytes += EVENT_COST_BYTES + stored.bytes().len();
-            let event = event(revision, tombstone, &stored);
-            match history.batches.last_mut() {
-                Some(batch) if !is_new_revision => batch.events.push(event),
-                _ => history.batches.push(EventBatch { revision: revision.main, events: vec![event], omitted: None }),
+            if is_new_revision {
+                history.batches.push(EventBatch { revision: revision.main, events: Vec::new(), omitted: None });
+            }
+            let kind = if tombstone { EventKind::Delete } else { EventKind::Put };
+            if interest.includes(kind, key_of(stored.bytes())) {
+                let batch = history.batches.last_mut().expect("the revision has a batch");
+                batch.events.push(event(revision, tombstone, &stored));
             }
             ControlFlow::Continue(())
         })?;
     }
+    history.batches.retain(|batch| !batch.events.is_empty());
     if !full {
         history.next = current + 1;
     }

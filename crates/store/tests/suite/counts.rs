@@ -7,6 +7,7 @@ use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::*;
 use kvorum_base::random::Random;
+use kvorum_store::watch::{Registry, Watch, WatchEnd, WatchFilters};
 use kvorum_store::{CompactionStep, Progress, RangeCursor};
 use prost::Message;
 
@@ -330,6 +331,30 @@ fn long_values_are_sorted_by_their_beginnings_unless_these_are_alike() {
             assert!(decoded(cursor.finish().kvs) == expected, "{first_alike}, {budget}, {limit}, {keys_only}");
         }
     }
+}
+
+#[test]
+fn history_leaves_out_the_events_that_no_watcher_could_want() {
+    let mut store = Harness::new(config(0), Commits::Eager);
+    put(&mut store, 0..9);
+    put(&mut store, 8..9);
+    delete(&mut store, &(0..9));
+
+    let mut registry = Registry::new();
+    for (number, no_put) in [(3, false), (5, true)] {
+        let (key, filters) = (key(number)[..].into(), WatchFilters { no_put, no_delete: false });
+        registry.insert(Watch {
+            watcher: 0,
+            key,
+            end: WatchEnd::Single,
+            filters,
+            minimum_revision: 0,
+            wants_previous: false,
+        });
+    }
+    let history = store.reader.history_of(registry.interest(), 1, usize::MAX).expect("no compaction");
+    let events: Vec<_> = history.batches.iter().map(|batch| (batch.revision, batch.events.len())).collect();
+    assert_eq!((events, history.next), (vec![(2, 1), (4, 3)], 5));
 }
 
 /// A store with small values, none of which is in memory.

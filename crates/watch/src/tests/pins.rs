@@ -10,6 +10,7 @@ use kvorum_api::etcdserverpb::{
 };
 use kvorum_api::{MemberId, Term};
 use kvorum_store::memory::MemoryBackend;
+use kvorum_store::watch::Interest;
 use kvorum_store::{Backend, BulkLimits, CompactionStep, Effects, Position, ReplyTo, StoreConfig, Writer};
 
 use super::super::{HistoryFailure, HistorySource, PreviousRequest, StoreHistory, WatchConfig, WatchLimits};
@@ -221,7 +222,7 @@ fn a_compaction_does_not_strip_events_of_their_previous_values() {
         let mut member = Member::new(usize::MAX, u64::MAX, WatchLimits::default());
         (0..3).for_each(|_| member.put("00", 0));
         let source = StoreHistory(member.writer.reader());
-        let window = source.history(source.0.revision() - 1, 2).await.unwrap();
+        let window = source.history(Interest::everything(), source.0.revision() - 1, 2).await.unwrap();
         let previous =
             |batch: usize| source.previous_values(vec![PreviousRequest::of(&window.batches[batch].events[0])]);
         let compacted = member.compact();
@@ -240,7 +241,7 @@ fn large_previous_values_are_read_a_few_revisions_at_a_time() {
         }
 
         let history = StoreHistory(member.writer.reader());
-        let window = history.history(2 + KEYS as i64, 1).await.unwrap();
+        let window = history.history(Interest::everything(), 2 + KEYS as i64, 1).await.unwrap();
         let request = |number: i64| PreviousRequest {
             kv: window.batches[0].events[0].kv.clone(),
             revision: window.next + 2 * number,

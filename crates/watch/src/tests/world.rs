@@ -17,6 +17,7 @@ use kvorum_api::etcdserverpb::{
 use kvorum_api::framing::Unframer;
 use kvorum_api::mvccpb::{self, KeyValue};
 use kvorum_api::prost::Message;
+use kvorum_store::watch::Interest;
 use kvorum_store::{Event, EventBatch, EventKind, KvBytes, OmittedDeletions, Previous, Revision};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, LocalSet};
@@ -110,7 +111,7 @@ impl Store {
 pub(super) struct History(pub(super) Arc<Mutex<Store>>);
 
 impl HistorySource for History {
-    fn history(&self, from: i64, revisions_max: usize) -> HistoryFuture<HistoryWindow> {
+    fn history(&self, interest: Interest, from: i64, revisions_max: usize) -> HistoryFuture<HistoryWindow> {
         let store = Arc::clone(&self.0);
         Box::pin(async move {
             let yields = store.lock().unwrap().read_yields;
@@ -132,7 +133,11 @@ impl HistorySource for History {
                 event.previous = Previous::None;
             }
             let next = batches.last().map_or(store.revision() + 1, |batch| batch.revision + 1);
-            Ok(HistoryWindow { batches, next, compact_revision: store.compact_revision })
+            batches.retain_mut(|batch| {
+                batch.events.retain(|event| interest.includes(event.kind, event.key()));
+                !batch.events.is_empty()
+            });
+            Ok(HistoryWindow { interest, batches, next, compact_revision: store.compact_revision })
         })
     }
 
