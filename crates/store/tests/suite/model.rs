@@ -536,6 +536,15 @@ impl Run {
         self.step(&Step::Restart);
         assert_eq!(self.store.reader.hash().expect("memory does not fail"), hash);
         assert_eq!(self.store.reader.statistics().overlay_revisions, 0);
+
+        // A start loads the values of exactly the live keys, as far as they fit the budget.
+        let live = self.model.live_at(self.model.revision);
+        let live_bytes: u64 = live.values().map(|(_, kv)| kv.encoded_len() as u64).sum();
+        if live_bytes <= self.store.config.value_budget_bytes {
+            assert_eq!(self.store.reader.statistics().value_bytes, live_bytes);
+            let all = RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
+            assert_eq!(self.store.reader.range(&all).expect("now").advance(usize::MAX).expect("now"), Progress::Done);
+        }
     }
 }
 
