@@ -33,6 +33,7 @@ pub mod descriptors;
 mod discovery_service;
 mod folders;
 mod inquiry;
+mod known_cluster;
 #[doc(hidden)]
 pub mod last_error;
 mod outlook;

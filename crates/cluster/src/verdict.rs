@@ -283,7 +283,7 @@ fn is_awaited(evidence: &Evidence, founding: &Founding, other: &Member) -> bool 
         Answer::Empty | Answer::Joining => true,
         // The other founder has just founded this cluster, which has not served yet.
         Answer::Cluster(cluster) => cluster.cluster_id == founding.cluster_id && !cluster.members.is_empty(),
-        Answer::Silent | Answer::Starting => false,
+        Answer::Silent | Answer::Starting | Answer::Repairing => false,
     };
     !answers.clone().any(was_empty) && (founding.waits_for_all || answers.any(|answer| *answer == Answer::Starting))
 }

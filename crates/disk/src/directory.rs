@@ -44,6 +44,9 @@ use crate::error::REPLACE;
 /// The file in the log's folder that says from which entry on the log can rebuild the database.
 pub const REPLAY_FILE: &str = "replay";
 
+/// The file in the data directory with which a member without data remembers that its cluster exists.
+pub const KNOWN_CLUSTER_FILE: &str = "cluster-exists";
+
 /// The locations of a member's files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberPaths {

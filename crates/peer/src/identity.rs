@@ -38,8 +38,8 @@ pub const LOG_HOLDERS: HeaderName = HeaderName::from_static("x-kvorum-log-holder
 /// responses on the peer port.
 pub const EMPTY_DISK: HeaderName = HeaderName::from_static("x-kvorum-empty-disk");
 
-/// Accompanies [`EMPTY_DISK`] once the responding member has learned that its cluster exists.
-pub const JOINING: HeaderName = HeaderName::from_static("x-kvorum-joining");
+/// Says that the responding member has no member list to give, but knows that its cluster exists.
+pub const CLUSTER_EXISTS: HeaderName = HeaderName::from_static("x-kvorum-cluster-exists");
 
 /// [`CLUSTER_VERSION_MIN`] as a header value.
 const MIN_CLUSTER: &str = "3.0.0";

@@ -31,7 +31,7 @@ use super::contract::{HASH_COMPACTED, HASH_FUTURE, LeaseRefusal};
 use super::dialer::Dialer;
 use super::http_client::{collect, request};
 use super::identity::{
-    self, CLUSTER_ID, CLUSTER_ID_MISMATCH, EMPTY_DISK, FIRST_ELECTION, HISTORY, JOINING, LOG_HOLDERS, RAFT_TO,
+    self, CLUSTER_EXISTS, CLUSTER_ID, CLUSTER_ID_MISMATCH, EMPTY_DISK, FIRST_ELECTION, HISTORY, LOG_HOLDERS, RAFT_TO,
 };
 use super::idle_connections::{RequestConnection, is_closed_by_peer};
 use crate::limits::{PEER_ANSWER_BYTES_MAX, PEER_LEASE_HEDGE_DELAY};
@@ -99,9 +99,12 @@ pub async fn ask_for_evidence(
 async fn evidence_at(dialer: &Dialer, url: &str, deadline: Duration) -> Answer {
     let Ok(url) = Url::parse(url) else { return Answer::Silent };
     match send_request(dialer, &url, PeerRequest::get(MEMBERS_PATH), deadline).await {
-        Ok(answer) if answer.headers.contains_key(JOINING) => Answer::Joining,
-        Ok(answer) if answer.headers.contains_key(EMPTY_DISK) => Answer::Empty,
-        Ok(answer) => answer.members().map_or(Answer::Silent, Answer::Cluster),
+        Ok(answer) => match (answer.headers.contains_key(EMPTY_DISK), answer.headers.contains_key(CLUSTER_EXISTS)) {
+            (true, false) => Answer::Empty,
+            (true, true) => Answer::Joining,
+            (false, true) => Answer::Repairing,
+            (false, false) => answer.members().map_or(Answer::Silent, Answer::Cluster),
+        },
         Err(Unanswered::Timeout) if dialer.is_port_open(&url, PORT_PROBE_TIME_MAX).await => Answer::Starting,
         Err(_) => Answer::Silent,
     }

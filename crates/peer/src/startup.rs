@@ -33,7 +33,7 @@ use tokio::net::TcpStream;
 use super::answers::{STANDING, members_reply, standing_reply};
 use super::callers::Callers;
 use super::http_client::collect;
-use super::identity::{self, CLUSTER_ID, EMPTY_DISK, JOINING, RAFT_TO};
+use super::identity::{self, CLUSTER_EXISTS, CLUSTER_ID, EMPTY_DISK, RAFT_TO};
 use super::reply::{Reply, failure};
 use super::timed;
 
@@ -52,7 +52,7 @@ const HEARTBEAT_BYTES_MAX: usize = 64 * 1024;
 /// What a starting member tells others about its disk.
 pub enum StartupDisk {
     Empty,
-    /// The member has lost its data, and is being repaired. To others it looks silent.
+    /// The member has lost its data, and is being repaired. It tells others only that its cluster exists.
     Unusable,
     Data {
         member_id: MemberId,
@@ -70,7 +70,7 @@ pub struct StartupPort {
     callers: Callers,
     addressees: Mutex<BTreeSet<(u64, MemberId)>>,
     report: Mutex<Option<Report>>,
-    is_joining: AtomicBool,
+    knows_cluster: AtomicBool,
 }
 
 impl StartupPort {
@@ -80,13 +80,13 @@ impl StartupPort {
             callers: Callers::default(),
             addressees: Mutex::default(),
             report: Mutex::default(),
-            is_joining: AtomicBool::new(false),
+            knows_cluster: AtomicBool::new(false),
         }
     }
 
     /// From now on, an empty member also tells the others that its cluster exists.
-    pub fn announce_joining(&self) {
-        self.is_joining.store(true, Ordering::Relaxed);
+    pub fn announce_cluster(&self) {
+        self.knows_cluster.store(true, Ordering::Relaxed);
     }
 
     /// The cluster ids and member ids to which requests were addressed. Their peer URLs lead to this process.
@@ -188,10 +188,10 @@ impl StartupPort {
             (StartupDisk::Empty, _) => {
                 self.callers.record_stranger(headers);
                 unavailable.headers_mut().insert(EMPTY_DISK, 1.into());
-                if self.is_joining.load(Ordering::Relaxed) {
-                    unavailable.headers_mut().insert(JOINING, 1.into());
-                }
             }
+        }
+        if self.knows_cluster.load(Ordering::Relaxed) || matches!(self.disk, StartupDisk::Unusable) {
+            unavailable.headers_mut().insert(CLUSTER_EXISTS, 1.into());
         }
         unavailable
     }

@@ -1,5 +1,5 @@
 //! Gathers evidence from other members and the archive, until [`verdict::decide`] says what a starting member does.
-//! Nothing here changes a file.
+//! The only file that this may write is the note of [`known_cluster`].
 //!
 //! The evidence comes from two directions. The member asks the peers in its flags for their member lists. It also
 //! listens on its peer port for *callers*: members that connect because they expect a peer at this address. Callers
@@ -33,7 +33,7 @@ use crate::member::misplaced_data::Inquiry;
 use crate::start::blocking::wait_for;
 use crate::start::srv_records::find_members;
 use crate::start::startup_listener::WaitReason;
-use crate::start::{DataFault, StartError, archive, discovery_service};
+use crate::start::{DataFault, StartError, archive, discovery_service, known_cluster};
 
 /// How long a peer may take to return its member list.
 pub const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
@@ -81,7 +81,7 @@ pub fn before_restart(config: &Config, network: &Network<'_>, disk: Disk) -> Res
         let members = data.members.values().cloned().collect();
         let cluster = PeerMembers { cluster_id: data.cluster_id, members, ..PeerMembers::default() };
         let port = StartupPort::new(StartupDisk::Data { member_id: data.member_id, cluster });
-        verdict = while_serving(&port, network, async || ask(&mut evidence, &[], &port, network).await)?;
+        verdict = while_serving(&port, network, async || ask(config, &mut evidence, &[], &port, network).await)??;
     }
 
     match verdict {
@@ -103,6 +103,9 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
     // Make a plan from the flags, and test it against the evidence. Meanwhile the peer port records which members
     // connect, and tells other founders that this disk is empty.
     let port = StartupPort::new(StartupDisk::Empty);
+    if known_cluster::is_noted(config) {
+        port.announce_cluster();
+    }
     let decide = async || {
         let plan = bootstrap::plan(&cluster, &peers, &SystemResolver).await.map_err(|error| {
             // The flags of a member that has lost its disk may be older than its cluster. A repair does not need them.
@@ -121,7 +124,7 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
 
         // The other members' answers may turn a founder into a joining member, for example if the other founders were
         // restored from a backup.
-        let plan = match (ask(&mut evidence, &others, &port, network).await, plan) {
+        let plan = match (ask(config, &mut evidence, &others, &port, network).await?, plan) {
             (Verdict::Found, plan) | (Verdict::Join { .. }, plan @ BootstrapPlan::Join { .. }) => plan,
             (
                 Verdict::Join { member_id, cluster: PeerMembers { cluster_id, members, .. } },
@@ -164,7 +167,7 @@ pub fn before_first_start(config: &Config, network: &Network<'_>) -> Result<(Boo
 pub fn after_repair(config: &Config, network: &Network<'_>, plan: &BootstrapPlan) -> Result<Inquiry, StartError> {
     let (mut evidence, others) = evidence_of_plan(config, plan);
     let port = StartupPort::new(StartupDisk::Unusable);
-    match while_serving(&port, network, async || ask(&mut evidence, &others, &port, network).await)? {
+    match while_serving(&port, network, async || ask(config, &mut evidence, &others, &port, network).await)?? {
         Verdict::Join { .. } => Ok(inquiry(evidence, network, None)),
         verdict => Err(StartError::of(verdict.explain(&evidence))),
     }
@@ -208,6 +211,7 @@ pub fn evidence_of_plan(config: &Config, plan: &BootstrapPlan) -> (Evidence, Vec
     let others: Vec<Member> = members.iter().filter(|member| member.id != *member_id).cloned().collect();
 
     let mut evidence = Evidence::of_files(config.verdict_flags(), Disk::Empty);
+    evidence.has_met_cluster = known_cluster::is_noted(config);
     match plan {
         BootstrapPlan::New { .. } => {
             evidence.flags.intent = Intent::Found(Founding {
@@ -249,7 +253,13 @@ pub fn while_serving<T: Send>(
 
 /// Asks `others`, and unknown members that connect to the peer port, for their member lists. Repeats that until the
 /// evidence decides what this member does, and returns the decision.
-async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, network: &Network<'_>) -> Verdict {
+async fn ask(
+    config: &Config,
+    evidence: &mut Evidence,
+    others: &[Member],
+    port: &StartupPort,
+    network: &Network<'_>,
+) -> Result<Verdict, StartError> {
     let began = Instant::now();
     let mut urls: BTreeSet<String> = others.iter().flat_map(|member| member.peer_urls.clone()).collect();
     let lines = RepeatLimit::per_minute(2);
@@ -268,8 +278,11 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
             let is_overdue = answer == Answer::Starting && began.elapsed() > STARTING_PEER_TIME_MAX;
             evidence.record(url, if is_overdue { Answer::Silent } else { answer });
         }
-        if evidence.own_answer() == Answer::Joining {
-            port.announce_joining();
+        if evidence.has_met_cluster {
+            port.announce_cluster();
+            if evidence.flags.repairs_itself {
+                known_cluster::save(config)?;
+            }
         }
 
         // A survey takes seconds in a cluster without a quorum, so it is taken only if the verdict asks for one.
@@ -300,7 +313,7 @@ async fn ask(evidence: &mut Evidence, others: &[Member], port: &StartupPort, net
             Verdict::Add if waits_for_place => Some(verdict.explain(evidence)),
             verdict => {
                 network.wait_reason.set(None);
-                return verdict;
+                return Ok(verdict);
             }
         };
 

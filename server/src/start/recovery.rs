@@ -40,7 +40,7 @@ use crate::start::decision::{Allowed, create_and_lock, obtain_verdict};
 use crate::start::inquiry::{Network, find_cluster};
 use crate::start::stored_data::{self, OwnData, StoredData, wal_options};
 use crate::start::stored_log::JudgedLog;
-use crate::start::{StartError, clamp, descriptors, repair, replay, take_over};
+use crate::start::{StartError, clamp, descriptors, known_cluster, repair, replay, take_over};
 
 /// A member as recovered from its data directory, before any of its threads runs.
 pub struct Opened {
@@ -318,10 +318,12 @@ fn create_log(config: &Config, file_system: &Arc<dyn FileSystem>, plan: Bootstra
     let voters_at_join = plan.voters_at_join();
     let (metadata, bootstrap_members, initial_peers) = match plan {
         BootstrapPlan::New { cluster_id, member_id, members } => {
+            known_cluster::forget(config)?;
             let founders = members.into_iter().map(bootstrap_member).collect();
             (WalMetadata { node_id: member_id, cluster_id }, founders, Vec::new())
         }
         BootstrapPlan::Join { cluster_id, member_id, members, remotes } => {
+            known_cluster::save(config)?;
             (WalMetadata { node_id: member_id, cluster_id }, Vec::new(), members.into_iter().chain(remotes).collect())
         }
     };
@@ -437,12 +439,14 @@ impl Log {
     /// The founders of the cluster, for a member whose first start was interrupted before its log had the first
     /// entries.
     ///
-    /// The list is empty if the flags do not lead to the member id and cluster id in the log. The member was then
-    /// joining a cluster, and has not heard from the other members yet.
+    /// The list is empty if the flags do not lead to the member id and cluster id in the log, or if the member has
+    /// seen its cluster. It was then joining that cluster, and has not heard from the other members yet.
     fn founders_again(&self, config: &Config) -> Result<Vec<BootstrapMember>, StartError> {
         let configured = match config.cluster.initial_cluster_state {
-            ClusterState::New => bootstrap::configured_members(&find_cluster(config)?, &SystemResolver).ok(),
-            ClusterState::Existing => None,
+            ClusterState::New if !known_cluster::is_noted(config) => {
+                bootstrap::configured_members(&find_cluster(config)?, &SystemResolver).ok()
+            }
+            _ => None,
         };
         let members = configured.map(|configured| configured.members).unwrap_or_default();
 

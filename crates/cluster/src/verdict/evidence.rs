@@ -20,8 +20,8 @@ pub struct Evidence {
     pub disk: Disk,
     /// What answered at each peer URL that was asked for its member list.
     pub answers: BTreeMap<String, Answer>,
-    /// An answer has shown, at any time during this start, that the member's cluster exists. A member with an empty
-    /// disk passes that on as [`Answer::Joining`], so it is not forgotten when one waiting member restarts.
+    /// An answer has shown, in this start or an earlier one, that the member's cluster exists. A member with an empty
+    /// disk passes that on as [`Answer::Joining`].
     pub has_met_cluster: bool,
     /// Which members have completed a linearizable read; see [`Self::record_survey`].
     pub survey: Survey,
@@ -65,7 +65,7 @@ impl Evidence {
 
     /// Whether the answer shows a cluster that may have data, and that this member may belong to.
     fn shows_own_cluster(&self, answer: &Answer) -> bool {
-        let Answer::Cluster(cluster) = answer else { return *answer == Answer::Joining };
+        let Answer::Cluster(cluster) = answer else { return matches!(answer, Answer::Joining | Answer::Repairing) };
         // A peer has no member list while it waits for the data of the cluster that it has joined.
         let is_joining = cluster.members.is_empty();
         let is_listed = cluster.members.iter().any(|member| self.flags.has_url_of(member));
@@ -253,6 +253,8 @@ pub enum Answer {
     Empty,
     /// A member that is starting with an empty disk, and has learned that its cluster exists.
     Joining,
+    /// A member that is repairing itself. Its cluster exists, and its files may still hold data.
+    Repairing,
     Cluster(PeerMembers),
 }
 
@@ -263,7 +265,7 @@ impl Answer {
 
     /// Whether the peer has sent a member list, or said that its disk is empty.
     pub(super) fn describes_disk(&self) -> bool {
-        !matches!(self, Self::Silent | Self::Starting)
+        !matches!(self, Self::Silent | Self::Starting | Self::Repairing)
     }
 }
 

@@ -11,8 +11,8 @@ use crate::{DiskError, FileSystem};
 /// The suffix that marks an incomplete file or folder which Kvorum creates in one of the operator's folders.
 pub const INCOMPLETE_SUFFIX: &str = ".kvorum-incomplete";
 
-/// Whether `path` is absent or counts as empty. It may contain `lost+found`, the remains of an interrupted attempt, and
-/// the folders that lead to `other`.
+/// Whether `path` is absent or counts as empty. It may contain `lost+found`, the remains of an interrupted attempt, the
+/// note of a member that has waited for its cluster, and the folders that lead to `other`.
 ///
 /// `other` is there because the data directory may contain the log directory, or the reverse. The contents of `other`
 /// are not examined, so the caller must check it separately.
@@ -24,7 +24,9 @@ pub fn is_vacant(path: &Path, other: Option<&Path>) -> Result<bool, DiskError> {
 
     let way = other.and_then(|other| path_within(path, other)).unwrap_or_default();
     let next = way.iter().next().map(|next| next.to_string_lossy());
-    for name in names.iter().filter(|name| *name != "lost+found" && !name.ends_with(INCOMPLETE_SUFFIX)) {
+    let is_ignored =
+        |name: &str| ["lost+found", super::KNOWN_CLUSTER_FILE].contains(&name) || name.ends_with(INCOMPLETE_SUFFIX);
+    for name in names.iter().filter(|name| !is_ignored(name)) {
         if next.as_deref() != Some(name) || (way != Path::new(name) && !is_vacant(&path.join(name), other)?) {
             return Ok(false);
         }

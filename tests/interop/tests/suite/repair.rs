@@ -1,5 +1,6 @@
 //! Members that get their data back by themselves: with `--auto-repair`, or after all disks went back to older copies.
 
+mod late_founder;
 mod unpublished;
 
 use std::path::PathBuf;

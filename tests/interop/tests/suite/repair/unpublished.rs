@@ -6,7 +6,6 @@ use std::net::TcpStream;
 use kvorum_api::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use kvorum_api::raftpb;
 use kvorum_testkit::network::{Flow, Network, Traffic};
-use kvorum_testkit::process::form_cluster;
 use prost::Message as _;
 
 use super::*;
@@ -97,43 +96,5 @@ fn beside_etcd_the_voter_waits_until_the_others_have_the_write() {
         read(emptied, "any").await;
         holder.kill();
         assert_eq!(read(lagging, "account").await.1.as_deref(), Some(VALUE));
-    });
-}
-
-#[test]
-fn a_late_founder_that_has_seen_the_cluster_keeps_an_emptied_one_from_founding_it_again() {
-    run(async {
-        let mut members = ["holder", "late", "emptied"].map(|name| {
-            let mut member = Member::prepare(&kvorum().binary, &[]);
-            member.name = name.to_owned();
-            member
-        });
-        form_cluster(&mut members.each_mut());
-        let [holder, late, emptied] = &mut members;
-        holder.launch().expect("it starts");
-        emptied.launch().expect("it starts");
-        read(emptied, "any").await;
-        read(holder, "any").await;
-        holder.client().put("account", VALUE).await;
-        lose_disk(emptied);
-
-        late.set_flags(vec![REPAIR.to_owned()]);
-        late.launch().expect("it starts");
-        late.until_logged("to answer and catch up with a leader").await;
-        holder.kill();
-        emptied.set_flags(vec![REPAIR.to_owned()]);
-        emptied.launch().expect("it starts");
-        emptied.until_logged("it waits for an answer from holder").await;
-
-        late.kill();
-        late.launch().expect("it starts");
-        late.until_logged("it waits for an answer from holder").await;
-
-        holder.launch().expect("it starts");
-        emptied.until_logged("has already been bootstrapped").await;
-        late.kill();
-        late.set_flags(Vec::new());
-        late.launch().expect("it starts");
-        assert_eq!(read(late, "account").await.1.as_deref(), Some(VALUE));
     });
 }

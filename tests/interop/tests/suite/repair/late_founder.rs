@@ -1,0 +1,79 @@
+//! Two founders take a write, one of them loses its disk, and the third founder has never had the data.
+
+use kvorum_testkit::network::{Flow, Network, Traffic};
+use kvorum_testkit::process::form_cluster;
+
+use super::*;
+
+const WAIT_FOR_HOLDER: &str = "it waits for an answer from holder";
+
+fn prepare() -> [Member; 3] {
+    ["holder", "emptied", "late"].map(|name| {
+        let mut member = Member::prepare(&kvorum().binary, &[REPAIR]);
+        member.name = name.to_owned();
+        member
+    })
+}
+
+async fn write_without_late_founder(members: &mut [Member; 3]) {
+    form_cluster(&mut members.each_mut());
+    let [holder, emptied, _] = members;
+    holder.launch().expect("it starts");
+    emptied.launch().expect("it starts");
+    read(emptied, "any").await;
+    until("a write succeeds", async || holder.client().try_put(put("account", VALUE)).await).await;
+}
+
+/// Launches the member, and waits until this run of it has logged `text`.
+async fn launch_until_logged(member: &mut Member, text: &str) {
+    let before = member.log().matches(text).count();
+    member.launch().expect("it starts");
+    until_value(text, || member.log().matches(text).count(), |count| *count > before).await;
+}
+
+#[test]
+fn either_empty_founder_remembers_the_cluster_and_tells_the_other() {
+    for (witness, other) in [(1, 2), (2, 1)] {
+        run(async {
+            let mut members = prepare();
+            write_without_late_founder(&mut members).await;
+            lose_disk(&mut members[1]);
+            launch_until_logged(&mut members[witness], "this member waits, and serves nothing").await;
+            members[0].kill();
+            members[witness].kill();
+
+            launch_until_logged(&mut members[witness], WAIT_FOR_HOLDER).await;
+            launch_until_logged(&mut members[other], WAIT_FOR_HOLDER).await;
+
+            let [holder, emptied, late] = &mut members;
+            launch_again(holder).await;
+            late.kill();
+            late.set_flags(Vec::new());
+            late.launch().expect("it starts");
+            assert_eq!(read(emptied, "account").await.1.as_deref(), Some(VALUE));
+        });
+    }
+}
+
+#[test]
+fn a_late_founder_that_has_joined_founds_nothing_after_a_restart() {
+    run(async {
+        let mut members = prepare();
+        let network = Network::between(&mut members).expect("the relays start");
+        write_without_late_founder(&mut members).await;
+        network.set_where(Flow::Cut, |pipe| pipe.to == Some(2) && pipe.traffic != Traffic::Other);
+
+        let [holder, emptied, late] = &mut members;
+        launch_until_logged(late, "starting local member").await;
+        late.kill();
+        holder.kill();
+        lose_disk(emptied);
+        network.heal();
+
+        launch_until_logged(late, "starting local member").await;
+        assert!(!late.log().contains("initializing the member again"));
+        launch_until_logged(emptied, WAIT_FOR_HOLDER).await;
+        holder.launch().expect("it starts");
+        assert_eq!(read(late, "account").await.1.as_deref(), Some(VALUE));
+    });
+}
