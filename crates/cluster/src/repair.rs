@@ -103,7 +103,7 @@ pub struct Origin {
     /// The members in the database; empty if it has none, or cannot be read.
     pub members: BTreeSet<MemberId>,
     pub history: Option<HistoryName>,
-    /// How far the log is committed, and where its terms began; `None` if the log cannot be read.
+    /// The last committed entry in the log or the database, and where the terms began; `None` if neither can be read.
     pub standing: Option<Standing>,
 }
 
@@ -174,7 +174,7 @@ pub enum Obstacle {
     FilesOfOtherMember(Member),
     #[error("the files come from another restore than the cluster's data, and may be the only copy of their writes")]
     OtherHistory,
-    #[error("the log has committed entries that the other members lack, and may be the only copy of these writes")]
+    #[error("the files have committed entries that the other members lack, and may be the only copy of these writes")]
     NewerData,
     #[error(
         "the cluster was restored or forced anew after this repair began. To give the repair up, delete the file \

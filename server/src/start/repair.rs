@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use kvorum_api::{HistoryName, LogIndex};
+use kvorum_api::{HistoryName, LogIndex, Position};
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::bootstrap::{self, BootstrapPlan};
@@ -31,7 +31,7 @@ use tokio::time::Instant;
 use crate::member::repair::{Pauses, RepairFiles};
 use crate::start::blocking::wait_for;
 use crate::start::inquiry::{ANSWER_TIME_MAX, Network, URLS_MAX, while_serving};
-use crate::start::{StartError, last_error, replay, stored_log};
+use crate::start::{DataFault, StartError, last_error, replay, stored_log};
 
 /// The stage of a repair that an earlier start has begun and not completed. Corrects an outdated note.
 pub fn pending_stage(config: &Config) -> Result<Option<Stage>, StartError> {
@@ -117,7 +117,7 @@ pub fn replace(
     is_empty: bool,
 ) -> Result<BootstrapPlan, StartError> {
     let files = RepairFiles::of(config);
-    let remains = if is_empty { Remains::Nothing } else { Remains::Files(origin_of(&files.places)) };
+    let remains = if is_empty { Remains::Nothing } else { Remains::Files(origin_of(&files.places, loss)) };
     let port = StartupPort::new(StartupDisk::Unusable);
     let urls = last_error::configured_others(config).iter().map(ToString::to_string).collect();
     let mut replacing = Replacing { network, port: &port, files, remains, urls, loss };
@@ -132,31 +132,44 @@ pub fn replace(
     Ok(plan)
 }
 
-fn origin_of(places: &MemberPaths) -> Origin {
+fn origin_of(places: &MemberPaths, loss: &StartError) -> Origin {
     let history = HistoryFile::new(Arc::new(RealFileSystem), &places.member).read().unwrap_or_default();
     let name = history.name.map(HistoryName);
+    let inspected = kvorum_disk::inspect(places, LogIndex::MAX).ok();
+    let owner = inspected.as_ref().map(|inspected| inspected.recovered.metadata);
+    let log = inspected.map(|Inspected { recovered, snapshot, conf_state }| RecoveredLog {
+        hard_state: recovered.hard_state,
+        snapshot,
+        conf_state,
+        entries: recovered.entries,
+    });
 
-    let Ok(Inspected { recovered, snapshot, conf_state }) = kvorum_disk::inspect(places, LogIndex::MAX) else {
-        // Verifying a database takes long, so it is read only if the log does not tell.
-        let read_members = || {
-            let database = LmdbBackend::examine(&places.backend(), &mut |_| {}).ok()?.read_only().ok()??;
-            Some(read_position(&database).ok()?.membership.members.keys().copied().collect())
-        };
-        return Origin { members: read_members().unwrap_or_default(), history: name, ..Origin::default() };
-    };
-    let owner = recovered.metadata;
-    let log = RecoveredLog { hard_state: recovered.hard_state, snapshot, conf_state, entries: recovered.entries };
+    // Verifying a database takes long, so one that is known to be damaged is not read again.
+    let is_damaged = log.is_some() && loss.fault == Some(DataFault::Database);
+    let database = if is_damaged { None } else { read_sound_database(places) };
+
+    // A damaged log may lack entries that the database has applied. etcd before 3.5 stored no term in its database.
+    let applied = database.as_ref().map(|at| Position { index: at.consistent_index, term: at.consistent_term });
+    let applied = applied.filter(|applied| applied.term > BOOTSTRAP_TERM);
+    let positions = applied.into_iter().chain(log.as_ref().map(RecoveredLog::committed_position));
+    let committed = positions.max_by_key(|position| position.index);
 
     // A member that has founded its cluster again on an empty disk has no data of any history.
-    let has_seen_election = log.last_position().term > BOOTSTRAP_TERM || !history.terms.is_empty();
-    let is_blank = name == Some(HistoryName::ORIGINAL) && !has_seen_election;
-    let standing = Standing { committed: log.committed_position(), ..Standing::of_history(owner.node_id, &history) };
+    let ends_in_bootstrap = log.is_some_and(|log| log.last_position().term <= BOOTSTRAP_TERM) && applied.is_none();
+    let is_blank = name == Some(HistoryName::ORIGINAL) && ends_in_bootstrap && history.terms.is_empty();
+
+    let standing = Standing::of_history(owner.map(|owner| owner.node_id).unwrap_or_default(), &history);
     Origin {
-        owner: Some((owner.cluster_id, owner.node_id)),
-        members: BTreeSet::new(),
+        owner: owner.map(|owner| (owner.cluster_id, owner.node_id)),
+        members: database.iter().flat_map(|database| database.membership.members.keys()).copied().collect(),
         history: name.filter(|_| !is_blank),
-        standing: (!is_blank).then_some(standing),
+        standing: committed.filter(|_| !is_blank).map(|committed| Standing { committed, ..standing }),
     }
+}
+
+fn read_sound_database(places: &MemberPaths) -> Option<Restored> {
+    let database = LmdbBackend::examine(&places.backend(), &mut |_| {}).ok()?.read_only().ok()??;
+    read_position(&database).ok()
 }
 
 struct Replacing<'a> {

@@ -1,0 +1,37 @@
+//! Damaged files meet an older copy of a disk.
+
+use super::*;
+
+#[test]
+fn a_database_with_the_only_copy_of_a_write_is_kept_beside_a_damaged_log() {
+    for is_cut in [false, true] {
+        run(async {
+            let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[&QUICK[..], &[REPAIR]].concat()).await;
+            let [holder, absent, older] = &mut cluster.members[..] else { panic!("three members") };
+            copy_disk(older, "old");
+            read(older, "any").await;
+            absent.kill();
+            write(holder, "before").await;
+            put_account(holder).await;
+            holder.kill();
+            put_back(older, "old");
+
+            let path = data(holder).join("member/wal/0000000000000000-0000000000000000.wal");
+            let mut log = std::fs::read(&path).expect("it exists");
+            let at = log.windows(VALUE.len()).position(|bytes| bytes == VALUE.as_bytes()).expect("it has the value");
+            if is_cut {
+                log[at / 4096 * 4096..].fill(0)
+            } else {
+                log[at] ^= 1
+            }
+            std::fs::write(path, log).expect("it is writable");
+
+            absent.launch().expect("it starts");
+            older.launch().expect("it starts");
+            assert_eq!(read(absent, "account").await.1, None);
+            holder.launch().expect("it starts");
+            holder.until_logged("may be the only copy of these writes").await;
+            assert!(kept_folders(holder).is_empty());
+        });
+    }
+}
