@@ -48,6 +48,9 @@ pub struct Note {
     pub began_unix_seconds: u64,
     /// `None` once the member has a log again.
     pub pending: Option<Replacement>,
+    /// The repair has only rebuilt the database from the log.
+    #[serde(default)]
+    pub is_rebuild: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -284,7 +287,15 @@ fn begin(local: &Local, survey: &Survey) -> Result<Step, Obstacle> {
     } else {
         (replaced, listed.id)
     };
-    check_disk(local, survey.of_cluster(cluster.cluster_id))?;
+
+    // If the files are readable after a rebuild, the log has turned out to be an older copy. That is the same incident.
+    let is_readable =
+        matches!(&local.remains, Remains::Files(origin) if origin.owner.is_some() && !origin.members.is_empty());
+    let rebuild = local.note.as_ref().filter(|note| note.is_rebuild && is_readable);
+    if rebuild.is_none() {
+        check_pause(local)?;
+    }
+    check_room(local, survey.of_cluster(cluster.cluster_id))?;
 
     let others = cluster.members.iter().filter(|member| member.id != listed.id);
     let replacement = Replacement {
@@ -297,7 +308,10 @@ fn begin(local: &Local, survey: &Survey) -> Result<Step, Obstacle> {
         peer_urls: listed.peer_urls.clone(),
         other_urls: others.flat_map(|member| member.peer_urls.clone()).collect(),
     };
-    Ok(Step::Save(Note { began_unix_seconds: local.unix_seconds, pending: Some(replacement) }))
+    // The time names the folder for the old files, which must not be that of the rebuild.
+    let is_name_taken = rebuild.is_some_and(|rebuild| rebuild.began_unix_seconds == local.unix_seconds);
+    let began_unix_seconds = local.unix_seconds + u64::from(is_name_taken);
+    Ok(Step::Save(Note { began_unix_seconds, pending: Some(replacement), is_rebuild: false }))
 }
 
 /// The id that must be out of the cluster before these files are moved. That is the id of `listed`, the entry at this
@@ -391,10 +405,19 @@ pub fn check_stop(local: &Local, id: MemberId, cluster: &PeerMembers, survey: &S
 
 /// Checks that the member may move files aside, and write a new database that may come from any of the `donors`.
 pub fn check_disk<'a>(local: &Local, donors: impl Iterator<Item = &'a Witness> + Clone) -> Result<(), Obstacle> {
+    check_pause(local)?;
+    check_room(local, donors)
+}
+
+fn check_pause(local: &Local) -> Result<(), Obstacle> {
     // A note from the future shows that the clock was wrong, and must not block repairs for long.
     if local.note.as_ref().is_some_and(|note| note.began_unix_seconds.abs_diff(local.unix_seconds) < PAUSE_SECONDS) {
         return Err(Obstacle::TooSoon);
     }
+    Ok(())
+}
+
+fn check_room<'a>(local: &Local, donors: impl Iterator<Item = &'a Witness> + Clone) -> Result<(), Obstacle> {
     if let Some(path) = &local.room.unmovable {
         return Err(Obstacle::Unmovable(path.clone()));
     }

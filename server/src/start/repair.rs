@@ -99,7 +99,7 @@ pub fn discard_database(config: &Config, damage: &StartError) -> Result<bool, St
 
     let now = local.unix_seconds;
     aside::move_database(&RealFileSystem, &files.places, now).map_err(StartError::of)?;
-    files.save(&Note { began_unix_seconds: now, pending: None }).map_err(StartError::of)?;
+    files.save(&Note { began_unix_seconds: now, pending: None, is_rebuild: true }).map_err(StartError::of)?;
     tracing::warn!(
         error_without_repair = %damage,
         path = %aside::folder(&files.flags.data_dir, now).display(),

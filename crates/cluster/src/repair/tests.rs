@@ -128,10 +128,11 @@ fn no_repair_begins_that_could_cost_the_quorum_or_get_stuck() {
         obstacle(|local, _| local.remains = Remains::of(CLUSTER_ID, MemberId(2))),
         Obstacle::FilesOfOtherMember(member(1))
     );
-    assert_eq!(
-        obstacle(|local, _| local.note = Some(Note { began_unix_seconds: local.unix_seconds - 1, pending: None })),
-        Obstacle::TooSoon
-    );
+    fn after_repair(local: &mut Local, is_rebuild: bool) {
+        local.note = Some(Note { began_unix_seconds: local.unix_seconds - 1, pending: None, is_rebuild });
+    }
+    assert_eq!(obstacle(|local, _| after_repair(local, false)), Obstacle::TooSoon);
+    assert_eq!(obstacle(|local, _| after_repair(local, true)), Obstacle::TooSoon);
     assert_eq!(
         obstacle(|local, _| local.room = Room { free_bytes: Some(SPARE_BYTES), database_bytes: 1, ..Room::default() }),
         Obstacle::NoRoom { needed: SPARE_BYTES + 1, free: SPARE_BYTES }

@@ -35,3 +35,22 @@ fn a_database_with_the_only_copy_of_a_write_is_kept_beside_a_damaged_log() {
         });
     }
 }
+
+#[test]
+fn an_older_copy_with_a_damaged_database_is_one_incident() {
+    run(async {
+        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[&QUICK[..], &[REPAIR]].concat()).await;
+        let [victim, other, _] = &mut cluster.members[..] else { panic!("three members") };
+        put_account(victim).await;
+        copy_disk(victim, "old");
+        write(other, "later").await;
+        read(victim, "later").await;
+        write(other, "last").await;
+
+        put_back(victim, "old");
+        flip_bit(victim);
+        victim.launch().expect("it starts");
+        assert_replaced(victim).await;
+        assert_eq!(kept_folders(victim).len(), 2);
+    });
+}
