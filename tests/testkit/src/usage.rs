@@ -44,6 +44,15 @@ pub struct Memory {
     pub anonymous_bytes: u64,
 }
 
+/// Waits until a child has left this process's address space. `spawn` can return just before that, and [`memory`] would
+/// then report the memory of this process.
+pub fn wait_for_own_memory(child: u32) {
+    let own_program = fs::read_link("/proc/self/exe").ok();
+    while fs::read_link(format!("/proc/{child}/exe")).is_ok_and(|program| Some(program) == own_program) {
+        std::thread::yield_now();
+    }
+}
+
 pub fn memory(pid: u32) -> Result<Memory, String> {
     parse_memory(&read(pid, "status")?)
 }

@@ -130,6 +130,7 @@ pub fn restart(server: &mut Server) -> Result<Cost, String> {
     let memory_before = usage::memory(server.pid())?.anonymous_bytes;
     server.kill();
     server.member.launch()?;
+    usage::wait_for_own_memory(server.pid());
 
     let meter = Meter { cpu_before: Duration::ZERO, ..Meter::start(server.pid())? };
     let ready = server.member.wait_until_ready(6 * ACTION_TIME_MAX);
