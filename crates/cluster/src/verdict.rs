@@ -78,6 +78,8 @@ pub enum Pending {
     Publication(Publication),
     /// No member of the cluster answers.
     Cluster,
+    /// This member is the only founder, and has seen that its cluster has further members. None of them answers now.
+    KnownCluster,
     /// Members of another cluster answer at so many of this cluster's addresses that the remaining voters are no
     /// majority. This happens while members are restored in place, one by one.
     Majority,

@@ -55,7 +55,7 @@ impl Evidence {
     /// does not replace that list.
     pub fn record(&mut self, url: String, answer: Answer) {
         self.survey = Survey::default();
-        self.has_met_cluster |= self.shows_own_cluster(&answer);
+        self.has_met_cluster |= self.shows_own_cluster(&url, &answer);
 
         let had_list = matches!(self.answers.get(&url), Some(Answer::Cluster(_)));
         if !had_list || answer.describes_disk() {
@@ -64,12 +64,23 @@ impl Evidence {
     }
 
     /// Whether the answer shows a cluster that may have data, and that this member may belong to.
-    fn shows_own_cluster(&self, answer: &Answer) -> bool {
-        let Answer::Cluster(cluster) = answer else { return matches!(answer, Answer::Joining | Answer::Repairing) };
-        // A peer has no member list while it waits for the data of the cluster that it has joined.
-        let is_joining = cluster.members.is_empty();
-        let is_listed = cluster.members.iter().any(|member| self.flags.has_url_of(member));
-        is_joining || (is_listed && (cluster.may_have_served() || cluster.is_restored()))
+    fn shows_own_cluster(&self, url: &str, answer: &Answer) -> bool {
+        // Members of any cluster may connect to the peer port, and are then asked too.
+        let founding = if let Intent::Found(founding) = &self.flags.intent { Some(founding) } else { None };
+        let is_founder =
+            |founding: &Founding| founding.others.iter().flat_map(|other| &other.peer_urls).any(|own| own == url);
+        let is_peer = founding.is_none_or(is_founder);
+        let Answer::Cluster(cluster) = answer else {
+            return is_peer && matches!(answer, Answer::Joining | Answer::Repairing);
+        };
+
+        let has_own_id = founding.is_some_and(|founding| founding.cluster_id == cluster.cluster_id);
+        if cluster.members.is_empty() {
+            // The peer waits for the data of the cluster that it has joined.
+            return is_peer || has_own_id;
+        }
+        let is_own = |member: &Member| self.flags.has_url_of(member) && (is_peer || member.name == self.flags.name);
+        (has_own_id || cluster.members.iter().any(is_own)) && (cluster.may_have_served() || cluster.is_restored())
     }
 
     /// What this member answers to other members while its disk is empty.

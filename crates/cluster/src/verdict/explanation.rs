@@ -62,6 +62,11 @@ impl Subject<'_> {
             Pending::Cluster => {
                 format!("data directory {} is empty, and no member of the cluster answers", self.data_dir)
             }
+            Pending::KnownCluster => format!(
+                "data directory {} is empty, but this member has seen that its cluster exists, and waits for the other \
+                 members. To found a new cluster instead, delete the file `cluster-exists` there, and restart it",
+                self.data_dir
+            ),
             Pending::Majority => self.no_majority(),
         }
     }

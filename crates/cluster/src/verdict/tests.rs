@@ -257,6 +257,20 @@ fn with_auto_repair_a_cluster_that_was_seen_is_founded_again_only_when_all_found
 }
 
 #[test]
+fn with_auto_repair_the_only_founder_waits_for_a_cluster_that_it_has_seen_but_not_for_another() {
+    let renamed = Member { id: MemberId(7), name: "other".to_owned(), ..started(1) };
+    for (answer, expected) in [
+        (list(OWN, &[started(1), started(2)]), Verdict::Wait(Pending::KnownCluster)),
+        (list(OTHER, &[renamed, started(2)]), Verdict::Found),
+        (list(OTHER, &[]), Verdict::Found),
+        (Answer::Repairing, Verdict::Found),
+    ] {
+        let has_met_cluster = founding(1, false, &[answer]).has_met_cluster;
+        assert_eq!(after_reads(Evidence { has_met_cluster, ..founding(1, false, &[]) }, &[]), expected);
+    }
+}
+
+#[test]
 fn with_auto_repair_no_cluster_is_founded_beside_a_peer_that_is_still_getting_the_data() {
     let decided = |peer| after_reads(founding(3, false, &[Answer::Cluster(peer), Answer::Silent]), &[]);
     let founded = cluster(OWN, &[1, 2, 3].map(founder));

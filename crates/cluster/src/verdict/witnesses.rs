@@ -110,8 +110,13 @@ fn awaited_without_quorum(evidence: &Evidence, cluster: &PeerMembers, member: &M
 /// - once this member or a peer has seen that the cluster exists. The silent founders may have its only data.
 pub(super) fn wait_for_silent_founders(evidence: &Evidence, founding: &Founding) -> Option<Verdict> {
     let silent = silent_among(evidence, &founding.others);
-    if !evidence.flags.repairs_itself || silent.is_empty() {
+    if !evidence.flags.repairs_itself {
         return None;
+    }
+    if silent.is_empty() {
+        // The only founder can have heard of its cluster only from members that were added later.
+        return (founding.others.is_empty() && evidence.has_met_cluster)
+            .then_some(Verdict::Wait(Pending::KnownCluster));
     }
 
     let founders = founding.others.len() + 1;
