@@ -1,5 +1,7 @@
 //! `snapshot restore --archive`: makes a data directory or a snapshot file from a point of an archive.
 
+mod writer;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -7,10 +9,10 @@ use kvorum_archive::{Origin, Point, Step, remove_compacted};
 use kvorum_base::{golang, ids, units};
 use kvorum_disk::directory::{INCOMPLETE_SUFFIX, StagedMember};
 use kvorum_disk::file::sync_name;
-use kvorum_disk::{Generation, LmdbOptions, RealFileSystem};
-use kvorum_store::{CommitBatch, Operation};
+use kvorum_disk::{Generation, RealFileSystem};
 use serde_json::json;
 
+use self::writer::Writer;
 use super::new_member::{self, DATA_DIRECTORY, NewMember, WAL_DIRECTORY};
 use super::unfinished::Unfinished;
 use super::{is_json, to_failure};
@@ -119,34 +121,28 @@ impl Restore<'_> {
 
     /// The database is not durable yet.
     async fn write_database(&self, folder: &Path) -> Result<Generation, Failure> {
-        let open =
-            || Generation::open(folder, LmdbOptions { unsafe_no_fsync: true }).map_err(|error| error.to_string());
-        let commit = |generation: &Generation, operations: Vec<Operation>| {
-            let committed = generation.commit(&CommitBatch { sequence: 1, operations });
-            committed.map_err(|error| format!("{error}. Nothing was restored: check the free space"))
-        };
-        let mut generation = Some(open().map_err(|error| to_failure(&error))?);
+        let mut writer = Writer::create(folder).map_err(|error| to_failure(&error))?;
         let mut progress = Progress::new(units::size).with_lines();
         let mut receive = |step| {
             match step {
-                Step::Operations(operations) => commit(generation.as_ref().expect("it is open"), operations)?,
+                Step::Operations(operations) => writer.commit(operations)?,
                 Step::Progress(done) => progress.set(done.done_bytes, done.total_bytes),
                 Step::Restart(error) => {
                     archive::warn_of_restart(&error);
                     // A process cannot open a folder twice.
-                    generation = None;
+                    drop(writer.finish()?);
                     std::fs::remove_dir_all(folder).map_err(|error| format!("{}: {error}", folder.display()))?;
-                    generation = Some(open()?);
+                    writer = Writer::create(folder)?;
                 }
             }
             Ok(())
         };
         self.source.archive.restore(&self.point, &mut receive).await.map_err(|error| self.source.failure(&error))?;
-        let generation = generation.expect("it is open");
+
         if self.bump() > 0 {
-            commit(&generation, new_member::raise_revision(self.revision)).map_err(|error| to_failure(&error))?;
+            writer.commit(new_member::raise_revision(self.revision)).map_err(|error| to_failure(&error))?;
         }
-        let generation = Arc::new(generation);
+        let generation = Arc::new(writer.finish().map_err(|error| to_failure(&error))?);
         remove_compacted(Arc::clone(&generation) as _).map_err(|error| self.source.failure(&error))?;
         Ok(Arc::into_inner(generation).expect("the store is closed"))
     }
