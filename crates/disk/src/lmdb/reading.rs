@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::ops::{Bound, ControlFlow};
 
 use heed::RoTxn;
-use kvorum_store::backend::{BackendError, Bucket, ReadTransaction};
+use kvorum_store::backend::{Backend as _, BackendError, Bucket, ReadTransaction};
 use kvorum_store::{KvBytes, Revision};
 
 use super::Generation;
@@ -24,6 +24,9 @@ pub(super) const ALL_KEYS: KeyRange<'static> = (Bound::Unbounded, Bound::Unbound
 /// A longer value is verified before its length is told. A damaged length could otherwise make a reply too long to be
 /// sent, and then nothing would read the value.
 const UNVERIFIED_LENGTH_MAX: usize = 8 << 20;
+
+/// A smaller database usually stays in the page cache, so the system calls that prefetch its values would be wasted.
+const PREFETCHED_FILE_BYTES_MIN: u64 = 128 << 20;
 
 impl Generation {
     /// Verifies a stored value, adds its checksum to `seen`, and returns the value without the checksum. Returns `None`
@@ -99,6 +102,12 @@ pub(super) struct Reader<'g> {
 }
 
 impl Reader<'_> {
+    fn prefetch<'v>(&self, values: impl IntoIterator<Item = &'v [u8]>) {
+        if self.generation.size_bytes() >= PREFETCHED_FILE_BYTES_MIN {
+            mapped_pages::prefetch(values);
+        }
+    }
+
     /// Looks up a value as LMDB stores it. The value itself is not read yet.
     fn locate(&self, bucket: Bucket, stored_key: &[u8]) -> Result<Option<&[u8]>, BackendError> {
         // LMDB rejects empty keys; to callers such a key is merely absent.
@@ -114,7 +123,7 @@ impl ReadTransaction for Reader<'_> {
     fn fetch(&self, bucket: Bucket, key: &[u8], receive: &mut dyn FnMut(&[u8])) -> Result<bool, BackendError> {
         let key = stored_key(key);
         let Some(stored) = self.locate(bucket, &key)? else { return Ok(false) };
-        mapped_pages::prefetch([stored]);
+        self.prefetch([stored]);
         let Some(value) = self.generation.verified(Tree::Bucket(bucket), (&key, stored), None)? else {
             return Ok(false);
         };
@@ -136,7 +145,7 @@ impl ReadTransaction for Reader<'_> {
                 break;
             }
         }
-        mapped_pages::prefetch(located.iter().flatten().map(|(_, stored)| *stored));
+        self.prefetch(located.iter().flatten().map(|(_, stored)| *stored));
 
         let mut values = Vec::with_capacity(located.len());
         for record in &located {
