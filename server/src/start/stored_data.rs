@@ -173,16 +173,17 @@ fn check_database(config: &Config, database: &dyn Backend, path: &Path) -> Resul
     Ok(restored)
 }
 
-/// Refuses a database that has applied entries but no write-ahead log. Only an empty database may get a new log.
+/// Refuses a data directory without a write-ahead log, unless no member has run on it.
 fn check_without_log(restored: &Restored, config: &Config) -> Result<(), StartError> {
-    if restored.consistent_index == LogIndex(0) {
-        return Ok(());
-    }
+    let sign_of_data = match restored.consistent_index {
+        LogIndex(0) if !directory::pair::has_traces_of_start(&config.member_paths()) => return Ok(()),
+        LogIndex(0) => format!("the files in {} show that this member has run", config.member_dir().display()),
+        applied => format!("the database holds entries up to {applied}"),
+    };
     Err(StartError::of(format!(
-        "the database holds entries up to {}, but there is no write-ahead log in {}. Wrong --wal-dir? If the log is \
+        "{sign_of_data}, but there is no write-ahead log in {}. Wrong --wal-dir? If the log is \
          lost, run `kvorumctl member replace` for this member, and start it on an empty data directory; if it is \
          the only member, restore a snapshot",
-        restored.consistent_index,
         config.effective_wal_dir().display()
     ))
     .caused_by(DataFault::Other))

@@ -74,14 +74,18 @@ impl DatabaseAndLog {
     }
 }
 
+/// Whether a member has started on this data directory. Every start writes these files after it has opened its log, so
+/// one of them remains if the disk loses another.
+pub fn has_traces_of_start(places: &MemberPaths) -> bool {
+    let member = &places.member;
+    let traces = [member.join(log_id::FILE), member.join("wal").join(log_id::FILE), member.join(history::FILE)];
+    traces.iter().any(|trace| trace.exists())
+}
+
 /// Whether an operator may have put the member's files together: no start has run on the data directory yet, as after
 /// a restore, or `--wal-dir` has the log of another data directory.
 pub fn is_unproven_pair(places: &MemberPaths) -> bool {
-    // Every start writes these files, so one of them remains if the disk loses another.
-    let member = &places.member;
-    let traces = [member.join(log_id::FILE), member.join("wal").join(log_id::FILE), member.join(history::FILE)];
-    let has_run = traces.iter().any(|trace| trace.exists());
-
-    let has_separate_log = !places.wal.starts_with(member);
-    !has_run || (has_separate_log && log_id::is_log_of_other_member(places, aside::earlier_places(places)))
+    let has_separate_log = !places.wal.starts_with(&places.member);
+    !has_traces_of_start(places)
+        || (has_separate_log && log_id::is_log_of_other_member(places, aside::earlier_places(places)))
 }

@@ -1,4 +1,4 @@
-//! Damaged files meet an older copy of a disk.
+//! Two files of a member are lost, or damaged files meet an older copy of a disk.
 
 use super::*;
 
@@ -52,5 +52,19 @@ fn an_older_copy_with_a_damaged_database_is_one_incident() {
         victim.launch().expect("it starts");
         assert_replaced(victim).await;
         assert_eq!(kept_folders(victim).len(), 2);
+    });
+}
+
+#[test]
+fn a_lone_member_that_has_lost_its_log_and_its_database_serves_no_empty_store() {
+    run(async {
+        let mut member = Member::start(&kvorum().binary, &[REPAIR]).expect("it starts");
+        member.client().put("account", VALUE).await;
+        member.stop();
+        for folder in ["member/wal", "member/backend"] {
+            std::fs::remove_dir_all(data(&member).join(folder)).expect("it exists");
+        }
+        assert!(member.restart().is_err(), "it serves");
+        member.until_logged("show that this member has run").await;
     });
 }
