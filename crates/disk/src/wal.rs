@@ -16,6 +16,7 @@ mod open;
 mod purge;
 mod read;
 mod record;
+mod salvage;
 mod scan;
 mod segment_reader;
 #[cfg(test)]
@@ -30,6 +31,7 @@ pub use open::{ExaminedWal, Recovered, Repair, read_since, valid_snapshot_entrie
 pub use purge::{bytes_from, purge, purge_before};
 pub use read::{first_index, read_entries};
 pub use record::{WalMetadata, WalSnapshot};
+pub use salvage::last_committed;
 pub use write::{Appended, Wal, WalOptions, WalStatistics};
 
 /// etcd's segment size (`SegmentSizeBytes`). A new segment is started once the current one has reached this size, so

@@ -503,7 +503,7 @@ impl Reader {
 
 /// Decodes a hard state. Parsing is strict because the checksum does not cover the record's type: an entry with a
 /// damaged type must not pass as a hard state. Also returns `None` for a state without a term, which no member writes.
-fn decode_state(mut data: &[u8]) -> Option<HardState> {
+pub(super) fn decode_state(mut data: &[u8]) -> Option<HardState> {
     let mut state = HardState::default();
     while let [tag, rest @ ..] = data {
         data = rest;

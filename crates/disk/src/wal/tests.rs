@@ -63,6 +63,31 @@ fn conf_state() -> ConfState {
 }
 
 #[test]
+fn a_damaged_log_still_shows_what_was_committed_and_nothing_else() {
+    let disk = SimulatedFileSystem::new();
+    let mut wal = create(&disk, WalOptions::default());
+    // The leader of term 3 replaces the second entry.
+    for (term, index, commit) in [(2, 1, 1), (2, 2, 1), (3, 2, 2), (3, 3, 3), (3, 4, 3)] {
+        let state = HardState { term: Term(term), vote: None, commit: LogIndex(commit) };
+        wal.append(&[entry(Term(term), LogIndex(index), b"data")], Some(&state)).unwrap();
+        wal.sync().unwrap();
+    }
+    let found = || last_committed(&disk, &directory()).map(|at| (at.term.0, at.index.0));
+    assert_eq!(found(), Some((3, 3)));
+
+    let length = read(&disk, wal.segment_path()).iter().rposition(|byte| *byte != 0).unwrap();
+    for place in 0..length {
+        let flip = || disk.tamper(wal.segment_path(), |bytes| bytes[place] ^= 1);
+        flip();
+        assert!(matches!(found(), Some((2, 1) | (3, 2 | 3))), "byte {place}: {:?}", found());
+        flip();
+    }
+    let first_value = read(&disk, wal.segment_path()).windows(4).position(|bytes| bytes == b"data").unwrap();
+    disk.tamper(wal.segment_path(), |bytes| bytes[first_value] ^= 1);
+    assert_eq!(found(), Some((3, 3)));
+}
+
+#[test]
 fn records_match_etcds_bytes() {
     let golden = etcd_log();
     let disk = SimulatedFileSystem::new();

@@ -3,8 +3,8 @@
 use super::*;
 
 #[test]
-fn a_database_with_the_only_copy_of_a_write_is_kept_beside_a_damaged_log() {
-    for is_cut in [false, true] {
+fn the_only_copy_of_a_write_is_kept_although_the_log_is_damaged() {
+    for (is_cut, has_sound_database) in [(false, true), (true, true), (false, false)] {
         run(async {
             let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[&QUICK[..], &[REPAIR]].concat()).await;
             let [holder, absent, older] = &mut cluster.members[..] else { panic!("three members") };
@@ -14,6 +14,9 @@ fn a_database_with_the_only_copy_of_a_write_is_kept_beside_a_damaged_log() {
             write(holder, "before").await;
             put_account(holder).await;
             holder.kill();
+            if !has_sound_database {
+                flip_bit(holder);
+            }
             put_back(older, "old");
 
             let path = data(holder).join("member/wal/0000000000000000-0000000000000000.wal");
