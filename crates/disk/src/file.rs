@@ -98,6 +98,15 @@ pub fn read_whole(file: &dyn File) -> io::Result<Vec<u8>> {
     Ok(contents)
 }
 
+/// Reads a small file whose contents have a checksum. A file with a bad block reads as empty, so that the caller treats
+/// it like any other damage.
+pub(crate) fn read_checksummed(file_system: &dyn FileSystem, path: &Path) -> io::Result<Vec<u8>> {
+    match read_whole(&*file_system.open(path, OpenMode::Read)?) {
+        Err(error) if error.raw_os_error() == Some(libc::EIO) => Ok(Vec::new()),
+        read => read,
+    }
+}
+
 /// Creates a folder and its missing parents, and makes each durable.
 pub fn create_durable_directories(file_system: &dyn FileSystem, path: &Path) -> Result<(), DiskError> {
     let mut missing = Vec::new();

@@ -79,7 +79,7 @@ pub enum FormatError {
 impl FormatError {
     /// Whether the number is damaged. Every release writes it in the same form, so no other text can be right.
     pub fn is_damage(&self) -> bool {
-        matches!(self, Self::NoNumber { .. })
+        matches!(self, Self::NoNumber { .. }) || matches!(self, Self::Disk(error) if error.is_bad_block())
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use kvorum_api::raftpb::History;
 use prost::Message;
 
-use crate::file::read_whole;
+use crate::file::read_checksummed;
 use crate::{DiskError, FileSystem, OpenMode};
 
 pub(crate) const FILE: &str = "history";
@@ -37,7 +37,7 @@ impl HistoryFile {
 
     pub fn read(&self) -> Result<History, DiskError> {
         let path = self.member.join(FILE);
-        let bytes = match self.file_system.open(&path, OpenMode::Read).and_then(|file| read_whole(&*file)) {
+        let bytes = match read_checksummed(&*self.file_system, &path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             read => read.map_err(DiskError::at("read", &path))?,
         };
@@ -60,7 +60,10 @@ impl HistoryFile {
             self.written.take().is_some_and(|last| last.name == history.name && last.terms == history.terms);
         let path = self.member.join(FILE);
         let write = || {
-            let mode = if self.file_system.exists(&path)? { OpenMode::ReadWrite } else { OpenMode::CreateEmpty };
+            // A part of a bad block cannot be overwritten, so an unreadable file is created anew.
+            let is_usable = self.file_system.exists(&path)?
+                && (is_synced || !read_checksummed(&*self.file_system, &path)?.is_empty());
+            let mode = if is_usable { OpenMode::ReadWrite } else { OpenMode::CreateEmpty };
             let file = self.file_system.open(&path, mode)?;
             file.write_at(CONFIRMATIONS_OFFSET as u64, &encode(&History { terms: Vec::new(), ..history.clone() }))?;
             if !is_synced {

@@ -183,11 +183,14 @@ impl LmdbBackend {
                 false => BackendError(error.to_string()).into(),
             })?;
         }
-        if let Some(truncation) = find_truncation(directory)? {
+        // A failed read is reported only after the verification, which tells a bad block from other errors.
+        let truncation = find_truncation(directory);
+        if let Ok(Some(truncation)) = &truncation {
             return Err(ExamineError::Damaged(truncation.to_string()));
         }
         let metas = file.as_deref().and_then(Metas::of_file);
         let record_bytes = file.map_or(Ok(0), |file| check_and_count(file, report))?;
+        truncation?;
         Ok(ExaminedBackend { directory: directory.to_owned(), live: Self::find_live(directory)?, record_bytes, metas })
     }
 

@@ -4,12 +4,12 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use crate::file::read_whole;
+use crate::file::read_checksummed;
 use crate::{DiskError, FileSystem, OpenMode};
 
 /// Reads the note at `path`. A damaged note counts as missing.
 pub fn read(file_system: &dyn FileSystem, path: &Path) -> Result<Option<Vec<u8>>, DiskError> {
-    let bytes = match file_system.open(path, OpenMode::Read).and_then(|file| read_whole(&*file)) {
+    let bytes = match read_checksummed(file_system, path) {
         Err(error) if is_missing(&error) => return Ok(None),
         read => read.map_err(DiskError::at("read", path))?,
     };
@@ -69,6 +69,14 @@ mod tests {
             let found = read(&disk.crash(seed), PATH.as_ref()).expect("no fault").expect("a note");
             assert!(found == b"new" || (found == b"old" && !is_written), "{calls} calls, seed {seed}");
         }
+    }
+
+    #[test]
+    fn a_note_in_a_bad_block_counts_as_missing() {
+        let disk = SimulatedFileSystem::new();
+        write(&disk, PATH.as_ref(), b"note").expect("no fault");
+        disk.fail_reads();
+        assert_eq!(read(&disk, PATH.as_ref()).expect("damage is no error"), None);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use kvorum_api::raftpb::ConfState;
 use kvorum_api::{LogIndex, Term, raftpb, snappb};
 use prost::Message;
 
-use crate::file::{create_durable_directories, read_whole};
+use crate::file::{create_durable_directories, read_checksummed};
 use crate::{DiskError, FileSystem, OpenMode, WalSnapshot};
 
 const SUFFIX: &str = ".snap";
@@ -163,7 +163,7 @@ impl SnapDirectory {
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        read_whole(&*self.file_system.open(path, OpenMode::Read)?)
+        read_checksummed(&*self.file_system, path)
     }
 }
 

@@ -48,8 +48,15 @@ impl SimulatedFileSystem {
     }
 
     fn from_nodes(nodes: Vec<Node>) -> Self {
-        let state =
-            DiskState { nodes, calls: 0, longest_read: 0, fault: None, fault_lasts: false, capacity_bytes: None };
+        let state = DiskState {
+            nodes,
+            calls: 0,
+            longest_read: 0,
+            has_bad_blocks: false,
+            fault: None,
+            fault_lasts: false,
+            capacity_bytes: None,
+        };
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
@@ -76,11 +83,17 @@ impl SimulatedFileSystem {
         self.state.lock().fault_lasts = true;
     }
 
+    /// Makes every read fail as a bad block does.
+    pub fn fail_reads(&self) {
+        self.state.lock().has_bad_blocks = true;
+    }
+
     /// Removes all injected faults. Calls may still fail for lack of space.
     pub fn forget_faults(&self) {
         let mut state = self.state.lock();
         state.fault = None;
         state.fault_lasts = false;
+        state.has_bad_blocks = false;
     }
 
     /// Limits the total size of all files; `None` removes the limit.
@@ -121,6 +134,7 @@ struct DiskState {
     nodes: Vec<Node>,
     calls: u64,
     longest_read: usize,
+    has_bad_blocks: bool,
     fault: Option<Fault>,
     /// Whether all calls after the first failed call fail as well, as after a power failure.
     fault_lasts: bool,
@@ -449,6 +463,9 @@ impl File for SimulatedFile {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<usize> {
         let mut state = self.state.lock();
+        if state.has_bad_blocks {
+            return Err(std::io::Error::from_raw_os_error(libc::EIO));
+        }
         state.longest_read = state.longest_read.max(buffer.len());
         let contents = &state.file(self.node)?.current;
         let begin = (offset as usize).min(contents.len());
