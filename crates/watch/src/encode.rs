@@ -97,7 +97,7 @@ impl EventRef<'_> {
     }
 
     /// The length of the event's field in the response.
-    fn field_length(&self) -> usize {
+    pub(super) fn field_length(&self) -> usize {
         let inner = self.message_length();
         1 + length_delimiter_len(inner) + inner
     }
@@ -272,6 +272,10 @@ impl LargeResponse {
         event.write(last);
         last.length += length;
         last.events += 1;
+    }
+
+    pub(super) fn event_bytes(&self) -> usize {
+        self.fragments.iter().map(|fragment| fragment.length).sum()
     }
 
     /// Whether the same events would be divided into the same fragments in both responses.

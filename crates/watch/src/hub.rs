@@ -65,6 +65,7 @@ impl WatchHub {
         config.progress_interval = config.progress_interval.max(PROGRESS_INTERVAL_MIN);
         let catch_up = Rc::new(CatchUpSignal::default());
         let outbox = Rc::new(OutboxShared {
+            streams_behind_oversized: RefCell::default(),
             limits: config.limits.clone(),
             thread_bytes: std::cell::Cell::new(0),
             counters: Arc::clone(&queue.counters),

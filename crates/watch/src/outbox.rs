@@ -5,7 +5,7 @@
 //! connection can take many at once. Large values are not copied.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -31,6 +31,10 @@ const SHARE_BYTES_MIN_IF_LONG: usize = 512;
 /// response from appearing stalled.
 const TAKEN_BYTES_MAX: usize = 64 * 1024;
 
+/// A revision is *oversized* if its events take this many times the limit of an outbox. One put with its previous value
+/// stays below that.
+const OVERSIZED_FACTOR: usize = 4;
+
 struct Chunk {
     bytes: Bytes,
     messages: usize,
@@ -44,6 +48,15 @@ pub(super) struct OutboxShared {
     pub(super) thread_bytes: Cell<usize>,
     pub(super) counters: Arc<ThreadCounters>,
     pub(super) catch_up: Rc<CatchUpSignal>,
+    /// The streams with watchers that wait until the thread takes oversized revisions again.
+    pub(super) streams_behind_oversized: RefCell<BTreeSet<usize>>,
+}
+
+impl OutboxShared {
+    /// Ordinary events stop near the thread's limit, so they alone do not keep an oversized revision waiting.
+    fn takes_oversized(&self) -> bool {
+        self.thread_bytes.get() / 2 < self.limits.thread_bytes
+    }
 }
 
 struct OutboxState {
@@ -157,6 +170,13 @@ impl OutboxState {
         if let Some(pin) = &self.pin {
             pin.record_progress();
         }
+        if shared.takes_oversized() {
+            shared
+                .streams_behind_oversized
+                .take()
+                .into_iter()
+                .for_each(|stream| shared.catch_up.stream_has_room(stream));
+        }
         if self.is_roomy() {
             if let Some(stream) = self.waiting_stream.take() {
                 self.pin = self.pin.as_ref().and_then(PinnedHistory::for_unparking);
@@ -262,6 +282,18 @@ impl OutboxHandle {
         let OutboxState { shared, bytes, .. } = &*self.state.borrow();
         let is_scarce = shared.thread_bytes.get() >= shared.limits.thread_bytes;
         is_scarce.then(|| shared.limits.outbox_bytes_floor.saturating_sub(*bytes))
+    }
+
+    /// Whether the thread has room for a revision from history of this size. A revision cannot be divided, so without
+    /// this check every stream could hold one of any size.
+    pub(super) fn takes_revision(&self, bytes: impl FnOnce() -> usize) -> bool {
+        let shared = &self.state.borrow().shared;
+        shared.takes_oversized() || bytes() / OVERSIZED_FACTOR < shared.limits.outbox_bytes
+    }
+
+    /// Requests a call of [`CatchUpSignal::stream_has_room`] once [`Self::takes_revision`] holds for any size.
+    pub(super) fn notify_when_oversized_fit(&self, stream: usize) {
+        self.state.borrow().shared.streams_behind_oversized.borrow_mut().insert(stream);
     }
 
     pub(super) fn client(&self) -> Option<SocketAddr> {

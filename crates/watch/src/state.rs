@@ -70,6 +70,8 @@ pub(super) struct Watcher {
     was_synced: bool,
     /// The revision of the event at which the watcher last found its outbox full; 0 if it never did.
     parked_at: i64,
+    /// The last revision for which the thread had no room, because it is oversized; 0 if there was none.
+    oversized_at: i64,
 }
 
 /// What a watch id of a stream refers to.
@@ -367,6 +369,9 @@ impl HubState {
         }
         stream.parked.insert(watcher, (position, watch));
         stream.outbox.notify_when_roomy(index);
+        if self.watchers[watcher as usize].oversized_at == position {
+            stream.outbox.notify_when_oversized_fit(index);
+        }
         self.watchers[watcher as usize].location = WatcherLocation::Parked;
         self.watchers[watcher as usize].parked_at = position;
     }
@@ -377,7 +382,9 @@ impl HubState {
         let Group { position, registry, .. } = &self.groups[group];
         let is_blocked = |watch: &Watch| {
             let watcher = &self.watchers[watch.watcher as usize];
-            watcher.parked_at == *position && self.streams[watcher.stream].outbox.is_full()
+            let outbox = &self.streams[watcher.stream].outbox;
+            (watcher.parked_at == *position && outbox.is_full())
+                || (watcher.oversized_at == *position && !outbox.takes_revision(|| usize::MAX))
         };
         if registry.watches().all(is_blocked) {
             let (position, watchers) = (*position, Vec::from_iter(registry.watches().map(|watch| watch.watcher)));
@@ -531,6 +538,7 @@ impl HubState {
             location: WatcherLocation::Parked,
             was_synced: false,
             parked_at: 0,
+            oversized_at: 0,
         });
         self.key_bytes += added.key_bytes();
 
@@ -767,6 +775,10 @@ impl HubState {
         }
         let fitting = stream.outbox.scarce_room().map_or(events.len(), |room| events_within(room, events));
         let (mut events, left) = events.split_at(fitting);
+        if !stream.outbox.takes_revision(|| events.iter().map(EventRef::field_length).sum()) {
+            watcher.oversized_at = first_revision(events)?;
+            return Some(watcher.oversized_at);
+        }
 
         self.queue.counters.add_events(events.len() as u64);
         let field = header_field(&*self.header, self.delivered);
@@ -804,6 +816,23 @@ impl HubState {
         let fragment_bytes = watcher.wants_fragments.then_some(self.config.fragment_bytes);
         let shape = ResponseShape { header_field, watch_id: watcher.watch_id, fragment_bytes };
         (!self.streams[watcher.stream].outbox.is_full()).then(|| LargeResponse::new(shape))
+    }
+
+    /// Parks the watcher if the thread has no room for `response`, its events of `revision`. Returns whether it did.
+    pub(super) fn park_if_oversized(
+        &mut self,
+        watcher: u32,
+        group: usize,
+        revision: i64,
+        response: &LargeResponse,
+    ) -> bool {
+        let stream = self.watchers[watcher as usize].stream;
+        let must_wait = !self.streams[stream].outbox.takes_revision(|| response.event_bytes());
+        if must_wait {
+            self.watchers[watcher as usize].oversized_at = revision;
+            self.park(watcher, group, revision);
+        }
+        must_wait
     }
 
     /// Appends a finished large response, even if the watcher's outbox has become full since [`Self::begin_large`].

@@ -102,6 +102,10 @@ pub(super) async fn deliver(
         if !state.is_in_group(watcher, group) {
             continue;
         }
+        // A shared response takes no further memory.
+        if !is_shared && state.park_if_oversized(watcher, group, batch.revision, &response) {
+            continue;
+        }
         state.append_large(watcher, &response);
         if !is_shared {
             recent.truncate(SHARED_RESPONSES_MAX - 1);

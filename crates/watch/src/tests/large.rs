@@ -129,3 +129,61 @@ fn watchers_of_the_same_keys_share_the_response_to_a_large_deletion() {
         assert_eq!(world.store.lock().unwrap().lookups, 100);
     });
 }
+
+#[test]
+fn streams_take_turns_with_a_revision_that_would_multiply_the_threads_limit() {
+    for deliveries_per_turn in [7, 1_000] {
+        run(|| async {
+            let limits = WatchLimits {
+                deliveries_per_turn,
+                outbox_bytes: 2_000,
+                outbox_bytes_floor: 500,
+                thread_bytes: 120_000,
+                ..WatchLimits::default()
+            };
+            let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
+            let (names, value) = (Vec::from_iter((0..100).map(|number| format!("{number:04}"))), "v".repeat(1_000));
+            world.apply(&Vec::from_iter(names.iter().map(|key| (&key[..], Some(&value[..])))));
+
+            let mut clients: Vec<Client> = (0..10).map(|_| world.client()).collect();
+            for client in &mut clients {
+                client.watch(WatchCreateRequest { start_revision: 1, ..all_keys() });
+                assert!(client.next().await.created);
+                settle().await;
+            }
+            assert_eq!(world.publisher.statistics().pending_events, 300);
+
+            let mut narrow = world.client();
+            narrow.watch(WatchCreateRequest { start_revision: 1, ..create("0007") });
+            assert!(narrow.next().await.created);
+            assert_eq!(mod_revisions(&narrow.events(1).await), [2]);
+
+            // Room arises both when a client leaves, and when it reads.
+            clients.remove(0);
+            for client in &mut clients {
+                assert_eq!(mod_revisions(&client.events(100).await), [2; 100]);
+            }
+        });
+    }
+}
+
+#[test]
+fn a_watcher_that_joins_during_a_read_gets_the_keys_that_the_read_left_out() {
+    for turns in 0..12 {
+        run(|| async {
+            let limits = WatchLimits { deliveries_per_turn: 2, ..WatchLimits::default() };
+            let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
+            for _ in 0..40 {
+                world.apply(&[("a", Some("v")), ("z", Some("v"))]);
+            }
+            let (early, mut late) = (world.client(), world.client());
+            early.watch(WatchCreateRequest { start_revision: 2, ..create("a") });
+            for _ in 0..turns {
+                tokio::task::yield_now().await;
+            }
+            late.watch(WatchCreateRequest { start_revision: 32, ..create("z") });
+            assert!(late.next().await.created);
+            assert_eq!(mod_revisions(&late.events(10).await), Vec::from_iter(32..42));
+        });
+    }
+}
