@@ -399,6 +399,29 @@ fn unread_replies_of_every_kind() {
     });
 }
 
+#[test]
+fn values_count_while_they_are_collected_for_a_sort() {
+    run(async {
+        let flags = ["--value-budget-bytes=0"];
+        let mut member = kvorum_testkit::embed::Member::prepare_with_flags(&flags).expect("valid flags");
+        member.config.requests.connection_limits.held.connection_bytes = 1_000_000;
+        member.restart();
+        for number in 0..40 {
+            member.client().put(&format!("{number:02}"), vec![0; 100_000]).await;
+        }
+
+        let sort_target = pb::range_request::SortTarget::Value.into();
+        for (end, refusal) in [("09", None), ("40", Some("etcdserver: too many requests"))] {
+            let range = pb::RangeRequest { range_end: end.into(), sort_target, keys_only: true, ..key_range("00") };
+            let success = vec![pb::RequestOp { request: Some(Request::RequestRange(range.clone())) }];
+            let in_txn = member.client().kv().txn(pb::TxnRequest { success, ..Default::default() }).await;
+            for error in [member.client().kv().range(range).await.err(), in_txn.err()] {
+                assert_eq!(error.as_ref().map(|status| status.message()), refusal);
+            }
+        }
+    });
+}
+
 /// The client neither reads the reply nor cancels its call.
 #[test]
 fn a_long_reply_is_not_sent_beyond_its_deadline() {

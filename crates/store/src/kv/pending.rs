@@ -260,7 +260,12 @@ impl PendingReply {
     /// Bytes of keys and values that the reads have found so far, or that the current read holds to sort by them.
     pub fn found_bytes(&self) -> usize {
         let found = self.found_bytes + self.cursor.as_ref().and_then(RangeCursor::counted_bytes).unwrap_or(0);
-        found.max(self.cursor.as_ref().map_or(0, RangeCursor::sort_value_bytes))
+        found.max(self.sort_value_bytes())
+    }
+
+    /// Bytes of values that the current read holds to sort by them.
+    pub fn sort_value_bytes(&self) -> usize {
+        self.cursor.as_ref().map_or(0, RangeCursor::sort_value_bytes)
     }
 
     /// Bytes of read results that this reply currently holds in memory, and that it will hold to sort them again.

@@ -74,6 +74,7 @@ async fn read(
     mut pending: PendingReply,
     mut progress: Progress,
 ) -> Result<Option<PendingReply>, Status> {
+    let mut sorted = reply.count(0);
     loop {
         progress = match progress {
             Progress::Done => return Ok(Some(pending)),
@@ -91,6 +92,7 @@ async fn read(
         if !reply.should_continue(pending.found_bytes())? {
             return Ok(None);
         }
+        reply.count_sort(&mut sorted, pending.sort_value_bytes())?;
     }
 }
 

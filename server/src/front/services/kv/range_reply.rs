@@ -177,7 +177,9 @@ async fn collect_range(
 ) -> Result<Collected, Status> {
     let mut pieces = Vec::new();
     let mut pieces_bytes = 0;
+    let mut sorted = reply.count(0);
     while reply.should_continue(cursor.sort_value_bytes().max(pieces_bytes + cursor.encoded_len()))? {
+        reply.count_sort(&mut sorted, cursor.sort_value_bytes())?;
         match progress {
             Progress::Done => return Ok(Collected::Whole(pieces, cursor.finish())),
             _ if pieces_bytes + cursor.encoded_len() > COLLECTED_RANGE_BYTES_MAX => {

@@ -57,6 +57,12 @@ impl StoreReply {
         BufferedBytesGuard::new(self.respond.buffered(), bytes)
     }
 
+    /// Makes `held` count the values that a sort has collected so far, and ends a read whose sort fills its connection.
+    pub fn count_sort(&self, held: &mut BufferedBytesGuard, value_bytes: usize) -> Result<(), Status> {
+        held.set(value_bytes);
+        if value_bytes > 0 && self.is_overloaded() { Err(EtcdError::RequestTooManyRequests.into()) } else { Ok(()) }
+    }
+
     pub fn fail(self, status: Status) {
         self.context.replies.fail(self.owner.method(), self.respond, status);
     }
