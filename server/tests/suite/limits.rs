@@ -402,7 +402,7 @@ fn unread_replies_of_every_kind() {
 #[test]
 fn values_count_while_they_are_collected_for_a_sort() {
     run(async {
-        let flags = ["--value-budget-bytes=0"];
+        let flags = ["--value-budget-bytes=0", "--connection-threads=1"];
         let mut member = kvorum_testkit::embed::Member::prepare_with_flags(&flags).expect("valid flags");
         member.config.requests.connection_limits.held.connection_bytes = 1_000_000;
         member.restart();
@@ -411,14 +411,29 @@ fn values_count_while_they_are_collected_for_a_sort() {
         }
 
         let sort_target = pb::range_request::SortTarget::Value.into();
-        for (end, refusal) in [("09", None), ("40", Some("etcdserver: too many requests"))] {
+        let sort = async |end: &'static str, refusal| {
             let range = pb::RangeRequest { range_end: end.into(), sort_target, keys_only: true, ..key_range("00") };
             let success = vec![pb::RequestOp { request: Some(Request::RequestRange(range.clone())) }];
             let in_txn = member.client().kv().txn(pb::TxnRequest { success, ..Default::default() }).await;
             for error in [member.client().kv().range(range).await.err(), in_txn.err()] {
                 assert_eq!(error.as_ref().map(|status| status.message()), refusal);
             }
-        }
+        };
+        sort("40", None).await;
+
+        // Another client leaves a long reply unread.
+        let socket = connect(&member.client_url(), "h2").await;
+        let (sender, connection) =
+            h2::client::Builder::new().initial_window_size(0).handshake(socket).await.expect("a handshake");
+        tokio::spawn(connection);
+        let request = http::Request::post("http://m/etcdserverpb.KV/Range").header("content-type", "application/grpc");
+        let mut sender = sender.ready().await.expect("the connection is open");
+        let (response, mut stream) = sender.send_request(request.body(()).expect("valid"), false).expect("a stream");
+        stream.send_data(frame_of(&kvorum_testkit::client::whole_range()), true).expect("sent");
+        let _unread = response.await.expect("the reply begins");
+
+        sort("09", None).await;
+        sort("40", Some("etcdserver: too many requests")).await;
     });
 }
 

@@ -68,6 +68,11 @@ impl BufferedBytesGuard {
         Self { buffered: Rc::clone(buffered), bytes }
     }
 
+    /// Whether the thread holds as much as one connection may, besides these bytes.
+    pub fn has_rivals(&self) -> bool {
+        self.buffered.thread.get() - self.bytes >= self.buffered.limits.connection_bytes
+    }
+
     /// Changes the number of bytes.
     pub fn set(&mut self, bytes: usize) {
         if bytes > self.bytes {

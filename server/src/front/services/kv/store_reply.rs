@@ -58,9 +58,14 @@ impl StoreReply {
     }
 
     /// Makes `held` count the values that a sort has collected so far, and ends a read whose sort fills its connection.
+    /// A sort that has the thread to itself goes on, because a retry would fare no better.
     pub fn count_sort(&self, held: &mut BufferedBytesGuard, value_bytes: usize) -> Result<(), Status> {
         held.set(value_bytes);
-        if value_bytes > 0 && self.is_overloaded() { Err(EtcdError::RequestTooManyRequests.into()) } else { Ok(()) }
+        if value_bytes > 0 && self.is_overloaded() && held.has_rivals() {
+            Err(EtcdError::RequestTooManyRequests.into())
+        } else {
+            Ok(())
+        }
     }
 
     pub fn fail(self, status: Status) {
