@@ -262,7 +262,11 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         archive::mark_if_forced(config, &core)?;
     }
     if let Some(destination) = archive {
-        let origin = kvorum_archive::Origin::read(&config.member_dir()).map_err(StartError::of)?;
+        let origin = kvorum_archive::Origin::read(&config.member_dir()).unwrap_or_else(|error| {
+            // A member that joins after a restore has no such file either.
+            tracing::warn!(%error, "ignored the unreadable record of the last restore; the file may be removed");
+            None
+        });
         destination.attach(&core, &opened.backend, opened.snapshots.wal_directory.clone(), origin);
     }
 

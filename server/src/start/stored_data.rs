@@ -1,7 +1,6 @@
 //! Reads and checks a member's database and log, and changes no byte of them. A start and `kvorum --check` both use
 //! these functions, so that they accept and refuse the same files.
 
-use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -61,7 +60,6 @@ pub fn examine(config: &Config, tasks: &Tasks) -> Result<StoredData, StartError>
     if !matches!(rollback, Some(rollback::Note::Waiting { .. })) {
         check_data_loss_file(config)?;
     }
-    check_archive_origin(config)?;
     match directory::find(&config.member_paths()).map_err(take_over::failed)? {
         DirectoryContents::Etcd => examine_etcd(config).map(StoredData::OfEtcd).map_err(take_over::failed),
         DirectoryContents::Nothing | DirectoryContents::TakenOver => examine_own(config, tasks).map(StoredData::Own),
@@ -138,17 +136,6 @@ pub fn check_data_loss_file(config: &Config) -> Result<(), StartError> {
     let note = data_loss::read_data_loss_file(&RealFileSystem, &config.member_dir());
     match note.map_err(|error| StartError::new("data directory", error))? {
         Some(description) if !config.cluster.force_new_cluster => Err(StartError::of(description)),
-        _ => Ok(()),
-    }
-}
-
-/// The archive needs this file later in the start, when damage in it could no longer begin a repair.
-fn check_archive_origin(config: &Config) -> Result<(), StartError> {
-    match kvorum_archive::Origin::read(&config.member_dir()) {
-        Err(error) if config.archive.is_some() => {
-            let is_malformed = matches!(error.cause.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof);
-            Err(StartError::of(&error).caused_by((is_malformed || error.is_bad_block()).then_some(DataFault::Other)))
-        }
         _ => Ok(()),
     }
 }
