@@ -125,13 +125,22 @@ async fn a_stale_log_beside_the_wal_dir_is_not_replayed() {
         member.client().put("key", "of the former life").await;
     }
     member.stop();
-    // The same ids, terms and indexes again.
+    // The same ids, terms and indexes again. A member founds no cluster beside the traces of an earlier start.
     fs::remove_dir_all(inside(&member, "backend")).expect("it can be removed");
+    for trace in ["history", "log-id", "wal/log-id"] {
+        fs::remove_file(inside(&member, trace)).expect("it can be removed");
+    }
     let wal = member.folder().join("wal");
     member.set_flags(vec![format!("--wal-dir={}", text(&wal))]);
     member.restart().expect("the server must start again");
     member.client().put("key", "current").await;
     member.stop();
+
+    // The stale log has the data directory's id, and has only missed a start.
+    let mark = fs::read_to_string(wal.join("log-id")).expect("a start writes it");
+    let (id, _) = mark.split_once(' ').expect("an id and a count");
+    fs::write(inside(&member, "wal/log-id"), format!("{id} 0\n")).expect("it can be written");
+
     let database = inside(&member, "snap/db");
     let (restored, said) = restore(&database);
     assert_eq!(restored.client().get("key").await.as_deref(), Some("current"));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use kvorum_api::LogIndex;
 use kvorum_cluster::verdict::Disk;
 use kvorum_cluster::{bootstrap, rollback, versions};
-use kvorum_config::Config;
+use kvorum_config::{ClusterState, Config};
 use kvorum_disk::directory::{self, DirectoryContents};
 use kvorum_disk::lmdb::{ExamineError, ExaminedBackend, LmdbBackend, OpenStep};
 use kvorum_disk::reopen::{self, Unopened};
@@ -173,10 +173,12 @@ fn check_database(config: &Config, database: &dyn Backend, path: &Path) -> Resul
     Ok(restored)
 }
 
-/// Refuses a data directory without a write-ahead log, unless no member has run on it.
+/// Refuses a data directory without a write-ahead log, unless it may count as an empty disk.
 fn check_without_log(restored: &Restored, config: &Config) -> Result<(), StartError> {
+    // A member that is configured to join gets its data from the cluster, which knows whether its id has run.
+    let may_found = config.cluster.initial_cluster_state == ClusterState::New;
     let sign_of_data = match restored.consistent_index {
-        LogIndex(0) if !directory::pair::has_traces_of_start(&config.member_paths()) => return Ok(()),
+        LogIndex(0) if !may_found || !directory::pair::has_traces_of_start(&config.member_paths()) => return Ok(()),
         LogIndex(0) => format!("the files in {} show that this member has run", config.member_dir().display()),
         applied => format!("the database holds entries up to {applied}"),
     };
