@@ -19,7 +19,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use kvorum_api::{HistoryName, MemberId, raftpb};
+use kvorum_api::{HistoryName, LogIndex, MemberId, raftpb};
 use kvorum_base::ids;
 use kvorum_base::random::mix;
 use kvorum_base::units::size;
@@ -106,8 +106,22 @@ pub struct Origin {
     /// The members in the database; empty if it has none, or cannot be read.
     pub members: BTreeSet<MemberId>,
     pub history: Option<HistoryName>,
-    /// The last committed entry in the log or the database, and where the terms began; `None` if neither can be read.
+    /// The last committed entry in the log or the database, and the record of the history.
     pub standing: Option<Standing>,
+    /// The last entry of the log; `None` if the log cannot be read.
+    pub log_end: Option<LogIndex>,
+}
+
+impl Origin {
+    /// Whether these files, those of the member `id`, have stored a committed entry that `other` lacks.
+    fn is_newer_than(&self, other: &Standing, id: MemberId) -> bool {
+        let Some(own) = &self.standing else { return false };
+        // The record of the history also covers the entries behind the damage in a log.
+        let hidden =
+            own.confirmed_position(id).filter(|at| at.index > own.committed.index && Some(at.index) > self.log_end);
+        other.lacks_entry_of(own)
+            || hidden.is_some_and(|committed| other.lacks_entry_of(&Standing { committed, ..own.clone() }))
+    }
 }
 
 impl Remains {
@@ -273,8 +287,7 @@ fn begin(local: &Local, survey: &Survey) -> Result<Step, Obstacle> {
         Remains::Nothing => listed.id,
         Remains::Files(origin) => {
             let replaced = replaced_id(origin, cluster, listed)?;
-            let mut others = survey.current_standings(cluster.cluster_id);
-            if origin.standing.as_ref().is_some_and(|own| others.any(|other| other.lacks_entry_of(own))) {
+            if survey.current_standings(cluster.cluster_id).any(|other| origin.is_newer_than(other, replaced)) {
                 return Err(Obstacle::NewerData);
             }
             replaced

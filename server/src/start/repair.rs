@@ -148,16 +148,17 @@ fn origin_of(places: &MemberPaths, loss: &StartError) -> Origin {
     let is_damaged = log.is_some() && loss.fault == Some(DataFault::Database);
     let database = if is_damaged { None } else { read_sound_database(places) };
 
-    // The database, and the intact records of a damaged log, may have later entries than the log as a start reads it.
+    // The database, and the beginning of a damaged log, may have later entries than the log as a start reads it.
     // etcd before 3.5 stored no term in its database.
     let applied = database.as_ref().map(|at| Position { index: at.consistent_index, term: at.consistent_term });
     let salvaged = applied.into_iter().chain(wal::last_committed(&RealFileSystem, &places.wal));
     let salvaged = salvaged.filter(|at| at.term > BOOTSTRAP_TERM).max_by_key(|at| at.index);
     let positions = salvaged.into_iter().chain(log.as_ref().map(RecoveredLog::committed_position));
-    let committed = positions.max_by_key(|position| position.index);
+    let committed = positions.max_by_key(|position| position.index).unwrap_or_default();
 
     // A member that has founded its cluster again on an empty disk has no data of any history.
-    let ends_in_bootstrap = log.is_some_and(|log| log.last_position().term <= BOOTSTRAP_TERM) && salvaged.is_none();
+    let ends_in_bootstrap =
+        log.as_ref().is_some_and(|log| log.last_position().term <= BOOTSTRAP_TERM) && salvaged.is_none();
     let is_blank = name == Some(HistoryName::ORIGINAL) && ends_in_bootstrap && history.terms.is_empty();
 
     let standing = Standing::of_history(owner.map(|owner| owner.node_id).unwrap_or_default(), &history);
@@ -165,7 +166,8 @@ fn origin_of(places: &MemberPaths, loss: &StartError) -> Origin {
         owner: owner.map(|owner| (owner.cluster_id, owner.node_id)),
         members: database.iter().flat_map(|database| database.membership.members.keys()).copied().collect(),
         history: name.filter(|_| !is_blank),
-        standing: committed.filter(|_| !is_blank).map(|committed| Standing { committed, ..standing }),
+        standing: (!is_blank).then_some(Standing { committed, ..standing }),
+        log_end: log.map(|log| log.last_index()),
     }
 }
 

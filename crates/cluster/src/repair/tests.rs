@@ -216,3 +216,14 @@ fn a_damaged_voter_keeps_running_if_its_next_start_would_not_find_its_entry() {
     let local = Local { flags: Flags { peer_urls: member(4).peer_urls, ..local().flags }, ..local() };
     assert_eq!(check_stop(&local, OWN, &cluster, &three()), Err(Obstacle::NotListed));
 }
+
+#[test]
+fn the_history_speaks_for_the_entries_behind_the_damage_in_a_log() {
+    let second_term = [2, 4, 77, 1];
+    let own = Standing { confirmed: [(OWN, LogIndex(20))].into(), terms: vec![second_term], ..Standing::default() };
+    for (log_end, next_term_at, is_newer) in [(None, 20, true), (Some(9), 20, true), (None, 21, false)] {
+        let origin = Origin { standing: Some(own.clone()), log_end: log_end.map(LogIndex), ..Origin::default() };
+        let other = Standing { terms: vec![second_term, [3, next_term_at, 78, 2]], ..Standing::default() };
+        assert_eq!(origin.is_newer_than(&other, OWN), is_newer, "{log_end:?}, {next_term_at}");
+    }
+}

@@ -8,14 +8,14 @@ use kvorum_api::{LogIndex, Position};
 
 use super::open::{decode_entry, decode_state, segment_files};
 use super::record::{RawRecord, TYPE_ENTRY, TYPE_STATE};
-use super::scan::intact_records;
-use super::segment_reader::{Cursor, is_zero_until_end, visit_records};
+use super::segment_reader::{Cursor, visit_records};
 use crate::{File, FileSystem, OpenMode};
 
 /// A hard state can commit entries of the segment before its own.
 const SEGMENTS_READ: usize = 2;
 
-/// The last entry that intact records, before or after any damage, prove to be committed.
+/// The last entry that the readable beginnings of the last segments prove to be committed. Records behind damage prove
+/// nothing, because a stale block may hold those of another log.
 pub fn last_committed(file_system: &dyn FileSystem, directory: &Path) -> Option<Position> {
     let segments = segment_files(file_system, directory).ok()?;
     let mut proof = Proof::default();
@@ -35,19 +35,11 @@ struct Proof {
 
 impl Proof {
     fn read_segment(&mut self, file: &dyn File) -> io::Result<()> {
-        let mut cursor = Cursor::default();
-        visit_records(file, &mut cursor, |record, _| {
+        let visit = |record: &RawRecord<'_>, _| {
             self.accept(record);
             ControlFlow::<()>::Continue(())
-        })?;
-
-        let length = file.length()?;
-        if !is_zero_until_end(file, cursor.offset, length)? {
-            let mut rest = vec![0; (length - cursor.offset) as usize];
-            file.read_at(cursor.offset, &mut rest)?;
-            intact_records(&rest, 0).for_each(|intact| self.accept(&intact.record));
-        }
-        Ok(())
+        };
+        visit_records(file, &mut Cursor::default(), visit).map(drop)
     }
 
     fn accept(&mut self, record: &RawRecord<'_>) {

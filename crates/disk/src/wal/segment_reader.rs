@@ -90,7 +90,7 @@ pub(super) fn examine_rest(file: &dyn File, cursor: Cursor, is_last_segment: boo
     })
 }
 
-pub(super) fn is_zero_until_end(file: &dyn File, from: u64, length: u64) -> io::Result<bool> {
+fn is_zero_until_end(file: &dyn File, from: u64, length: u64) -> io::Result<bool> {
     visit_pieces(file, from, length, |_, piece| Ok(is_zero(piece)))
 }
 
