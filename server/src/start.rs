@@ -280,7 +280,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     }
 
     // Build the bridge between raft and the other members. It has no connections yet.
-    let snapshots = snapshots(config, &opened.backend, opened.history.clone())?;
+    let snapshots = snapshots(config, &opened.backend, opened.history.clone(), dialer.clone())?;
     let log_folder = opened.snapshots.wal_directory.clone();
     let file_system = Arc::clone(&opened.snapshots.file_system);
     let bridge = PeerBridge::new(&core, file_system, log_folder, config.verdict_flags(), snapshots, opened.resumption);
@@ -498,7 +498,12 @@ fn compare_with_others(core: &Arc<Core>, dialer: &Dialer) -> Result<(), StartErr
 }
 
 /// Prepares the sending and receiving of database snapshots, and removes the files of interrupted transfers.
-fn snapshots(config: &Config, backend: &Arc<LmdbBackend>, history: HistoryKeeper) -> Result<Snapshots, StartError> {
+fn snapshots(
+    config: &Config,
+    backend: &Arc<LmdbBackend>,
+    history: HistoryKeeper,
+    dialer: Dialer,
+) -> Result<Snapshots, StartError> {
     let folder = config.snapshot_dir();
     let directory = SnapDirectory::open(Arc::new(RealFileSystem), &folder)
         .map_err(|error| StartError::new("snapshot files", error))?;
@@ -508,6 +513,7 @@ fn snapshots(config: &Config, backend: &Arc<LmdbBackend>, history: HistoryKeeper
     Ok(Snapshots {
         backend: Arc::clone(backend),
         history,
+        dialer,
         file_system: Arc::new(RealFileSystem),
         directory,
         folder,

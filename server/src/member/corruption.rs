@@ -171,6 +171,18 @@ pub async fn compare_with_peers<V: View>(view: &V) -> Comparison {
     }
 }
 
+/// Like [`compare_with_peers`], but tries again without a result, because a compaction in between spoils an attempt.
+pub async fn compare_with_retries<V: View>(view: &V) -> Comparison {
+    const ATTEMPTS_MAX: usize = 3;
+    for _ in 0..ATTEMPTS_MAX {
+        match compare_with_peers(view).await {
+            Comparison::Unknown => {}
+            outcome => return outcome,
+        }
+    }
+    Comparison::Unknown
+}
+
 /// The peers hash between two linearizable reads, so their revision must lie between this member's revisions before
 /// and after. They hash up to their own revision, because they may have compacted a lower one.
 async fn compare_once<V: View>(view: &V) -> Comparison {

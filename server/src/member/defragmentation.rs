@@ -21,12 +21,9 @@ use crate::limits::{
     SHRINK_WRITE_BYTES,
 };
 use crate::member::core::Core;
-use crate::member::corruption::{Comparison, CoreView, View as _, compare_with_peers};
+use crate::member::corruption::{Comparison, CoreView, View as _, compare_with_retries};
 use crate::member::shared_job::SharedJob;
 use kvorum_base::scheduling;
-
-/// How often a member tries to compare its hash with its peers'. A compaction in between spoils an attempt.
-const COMPARISONS_MAX: usize = 3;
 
 /// Defragments the database when a client asks for it.
 pub struct Defragmentation {
@@ -109,16 +106,7 @@ fn target_format(core: &Arc<Core>, backend: &LmdbBackend, dialer: &Dialer) -> Da
 
 /// Whether another member has the same data, or there is no other member.
 async fn is_confirmed_by_peer(view: &CoreView) -> bool {
-    if view.peers().is_empty() {
-        return true;
-    }
-    for _ in 0..COMPARISONS_MAX {
-        match compare_with_peers(view).await {
-            Comparison::Unknown => {}
-            outcome => return outcome == Comparison::Equal,
-        }
-    }
-    false
+    view.peers().is_empty() || compare_with_retries(view).await == Comparison::Equal
 }
 
 fn run(core: &Core, backend: &Arc<LmdbBackend>, format: DataFormat) -> Result<(), String> {

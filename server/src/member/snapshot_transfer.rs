@@ -8,6 +8,7 @@
 //! database that is ahead of its log. So the new database carries a *mark* until the log's record is durable. A start
 //! that finds the mark writes the missing record first (see [`crate::start::recovery`]).
 
+mod donor_check;
 mod receiving;
 mod spool;
 
@@ -36,7 +37,7 @@ use crate::member::fatal::Fatal;
 use crate::member::history::HistoryKeeper;
 use crate::member::replay_check;
 use crate::member::values;
-use kvorum_peer::{DatabaseFormat, SnapshotSource};
+use kvorum_peer::{DatabaseFormat, Dialer, SnapshotSource};
 use kvorum_telemetry::progress::{Task, TaskKind};
 
 /// How often the sender checks for a stop while it waits for the size of a database copy.
@@ -54,6 +55,7 @@ pub struct Snapshots {
     pub folder: PathBuf,
     pub lease_checkpoint_interval: Option<Duration>,
     pub history: HistoryKeeper,
+    pub dialer: Dialer,
     /// Whether a received database is being imported. Only one import runs at a time.
     pub receiving: AtomicBool,
     /// Whether the last copy for a follower was aborted because it was filling the disk.
@@ -87,6 +89,9 @@ impl Snapshots {
             limits: core.config.requests.copy_limits,
         };
         spool::check_retry(&disk, self.backend.generation().page_bytes(), &self.has_filled_disk)?;
+        if !self.backend.generation().format().has_checksums() {
+            donor_check::check(core, &self.dialer, message.recipient())?;
+        }
 
         // A copy has only committed data, so first commit everything that is applied.
         if !core.backend.wait_for_commit_blocking(|| core.is_stopping()) {

@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 
 use super::{PeerHash, View};
 use crate::member::core::Core;
-use crate::member::repair;
 use kvorum_base::urls::Url;
 use kvorum_peer::questions::{self, HashUnanswered, Unanswered};
 use kvorum_peer::{Dialer, HashKvQuestion};
@@ -25,6 +24,8 @@ use kvorum_peer::{Dialer, HashKvQuestion};
 const SLOWER_PEER_FACTOR: u32 = 4;
 
 pub struct CoreView {
+    /// A member that is not asked.
+    left_out: Option<MemberId>,
     core: Arc<Core>,
     dialer: Dialer,
     /// The timeout of a request to one URL of a peer, without the extra time for hashing.
@@ -36,7 +37,17 @@ pub struct CoreView {
 
 impl CoreView {
     pub fn new(core: &Arc<Core>, dialer: &Dialer, deadline: Duration) -> Self {
-        Self { core: Arc::clone(core), dialer: dialer.clone(), deadline, own_hash_time: Mutex::default() }
+        Self {
+            core: Arc::clone(core),
+            dialer: dialer.clone(),
+            deadline,
+            own_hash_time: Mutex::default(),
+            left_out: None,
+        }
+    }
+
+    pub fn without(self, member_id: MemberId) -> Self {
+        Self { left_out: Some(member_id), ..self }
     }
 }
 
@@ -50,8 +61,8 @@ impl View for CoreView {
     }
 
     fn peers(&self) -> Vec<Member> {
-        let own_id = self.member_id();
-        self.core.reader.members().members.values().filter(|member| member.id != own_id).cloned().collect()
+        let is_peer = |member: &&Member| member.id != self.member_id() && Some(member.id) != self.left_out;
+        self.core.reader.members().members.values().filter(is_peer).cloned().collect()
     }
 
     fn finished_hashes(&self) -> Vec<FinishedHash> {
@@ -107,9 +118,11 @@ impl View for CoreView {
     }
 
     async fn linearize_peers(&self) -> BTreeSet<MemberId> {
-        let (cluster, survey) = repair::ask_others(&self.core, &self.dialer).await;
-        let is_current = |peer: &&Member| survey.witness(cluster.cluster_id, peer).is_some_and(|seen| seen.is_current);
-        cluster.members.iter().filter(is_current).map(|peer| peer.id).collect()
+        let (peers, cluster_id) = (self.peers(), self.core.config.cluster_id);
+        let urls = peers.iter().flat_map(|peer| peer.peer_urls.clone()).collect();
+        let survey = kvorum_peer::survey::ask(&self.dialer, &urls).await;
+        let is_current = |peer: &&Member| survey.witness(cluster_id, peer).is_some_and(|seen| seen.is_current);
+        peers.iter().filter(is_current).map(|peer| peer.id).collect()
     }
 
     /// Does nothing if the alarm is already raised.

@@ -6,7 +6,7 @@ use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::releases::Release;
 use kvorum_testkit::client::{key_range, put, watch_all};
 use kvorum_testkit::command::{self, Outcome};
-use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS};
+use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS, prepare_to_join};
 use kvorum_testkit::wait::{until, until_value};
 use kvorum_testkit::{Folder, damage, http, tools};
 use tonic::Code;
@@ -357,4 +357,35 @@ async fn a_defragmentation_adds_checksums_only_to_data_that_the_peers_have_too()
     cluster.members[1].restart().expect_err("the last release cannot read format 2");
     let log = cluster.members[1].log();
     assert!(log.contains("the data format is 2, but"), "{log}");
+}
+
+#[tokio::test]
+async fn a_leader_without_checksums_sends_no_database_that_its_peer_contradicts() {
+    let Some(previous) = tools::or_skip(Release::last_without_checksums().programs()) else { return };
+    let mut cluster = Cluster::bootstrap(&[&Program::new("previous", &previous.server); 3], &[]).await;
+    put_account(&cluster.members[0]).await;
+    cluster.agree().await;
+    for index in 0..3 {
+        let member = &mut cluster.members[index];
+        member.stop();
+        if index == 0 {
+            damage::flip_bit(&data_dir(member), VALUE);
+        }
+        member.set_program(&tools::server_under_test(), &[]);
+        member.restart().expect("the member starts");
+        cluster.leader().await;
+    }
+    cluster.move_leader(0).await;
+
+    let mut joiner = cluster.prepare(&kvorum());
+    let request = pb::MemberAddRequest { peer_urls: vec![joiner.peer_url().to_owned()], is_learner: true };
+    let added = until("it is added", async || cluster.client(0).cluster().member_add(request.clone()).await).await;
+    prepare_to_join(&mut joiner, &added.into_inner().members);
+    joiner.launch().expect("it starts");
+    cluster.members[0].until_logged("this leader sends its database to no member").await;
+
+    cluster.move_leader(1).await;
+    let read = pb::RangeRequest { serializable: true, ..key_range("account") };
+    let reply = until("the new member serves", async || joiner.client().kv().range(read.clone()).await).await;
+    assert!(reply.into_inner().kvs[0].value.ends_with(VALUE));
 }
