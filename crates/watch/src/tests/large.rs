@@ -146,9 +146,8 @@ fn streams_take_turns_with_a_revision_that_would_multiply_the_threads_limit() {
             world.apply(&Vec::from_iter(names.iter().map(|key| (&key[..], Some(&value[..])))));
 
             let mut clients: Vec<Client> = (0..10).map(|_| world.client()).collect();
-            for client in &mut clients {
+            for client in &clients {
                 client.watch(WatchCreateRequest { start_revision: 1, ..all_keys() });
-                assert!(client.next().await.created);
                 settle().await;
             }
             assert_eq!(world.publisher.statistics().pending_events, 300);
@@ -161,6 +160,7 @@ fn streams_take_turns_with_a_revision_that_would_multiply_the_threads_limit() {
             // Room arises both when a client leaves, and when it reads.
             clients.remove(0);
             for client in &mut clients {
+                assert!(client.next().await.created);
                 assert_eq!(mod_revisions(&client.events(100).await), [2; 100]);
             }
         });
