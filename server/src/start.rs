@@ -84,7 +84,7 @@ use crate::member::peer_bridge::PeerBridge;
 use crate::member::repair::RepairFiles;
 use crate::member::replay_check;
 use crate::member::required_auth::RequiredAuth;
-use crate::member::snapshot_transfer::{DonorCheck, Snapshots};
+use crate::member::snapshot_transfer::Snapshots;
 use crate::member::values;
 use crate::start::client_port::{PendingClientPort, worker_count, worker_options};
 use crate::start::inquiry::Network;
@@ -513,7 +513,7 @@ fn snapshots(
     Ok(Snapshots {
         backend: Arc::clone(backend),
         history,
-        donor_check: DonorCheck::new(dialer),
+        dialer,
         file_system: Arc::new(RealFileSystem),
         directory,
         folder,

@@ -28,7 +28,6 @@ use kvorum_store::{Received, membership_v2_json};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TryRecvError;
 
-pub use self::donor_check::DonorCheck;
 use self::spool::{DatabaseDisk, OutgoingCopy};
 
 use crate::member::core::Core;
@@ -38,7 +37,7 @@ use crate::member::fatal::Fatal;
 use crate::member::history::HistoryKeeper;
 use crate::member::replay_check;
 use crate::member::values;
-use kvorum_peer::{DatabaseFormat, SnapshotSource};
+use kvorum_peer::{DatabaseFormat, Dialer, SnapshotSource};
 use kvorum_telemetry::progress::{Task, TaskKind};
 
 /// How often the sender checks for a stop while it waits for the size of a database copy.
@@ -56,7 +55,7 @@ pub struct Snapshots {
     pub folder: PathBuf,
     pub lease_checkpoint_interval: Option<Duration>,
     pub history: HistoryKeeper,
-    pub donor_check: DonorCheck,
+    pub dialer: Dialer,
     /// Whether a received database is being imported. Only one import runs at a time.
     pub receiving: AtomicBool,
     /// Whether the last copy for a follower was aborted because it was filling the disk.
@@ -91,7 +90,7 @@ impl Snapshots {
         };
         spool::check_retry(&disk, self.backend.generation().page_bytes(), &self.has_filled_disk)?;
         if !self.backend.generation().format().has_checksums() {
-            self.donor_check.run(core, message.recipient())?;
+            donor_check::run(core, &self.dialer, message.recipient())?;
         }
 
         // A copy has only committed data, so first commit everything that is applied.

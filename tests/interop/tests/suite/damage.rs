@@ -382,9 +382,9 @@ async fn a_leader_without_checksums_sends_no_database_that_its_peer_contradicts(
     let added = until("it is added", async || cluster.client(0).cluster().member_add(request.clone()).await).await;
     prepare_to_join(&mut joiner, &added.into_inner().members);
     joiner.launch().expect("it starts");
-    cluster.members[0].until_logged("this leader sends its database to no member").await;
+    cluster.members[0].until_logged(r#""sends-database":false"#).await;
 
-    cluster.move_leader(1).await;
+    // Two members contradict the leader, so it hands over.
     let read = pb::RangeRequest { serializable: true, ..key_range("account") };
     let reply = until("the new member serves", async || joiner.client().kv().range(read.clone()).await).await;
     assert!(reply.into_inner().kvs[0].value.ends_with(VALUE));
