@@ -24,6 +24,7 @@ pub(crate) mod records;
 mod selection;
 mod sort_values;
 mod stamps;
+mod steps;
 pub(crate) mod txn;
 pub mod usage;
 pub mod value_loader;

@@ -6,7 +6,7 @@ use kvorum_api::etcdserverpb::Compare;
 use kvorum_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
 use super::index::{Interval, Stamp};
-use super::range::STEP_KEYS;
+use super::steps::STEP_KEYS;
 use crate::backend::{BackendError, Bucket};
 use crate::keyspace::key_value::KeyValueParts;
 use crate::revision::Revision;

@@ -3,7 +3,7 @@
 use kvorum_api::ranges::prefix_end;
 
 use super::index::{Index, Interval};
-use super::range::STEP_KEYS;
+use super::steps::STEP_KEYS;
 
 /// How many index entries, including those of deleted keys, one call of `list_folder` may visit. The call holds the
 /// index lock throughout.

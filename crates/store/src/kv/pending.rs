@@ -17,7 +17,8 @@ use kvorum_api::etcdserverpb::{RangeRequest, TxnRequest};
 
 use super::compare::{CompareWalk, Compared};
 use super::index::Index;
-use super::range::{Progress, RangeCursor, STEP_BYTES, STEP_KEYS, VISIT_COST_BYTES, View, Walk, read_short_range};
+use super::range::{Progress, RangeCursor, View, Walk, read_short_range};
+use super::steps::{STEP_BYTES, STEP_KEYS, VISIT_COST_BYTES};
 use super::txn::check_txn_revision;
 use crate::apply::ReplyTo;
 use crate::error::ReadError;

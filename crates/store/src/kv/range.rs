@@ -21,6 +21,7 @@ use super::matches::{Match, lend_values, measure_values};
 use super::measure::{RangeMeasurement, RemainingRange};
 use super::selection::{CutOffSearch, Filters, Sort, best_rank, rank};
 use super::sort_values::SortValues;
+use super::steps::{STEP_BYTES, STEP_KEYS, VISIT_COST_BYTES};
 use crate::backend::BackendError;
 use crate::error::ReadError;
 use crate::keyspace::key_value::{KeyValueParts, put_frame};
@@ -28,19 +29,9 @@ use crate::reply::RangeReply;
 use crate::revision::Revision;
 use crate::shared::{Pin, SharedStore};
 
-/// How many keys are visited before the index lock is released.
-pub(crate) const STEP_KEYS: usize = 100;
-
-/// How many bytes are copied before the index lock is released; exceeded by at most about one value.
-pub(super) const STEP_BYTES: usize = 64 * 1024;
-
 /// The maximum number of keys that are sorted on a thread that serves connections. With more keys, the cursor returns
 /// [`Progress::NeedsBackend`], so that the caller continues on another thread.
 const SORT_KEYS_MAX: usize = 1000;
-
-/// What each visited key is charged to the byte budget of `advance`. This makes a range yield even if it only counts
-/// keys and encodes nothing.
-pub(crate) const VISIT_COST_BYTES: usize = 32;
 
 /// The field number of `RangeResponse.kvs`.
 const KVS_FIELD: u8 = 2;

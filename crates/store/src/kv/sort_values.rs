@@ -7,7 +7,7 @@
 use std::collections::HashSet;
 
 use super::matches::{Match, lend_values};
-use super::range::{STEP_BYTES, STEP_KEYS, VISIT_COST_BYTES};
+use super::steps::{STEP_BYTES, STEP_KEYS, VISIT_COST_BYTES};
 use crate::backend::BackendError;
 use crate::keyspace::key_value::KeyValueParts;
 use crate::revision::KvBytes;
