@@ -5,7 +5,8 @@ use kvorum_testkit::process::form_cluster;
 
 use super::*;
 
-const WAIT_FOR_HOLDER: &str = "it waits for an answer from holder";
+/// The line lists all silent founders, in the order of their ids.
+const WAIT_FOR_HOLDER: &[&str] = &["it waits for an answer from", "holder ("];
 
 fn prepare() -> [Member; 3] {
     ["holder", "emptied", "late"].map(|name| {
@@ -24,11 +25,13 @@ async fn write_without_late_founder(members: &mut [Member; 3]) {
     until("a write succeeds", async || holder.client().try_put(put("account", VALUE)).await).await;
 }
 
-/// Launches the member, and waits until this run of it has logged `text`.
-async fn launch_until_logged(member: &mut Member, text: &str) {
-    let before = member.log().matches(text).count();
+/// Launches the member, and waits until this run of it has logged a line with all these texts.
+async fn launch_until_logged(member: &mut Member, texts: &[&str]) {
+    let count =
+        |member: &Member| member.log().lines().filter(|line| texts.iter().all(|text| line.contains(text))).count();
+    let before = count(member);
     member.launch().expect("it starts");
-    until_value(text, || member.log().matches(text).count(), |count| *count > before).await;
+    until_value(&texts.join(" "), || count(member), |count| *count > before).await;
 }
 
 #[test]
@@ -38,7 +41,9 @@ fn either_empty_founder_remembers_the_cluster_and_tells_the_other() {
             let mut members = prepare();
             write_without_late_founder(&mut members).await;
             lose_disk(&mut members[1]);
-            launch_until_logged(&mut members[witness], "this member waits, and serves nothing").await;
+            launch_until_logged(&mut members[witness], &["this member waits, and serves nothing"]).await;
+            let note = data(&members[witness]).join("cluster-exists");
+            until_value("it has seen the cluster", || note.exists(), |exists| *exists).await;
             members[0].kill();
             members[witness].kill();
 
@@ -64,13 +69,13 @@ fn a_late_founder_that_has_joined_founds_nothing_after_a_restart() {
         network.set_where(Flow::Cut, |pipe| pipe.to == Some(2) && pipe.traffic != Traffic::Other);
 
         let [holder, emptied, late] = &mut members;
-        launch_until_logged(late, "starting local member").await;
+        launch_until_logged(late, &["starting local member"]).await;
         late.kill();
         holder.kill();
         lose_disk(emptied);
         network.heal();
 
-        launch_until_logged(late, "starting local member").await;
+        launch_until_logged(late, &["starting local member"]).await;
         assert!(!late.log().contains("initializing the member again"));
         launch_until_logged(emptied, WAIT_FOR_HOLDER).await;
         holder.launch().expect("it starts");

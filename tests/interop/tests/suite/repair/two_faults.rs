@@ -8,9 +8,9 @@ fn the_only_copy_of_a_write_is_kept_although_the_log_is_damaged() {
         run(async {
             let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[&QUICK[..], &[REPAIR]].concat()).await;
             let [holder, absent, older] = &mut cluster.members[..] else { panic!("three members") };
-            copy_disk(older, "old");
-            read(older, "any").await;
+            // The absent member must know of nothing that the copy lacks, or the two would wait for the holder.
             absent.kill();
+            copy_disk(older, "old");
             write(holder, "before").await;
             put_account(holder).await;
             holder.kill();
@@ -42,12 +42,12 @@ fn the_only_copy_of_a_write_is_kept_although_the_log_is_damaged() {
 #[test]
 fn an_older_copy_with_a_damaged_database_is_one_incident() {
     run(async {
-        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[&QUICK[..], &[REPAIR]].concat()).await;
+        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &["--backend-batch-interval=10ms", REPAIR]).await;
+        cluster.move_leader(1).await;
         let [victim, other, _] = &mut cluster.members[..] else { panic!("three members") };
         put_account(victim).await;
         copy_disk(victim, "old");
-        write(other, "later").await;
-        read(victim, "later").await;
+        write(victim, "later").await;
         write(other, "last").await;
 
         put_back(victim, "old");
