@@ -113,14 +113,21 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// Whether these files, those of the member `id`, have stored a committed entry that `other` lacks.
+    /// Whether these files, those of the member `id`, have stored a committed entry that `other` lacks. `other` must
+    /// have just completed a linearizable read, so that it has every committed entry of its cluster.
     fn is_newer_than(&self, other: &Standing, id: MemberId) -> bool {
         let Some(own) = &self.standing else { return false };
         // The record of the history also covers the entries behind the damage in a log.
         let hidden =
             own.confirmed_position(id).filter(|at| at.index > own.committed.index && Some(at.index) > self.log_end);
-        other.lacks_entry_of(own)
-            || hidden.is_some_and(|committed| other.lacks_entry_of(&Standing { committed, ..own.clone() }))
+
+        [own.committed].into_iter().chain(hidden).any(|committed| {
+            // A crash may have lost the record of where the last term began, so compare the end of the log too. A
+            // member that is stopping reports no log.
+            let ends_earlier = other.last.term < committed.term || other.last.index < committed.index;
+            (ends_earlier && other.last.index > LogIndex(0))
+                || other.lacks_entry_of(&Standing { committed, ..own.clone() })
+        })
     }
 }
 

@@ -227,3 +227,13 @@ fn the_history_speaks_for_the_entries_behind_the_damage_in_a_log() {
         assert_eq!(origin.is_newer_than(&other, OWN), is_newer, "{log_end:?}, {next_term_at}");
     }
 }
+
+#[test]
+fn files_are_newer_than_a_quorum_whose_log_ends_before_their_last_commit() {
+    let at = |term, index| Position { index: LogIndex(index), term: Term(term) };
+    let origin =
+        Origin { standing: Some(Standing { committed: at(900, 13), ..Standing::default() }), ..Origin::default() };
+    for (last, is_newer) in [(at(170, 50), true), (at(900, 12), true), (at(900, 13), false), (at(0, 0), false)] {
+        assert_eq!(origin.is_newer_than(&Standing { last, ..Standing::default() }, OWN), is_newer, "{last:?}");
+    }
+}
