@@ -263,8 +263,12 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     }
     if let Some(destination) = archive {
         let origin = kvorum_archive::Origin::read(&config.member_dir()).unwrap_or_else(|error| {
-            // A member that joins after a restore has no such file either.
-            tracing::warn!(%error, "ignored the unreadable record of the last restore; the file may be removed");
+            // The archive works without `archive-origin`: members that join after a restore never have that file.
+            tracing::warn!(
+                %error,
+                "cannot read the file member/archive-origin. It holds no keys, so the member starts without it. Check \
+                 the disk and the file's permissions; if the file is damaged, delete it"
+            );
             None
         });
         destination.attach(&core, &opened.backend, opened.snapshots.wal_directory.clone(), origin);

@@ -108,7 +108,7 @@ pub struct Origin {
     pub history: Option<HistoryName>,
     /// The last committed entry in the log or the database, and the record of the history.
     pub standing: Option<Standing>,
-    /// The last entry of the log; `None` if the log cannot be read.
+    /// The index of the last entry in the write-ahead log; `None` if that log cannot be read.
     pub log_end: Option<LogIndex>,
 }
 
@@ -117,7 +117,7 @@ impl Origin {
     /// have just completed a linearizable read, so that it has every committed entry of its cluster.
     fn is_newer_than(&self, other: &Standing, id: MemberId) -> bool {
         let Some(own) = &self.standing else { return false };
-        // The record of the history also covers the entries behind the damage in a log.
+        // A damaged log is readable only up to the damage, but `member/history` records how far it had been stored.
         let hidden =
             own.confirmed_position(id).filter(|at| at.index > own.committed.index && Some(at.index) > self.log_end);
 
@@ -328,7 +328,7 @@ fn begin(local: &Local, survey: &Survey) -> Result<Step, Obstacle> {
         peer_urls: listed.peer_urls.clone(),
         other_urls: others.flat_map(|member| member.peer_urls.clone()).collect(),
     };
-    // The time names the folder for the old files, which must not be that of the rebuild.
+    // Old files go to the folder `before-repair-<time>`. A rebuild in the same second has already used that name.
     let is_name_taken = rebuild.is_some_and(|rebuild| rebuild.began_unix_seconds == local.unix_seconds);
     let began_unix_seconds = local.unix_seconds + u64::from(is_name_taken);
     Ok(Step::Save(Note { began_unix_seconds, pending: Some(replacement), is_rebuild: false }))

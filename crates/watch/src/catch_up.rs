@@ -265,7 +265,7 @@ impl CatchUp {
             group = state.merge(group, other);
         }
 
-        // A group that was queued after the read began may want events that the window lacks.
+        // Watchers that arrived during this history read may watch keys that the read left out. They need a new read.
         let registry = &state.groups[group].registry;
         let is_used_up = next >= window.next || !window.interest.covers(registry.interest());
         if is_used_up || next > state.delivered || registry.is_empty() {

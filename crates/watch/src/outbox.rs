@@ -48,7 +48,7 @@ pub(super) struct OutboxShared {
     pub(super) thread_bytes: Cell<usize>,
     pub(super) counters: Arc<ThreadCounters>,
     pub(super) catch_up: Rc<CatchUpSignal>,
-    /// The streams with watchers that wait until the thread takes oversized revisions again.
+    /// The watch streams that are paused before an oversized revision, until clients have read enough queued events.
     pub(super) streams_behind_oversized: RefCell<BTreeSet<usize>>,
 }
 

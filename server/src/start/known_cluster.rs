@@ -1,4 +1,4 @@
-//! Remembers across restarts that a member without data has learned that its cluster exists.
+//! The file `cluster-exists`, which a member with an empty disk writes when it learns that its cluster is running.
 //!
 //! The flags of a founder always say "found a cluster". Without this note, a founder that restarts while it waits for
 //! the cluster's data could found the cluster again, together with a member that has lost its disk.

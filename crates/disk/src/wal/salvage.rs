@@ -11,7 +11,7 @@ use super::record::{RawRecord, TYPE_ENTRY, TYPE_STATE};
 use super::segment_reader::{Cursor, visit_records};
 use crate::{File, FileSystem, OpenMode};
 
-/// A hard state can commit entries of the segment before its own.
+/// The commit index in the last WAL segment can refer to entries in the previous segment, so both are read.
 const SEGMENTS_READ: usize = 2;
 
 /// The last entry that the readable beginnings of the last segments prove to be committed. Records behind damage prove

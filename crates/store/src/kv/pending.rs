@@ -495,7 +495,8 @@ impl PendingReply {
         }
     }
 
-    /// Saves what was read of the current result, and where that ends. The read then only counts its remaining bytes.
+    /// Keeps the keys that the current range has read so far. Its remaining keys are only measured now, and are read
+    /// when the reply is sent.
     fn count_rest(&mut self) {
         let cursor = self.cursor.as_mut().expect("a read is under way");
         let found = &mut self.reads[self.done].found;

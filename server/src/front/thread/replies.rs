@@ -195,7 +195,7 @@ impl StreamedCall {
         self.slice = Some(Slice::reserve(&self.buffered, expected_bytes).await);
     }
 
-    /// Sends a part of the reply. Returns false once the client has disconnected, or its deadline has passed.
+    /// Sends a part of the reply. Returns false once the client has disconnected, or the call's deadline has passed.
     pub async fn send(&mut self, stream: &mut StreamResponder, piece: Bytes) -> bool {
         self.left = self.left.saturating_sub(piece.len());
         self.replies.core.metrics.client_sent_bytes_total.add(piece.len() as u64);

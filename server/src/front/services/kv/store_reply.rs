@@ -58,7 +58,7 @@ impl StoreReply {
     }
 
     /// Makes `held` count the values that a sort has collected so far, and ends a read whose sort fills its connection.
-    /// A sort that has the thread to itself goes on, because a retry would fare no better.
+    /// The read is not refused while the thread's other calls hold little memory, because a retry would fail too.
     pub fn count_sort(&self, held: &mut BufferedBytesGuard, value_bytes: usize) -> Result<(), Status> {
         held.set(value_bytes);
         if value_bytes > 0 && self.is_overloaded() && held.has_rivals() {
