@@ -20,7 +20,7 @@ use crate::member::membership_changes::transfer_leadership_before_stop;
 const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 
 const DIFFERING_TEXT: &str = "this leader's database has no checksums, and its keys differ from another member's. \
-    Compare the members' keys with `kvorumctl get --consistency=s`, and replace those that are wrong";
+    Compare the members' keys with `kvorumctl get --consistency=s`, and replace the member whose keys are wrong";
 
 /// With whom a third member's keys agree, if the leader and a dissenter differ in them.
 #[derive(PartialEq, Eq)]
