@@ -35,7 +35,12 @@ impl ChangeCounts {
     /// Adds `changes`, which must be positive, to the revision `main`.
     #[inline]
     pub(crate) fn add(&mut self, main: i64, changes: u64) {
-        let block = self.blocks.entry(main / BLOCK_REVISIONS).or_insert_with(|| Box::new([0; _]));
+        // A running member always adds to the last block, which is found without a search.
+        let number = main / BLOCK_REVISIONS;
+        let block = match self.blocks.last_entry() {
+            Some(last) if *last.key() == number => last.into_mut(),
+            _ => self.blocks.entry(number).or_insert_with(|| Box::new([0; _])),
+        };
         let count = &mut block[(main % BLOCK_REVISIONS) as usize];
         *count = shortened(u64::from(*count) + changes);
     }

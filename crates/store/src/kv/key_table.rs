@@ -19,8 +19,9 @@ use std::collections::btree_map;
 use std::ops::{Bound, ControlFlow};
 
 pub(crate) use self::count::Counted;
-pub(crate) use self::live::{Extremes, Group, LiveKeys};
+pub(crate) use self::live::{Extremes, Group, Summary};
 
+use self::live::LiveKeys;
 use self::spans::Spans;
 use super::key_entry::{KeyEntry, head_of};
 use super::key_order::common_length;
@@ -152,7 +153,7 @@ impl KeyTable {
                 let result = change(Some(entry)).1;
 
                 let latest = entry.latest();
-                chunk.live.record(previous, latest, &chunk.entries);
+                chunk.live.record(previous, latest);
                 let main = latest.revision.main;
                 chunk.outdated_from = chunk.outdated_from.min(main);
                 if latest.is_tombstone() == previous.is_some() {
@@ -403,7 +404,7 @@ impl Chunk {
 
     fn place(&mut self, position: usize, mut entry: KeyEntry) {
         entry.set_head(self.shared);
-        self.live.record(None, entry.latest(), &self.entries);
+        self.live.record(None, entry.latest());
         self.outdated_from = self.outdated_from.min(entry.outdated_from());
         let has_shared_prefix =
             self.entries.first().is_some_and(|first| entry.key().starts_with(&first.key()[..self.shared]));

@@ -632,11 +632,11 @@ impl Walk {
     fn pass_over(&mut self, group: &Group<'_>) -> bool {
         let Some(live) = group.live_before(self.view.before) else { return false };
         let best = self.sort.and_then(|sort| best_rank(live, sort));
-        let is_unwanted = live.count == 0
+        let is_unwanted = live.count() == 0
             || self.filters.is_some_and(|filters| filters.exclude_all(live))
             || best.zip(self.rank_to_beat).is_some_and(|(best, worst)| best >= worst);
         if is_unwanted {
-            self.count += live.count;
+            self.count += live.count();
             self.visited_bytes += VISIT_COST_BYTES;
         }
         is_unwanted

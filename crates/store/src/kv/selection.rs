@@ -10,7 +10,7 @@ use kvorum_api::etcdserverpb::RangeRequest;
 use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::index::{Index, Interval, Stamp};
-use super::key_table::{Extremes, LiveKeys};
+use super::key_table::{Extremes, Summary};
 use crate::revision::Revision;
 
 /// How many groups of keys a step of a [`CutOffSearch`] reads before the index lock is released.
@@ -50,9 +50,10 @@ impl Filters {
         within(create_revisions, self.create_revision) && within(mod_revisions, self.mod_revision)
     }
 
-    pub(super) fn exclude_all(&self, live: &LiveKeys) -> bool {
+    pub(super) fn exclude_all(&self, live: Summary<'_>) -> bool {
         let outside = |found: Extremes, wanted: Extremes| found.high < wanted.low || wanted.high < found.low;
-        outside(live.create_revisions, self.create_revision) || outside(live.mod_revisions, self.mod_revision)
+        let bounds = live.bounds();
+        outside(bounds.create_revisions, self.create_revision) || outside(bounds.mod_revisions, self.mod_revision)
     }
 }
 
@@ -71,10 +72,10 @@ pub(super) fn rank(stamp: &Stamp, (target, order): Sort) -> i64 {
 }
 
 /// The rank of the first key of a group in this order. `None` if the order is not by a revision.
-pub(super) fn best_rank(live: &LiveKeys, (target, order): Sort) -> Option<i64> {
+pub(super) fn best_rank(live: Summary<'_>, (target, order): Sort) -> Option<i64> {
     let revisions = match target {
-        SortTarget::Create => live.create_revisions,
-        SortTarget::Mod => live.mod_revisions,
+        SortTarget::Create => live.bounds().create_revisions,
+        SortTarget::Mod => live.bounds().mod_revisions,
         _ => return None,
     };
     Some(if order == SortOrder::Descend { !revisions.high } else { revisions.low })
@@ -127,12 +128,12 @@ impl CutOffSearch {
     }
 
     /// The rank of one key of the group that certainly passes the filters.
-    fn certain_rank(&self, live: &LiveKeys) -> Option<i64> {
-        let best = best_rank(live, self.sort).filter(|_| live.count > 0)?;
+    fn certain_rank(&self, live: Summary<'_>) -> Option<i64> {
+        let best = best_rank(live, self.sort).filter(|_| live.count() > 0)?;
         let revision = only(if self.sort.1 == SortOrder::Descend { !best } else { best });
         let is_admitted = |filters: Filters| match self.sort.0 {
-            SortTarget::Create => filters.admit_all(revision, live.mod_revisions),
-            _ => filters.admit_all(live.create_revisions, revision),
+            SortTarget::Create => filters.admit_all(revision, live.bounds().mod_revisions),
+            _ => filters.admit_all(live.bounds().create_revisions, revision),
         };
         self.filters.is_none_or(is_admitted).then_some(best)
     }

@@ -2,6 +2,7 @@
 //! visiting each.
 
 use std::ops::Bound;
+use std::sync::OnceLock;
 
 use super::{Chunk, KeyEntry, KeyTable, up_to};
 use crate::kv::stamps::Stamp;
@@ -30,58 +31,96 @@ impl Extremes {
     }
 }
 
-/// The keys of a chunk that currently exist.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LiveKeys {
-    pub(crate) count: usize,
-    /// No key was created or deleted after this main revision.
-    pub(super) changed: i64,
+/// The range of the create revisions and of the mod revisions of some existing keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RevisionBounds {
     pub(crate) create_revisions: Extremes,
     pub(crate) mod_revisions: Extremes,
 }
 
-impl LiveKeys {
-    pub(super) fn of(entries: &[KeyEntry]) -> Self {
-        let mut live = Self::default();
-        for stamp in entries.iter().map(KeyEntry::latest) {
-            live.changed = live.changed.max(stamp.revision.main);
-            if !stamp.is_tombstone() {
-                live.count += 1;
-                live.include(&stamp);
-            }
-        }
-        live
+impl RevisionBounds {
+    fn of(entries: &[KeyEntry]) -> Self {
+        let mut bounds = Self::default();
+        entries.iter().map(KeyEntry::latest).for_each(|stamp| bounds.include(&stamp));
+        bounds
     }
 
-    /// Updates the summary after one of `entries` was added or changed. `previous` is the key's put that `latest`
-    /// replaces, if the key existed.
+    fn include(&mut self, stamp: &Stamp) {
+        if !stamp.is_tombstone() {
+            self.create_revisions.add(stamp.create_revision);
+            self.mod_revisions.add(stamp.revision.main);
+        }
+    }
+
+    /// Whether a bound may narrow when `latest` replaces the put `previous`. A put is never older than the highest mod
+    /// revision, and keeps the key's create revision.
+    fn may_narrow(&self, previous: Stamp, latest: Stamp) -> bool {
+        if latest.is_tombstone() {
+            self.mod_revisions.has_at_an_end(previous.revision.main)
+                || self.create_revisions.has_at_an_end(previous.create_revision)
+        } else {
+            previous.revision.main == self.mod_revisions.low
+        }
+    }
+}
+
+/// The keys of a chunk that currently exist.
+#[derive(Debug, Default)]
+pub(super) struct LiveKeys {
+    pub(super) count: usize,
+    /// No key was created or deleted after this main revision.
+    pub(super) changed: i64,
+    /// No key was put or deleted after this main revision.
+    written: i64,
+    /// A write that may narrow the bounds leaves it to the next reader to compute them again. Keys that are updated in
+    /// turn, like the leases of Kubernetes nodes, would otherwise cost a pass over the chunk for every put.
+    bounds: OnceLock<RevisionBounds>,
+}
+
+impl LiveKeys {
+    pub(super) fn of(entries: &[KeyEntry]) -> Self {
+        let mut count = 0;
+        let mut written = 0;
+        let mut bounds = RevisionBounds::default();
+        for stamp in entries.iter().map(KeyEntry::latest) {
+            count += usize::from(!stamp.is_tombstone());
+            written = written.max(stamp.revision.main);
+            bounds.include(&stamp);
+        }
+        Self { count, changed: written, written, bounds: bounds.into() }
+    }
+
+    /// Updates the summary after a key was added or changed. `previous` is the key's put that `latest` replaces, if the
+    /// key existed.
     #[inline]
-    pub(super) fn record(&mut self, previous: Option<Stamp>, latest: Stamp, entries: &[KeyEntry]) {
+    pub(super) fn record(&mut self, previous: Option<Stamp>, latest: Stamp) {
+        self.written = self.written.max(latest.revision.main);
         let is_live = !latest.is_tombstone();
         if is_live != previous.is_some() {
             self.count = if is_live { self.count + 1 } else { self.count - 1 };
             self.changed = self.changed.max(latest.revision.main);
         }
 
-        // Only the other entries can tell what takes the place of an extreme that is gone. A put is never older than
-        // the highest mod revision, and keeps the key's create revision.
-        let removes_extreme = previous.is_some_and(|previous| match is_live {
-            true => previous.revision.main == self.mod_revisions.low,
-            false => {
-                self.mod_revisions.has_at_an_end(previous.revision.main)
-                    || self.create_revisions.has_at_an_end(previous.create_revision)
-            }
-        });
-        if removes_extreme {
-            *self = Self { changed: self.changed, ..Self::of(entries) };
-        } else if is_live {
-            self.include(&latest);
+        let Some(bounds) = self.bounds.get_mut() else { return };
+        if previous.is_some_and(|previous| bounds.may_narrow(previous, latest)) {
+            self.bounds.take();
+        } else {
+            bounds.include(&latest);
         }
     }
+}
 
-    fn include(&mut self, put: &Stamp) {
-        self.create_revisions.add(put.create_revision);
-        self.mod_revisions.add(put.revision.main);
+/// What is known about all existing keys of a chunk.
+#[derive(Clone, Copy)]
+pub(crate) struct Summary<'a>(&'a Chunk);
+
+impl<'a> Summary<'a> {
+    pub(crate) fn count(self) -> usize {
+        self.0.live.count
+    }
+
+    pub(crate) fn bounds(self) -> &'a RevisionBounds {
+        self.0.live.bounds.get_or_init(|| RevisionBounds::of(&self.0.entries))
     }
 }
 
@@ -96,10 +135,9 @@ impl Group<'_> {
     /// The summary of the group's keys just before revision `before`. `None` if the group is only a part of its chunk,
     /// or if any of its keys has changed since.
     #[inline]
-    pub(crate) fn live_before(&self, before: Revision) -> Option<&LiveKeys> {
+    pub(crate) fn live_before(&self, before: Revision) -> Option<Summary<'_>> {
         let Chunk { entries, live, .. } = self.chunk;
-        let is_unchanged = live.changed.max(live.mod_revisions.high) < before.main;
-        (is_unchanged && self.entries.len() == entries.len()).then_some(live)
+        (live.written < before.main && self.entries.len() == entries.len()).then_some(Summary(self.chunk))
     }
 }
 
@@ -124,5 +162,39 @@ impl KeyTable {
             let entries = if is(last) { up_to(entries, end) } else { entries };
             (!entries.is_empty()).then_some(Group { entries, chunk })
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_api::LeaseId;
+
+    use super::*;
+
+    fn put(table: &mut KeyTable, key: u8, main: i64) {
+        let stamp = Stamp { revision: Revision::new(main, 0), create_revision: key.into(), version: 1 };
+        table.update(&[key], |found| match found {
+            Some(entry) => (None, drop(entry.push(Stamp { version: entry.latest().version + 1, ..stamp }, None))),
+            None => (Some(KeyEntry::new(&[key], None, stamp, LeaseId::NONE)), ()),
+        });
+    }
+
+    #[test]
+    fn a_put_of_the_oldest_key_leaves_the_new_bounds_to_the_next_reader() {
+        let mut table = KeyTable::new();
+        for key in 1..=10 {
+            put(&mut table, key, key.into());
+        }
+
+        for (key, main) in (1..=10).cycle().zip(11..40) {
+            put(&mut table, key, main);
+            let group = table.groups(b"", Bound::Unbounded).next().expect("the keys fit one chunk");
+            assert_eq!(group.chunk.live.bounds.get(), None, "the put has read the other keys");
+            assert!(group.live_before(Revision::new(main, 0)).is_none());
+
+            let summary = group.live_before(Revision::after(main)).expect("nothing has changed since");
+            assert_eq!(summary.bounds().mod_revisions, Extremes { low: main - 9, high: main });
+            assert_eq!(summary.bounds().create_revisions, Extremes { low: 1, high: 10 });
+        }
     }
 }
