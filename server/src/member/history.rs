@@ -17,18 +17,6 @@ use crate::member::core::Core;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// The history has only the term starts up to the commit index. A repair derives the term of this member's own
-/// confirmation from them, so that confirmation must not be higher.
-fn history_to_save(consensus: &Consensus) -> kvorum_api::raftpb::History {
-    let mut history = consensus.history();
-    let committed = consensus.commit_index().0;
-    // An index of 0 would mark this member as a founder of a restored cluster.
-    for own in history.confirmations.iter_mut().filter(|row| row.member_id() == consensus.id().0 && committed > 0) {
-        own.index = Some(own.index().min(committed));
-    }
-    history
-}
-
 /// Writes raft's record of the history to `member/history`. All clones write the same file.
 #[derive(Clone)]
 pub struct HistoryKeeper {
@@ -60,13 +48,13 @@ impl HistoryKeeper {
 
     /// Saves the history during a start, before `consensus` is behind raft's lock.
     pub fn save(&self, consensus: &Consensus) {
-        self.write(&mut self.file.lock(), history_to_save(consensus));
+        self.write(&mut self.file.lock(), consensus.history_to_save());
     }
 
     /// Saves the current history, and waits for the disk. The caller must not hold raft's lock.
     pub fn save_now(&self, core: &Core) {
         let mut file = self.file.lock();
-        let history = history_to_save(core.raft().consensus());
+        let history = core.raft().consensus().history_to_save();
         self.write(&mut file, history);
     }
 

@@ -278,7 +278,7 @@ async fn ask(
             let is_overdue = answer == Answer::Starting && began.elapsed() > STARTING_PEER_TIME_MAX;
             evidence.record(url, if is_overdue { Answer::Silent } else { answer });
         }
-        if evidence.has_met_cluster {
+        if evidence.own_answer() == Answer::Joining {
             port.announce_cluster();
             if evidence.flags.repairs_itself {
                 known_cluster::save(config)?;

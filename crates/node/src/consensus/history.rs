@@ -238,6 +238,24 @@ impl Consensus {
 
     /// The history to save for [`Self::resume_history`] at the next start. Saving it late, or losing it, is safe for
     /// raft, but some data loss may then go undetected.
+    ///
+    /// A repair derives the term of this member's own confirmation from the saved term starts. Those end at the commit
+    /// index, so the confirmation does too.
+    pub fn history_to_save(&self) -> raftpb::History {
+        let mut history = self.history();
+        let committed = self.commit_index();
+        // This index would mark the member as a founder of a restored cluster.
+        if committed == NO_ENTRY_STORED {
+            return history;
+        }
+
+        for own in history.confirmations.iter_mut().filter(|row| row.member_id() == self.id().0) {
+            own.index = Some(own.index().min(committed.0));
+        }
+        history
+    }
+
+    /// What this member knows about its history: the name, the confirmations, and where the committed terms began.
     pub fn history(&self) -> raftpb::History {
         let mut history = self.history.to_message(TERM_STARTS_MAX, self.commit_index());
         // Save only the term starts that are committed here: another program may force a new cluster on this log, and

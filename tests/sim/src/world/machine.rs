@@ -383,7 +383,7 @@ impl Machine {
     /// As in the server, a member runs on if this fails.
     pub fn save_history(&mut self) {
         if let Some(Running { history: Some(file), raft, .. }) = &mut self.running {
-            drop(file.write(raft.consensus().history()));
+            drop(file.write(raft.consensus().history_to_save()));
         }
     }
 
