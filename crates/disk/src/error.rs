@@ -31,7 +31,7 @@ impl DiskError {
 
     /// Whether the disk itself could not deliver or store a block.
     pub fn is_bad_block(&self) -> bool {
-        self.cause.raw_os_error() == Some(libc::EIO)
+        is_bad_block(&self.cause)
     }
 
     /// Whether the disk or the user's quota is full.
@@ -50,4 +50,9 @@ impl std::error::Error for DiskError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         Some(&*self.cause)
     }
+}
+
+/// See [`DiskError::is_bad_block`].
+pub(crate) fn is_bad_block(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(libc::EIO)
 }

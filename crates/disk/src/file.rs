@@ -14,6 +14,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::DiskError;
+use crate::error::is_bad_block;
 
 pub use id::{FileId, PathState};
 pub use real::RealFileSystem;
@@ -102,7 +103,7 @@ pub fn read_whole(file: &dyn File) -> io::Result<Vec<u8>> {
 /// it like any other damage.
 pub(crate) fn read_checksummed(file_system: &dyn FileSystem, path: &Path) -> io::Result<Vec<u8>> {
     match read_whole(&*file_system.open(path, OpenMode::Read)?) {
-        Err(error) if error.raw_os_error() == Some(libc::EIO) => Ok(Vec::new()),
+        Err(error) if is_bad_block(&error) => Ok(Vec::new()),
         read => read,
     }
 }

@@ -38,6 +38,13 @@ pub struct PeerHash {
     pub revision: i64,
 }
 
+impl PeerHash {
+    /// Whether compactions have removed the same revisions on both members. Both -1 and 0 mean that none were removed.
+    pub fn is_compacted_like(&self, own: &HashKv) -> bool {
+        self.compact_revision.max(0) == own.compact_revision.max(0)
+    }
+}
+
 /// What a comparison needs from the member that runs it.
 pub trait View {
     fn member_id(&self) -> MemberId;
@@ -203,9 +210,7 @@ async fn compare_once<V: View>(view: &V) -> Comparison {
         }
 
         let own = if peer.revision == before.revision { Ok(before) } else { view.own_hash(peer.revision).await };
-        // Both -1 and 0 mean that nothing was removed.
-        let is_compacted_alike = |own: &HashKv| own.compact_revision.max(0) == peer.compact_revision.max(0);
-        let Some(own) = own.ok().filter(is_compacted_alike) else { continue };
+        let Some(own) = own.ok().filter(|own| peer.is_compacted_like(own)) else { continue };
         if own.hash == peer.hash {
             return Comparison::Equal;
         }

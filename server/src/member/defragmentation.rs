@@ -84,15 +84,7 @@ fn target_format(core: &Arc<Core>, backend: &LmdbBackend, dialer: &Dialer) -> Da
     }
 
     let view = CoreView::new(core, dialer, core.config.request_timeout);
-    let mut stop = core.lifecycle.watch_stop();
-    let compare = async {
-        tokio::select! {
-            is_confirmed = is_confirmed_by_peer(&view) => is_confirmed,
-            _ = stop.wait_for(|stopping| *stopping) => false,
-        }
-    };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    if runtime.is_ok_and(|runtime| runtime.block_on(compare)) {
+    if core.lifecycle.block_on(is_confirmed_by_peer(&view)).unwrap_or(false) {
         tracing::info!("adding checksums to the database; releases before 0.2 cannot open it afterwards");
         return DataFormat::Checksums;
     }

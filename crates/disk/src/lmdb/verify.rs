@@ -16,6 +16,7 @@ use super::sweep::ReadAt;
 use super::trees::INCOMPLETE_KEY;
 use super::truncation::live_file;
 use crate::DiskError;
+use crate::error::is_bad_block;
 
 /// What a verification reports while it reads. It may still find damage after any of these reports.
 pub(super) enum Found<'f> {
@@ -56,9 +57,7 @@ pub(super) fn verify(
     match metas.and_then(|metas| check_trees(file, &metas, &mut |met| verifier.take(met))) {
         Ok(()) => Ok(verifier.finish(expected)),
         Err(CheckError::Damaged { page, what }) => Ok(Some(Flaw::Page { number: page, what })),
-        Err(CheckError::Io(error)) if error.raw_os_error() == Some(libc::EIO) => {
-            Ok(Some(Flaw::Unreadable(error.to_string())))
-        }
+        Err(CheckError::Io(error)) if is_bad_block(&error) => Ok(Some(Flaw::Unreadable(error.to_string()))),
         Err(CheckError::Io(error)) => Err(error),
     }
 }

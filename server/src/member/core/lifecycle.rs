@@ -159,6 +159,17 @@ impl Lifecycle {
         self.stopped.subscribe()
     }
 
+    /// Blocks this thread, which must have no runtime, until `work` is done. Fails if the member stops first.
+    pub(crate) fn block_on<T>(&self, work: impl Future<Output = T>) -> std::io::Result<T> {
+        let mut stop = self.watch_stop();
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+            tokio::select! {
+                done = work => Ok(done),
+                _ = stop.wait_for(|stopping| *stopping) => Err(std::io::Error::other("this member is stopping")),
+            }
+        })
+    }
+
     /// Makes [`Self::is_stopping`] true. The caller must wake threads that sleep elsewhere.
     pub fn begin_stop(&self) {
         self.stopping.store(true, Ordering::Release);

@@ -31,14 +31,7 @@ enum Agreement {
 
 /// Fails if the leader must not send its database to `recipient`. Blocks.
 pub(super) fn run(core: &Arc<Core>, dialer: &Dialer, recipient: MemberId) -> Result<(), String> {
-    let mut stop = core.lifecycle.watch_stop();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| error.to_string())?.block_on(async {
-        tokio::select! {
-            checked = check(core, dialer, recipient) => checked,
-            _ = stop.wait_for(|stopping| *stopping) => Err("this member is stopping".to_owned()),
-        }
-    })
+    core.lifecycle.block_on(check(core, dialer, recipient)).map_err(|error| error.to_string())?
 }
 
 async fn check(core: &Arc<Core>, dialer: &Dialer, recipient: MemberId) -> Result<(), String> {
@@ -85,9 +78,7 @@ async fn break_tie(core: &Core, view: &CoreView, third: MemberId, dissenter: Mem
     let own = view.own_hash(old.revision).await.ok().filter(|own| own.is_comparable)?;
     let other = view.peer_hash(members.get(&dissenter)?, HashKvQuestion::at(old.revision)).await.ok()?;
 
-    // Both -1 and 0 mean that nothing was removed.
-    let is_compacted_alike =
-        [own.compact_revision.max(0), other.compact_revision.max(0)] == [old.compact_revision.max(0); 2];
+    let is_compacted_alike = old.is_compacted_like(&own) && other.is_compacted_like(&own);
     match (own.hash == old.hash, other.hash == old.hash) {
         (true, false) if is_compacted_alike => Some(Agreement::Leader),
         (false, true) if is_compacted_alike => Some(Agreement::Dissenter),
