@@ -319,23 +319,29 @@ async fn a_lone_member_rebuilds_a_database_that_was_moved_away_from_its_complete
     assert!(member.client().get("account").await.expect("a value").as_bytes().ends_with(VALUE));
 }
 
-/// The members of the last release have no checksums, so a flipped bit is a value like any other to them.
-#[tokio::test]
-async fn a_defragmentation_adds_checksums_only_to_data_that_the_peers_have_too() {
-    let Some(previous) = tools::or_skip(Release::last_without_checksums().programs()) else { return };
-    let mut cluster = Cluster::bootstrap(&[&Program::new("previous", &previous.server); 3], &[]).await;
+/// Upgrades a cluster of a release without checksums, and flips a bit of the member `damaged` on the way. To that
+/// member, the result is a value like any other.
+async fn upgrade_with_damage(previous_server: &Path, size: usize, damaged: usize) -> Cluster {
+    let mut cluster = Cluster::bootstrap(&vec![&Program::new("previous", previous_server); size], &[]).await;
     put_account(&cluster.members[0]).await;
     cluster.agree().await;
-    for index in 0..3 {
+    for index in 0..size {
         let member = &mut cluster.members[index];
         member.stop();
-        if index == 2 {
+        if index == damaged {
             damage::flip_bit(&data_dir(member), VALUE);
         }
         member.set_program(&tools::server_under_test(), &[]);
         member.restart().expect("the member starts");
         cluster.leader().await;
     }
+    cluster
+}
+
+#[tokio::test]
+async fn a_defragmentation_adds_checksums_only_to_data_that_the_peers_have_too() {
+    let Some(previous) = tools::or_skip(Release::last_without_checksums().programs()) else { return };
+    let mut cluster = upgrade_with_damage(&previous.server, 3, 2).await;
 
     // An upgrade converts nothing, so it can be undone.
     let format =
@@ -359,33 +365,52 @@ async fn a_defragmentation_adds_checksums_only_to_data_that_the_peers_have_too()
     assert!(log.contains("the data format is 2, but"), "{log}");
 }
 
-#[tokio::test]
-async fn a_leader_without_checksums_sends_no_database_that_its_peer_contradicts() {
-    let Some(previous) = tools::or_skip(Release::last_without_checksums().programs()) else { return };
-    let mut cluster = Cluster::bootstrap(&[&Program::new("previous", &previous.server); 3], &[]).await;
-    put_account(&cluster.members[0]).await;
-    cluster.agree().await;
-    for index in 0..3 {
-        let member = &mut cluster.members[index];
-        member.stop();
-        if index == 0 {
-            damage::flip_bit(&data_dir(member), VALUE);
-        }
-        member.set_program(&tools::server_under_test(), &[]);
-        member.restart().expect("the member starts");
-        cluster.leader().await;
-    }
+/// Lets the first member lead, and starts a new member, which needs that leader's database.
+async fn join_first_member(cluster: &mut Cluster, is_learner: bool) -> Member {
     cluster.move_leader(0).await;
-
     let mut joiner = cluster.prepare(&kvorum());
-    let request = pb::MemberAddRequest { peer_urls: vec![joiner.peer_url().to_owned()], is_learner: true };
+    let request = pb::MemberAddRequest { peer_urls: vec![joiner.peer_url().to_owned()], is_learner };
     let added = until("it is added", async || cluster.client(0).cluster().member_add(request.clone()).await).await;
     prepare_to_join(&mut joiner, &added.into_inner().members);
     joiner.launch().expect("it starts");
+    joiner
+}
+
+async fn assert_serves_sound_value(member: &Member) {
+    let read = pb::RangeRequest { serializable: true, ..key_range("account") };
+    let reply = until("the new member serves", async || member.client().kv().range(read.clone()).await).await;
+    assert!(reply.into_inner().kvs[0].value.ends_with(VALUE));
+}
+
+#[tokio::test]
+async fn a_leader_without_checksums_sends_no_database_that_its_peer_contradicts() {
+    let Some(previous) = tools::or_skip(Release::last_without_checksums().programs()) else { return };
+    let mut cluster = upgrade_with_damage(&previous.server, 3, 0).await;
+    let learner = join_first_member(&mut cluster, true).await;
     cluster.members[0].until_logged(r#""sends-database":false"#).await;
 
     // Two members contradict the leader, so it hands over.
-    let read = pb::RangeRequest { serializable: true, ..key_range("account") };
-    let reply = until("the new member serves", async || joiner.client().kv().range(read.clone()).await).await;
-    assert!(reply.into_inner().kvs[0].value.ends_with(VALUE));
+    assert_serves_sound_value(&learner).await;
+}
+
+#[tokio::test]
+async fn in_a_tie_without_checksums_a_learner_waits_until_one_side_is_removed() {
+    let Some(previous) = tools::or_skip(Release::last_without_checksums().programs()) else { return };
+    let mut cluster = upgrade_with_damage(&previous.server, 2, 1).await;
+    let learner = join_first_member(&mut cluster, true).await;
+    cluster.members[0].until_logged(r#""sends-database":false"#).await;
+
+    let reply = cluster.client(1).kv().range(key_range("account")).await.expect("the damage goes unnoticed");
+    let damaged = reply.into_inner().header.expect("a header").member_id;
+    control(&[cluster.members[0].url()], &format!("member remove {damaged:x}")).check(0, &["removed"]);
+    assert_serves_sound_value(&learner).await;
+}
+
+#[tokio::test]
+async fn in_a_tie_without_checksums_a_voter_gets_the_leaders_database() {
+    let Some(previous) = tools::or_skip(Release::last_without_checksums().programs()) else { return };
+    let mut cluster = upgrade_with_damage(&previous.server, 2, 1).await;
+    let voter = join_first_member(&mut cluster, false).await;
+    cluster.members[0].until_logged(r#""sends-database":true"#).await;
+    assert_serves_sound_value(&voter).await;
 }
