@@ -108,18 +108,22 @@ pub struct Origin {
     pub history: Option<HistoryName>,
     /// The last committed entry in the log or the database, and the record of the history.
     pub standing: Option<Standing>,
-    /// The index of the last entry in the write-ahead log; `None` if that log cannot be read.
-    pub log_end: Option<LogIndex>,
 }
 
 impl Origin {
+    /// Fails if these files, those of the member `id`, may be the only copy of a committed entry.
+    fn check_not_newer(&self, cluster: &PeerMembers, survey: &Survey, id: MemberId) -> Result<(), Obstacle> {
+        let is_newer = survey.current_standings(cluster.cluster_id).any(|other| self.is_newer_than(other, id));
+        if is_newer { Err(Obstacle::NewerData) } else { Ok(()) }
+    }
+
     /// Whether these files, those of the member `id`, have stored a committed entry that `other` lacks. `other` must
     /// have just completed a linearizable read, so that it has every committed entry of its cluster.
     fn is_newer_than(&self, other: &Standing, id: MemberId) -> bool {
         let Some(own) = &self.standing else { return false };
-        // A damaged log is readable only up to the damage, but `member/history` records how far it had been stored.
-        let hidden =
-            own.confirmed_position(id).filter(|at| at.index > own.committed.index && Some(at.index) > self.log_end);
+        // `member/history` may know of later commits than the log, which is readable only up to its damage, and records
+        // its commit index late.
+        let hidden = own.confirmed_position(id).filter(|at| at.index > own.committed.index);
 
         [own.committed].into_iter().chain(hidden).any(|committed| {
             // A crash may have lost the record of where the last term began, so compare the end of the log too. A
@@ -260,7 +264,7 @@ pub fn next_step(local: &Local, survey: &Survey) -> Step {
     let step = match pending {
         None => begin(local, survey),
         Some((note, replacement)) => match replacement.stage {
-            Stage::Removing => remove(note, replacement, survey),
+            Stage::Removing => remove(local, note, replacement, survey),
             Stage::Moving => Ok(Step::MoveAside(note.at(Stage::Joining))),
             // The new member has run, and has lost its data too. Its repair is another one.
             Stage::Joining if local.remains != Remains::Nothing => Ok(Step::Save(Note { pending: None, ..*note })),
@@ -294,9 +298,7 @@ fn begin(local: &Local, survey: &Survey) -> Result<Step, Obstacle> {
         Remains::Nothing => listed.id,
         Remains::Files(origin) => {
             let replaced = replaced_id(origin, cluster, listed)?;
-            if survey.current_standings(cluster.cluster_id).any(|other| origin.is_newer_than(other, replaced)) {
-                return Err(Obstacle::NewerData);
-            }
+            origin.check_not_newer(cluster, survey, replaced)?;
             replaced
         }
     };
@@ -372,11 +374,16 @@ fn list_for<'a>(replacement: &Replacement, survey: &'a Survey) -> Result<&'a Pee
     if has_changed { Err(Obstacle::ClusterHasChanged) } else { Ok(cluster) }
 }
 
-fn remove(note: &Note, replacement: &Replacement, survey: &Survey) -> Result<Step, Obstacle> {
+fn remove(local: &Local, note: &Note, replacement: &Replacement, survey: &Survey) -> Result<Step, Obstacle> {
     let cluster = list_for(replacement, survey)?;
     let Some(old) = cluster.members.iter().find(|member| member.id == replacement.old_id) else {
         return Ok(Step::Save(note.at(Stage::Moving)));
     };
+
+    // The other disks may have gone back to older copies since the repair began.
+    if let Remains::Files(origin) = &local.remains {
+        origin.check_not_newer(cluster, survey, old.id)?;
+    }
     check_removal(cluster, old, survey)?;
     propose(cluster, survey, reconfiguration::remove_change(old.id)).map(Step::Propose)
 }

@@ -168,7 +168,6 @@ fn origin_of(places: &MemberPaths, loss: &StartError) -> Origin {
         members: database.iter().flat_map(|database| database.membership.members.keys()).copied().collect(),
         history: name.filter(|_| !is_blank),
         standing: (!is_blank).then_some(Standing { committed, ..standing }),
-        log_end: log.map(|log| log.last_index()),
     }
 }
 

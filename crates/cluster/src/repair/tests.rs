@@ -203,6 +203,20 @@ fn damaged_files_stay_if_the_quorum_went_on_without_their_entries() {
 }
 
 #[test]
+fn a_repair_ends_if_the_quorum_loses_entries_before_the_removal() {
+    let at = |index| Position { index: LogIndex(index), term: Term(2) };
+    let standing = Some(Standing { committed: at(10), ..Standing::default() });
+    let mut local = Local { remains: Remains::Files(Origin { standing, ..Origin::default() }), ..local() };
+    let mut survey = three();
+    third(&mut survey).last = at(10);
+    local.note = Some(begun(&local, &survey));
+    assert!(matches!(next_step(&local, &survey), Step::Propose(_)));
+
+    third(&mut survey).last = at(9);
+    assert_eq!(next_step(&local, &survey), Step::StayOut(Obstacle::NewerData));
+}
+
+#[test]
 fn a_copy_from_before_a_repair_is_recognized_without_a_quorum() {
     let successor = Member { id: successor_id(&member(1)), ..member(1) };
     let mut survey = survey_of(&[successor.clone(), member(2), member(3)]);
@@ -218,13 +232,13 @@ fn a_damaged_voter_keeps_running_if_its_next_start_would_not_find_its_entry() {
 }
 
 #[test]
-fn the_history_speaks_for_the_entries_behind_the_damage_in_a_log() {
+fn the_history_speaks_for_commits_that_the_log_does_not_show() {
     let second_term = [2, 4, 77, 1];
     let own = Standing { confirmed: [(OWN, LogIndex(20))].into(), terms: vec![second_term], ..Standing::default() };
-    for (log_end, next_term_at, is_newer) in [(None, 20, true), (Some(9), 20, true), (None, 21, false)] {
-        let origin = Origin { standing: Some(own.clone()), log_end: log_end.map(LogIndex), ..Origin::default() };
+    let origin = Origin { standing: Some(own), ..Origin::default() };
+    for (next_term_at, is_newer) in [(20, true), (21, false)] {
         let other = Standing { terms: vec![second_term, [3, next_term_at, 78, 2]], ..Standing::default() };
-        assert_eq!(origin.is_newer_than(&other, OWN), is_newer, "{log_end:?}, {next_term_at}");
+        assert_eq!(origin.is_newer_than(&other, OWN), is_newer, "{next_term_at}");
     }
 }
 
