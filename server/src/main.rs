@@ -208,8 +208,7 @@ fn serve(config: &Config, notices: &[Notice], stop_requests: StopRequests) -> Ex
     }
     announce(notices);
     let arguments: Vec<String> = std::env::args_os().map(|text| text.to_string_lossy().into_owned()).collect();
-    let arguments = config::without_secrets(&arguments);
-    log::emit(Level::Info, "Running: ", &[("args", Value::List(arguments.clone()))]);
+    log::emit(Level::Info, "Running: ", &[("args", Value::List(config::without_secrets(&arguments)))]);
     let starting = systemd::keep_alive_while_starting(restart::is_restart());
     greeting::show_start(config);
     // If that cannot be found out, the start reports why.
@@ -228,7 +227,7 @@ fn serve(config: &Config, notices: &[Notice], stop_requests: StopRequests) -> Ex
                 fields.push(("hint", Value::Text(greeting::hint_for_taken_address(address, config))));
             }
             if error.is_repairable() && !config.cluster.auto_repair && !config.cluster.force_new_cluster {
-                fields.push(("hint", Value::Text(restart::repair_hint(&arguments))));
+                fields.push(("hint", Value::Text(restart::repair_hint(&arguments, config))));
             }
             log::emit(Level::Fatal, "failed to start", &fields);
             last_error::tell(config, &last_error::configured_others(config), &error.to_string());

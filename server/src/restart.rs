@@ -5,6 +5,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
 use kvorum_base::shell;
+use kvorum_config::{Config, command_to_repeat};
 use kvorum_server::log::{self, Level, Value};
 
 /// The variable that tells the new run that it follows an earlier one. Its name is not that of a flag.
@@ -29,8 +30,13 @@ pub fn run_again() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Tells an operator how the member repairs itself. `arguments` is the command line without secrets.
-pub fn repair_hint(arguments: &[String]) -> String {
-    let command = shell::command_line(arguments);
-    format!("to let this member repair itself, run `{command} --auto-repair`, or set that flag where it is configured")
+/// Tells an operator how the member repairs itself. `arguments` is the command line that has led to `config`.
+pub fn repair_hint(arguments: &[String], config: &Config) -> String {
+    let shown = command_to_repeat(arguments, config.archive.as_ref());
+    let command = shell::command_line(&shown);
+    let caveat = if shown == arguments { "" } else { " with the hidden values filled in" };
+    format!(
+        "to let this member repair itself, run `{command} --auto-repair`{caveat}, or set that flag where it is \
+         configured"
+    )
 }

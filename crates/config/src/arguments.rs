@@ -8,7 +8,7 @@ use super::old_names::{self, OldName};
 use super::packages::names_package;
 use super::value_error::ValueError;
 use super::variable_names::{BORROWING_FLAGS, etcd_name, is_flag_of_etcd, kvorum_name, variable_of};
-use super::{ConfigError, Failure, Mistake, Notice};
+use super::{ArchiveConfig, ConfigError, Failure, Mistake, Notice};
 use kvorum_base::golang::quote;
 use kvorum_base::shell::{KEPT_QUOTES, between_quotes};
 use kvorum_telemetry::log::{Level, Value as LogValue};
@@ -22,13 +22,27 @@ const SECRETS: &[Flag] = &[flags::DISCOVERY_PASSWORD.flag, flags::ARCHIVE.flag, 
 
 /// A command line for the log, without passwords.
 pub fn without_secrets(arguments: &[String]) -> Vec<String> {
+    hide_secrets(arguments, |_| false)
+}
+
+/// A command line for an operator to run again. Unlike [`without_secrets`], it keeps the values of `archive`, which the
+/// caller must have checked.
+pub fn command_to_repeat(arguments: &[String], archive: Option<&ArchiveConfig>) -> Vec<String> {
+    hide_secrets(arguments, |value| {
+        let Some(ArchiveConfig { location, recipients, .. }) = archive else { return value.is_empty() };
+        value == location || value.split(',').all(|given| recipients.iter().any(|recipient| recipient == given))
+    })
+}
+
+fn hide_secrets(arguments: &[String], is_public: impl Fn(&str) -> bool) -> Vec<String> {
+    let shown = |value: &str| if is_public(value) { value } else { HIDDEN }.to_owned();
     let is_secret = |argument: &str| SECRETS.iter().any(|secret| secret.name == argument.trim_start_matches('-'));
     let mut follows_secret = false;
     let hide = |argument: &String| {
         let is_value = std::mem::replace(&mut follows_secret, argument.starts_with('-') && is_secret(argument));
         match argument.split_once('=') {
-            _ if is_value => HIDDEN.to_owned(),
-            Some((name, _)) if is_secret(name) => format!("{name}={HIDDEN}"),
+            _ if is_value => shown(argument),
+            Some((name, value)) if is_secret(name) => format!("{name}={}", shown(value)),
             _ => argument.clone(),
         }
     };

@@ -42,7 +42,7 @@ use kvorum_telemetry::log::{Level, LogConfig, Value as LogValue};
 
 pub use crate::limits::{BufferLimits, ConnectionLimits, CopyLimits, ProposalLimits};
 pub use archive::ArchiveConfig;
-pub use arguments::without_secrets;
+pub use arguments::{command_to_repeat, without_secrets};
 pub use borrowed::StartCheck;
 pub use discovery::{DiscoveryConfig, DiscoveryService, DiscoveryTls};
 pub use gates::FeatureGates;

@@ -78,3 +78,18 @@ fn an_unknown_variable_is_named_without_its_value() {
     let Ok(Command::Serve { notices, .. }) = parse(&[], &environment) else { panic!("no start") };
     assert_eq!(notices[0].fields, [("environment-variable", LogValue::text("ETCD_ROOT_PASSWORD"))]);
 }
+
+#[test]
+fn a_command_to_repeat_shows_only_the_values_that_were_accepted() {
+    let archive = ArchiveConfig {
+        location: "s3://a".to_owned(),
+        retention: None,
+        recipients: words("age1a age1b"),
+        instance_credentials: false,
+        abandoned_timeline: 0,
+    };
+    let accepted = "--archive s3://a --archive-recipient=age1b,age1a";
+    let given = words(&format!("--archive=s3://id:secret@a --discovery-password secret {accepted}"));
+    let shown = command_to_repeat(&given, Some(&archive)).join(" ");
+    assert_eq!(shown, format!("--archive=*** --discovery-password *** {accepted}"));
+}

@@ -543,7 +543,9 @@ fn a_fault_of_either_disk_is_repaired_with_a_separate_log() {
 #[test]
 fn without_the_flag_the_member_prints_the_command_that_repairs_it() {
     run(async {
-        let mut cluster = cluster_with(&[]).await;
+        let folder = kvorum_testkit::Folder::new();
+        let archive = format!("--archive={}", folder.file("archive"));
+        let mut cluster = cluster_with(&[&archive]).await;
         let victim = &mut cluster.members[2];
         victim.stop();
         flip_bit(victim);
@@ -553,6 +555,7 @@ fn without_the_flag_the_member_prints_the_command_that_repairs_it() {
         let log = victim.log();
         let printed = log.split_once("repair itself, run `").and_then(|(_, rest)| rest.split_once('`'));
         let command = format!("exec {}", printed.expect("a command").0);
+        assert!(command.contains(&archive), "{command}");
         victim.set_program("sh".as_ref(), &["-c", &command]);
         victim.launch().expect("it starts");
         assert_replaced(victim).await;
