@@ -21,6 +21,13 @@ pub fn log_bytes_max(segment_bytes: u64) -> u64 {
     segment_bytes.saturating_mul(LOG_SEGMENTS_PER_SNAPSHOT_MAX).min(limit_bytes() / LOG_MEMORY_DIVISOR)
 }
 
+/// How large the events of one revision may be for a watcher. They are in memory together, and a single deletion can
+/// have the whole store as its previous values.
+pub fn watched_revision_bytes_max() -> usize {
+    const MEMORY_DIVISOR: u64 = 4;
+    usize::try_from(limit_bytes() / MEMORY_DIVISOR).unwrap_or(usize::MAX)
+}
+
 /// The memory that the process may use; `u64::MAX` if that is unknown.
 pub fn limit_bytes() -> u64 {
     let heap_share = getrlimit(Resource::As).current.map(|bytes| bytes / kvorum_disk::lmdb::ADDRESS_SPACE_SHARES);

@@ -220,10 +220,6 @@ impl CatchUp {
             let pin = self.pin_of(group);
             let mut slice = self.plan(group, window, start);
             let history = self.source(pin.as_ref());
-            if slice.is_large {
-                let delivered = large::deliver(&self.inner, history, group, &window.batches[start]).await;
-                delivered.map_err(|failure| (group, failure))?;
-            }
 
             let requests = self.previous_requests(window);
             let previous = if requests.is_empty() {
@@ -234,17 +230,21 @@ impl CatchUp {
                     Ok(values) => values,
                     Err(failure) => return Err((group, failure)),
                 };
-                if let Some((unanswered, _)) = places.get(values.len()) {
-                    slice.end = *unanswered as usize;
-                    slice.next = window.batches[slice.end].revision;
-                }
+                let answered = places.get(values.len()).map_or(slice.end, |(batch, _)| *batch as usize);
+                slice = slice.cut_at(answered, start, window);
                 // During the read, watchers may have left and their numbers may have been reused, so match the events
                 // again.
-                self.match_batches(group, &window.batches, start, slice.end, usize::MAX);
+                self.match_batches(group, &window.batches, start, answered, usize::MAX);
                 places.into_iter().zip(values).collect()
             };
 
-            self.deliver(group, window, &previous);
+            if slice.is_large {
+                let history = self.source(pin.as_ref());
+                let delivered = large::deliver(&self.inner, history, group, &window.batches[start]).await;
+                delivered.map_err(|failure| (group, failure))?;
+            } else {
+                self.deliver(group, window, &previous);
+            }
             start = slice.end;
             match self.advance_group(group, slice.next, window) {
                 WindowProgress::Finished(group) => return Ok(group),
@@ -293,10 +293,7 @@ impl CatchUp {
 
         let end = start + window.batches[start..].partition_point(|batch| batch.revision < next);
         let matched = self.match_batches(group, &window.batches, start, end, deliveries_max);
-        let is_large = matched == start && start < end;
-        let matched = matched + usize::from(is_large);
-        let next = if matched < end { window.batches[matched].revision } else { next };
-        Slice { end: matched, next, is_large }
+        Slice { end, next, is_large: false }.cut_at(matched, start, window)
     }
 
     /// Matches the batches `start..end` against the group's watchers. Stops early after `enough` deliveries, or before
@@ -382,9 +379,20 @@ struct Slice {
     end: usize,
     /// The revision that the group of watchers needs next, once the slice is delivered.
     next: i64,
-    /// True if the slice is a single batch with too many events to deliver without yielding. `large::deliver` matches
-    /// and delivers it.
+    /// True if the slice is a single batch with too many events to deliver without yielding, or with more previous
+    /// values than one read returns. `large::deliver` matches and delivers it.
     is_large: bool,
+}
+
+impl Slice {
+    /// Ends this slice, which begins with the batch `start`, before the batch `end`. If that leaves nothing, the first
+    /// batch becomes a large slice.
+    fn cut_at(self, end: usize, start: usize, window: &HistoryWindow) -> Self {
+        let is_large = end == start && start < self.end;
+        let end = end + usize::from(is_large);
+        let next = if end < self.end { window.batches[end].revision } else { self.next };
+        Self { end, next, is_large }
+    }
 }
 
 fn event_of<'a>(window: &'a HistoryWindow, delivery: &Delivery) -> &'a Event {

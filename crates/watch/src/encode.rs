@@ -5,6 +5,7 @@ use bytes::Bytes;
 use kvorum_api::etcdserverpb::{ResponseHeader, WatchResponse};
 use kvorum_api::prost::Message;
 use kvorum_api::prost::length_delimiter_len;
+use kvorum_api::status::MESSAGE_BYTES_MAX;
 use kvorum_store::{Event, EventKind, KvBytes};
 
 use super::HeaderSource;
@@ -276,6 +277,11 @@ impl LargeResponse {
 
     pub(super) fn event_bytes(&self) -> usize {
         self.fragments.iter().map(|fragment| fragment.length).sum()
+    }
+
+    /// How many bytes of events gRPC can carry. Only a response without fragments has a limit.
+    pub(super) fn event_bytes_max(&self) -> usize {
+        if self.fragment_bytes == usize::MAX { MESSAGE_BYTES_MAX - self.base.len() } else { usize::MAX }
     }
 
     /// Whether the same events would be divided into the same fragments in both responses.

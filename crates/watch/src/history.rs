@@ -62,8 +62,8 @@ pub trait HistorySource {
     /// values: unless `previous` is `Previous::Known`, the caller asks `previous_values`.
     fn history(&self, interest: Interest, from: i64, revisions_max: usize) -> HistoryFuture<HistoryWindow>;
 
-    /// Returns the previous value for each request, in order. Once the values are large, it may leave out the requests
-    /// of all further revisions: small events can have previous values of any size.
+    /// Returns the previous value for each request, in order. Once the values are large, it may leave out all further
+    /// requests, but never the first: small events can have previous values of any size.
     ///
     /// A value is `None` if the key did not exist. As in etcd, it is also `None` for an event at the compact revision,
     /// even if the value is still stored. For an older event, the call fails as compacted.

@@ -106,6 +106,9 @@ pub struct WatchLimits {
     /// counts as full.
     pub thread_bytes: usize,
     pub outbox_bytes_floor: usize,
+    /// Bytes of the events that a watcher gets for one large revision from history. Beyond this limit, the watcher is
+    /// canceled as compacted.
+    pub revision_bytes: usize,
     /// Watchers of one stream; `thread_watchers` limits those of all streams of a thread. A watcher beyond either limit
     /// is canceled at creation with "too many requests". etcd has no such limits.
     pub stream_watches: usize,
@@ -142,6 +145,7 @@ impl Default for WatchLimits {
             outbox_messages: 8192,
             thread_bytes: 256 * 1024 * 1024,
             outbox_bytes_floor: 16 * 1024,
+            revision_bytes: usize::MAX,
             stream_watches: 1_000_000,
             thread_watchers: 4_000_000,
             thread_key_bytes: 256 * 1024 * 1024,

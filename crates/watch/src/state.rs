@@ -672,6 +672,21 @@ impl HubState {
         self.after_removal();
     }
 
+    /// Cancels a watcher whose events of `revision` exceed `bytes_max`. It is told that the revision was compacted,
+    /// because clients then read the keys again, and watch from a later revision.
+    pub(super) fn cancel_too_large(&mut self, watcher: u32, revision: i64, bytes_max: usize) {
+        tracing::warn!(
+            revision,
+            bytes_max,
+            hint = "delete many large values in several requests, or watch without prev_kv",
+            "canceled a watch as compacted, because its events of one revision are too large"
+        );
+        let alone = self.groups.insert(Group { position: revision, ..Group::default() });
+        let watch = self.take(watcher);
+        self.insert_into_group(watch, alone);
+        self.cancel_compacted(alone, revision + 1);
+    }
+
     /// Ends the streams of all watchers of a group, because their history cannot be read. Clients will reconnect and
     /// retry.
     pub(super) fn end_streams(&mut self, group: usize, reason: &str) {

@@ -9,6 +9,9 @@ use super::history::{HistoryFailure, HistoryFuture, HistorySource, HistoryWindow
 /// One read of previous values begins no further revision once they have reached this size.
 const PREVIOUS_BYTES_MAX: usize = 4 << 20;
 
+/// At this size, such a read ends even within a revision.
+const PREVIOUS_BYTES_OF_REVISION_MAX: usize = 4 * PREVIOUS_BYTES_MAX;
+
 /// Reads the store's history on a pool of blocking threads, so that the connection thread does not wait for the
 /// backend.
 #[derive(Clone)]
@@ -36,6 +39,9 @@ impl HistorySource for StoreHistory {
                     let value = previous_value(&reader, request)?;
                     bytes += value.as_ref().map_or(0, |value| value.len());
                     values.push(value);
+                    if bytes >= PREVIOUS_BYTES_OF_REVISION_MAX {
+                        break;
+                    }
                 }
             }
             Ok(values)

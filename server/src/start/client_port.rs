@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_net::pings::KeepaliveConfig;
-use kvorum_watch::{FRAGMENT_OVERHEAD_BYTES, WatchConfig};
+use kvorum_watch::{FRAGMENT_OVERHEAD_BYTES, WatchConfig, WatchLimits};
 use tokio::sync::{Semaphore, watch};
 use tracing::info;
 
@@ -83,7 +83,10 @@ pub fn worker_options(config: &Config, connections_max: usize) -> WorkerOptions 
         watch: WatchConfig {
             progress_interval: config.requests.watch_progress_notify_interval,
             fragment_bytes: request_bytes.saturating_add(FRAGMENT_OVERHEAD_BYTES),
-            ..WatchConfig::default()
+            limits: WatchLimits {
+                revision_bytes: kvorum_config::memory::watched_revision_bytes_max(),
+                ..WatchLimits::default()
+            },
         },
         connections_max: config
             .requests

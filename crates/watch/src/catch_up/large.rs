@@ -1,5 +1,5 @@
 //! Delivers a revision from history that has too many events to deliver without blocking the thread, such as a deletion
-//! of millions of keys.
+//! of millions of keys, or whose previous values take several reads.
 //!
 //! A watcher must receive a revision as a whole. So its response is encoded outside the outbox, in many steps, and
 //! appended once it is complete. Between steps the thread does other work, so watchers may leave the group that is
@@ -19,7 +19,7 @@ use crate::hub::Inner;
 /// watchers.
 const MATCHED_EVENTS_MAX: usize = 64;
 
-/// How many events are encoded in one step. Their previous values are fetched with one read.
+/// At most this many events are encoded in one step. Their previous values are fetched with one read.
 const ENCODED_EVENTS_MAX: usize = 1024;
 
 /// How many different responses are kept, so that further watchers of the same events can share them.
@@ -56,7 +56,7 @@ impl YieldBudget {
 }
 
 /// Appends one response for each watcher of the group that receives events of the batch. A watcher whose outbox is full
-/// gets nothing, and waits (is parked) until the outbox has room.
+/// gets nothing, and waits (is parked) until the outbox has room. One whose response would be too large is canceled.
 pub(super) async fn deliver(
     inner: &Inner,
     history: &dyn HistorySource,
@@ -65,6 +65,7 @@ pub(super) async fn deliver(
 ) -> Result<(), HistoryFailure> {
     let mut budget = YieldBudget::new(inner);
     let mut recent: Vec<Encoded> = Vec::new();
+    let mut refused = Vec::new();
     for (watcher, runs) in match_events(inner, group, batch, &mut budget).await {
         let (mut response, wants_previous) = {
             let mut state = inner.state.borrow_mut();
@@ -85,14 +86,25 @@ pub(super) async fn deliver(
         let earlier = recent.iter().find(is_same);
         let is_shared = earlier.inspect(|earlier| response.share_events_of(&earlier.response)).is_some();
 
-        let mut events = runs.iter().filter(|_| !is_shared).flat_map(|run| &batch.events[run.clone()]).peekable();
-        while events.peek().is_some() && inner.state.borrow().is_in_group(watcher, group) {
-            let part: Vec<&Event> = events.by_ref().take(ENCODED_EVENTS_MAX.min(budget.events_per_turn)).collect();
-            encode(&part, wants_previous.then_some(history), &mut response).await?;
+        let bytes_max = response.event_bytes_max().min(inner.outbox.limits.revision_bytes);
+        let attempt = (runs.clone(), wants_previous, bytes_max);
+        let mut is_too_large = refused.contains(&attempt);
+
+        let mut events = runs.iter().filter(|_| !is_shared).flat_map(|run| &batch.events[run.clone()]);
+        let mut part: Vec<&Event> = Vec::new();
+        while !is_too_large && inner.state.borrow().is_in_group(watcher, group) {
+            part.extend(events.by_ref().take(ENCODED_EVENTS_MAX.min(budget.events_per_turn) - part.len()));
+            if part.is_empty() {
+                break;
+            }
+            let encoded = encode(&part, wants_previous.then_some(history), &mut response).await?;
+            part.drain(..encoded);
+            is_too_large = response.event_bytes() > bytes_max;
+
             if let Some(pin) = &inner.state.borrow().groups[group].pin {
                 pin.record_progress();
             }
-            budget.spend(part.len()).await;
+            budget.spend(encoded).await;
         }
         budget.spend(if is_shared { SHARING_COST_EVENTS } else { 0 }).await;
 
@@ -100,6 +112,11 @@ pub(super) async fn deliver(
         let mut state = inner.state.borrow_mut();
         state.check_permissions();
         if !state.is_in_group(watcher, group) {
+            continue;
+        }
+        if is_too_large {
+            state.cancel_too_large(watcher, batch.revision, bytes_max);
+            refused.push(attempt);
             continue;
         }
         // A shared response takes no further memory.
@@ -155,15 +172,15 @@ async fn match_events(
 }
 
 /// Adds events to a response. If `previous_source` is set, each event gets its previous value, read from there if
-/// necessary.
+/// necessary. Returns how many events were added, which is fewer than all if their previous values are large.
 async fn encode(
     events: &[&Event],
     previous_source: Option<&dyn HistorySource>,
     response: &mut LargeResponse,
-) -> Result<(), HistoryFailure> {
+) -> Result<usize, HistoryFailure> {
     let Some(history) = previous_source else {
         events.iter().for_each(|event| response.add(EventRef { event, previous: None }));
-        return Ok(());
+        return Ok(events.len());
     };
 
     let requests: Vec<_> =
@@ -171,13 +188,16 @@ async fn encode(
     let values = if requests.is_empty() { Vec::new() } else { history.previous_values(requests).await? };
 
     let mut values = values.iter();
-    for event in events {
+    for (added, event) in events.iter().enumerate() {
         let previous = match &event.previous {
             _ if event.created => None,
             Previous::Known(kv) => Some(kv),
-            _ => values.next().expect("every request gets one value").as_ref(),
+            _ => match values.next() {
+                Some(value) => value.as_ref(),
+                None => return Ok(added),
+            },
         };
         response.add(EventRef { event, previous });
     }
-    Ok(())
+    Ok(events.len())
 }

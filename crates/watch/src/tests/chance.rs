@@ -179,7 +179,11 @@ async fn run_seed(seed: u64) {
             }
             6 => readers[index].client.cancel(random.below(12) as i64),
             7 => readers[index].client.ask_progress(),
-            8 => world.store.lock().unwrap().read_yields = random.below(30) as usize,
+            8 => {
+                let mut store = world.store.lock().unwrap();
+                store.read_yields = random.below(30) as usize;
+                store.values_per_read = Some(1 + store.read_yields / 5);
+            }
             9 if random.below(8) == 0 => {
                 let mut store = world.store.lock().unwrap();
                 let room = store.revision() - store.compact_revision;

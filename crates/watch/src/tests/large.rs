@@ -187,3 +187,36 @@ fn a_watcher_that_joins_during_a_read_gets_the_keys_that_the_read_left_out() {
         });
     }
 }
+
+#[test]
+fn only_the_watchers_for_which_a_revision_is_too_large_are_canceled() {
+    run(|| async {
+        let limits = WatchLimits { revision_bytes: 20_000, ..WatchLimits::default() };
+        let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
+        world.store.lock().unwrap().values_per_read = Some(3);
+        let names: Vec<String> = (0..100).map(|number| format!("{number:04}")).collect();
+        let values: Vec<String> = names.iter().map(|name| name.repeat(250)).collect();
+        world.apply(&names.iter().zip(&values).map(|(key, value)| (&key[..], Some(&value[..]))).collect::<Vec<_>>());
+
+        let watch = async |range_end: &'static str, prev_kv| {
+            let mut client = world.client();
+            client.watch(WatchCreateRequest { range_end: range_end.into(), prev_kv, ..create("0") });
+            assert!(client.next().await.created);
+            client
+        };
+        let too_large = [watch("1", true).await, watch("1", true).await];
+        let mut few_keys = watch("0010", true).await;
+        let mut without_values = watch("1", false).await;
+        world.apply_in_bulk(&names.iter().map(|key| (&key[..], None)).collect::<Vec<_>>());
+
+        let events = without_values.next().await.events;
+        assert_eq!(events.len(), 100);
+        let previous = few_keys.next().await.events.into_iter().map(|event| event.prev_kv.unwrap().value);
+        assert_eq!(previous.collect::<Vec<_>>(), values[..10]);
+        for mut client in too_large {
+            let response = client.next().await;
+            assert!(response.canceled && response.events.is_empty());
+            assert_eq!(response.compact_revision, events[0].kv.as_ref().unwrap().mod_revision + 1);
+        }
+    });
+}

@@ -57,6 +57,8 @@ pub(super) struct Store {
     pub(super) reads: usize,
     /// How many previous values were requested.
     pub(super) lookups: usize,
+    /// Makes a read of previous values end within a revision.
+    pub(super) values_per_read: Option<usize>,
     /// How often a read yields before it returns.
     pub(super) read_yields: usize,
     pub(super) broken: bool,
@@ -155,7 +157,7 @@ impl HistorySource for History {
             };
             // As a store with large values does, answer only for the first revisions.
             let revisions = requests.chunk_by(|left, right| left.revision == right.revision).take(3);
-            Ok(revisions.flatten().map(answer).collect())
+            Ok(revisions.flatten().take(store.values_per_read.unwrap_or(usize::MAX)).map(answer).collect())
         })
     }
 }
