@@ -28,7 +28,7 @@ pub use error::{CorruptReason, WalOpenError};
 pub use kvorum_api::{HardState, LogEntry};
 pub(crate) use open::read_from;
 pub use open::{ExaminedWal, Recovered, Repair, read_since, valid_snapshot_entries};
-pub use purge::{bytes_from, purge, purge_before};
+pub use purge::{bytes_from, count_before, purge, purge_before};
 pub use read::{first_index, read_entries};
 pub use record::{WalMetadata, WalSnapshot};
 pub use salvage::last_committed;

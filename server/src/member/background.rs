@@ -9,9 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kvorum_api::{ETCD_VERSION, LogIndex};
+use kvorum_config::limits::LOG_SEGMENTS_PER_SNAPSHOT_MAX;
 use kvorum_disk::directory::MemberPaths;
+use kvorum_disk::file::available_bytes;
 use kvorum_disk::snap::SnapDirectory;
-use kvorum_disk::{FileSystem, LmdbBackend};
+use kvorum_disk::{FileSystem, LmdbBackend, wal};
 use kvorum_replica::durable::{self, Committed, FileRetention, Lagging};
 use kvorum_store::{Backend, Membership, membership_v2_json};
 
@@ -21,6 +23,9 @@ use crate::member::commits::{FinishedCommit, commit_applied};
 use crate::member::core::Core;
 use crate::member::core::commit_schedule::PROMPT_INTERVAL;
 use crate::member::fatal::Fatal;
+
+/// Ample space for a snapshot file and its record in the log.
+const SNAPSHOT_ROOM_BYTES: u64 = 1 << 20;
 
 /// The state of the thread that commits applied entries to the backend, and records snapshots in the log.
 pub struct BackendThread {
@@ -43,9 +48,28 @@ pub struct SnapshotPolicy {
     pub count: u64,
     /// Bytes of log between two snapshots: without this limit, large entries (even refused ones) could fill the disk.
     pub log_bytes_max: u64,
+    pub segment_bytes: u64,
     pub kept: FileRetention,
     /// Index of the newest snapshot.
     pub newest: LogIndex,
+}
+
+impl SnapshotPolicy {
+    /// Whether the log could fill its disk before the next regular snapshot. It then keeps only the segments that the
+    /// member needs. `--max-wals=0` forbids that, and a disk that is already full has no room for a snapshot file.
+    fn is_disk_tight(&self) -> bool {
+        let tight = SNAPSHOT_ROOM_BYTES..self.segment_bytes.saturating_mul(LOG_SEGMENTS_PER_SNAPSHOT_MAX + 1);
+        self.kept.segments > 0 && available_bytes(&self.wal_directory).is_ok_and(|free| tight.contains(&free))
+    }
+
+    /// Whether a snapshot at `index` would release a segment that the newest snapshot still needs.
+    fn releases_segment(&self, index: LogIndex) -> bool {
+        // A snapshot needs the segment with the entry before it.
+        let first_needed = |snapshot: LogIndex| {
+            wal::count_before(&*self.file_system, &self.wal_directory, LogIndex(snapshot.0.saturating_sub(1))).ok()
+        };
+        first_needed(index) > first_needed(self.newest)
+    }
 }
 
 impl BackendThread {
@@ -127,7 +151,8 @@ impl BackendThread {
         let FinishedCommit { committed, members, is_empty, is_forced } = commit_applied(&self.core, &self.backend)?;
 
         crate::huge_pages::allow_if_large(0);
-        let is_due = self.core.backend.is_snapshot_due(committed.index());
+        let is_due = self.core.backend.is_snapshot_due(committed.index())
+            || (self.snapshots.is_disk_tight() && self.snapshots.releases_segment(committed.index()));
         // A forced snapshot is also taken after an empty commit: an earlier commit may already have included the entry
         // that forced it.
         let is_new = committed.index() > self.snapshots.newest;
@@ -165,9 +190,10 @@ impl BackendThread {
         let lagging = needed.map(|first_entry| Lagging {
             first_entry,
             database_bytes: self.backend.size_in_use_bytes(),
-            free_bytes: kvorum_disk::file::available_bytes(&policy.wal_directory).unwrap_or(0),
+            free_bytes: available_bytes(&policy.wal_directory).unwrap_or(0),
         });
-        let purged = purge.purge(&*policy.file_system, &policy.wal_directory, &policy.directory, policy.kept, lagging);
+        let kept = if policy.is_disk_tight() { FileRetention { segments: 1, ..policy.kept } } else { policy.kept };
+        let purged = purge.purge(&*policy.file_system, &policy.wal_directory, &policy.directory, kept, lagging);
         self.snapshots.newest = index;
         self.plan_snapshot();
 

@@ -211,6 +211,7 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
             wal_directory: config.effective_wal_dir(),
             count: config.files.snapshot_count,
             log_bytes_max: memory::log_bytes_max(config.files.wal_segment_bytes),
+            segment_bytes: config.files.wal_segment_bytes,
             kept: FileRetention {
                 segments: clamp(config.files.max_wals),
                 snapshots: clamp(config.files.max_snapshots),

@@ -54,6 +54,11 @@ pub fn bytes_from(file_system: &dyn FileSystem, directory: &Path, index: LogInde
     segments[unneeded..].iter().map(|path| length(path).map_err(DiskError::at("measure", path))).sum()
 }
 
+/// How many segments precede the one that holds the entry `index`.
+pub fn count_before(file_system: &dyn FileSystem, directory: &Path, index: LogIndex) -> Result<usize, DiskError> {
+    segments_before(file_system, directory, index).map(|(_, count)| count)
+}
+
 /// Returns the paths of all segments, oldest first, and how many segments precede the one that holds the entry `index`.
 fn segments_before(
     file_system: &dyn FileSystem,
