@@ -138,6 +138,37 @@ async fn a_slow_backup_leaves_the_member_its_disk() {
     member.client().put("a", "1").await;
 }
 
+/// A slow reader may leave little more free space than two segments take.
+#[tokio::test]
+async fn the_log_keeps_fewer_segments_instead_of_filling_its_disk() {
+    let flags = ["--wal-dir=log-disk/wal", "--wal-segment-bytes=16000000", "--backend-batch-interval=10ms"];
+    let member = Member::prepare(&server(), &flags);
+    let mount = "mkdir log-disk; mount -t tmpfs -o size=60m none log-disk";
+    let Some(member) = start_after_mounting(member, mount) else { return };
+    for _ in 0..8 {
+        put_megabytes(&member, 10).await;
+        // This waits until the database has all writes.
+        begin_backup(&member).await.message().await.expect("the backup has begun");
+    }
+    assert_eq!(member.client().put("a", "1").await, 82);
+}
+
+#[tokio::test]
+async fn a_deletion_of_a_quarter_of_the_memory_cancels_a_watch_of_the_previous_values() {
+    let member = start_limited("-d 500000", &["--value-budget-bytes=0"]).expect("it starts");
+    put_megabytes(&member, 135).await;
+    let (key, range_end) = ("large/", "large0");
+    let all = pb::DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: false };
+    let deleted = member.client().kv().delete_range(all).await.expect("it succeeds").into_inner();
+    let start_revision = deleted.header.expect("a header").revision;
+
+    let mut watch = command::kvorumctl();
+    watch.args(["--endpoints", member.url(), "watch", "--prev-kv", &format!("--rev={start_revision}"), key, range_end]);
+    let output = command::finish(watch, "");
+    assert!(output.errors.contains("compacted"), "{}", output.errors);
+    assert_eq!(member.client().put("a", "1").await, start_revision + 1);
+}
+
 #[tokio::test]
 async fn a_compaction_does_not_wait_for_a_slow_reader_until_the_disk_is_full() {
     let Some(member) = member_on_tight_disk(16 * MEGABYTE as u64).await else { return };
