@@ -106,32 +106,25 @@ pub struct Origin {
     /// The members in the database; empty if it has none, or cannot be read.
     pub members: BTreeSet<MemberId>,
     pub history: Option<HistoryName>,
-    /// The last committed entry in the log or the database, and the record of the history.
+    /// The last committed entry that any of the files proves, and the record of the history.
     pub standing: Option<Standing>,
 }
 
 impl Origin {
-    /// Fails if these files, those of the member `id`, may be the only copy of a committed entry.
-    fn check_not_newer(&self, cluster: &PeerMembers, survey: &Survey, id: MemberId) -> Result<(), Obstacle> {
-        let is_newer = survey.current_standings(cluster.cluster_id).any(|other| self.is_newer_than(other, id));
+    /// Fails if these files may be the only copy of a committed entry.
+    fn check_not_newer(&self, cluster: &PeerMembers, survey: &Survey) -> Result<(), Obstacle> {
+        let is_newer = survey.current_standings(cluster.cluster_id).any(|other| self.is_newer_than(other));
         if is_newer { Err(Obstacle::NewerData) } else { Ok(()) }
     }
 
-    /// Whether these files, those of the member `id`, have stored a committed entry that `other` lacks. `other` must
-    /// have just completed a linearizable read, so that it has every committed entry of its cluster.
-    fn is_newer_than(&self, other: &Standing, id: MemberId) -> bool {
+    /// Whether these files have a committed entry that `other` lacks. `other` must have just completed a linearizable
+    /// read, so that it has every committed entry of its cluster.
+    fn is_newer_than(&self, other: &Standing) -> bool {
         let Some(own) = &self.standing else { return false };
-        // `member/history` may know of later commits than the log, which is readable only up to its damage, and records
-        // its commit index late.
-        let hidden = own.confirmed_position(id).filter(|at| at.index > own.committed.index);
-
-        [own.committed].into_iter().chain(hidden).any(|committed| {
-            // A crash may have lost the record of where the last term began, so compare the end of the log too. A
-            // member that is stopping reports no log.
-            let ends_earlier = other.last.term < committed.term || other.last.index < committed.index;
-            (ends_earlier && other.last.index > LogIndex(0))
-                || other.lacks_entry_of(&Standing { committed, ..own.clone() })
-        })
+        // A crash may have lost the record of where the last term began, so compare the end of the log too. A member
+        // that is stopping reports no log.
+        let ends_earlier = other.last.term < own.committed.term || other.last.index < own.committed.index;
+        (ends_earlier && other.last.index > LogIndex(0)) || other.lacks_entry_of(own)
     }
 }
 
@@ -298,7 +291,7 @@ fn begin(local: &Local, survey: &Survey) -> Result<Step, Obstacle> {
         Remains::Nothing => listed.id,
         Remains::Files(origin) => {
             let replaced = replaced_id(origin, cluster, listed)?;
-            origin.check_not_newer(cluster, survey, replaced)?;
+            origin.check_not_newer(cluster, survey)?;
             replaced
         }
     };
@@ -382,7 +375,7 @@ fn remove(local: &Local, note: &Note, replacement: &Replacement, survey: &Survey
 
     // The other disks may have gone back to older copies since the repair began.
     if let Remains::Files(origin) = &local.remains {
-        origin.check_not_newer(cluster, survey, old.id)?;
+        origin.check_not_newer(cluster, survey)?;
     }
     check_removal(cluster, old, survey)?;
     propose(cluster, survey, reconfiguration::remove_change(old.id)).map(Step::Propose)

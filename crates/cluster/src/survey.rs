@@ -138,13 +138,6 @@ impl Standing {
         lacks_confirmed_entries(self.last, self.committed.index, confirmed, &other.term_starts()).then_some(confirmed)
     }
 
-    /// The last committed entry that the member `id` is recorded to have stored, if the start of its term is recorded.
-    pub fn confirmed_position(&self, id: MemberId) -> Option<Position> {
-        let index = *self.confirmed.get(&id)?;
-        let begun = self.terms.iter().filter(|[_, first, ..]| *first <= index.0);
-        begun.map(|[term, ..]| Term(*term)).max().map(|term| Position { index, term })
-    }
-
     /// Whether the member knows where its current term began.
     pub fn knows_own_term(&self) -> bool {
         self.terms.iter().any(|[term, ..]| *term == self.term.0)

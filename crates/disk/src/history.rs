@@ -1,10 +1,10 @@
 //! The file `member/history`, which helps to detect lost data and data from before a restore. It holds the name of the
-//! cluster's history, which changes with a restore; where recent terms began; and the confirmations, which say how far
-//! each member has stored the committed log.
+//! cluster's history, which changes with a restore; where recent terms began; the confirmations, which say how far
+//! each member has stored the committed log; and this member's commit index.
 //!
 //! The file only adds checks to those of the log, so it is overwritten in place, and a damaged record counts as empty.
-//! The name and the terms change rarely, and are synced. The confirmations change several times a second and are not
-//! synced, so they have a page of their own.
+//! The name and the terms change rarely, and are synced. The rest changes several times a second and is not
+//! synced, so it has a page of its own.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -46,7 +46,7 @@ impl HistoryFile {
         // The second record (how far each member has stored the log) is not synced. After a power loss it may still
         // have the history name from before a restore, and is then ignored.
         let rest = bytes.get(CONFIRMATIONS_OFFSET..).and_then(decode).filter(|rest| rest.name == synced.name);
-        Ok(History { confirmations: rest.unwrap_or_default().confirmations, ..synced })
+        Ok(History { name: synced.name, terms: synced.terms, ..rest.unwrap_or_default() })
     }
 
     /// Stores `history`, unless it equals what was last written. Syncs only on the first write, after a failed write,
@@ -67,7 +67,8 @@ impl HistoryFile {
             let file = self.file_system.open(&path, mode)?;
             file.write_at(CONFIRMATIONS_OFFSET as u64, &encode(&History { terms: Vec::new(), ..history.clone() }))?;
             if !is_synced {
-                file.write_at(0, &encode(&History { confirmations: Vec::new(), ..history.clone() }))?;
+                let lasting = History { name: history.name, terms: history.terms.clone(), ..History::default() };
+                file.write_at(0, &encode(&lasting))?;
                 file.sync_all()?;
                 self.file_system.sync_directory(&self.member)?;
             }
@@ -107,7 +108,7 @@ mod tests {
         let start = TermStart { term: Some(2), ..TermStart::default() };
         let named = History { name: Some(u64::MAX), terms: vec![start], ..History::default() };
         let confirmation = Confirmation { member_id: Some(7), index: Some(900) };
-        let whole = History { confirmations: vec![confirmation], ..named.clone() };
+        let whole = History { confirmations: vec![confirmation], commit_index: Some(901), ..named.clone() };
         file.write(whole.clone()).expect("written");
         assert_eq!(file.read().expect("read"), whole);
 

@@ -7,7 +7,8 @@
 //!
 //! 1. `RecoveredLog::reset_to_backend`, only if the backend was received from the leader.
 //! 2. `RecoveredLog::continue_backend` checks that the log belongs to the backend, and covers its applied index.
-//! 3. `restart` decides between a bootstrap and a normal restart.
+//! 3. `RecoveredLog::adopt_saved_commit` takes a later commit index from the file `member/history`.
+//! 4. `restart` decides between a bootstrap and a normal restart.
 //!
 //! The *bootstrap* is the first entries of a new or restored cluster: one entry of term 1 for each initial member. A
 //! `Restored` value describes any opened backend (applied position and members), not only the result of a restore.
@@ -138,6 +139,19 @@ impl RecoveredLog {
         self.match_backend(restored)
     }
 
+    /// Raises the commit index to that of the saved `history`. The log records its commit index late, and a leader whose
+    /// disk was rolled back could overwrite the entries after it unnoticed.
+    ///
+    /// This is safe by raft's log matching: if the log has an entry of the committed entry's term, at or before that
+    /// entry, then the log is a prefix of the committed log up to there.
+    pub fn adopt_saved_commit(&mut self, history: &raftpb::History) {
+        let Some(Position { index, term }) = saved_commit(history) else { return };
+        let index = index.min(self.last_index());
+        if self.term_at(index) == Some(term) && term <= self.hard_state.term {
+            self.hard_state.commit = self.hard_state.commit.max(index);
+        }
+    }
+
     /// Whether `owner` is the only voter at the end of the log, so that it commits an entry by syncing it.
     pub fn is_only_voter(&self, owner: MemberId, applied: LogIndex) -> bool {
         let changes = self.entries.iter().filter(|entry| entry.index() > applied.0).filter_map(conf_change);
@@ -256,6 +270,13 @@ impl RecoveredLog {
     }
 }
 
+/// The last entry that a member knew to be committed when it saved `history`. `None` for a bootstrap entry, whose
+/// position fits the log of any cluster, and for a history that a release before 0.2 has saved.
+pub fn saved_commit(history: &raftpb::History) -> Option<Position> {
+    let saved = Position { index: LogIndex(history.commit_index?), term: Term(history.commit_term?) };
+    (saved.term > BOOTSTRAP_TERM).then_some(saved)
+}
+
 fn conf_change(entry: &raftpb::Entry) -> Option<ConfChange> {
     (entry.r#type() == EntryType::EntryConfChange).then(|| ConfChange::decode(entry.data()).ok())?
 }
@@ -339,6 +360,18 @@ mod tests {
             conf_state: Some(br#"{"voters":[1,2],"auto_leave":false}"#.to_vec()),
             ..Restored::default()
         }
+    }
+
+    #[test]
+    fn a_saved_commit_counts_only_for_entries_of_its_own_term() {
+        let commit_after = |index, term| {
+            let mut log = log(vec![entry(1, 1), entry(2, 2), entry(3, 2), entry(4, 3)]);
+            let saved = raftpb::History { commit_index: Some(index), commit_term: Some(term), ..Default::default() };
+            log.adopt_saved_commit(&saved);
+            log.hard_state.commit.0
+        };
+        assert_eq!([commit_after(3, 2), commit_after(4, 3), commit_after(9, 3)], [3, 4, 4]);
+        assert_eq!([commit_after(1, 1), commit_after(3, 3), commit_after(4, 2), commit_after(9, 4)], [2; 4]);
     }
 
     fn founder() -> Result<Vec<BootstrapMember>, RecoveryError> {

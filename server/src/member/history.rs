@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
+use kvorum_api::raftpb::History;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_disk::history::HistoryFile;
 use kvorum_node::Consensus;
@@ -48,22 +49,21 @@ impl HistoryKeeper {
 
     /// Saves the history during a start, before `consensus` is behind raft's lock.
     pub fn save(&self, consensus: &Consensus) {
-        self.write(&mut self.file.lock(), consensus.history_to_save());
+        self.write(&mut self.file.lock(), consensus.history());
     }
 
     /// Saves the current history, and waits for the disk. The caller must not hold raft's lock.
     pub fn save_now(&self, core: &Core) {
         let mut file = self.file.lock();
-        let history = core.raft().consensus().history_to_save();
+        let history = core.raft().consensus().history();
         self.write(&mut file, history);
     }
 
     /// Writes the file. A failure is only logged: a member on a full disk must keep running, so that data can be
     /// deleted.
-    fn write(&self, file: &mut HistoryFile, mut history: kvorum_api::raftpb::History) {
+    fn write(&self, file: &mut HistoryFile, mut history: History) {
         if !self.is_log_synced {
-            history.confirmations.clear();
-            history.terms.clear();
+            history = History { name: history.name, ..History::default() };
         }
         if let Err(error) = file.write(history) {
             static FAILED: RepeatLimit = RepeatLimit::per_minute(1);

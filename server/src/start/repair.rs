@@ -21,7 +21,7 @@ use kvorum_disk::history::HistoryFile;
 use kvorum_disk::{Inspected, LmdbBackend, RealFileSystem, wal};
 use kvorum_node::RecoveredLog;
 use kvorum_node::bootstrap::BOOTSTRAP_TERM;
-use kvorum_node::restart::read_position;
+use kvorum_node::restart::{read_position, saved_commit};
 use kvorum_peer::questions::{self, HttpPeers};
 use kvorum_peer::survey::{self, NotTaken};
 use kvorum_peer::{Dialer, StartupDisk, StartupPort};
@@ -148,11 +148,11 @@ fn origin_of(places: &MemberPaths, loss: &StartError) -> Origin {
     let is_damaged = log.is_some() && loss.fault == Some(DataFault::Database);
     let database = if is_damaged { None } else { read_sound_database(places) };
 
-    // The database may have later entries than the log, and the beginning of an unreadable log still proves commits.
-    // etcd before 3.5 stored no term in its database.
+    // The database and the history may know of later commits than the log, and the beginning of an unreadable log still
+    // proves commits. etcd before 3.5 stored no term in its database.
     let applied = database.as_ref().map(|at| Position { index: at.consistent_index, term: at.consistent_term });
     let before_damage = if log.is_some() { None } else { wal::last_committed(&RealFileSystem, &places.wal) };
-    let salvaged = applied.into_iter().chain(before_damage);
+    let salvaged = applied.into_iter().chain(saved_commit(&history)).chain(before_damage);
     let salvaged = salvaged.filter(|at| at.term > BOOTSTRAP_TERM).max_by_key(|at| at.index);
     let positions = salvaged.into_iter().chain(log.as_ref().map(RecoveredLog::committed_position));
     let committed = positions.max_by_key(|position| position.index).unwrap_or_default();

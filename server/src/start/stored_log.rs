@@ -1,10 +1,13 @@
 //! Checks that a member's write-ahead log fits its database and its flags. Nothing here changes a file.
 
+use std::sync::Arc;
+
 use kvorum_api::LogIndex;
 use kvorum_cluster::flags::{self, FlagsDiffer};
 use kvorum_cluster::verdict::{Data, Disk, REMOVED};
 use kvorum_config::Config;
 use kvorum_disk::directory::pair::{DatabaseAndLog, UnfitLog};
+use kvorum_disk::history::HistoryFile;
 use kvorum_disk::{Inspected, RealFileSystem, ReopenError, wal};
 use kvorum_node::{RecoveredLog, RecoveryError};
 use kvorum_store::{Backend, OpenError, Restored};
@@ -103,6 +106,7 @@ pub fn judge(
     }
     let snapshot = log.snapshot.index;
     log.continue_backend(own_id, restored, || wal::read_since(&RealFileSystem, &places.wal, applied))?;
+    log.adopt_saved_commit(&HistoryFile::new(Arc::new(RealFileSystem), &places.member).read().unwrap_or_default());
 
     // Look for lost entries. The only voter commits an entry only after it has synced it.
     let commits_what_is_synced = log.is_only_voter(own_id, applied) && !config.files.unsafe_no_fsync;

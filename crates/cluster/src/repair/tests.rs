@@ -232,22 +232,11 @@ fn a_damaged_voter_keeps_running_if_its_next_start_would_not_find_its_entry() {
 }
 
 #[test]
-fn the_history_speaks_for_commits_that_the_log_does_not_show() {
-    let second_term = [2, 4, 77, 1];
-    let own = Standing { confirmed: [(OWN, LogIndex(20))].into(), terms: vec![second_term], ..Standing::default() };
-    let origin = Origin { standing: Some(own), ..Origin::default() };
-    for (next_term_at, is_newer) in [(20, true), (21, false)] {
-        let other = Standing { terms: vec![second_term, [3, next_term_at, 78, 2]], ..Standing::default() };
-        assert_eq!(origin.is_newer_than(&other, OWN), is_newer, "{next_term_at}");
-    }
-}
-
-#[test]
 fn files_are_newer_than_a_quorum_whose_log_ends_before_their_last_commit() {
     let at = |term, index| Position { index: LogIndex(index), term: Term(term) };
     let origin =
         Origin { standing: Some(Standing { committed: at(900, 13), ..Standing::default() }), ..Origin::default() };
     for (last, is_newer) in [(at(170, 50), true), (at(900, 12), true), (at(900, 13), false), (at(0, 0), false)] {
-        assert_eq!(origin.is_newer_than(&Standing { last, ..Standing::default() }, OWN), is_newer, "{last:?}");
+        assert_eq!(origin.is_newer_than(&Standing { last, ..Standing::default() }), is_newer, "{last:?}");
     }
 }

@@ -237,31 +237,15 @@ impl Consensus {
     }
 
     /// The history to save for [`Self::resume_history`] at the next start. Saving it late, or losing it, is safe for
-    /// raft, but some data loss may then go undetected.
-    ///
-    /// A repair derives the term of this member's own confirmation from the saved term starts. Those end at the commit
-    /// index, so the confirmation does too.
-    pub fn history_to_save(&self) -> raftpb::History {
-        let mut history = self.history();
-        let committed = self.commit_index();
-        // This index would mark the member as a founder of a restored cluster.
-        if committed == NO_ENTRY_STORED {
-            return history;
-        }
-
-        for own in history.confirmations.iter_mut().filter(|row| row.member_id() == self.id().0) {
-            own.index = Some(own.index().min(committed.0));
-        }
-        history
-    }
-
-    /// What this member knows about its history: the name, the confirmations, and where the committed terms began.
+    /// raft, but some data loss may then go undetected. It includes the commit index, which the log records later.
     pub fn history(&self) -> raftpb::History {
-        let mut history = self.history.to_message(TERM_STARTS_MAX, self.commit_index());
+        let committed = self.commit_index();
+        let mut history = self.history.to_message(TERM_STARTS_MAX, committed);
         // Save only the term starts that are committed here: another program may force a new cluster on this log, and
         // write different entries after the commit index.
-        history.terms.retain(|start| LogIndex(start.index()) <= self.commit_index());
-        history
+        history.terms.retain(|start| LogIndex(start.index()) <= committed);
+        let commit_term = self.term_of_entry(committed).map(|term| term.0);
+        raftpb::History { commit_index: Some(committed.0), commit_term, ..history }
     }
 
     /// Called at each tick. Forgets how far removed members had stored the log and, on the leader, records how far each

@@ -294,10 +294,18 @@ impl Machine {
             }
             self.has_received_mark = false;
         }
+        // Such a machine changes between etcd and Kvorum.
+        let needs_history = options.restores || options.lost_disks || options.repairs;
+        let is_other_program = self.is_go && !needs_history && !seed.is_multiple_of(4);
+        let history = (!is_other_program && options.bug != Some(Bug::HistoryNotTold))
+            .then(|| HistoryFile::new(Arc::clone(&file_system), Path::new(MEMBER_FOLDER)));
+        let stored = history.as_ref().filter(|_| options.bug != Some(Bug::HistoryNotStored)).map(HistoryFile::read);
+        let stored = stored.transpose().map_err(text)?.unwrap_or_default();
         let snapshot_newest = found.recovered.as_ref().map_or(LogIndex(0), |log| log.snapshot.index);
         if let Some(log) = &mut found.recovered {
             let read = || kvorum_disk::wal::read_since(&*file_system, Path::new(LOG_FOLDER), restored.consistent_index);
             log.continue_backend(self.id, &restored, read).map_err(text)?;
+            log.adopt_saved_commit(&stored);
         }
         let written =
             found.recovered.as_ref().map(|log| LogExtent { term: log.hard_state.term, index: log.last_index() });
@@ -318,13 +326,7 @@ impl Machine {
         }
         consensus.resume_after_rollback(floor);
         consensus.compare_logs_before_voting(std::mem::take(&mut self.voters_at_join));
-        // Such a machine changes between etcd and Kvorum.
-        let needs_history = options.restores || options.lost_disks || options.repairs;
-        let is_other_program = self.is_go && !needs_history && !seed.is_multiple_of(4);
-        let history = (!is_other_program && options.bug != Some(Bug::HistoryNotTold))
-            .then(|| HistoryFile::new(file_system, Path::new(MEMBER_FOLDER)));
-        let stored = history.as_ref().filter(|_| options.bug != Some(Bug::HistoryNotStored)).map(HistoryFile::read);
-        consensus.resume_history(&stored.transpose().map_err(text)?.unwrap_or_default(), &reader).map_err(text)?;
+        consensus.resume_history(&stored, &reader).map_err(text)?;
         let ids = Arc::new(RequestIds::new(self.id, CALENDAR_START + now));
         let config = ReplicaConfig {
             unsynced_entries_max: UNSYNCED_ENTRIES_MAX,
@@ -383,7 +385,7 @@ impl Machine {
     /// As in the server, a member runs on if this fails.
     pub fn save_history(&mut self) {
         if let Some(Running { history: Some(file), raft, .. }) = &mut self.running {
-            drop(file.write(raft.consensus().history_to_save()));
+            drop(file.write(raft.consensus().history()));
         }
     }
 

@@ -83,18 +83,6 @@ fn a_lagging_member_does_not_defend_a_term_of_which_it_has_only_heard() {
     assert_eq!(lagging.history.terms.keys().collect::<Vec<_>>(), [&Term(3)]);
 }
 
-#[test]
-fn the_saved_confirmation_of_a_member_itself_ends_at_its_commit_index() {
-    let mut member = restored_founder();
-    let ids = [member.id(), MemberId(LEADER)];
-    for id in ids {
-        member.history.confirm(id, LogIndex(20));
-    }
-
-    assert_eq!(member.commit_index(), LogIndex(3));
-    assert_eq!(ids.map(|id| confirmed_in(&member.history_to_save(), id).0), [3, 20]);
-}
-
 fn with_confirmations(kind: MessageType, from: u64, rows: &[(u64, u64)]) -> raftpb::Message {
     let confirmations =
         rows.iter().map(|(id, index)| raftpb::Confirmation { member_id: Some(*id), index: Some(*index) }).collect();

@@ -39,6 +39,47 @@ fn the_only_copy_of_a_write_is_kept_although_the_log_is_damaged() {
     }
 }
 
+/// Removes all records after the one with the value. They only raise the commit index, so no sync has followed them.
+fn lose_commit_record(member: &Member) {
+    let path = data(member).join("member/wal/0000000000000000-0000000000000000.wal");
+    let mut log = std::fs::read(&path).expect("it exists");
+    let value_at = log.windows(VALUE.len()).position(|bytes| bytes == VALUE.as_bytes()).expect("it has the value");
+    let mut end = 0;
+    while end < value_at {
+        let length = u32::from_le_bytes(*log[end..].first_chunk().expect("a frame")) as usize;
+        end += 8 + length.next_multiple_of(8);
+    }
+    log[end..].fill(0);
+    std::fs::write(path, log).expect("it is writable");
+}
+
+#[test]
+fn a_commit_that_only_the_history_records_outlasts_a_rebuild_and_a_restart() {
+    run(async {
+        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &["--backend-batch-interval=10ms", REPAIR]).await;
+        cluster.move_leader(0).await;
+        let [holder, absent, older] = &mut cluster.members[..] else { panic!("three members") };
+        absent.kill();
+        copy_disk(older, "old");
+        write(holder, "before").await;
+        holder.client().put("account", VALUE).await;
+        put_back(older, "old");
+        holder.stop();
+        lose_commit_record(holder);
+        flip_bit(holder);
+
+        launch_again(holder).await;
+        holder.kill();
+        absent.launch().expect("it starts");
+        older.launch().expect("it starts");
+        assert_eq!(read(absent, "account").await.1, None);
+
+        holder.launch().expect("it starts");
+        holder.until_logged("lacks the committed log entry").await;
+        assert_eq!(kept_folders(holder).len(), 1, "only the damaged database was moved");
+    });
+}
+
 #[test]
 fn an_older_copy_with_a_damaged_database_is_one_incident() {
     run(async {
