@@ -83,13 +83,15 @@ pub fn stop(core: &Core, verdict: &Verdict, evidence: &Evidence) {
 /// Records that the member's disk is an older copy, and asks for the restart that finds out how it can return.
 pub fn record_older_copy(core: &Core, member_directory: &Path, reason: &str) {
     // This note comes first, because the file `data-loss` alone would keep the member out for good.
-    let ticket = Ticket(RandomState::new().hash_one(SystemTime::now()));
-    let note = rollback::Note::Waiting { ticket, reason: reason.to_owned() };
-    let written = write_rollback_note(member_directory, &note);
+    let written = write_rollback_note(member_directory, &waiting_note(reason.to_owned()));
+    if written.is_err() {
+        // A full disk still takes an empty file, which is enough for a later start.
+        drop(RealFileSystem.open(&member_directory.join(ROLLBACK_NOTE), OpenMode::CreateEmpty));
+    }
     refuse_later_starts(member_directory, reason);
     match written {
         Ok(()) => core.lifecycle.ask_for_restart(),
-        Err(error) => tracing::error!(%error, "this member cannot return by itself"),
+        Err(error) => tracing::error!(%error, "this member cannot return by itself; mend its disk, and restart it"),
     }
 }
 
@@ -104,9 +106,20 @@ fn refuse_later_starts(member_directory: &Path, description: &str) {
     }
 }
 
+fn waiting_note(reason: String) -> rollback::Note {
+    rollback::Note::Waiting { ticket: Ticket(RandomState::new().hash_one(SystemTime::now())), reason }
+}
+
+/// An empty or damaged note beside the file `data-loss` still says that the member waits.
 pub fn read_rollback_note(member_directory: &Path) -> Result<Option<rollback::Note>, DiskError> {
-    let json = note::read(&RealFileSystem, &member_directory.join(ROLLBACK_NOTE))?;
-    Ok(json.and_then(|json| serde_json::from_slice(&json).ok()))
+    let path = member_directory.join(ROLLBACK_NOTE);
+    let note = note::read(&RealFileSystem, &path)?.and_then(|json| serde_json::from_slice(&json).ok());
+    if note.is_some() || !path.exists() {
+        return Ok(note);
+    }
+
+    let reason = read_data_loss_file(&RealFileSystem, member_directory);
+    Ok(reason.map_err(DiskError::at("read", &member_directory.join(NOTE)))?.map(waiting_note))
 }
 
 /// Lets later starts use the data, on these terms. After a crash in between, the member waits again.
@@ -135,6 +148,10 @@ pub fn read_data_loss_file(file_system: &dyn FileSystem, member_directory: &Path
         return Ok(None);
     }
     let note = read_whole(&*file_system.open(&path, OpenMode::Read)?)?;
+    if note.is_empty() {
+        let path = path.display();
+        return Ok(Some(format!("data loss: an earlier run has left the file {path}; its log has the reason")));
+    }
     Ok(Some(String::from_utf8_lossy(&note).into_owned()))
 }
 

@@ -112,3 +112,21 @@ fn a_lone_member_that_has_lost_its_log_and_its_database_serves_no_empty_store() 
         member.until_logged("show that this member has run").await;
     });
 }
+
+#[test]
+fn an_older_copy_is_repaired_although_a_full_disk_has_left_its_notes_empty() {
+    run(async {
+        let mut cluster = cluster_with(&[REPAIR]).await;
+        let [victim, other, _] = &mut cluster.members[..] else { panic!("three members") };
+        copy_disk(victim, "old");
+        write(victim, "later").await;
+        write(other, "last").await;
+
+        put_back(victim, "old");
+        for note in ["member/rollback", "member/data-loss"] {
+            std::fs::write(data(victim).join(note), "").expect("it is writable");
+        }
+        victim.launch().expect("it starts");
+        assert_replaced(victim).await;
+    });
+}
