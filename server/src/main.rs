@@ -130,7 +130,7 @@ fn run_command() -> ExitCode {
         }
         Ok(Command::Serve { config, notices }) => {
             kvorum_server::start::descriptors::raise();
-            serve(&config, &notices, stop_requests)
+            serve(&config, config::config_file(&arguments, &environment).as_deref(), &notices, stop_requests)
         }
         Err(Rejection { failure: Failure::Usage { message }, mistake }) => {
             eprint!("{}", greeting::usage_error(&message, mistake.as_ref()));
@@ -202,7 +202,7 @@ fn run_proxy(arguments: &[String]) -> ExitCode {
     kvorum_proxy::command::run(arguments, &program)
 }
 
-fn serve(config: &Config, notices: &[Notice], stop_requests: StopRequests) -> ExitCode {
+fn serve(config: &Config, config_file: Option<&str>, notices: &[Notice], stop_requests: StopRequests) -> ExitCode {
     if !start_log(&config.log) {
         return ExitCode::FAILURE;
     }
@@ -227,7 +227,7 @@ fn serve(config: &Config, notices: &[Notice], stop_requests: StopRequests) -> Ex
                 fields.push(("hint", Value::Text(greeting::hint_for_taken_address(address, config))));
             }
             if error.is_repairable() && !config.cluster.auto_repair && !config.cluster.force_new_cluster {
-                fields.push(("hint", Value::Text(restart::repair_hint(&arguments, config))));
+                fields.push(("hint", Value::Text(restart::repair_hint(&arguments, config_file, config))));
             }
             log::emit(Level::Fatal, "failed to start", &fields);
             last_error::tell(config, &last_error::configured_others(config), &error.to_string());

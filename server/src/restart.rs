@@ -31,7 +31,11 @@ pub fn run_again() -> ExitCode {
 }
 
 /// Tells an operator how the member repairs itself. `arguments` is the command line that has led to `config`.
-pub fn repair_hint(arguments: &[String], config: &Config) -> String {
+pub fn repair_hint(arguments: &[String], config_file: Option<&str>, config: &Config) -> String {
+    if let Some(path) = config_file {
+        return format!("to let this member repair itself, set `auto-repair: true` in {path}, and start it again");
+    }
+
     let shown = command_to_repeat(arguments, config.archive.as_ref());
     let command = shell::command_line(&shown);
     let caveat = if shown == arguments { "" } else { " with the hidden values filled in" };
@@ -39,4 +43,20 @@ pub fn repair_hint(arguments: &[String], config: &Config) -> String {
         "to let this member repair itself, run `{command} --auto-repair`{caveat}, or set that flag where it is \
          configured"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hint_names_no_flag_that_a_configuration_file_would_override() {
+        let parsed = kvorum_config::parse_text("kvorum.yml", "auto-repair: true", Vec::new());
+        let Ok(kvorum_config::Command::Serve { config, .. }) = parsed else { panic!("the file is refused") };
+        assert!(config.cluster.auto_repair);
+
+        let arguments = ["kvorum", "--config-file=kvorum.yml"].map(str::to_owned);
+        let hint = repair_hint(&arguments, kvorum_config::config_file(&arguments[1..], &[]).as_deref(), &config);
+        assert!(hint.contains("set `auto-repair: true` in kvorum.yml"), "{hint}");
+    }
 }

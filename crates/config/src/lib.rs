@@ -50,7 +50,7 @@ pub use help::{USAGE, flags_text, manual_page, version_text};
 pub use kvorum_cluster::bootstrap::ClusterState;
 pub use kvorum_replica::auto_compaction::AutoCompaction;
 pub use kvorum_telemetry::traces::TracesConfig;
-pub use parsing::{Command, parse, parse_text, parse_with_mistake};
+pub use parsing::{Command, config_file, parse, parse_text, parse_with_mistake};
 pub use tls::is_secure;
 pub use types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig, RequestsConfig, StoreConfig};
 pub use variable_names::is_variable;

@@ -66,9 +66,7 @@ pub fn parse_with_mistake(
         return Ok(Command::Version);
     }
 
-    let variable = environment.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE").map(|(_, value)| value.clone());
-    let config_file = Some(values.get(&flags::CONFIG_FILE)).filter(|path| !path.is_empty()).or(variable);
-    if let Some(path) = config_file.filter(|path| !path.is_empty()) {
+    if let Some(path) = file_named_by(&values, environment) {
         return parse_file(&path, notices);
     }
 
@@ -84,6 +82,18 @@ pub fn parse_with_mistake(
     values.read_environment(&environment, &mut notices)?;
     notices.extend(borrowed::apply(&mut values, start_check));
     finish(values, &file::FileOnlySettings::default(), notices)
+}
+
+/// The configuration file that takes the place of all flags and variables, if there is one.
+pub fn config_file(arguments: &[String], environment: &[(String, String)]) -> Option<String> {
+    let mut values = Values::defaults();
+    values.read_arguments(arguments).ok()?;
+    file_named_by(&values, environment)
+}
+
+fn file_named_by(values: &Values, environment: &[(String, String)]) -> Option<String> {
+    let variable = environment.iter().find(|(name, _)| name == "ETCD_CONFIG_FILE").map(|(_, value)| value.clone());
+    [Some(values.get(&flags::CONFIG_FILE)), variable].into_iter().flatten().find(|path| !path.is_empty())
 }
 
 /// Reads all settings from a configuration file.
