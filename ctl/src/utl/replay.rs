@@ -121,9 +121,17 @@ fn continued_log(
     }
     log.continue_backend(owner, &restored, || wal::read_since(&RealFileSystem, &places.wal, applied))?;
     let ends_in_bootstrap = log.ends_in_bootstrap(&restored);
-    let synced = recovered.synced_index(log.is_only_voter(owner, applied));
-    let pair =
-        DatabaseAndLog { owner, applied, last: log.last_index(), synced, has_run: log.has_run(), ends_in_bootstrap };
+    let commits_what_is_synced = log.is_only_voter(owner, applied);
+    let synced = recovered.synced_index(commits_what_is_synced);
+    let pair = DatabaseAndLog {
+        owner,
+        applied,
+        last: log.last_index(),
+        synced,
+        commits_what_is_synced,
+        has_run: log.has_run(),
+        ends_in_bootstrap,
+    };
     Ok((log, pair))
 }
 

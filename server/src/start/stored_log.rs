@@ -115,6 +115,7 @@ pub fn judge(
         applied,
         last: log.last_index(),
         synced: recovered.synced_index(commits_what_is_synced),
+        commits_what_is_synced,
         has_run: log.has_run(),
         ends_in_bootstrap: log.ends_in_bootstrap(restored),
     };

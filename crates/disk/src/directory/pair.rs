@@ -19,6 +19,8 @@ pub struct DatabaseAndLog {
     pub last: LogIndex,
     /// The last entry that the log itself proves to have been synced: see [`crate::Recovered::synced_index`].
     pub synced: LogIndex,
+    /// Whether the owner commits an entry only after it has synced it, as the only voter does.
+    pub commits_what_is_synced: bool,
     /// Whether the log has seen an election, so that its term is above the term of a bootstrap or restore.
     pub has_run: bool,
     /// Whether the database contains only what a bootstrap or a restore put into it. Its index and term then fit the
@@ -66,7 +68,9 @@ impl DatabaseAndLog {
         // to notice that, so compare the log's end with what the history file says this member had stored.
         let history = HistoryFile::new(Arc::new(RealFileSystem), &places.member).read().unwrap_or_default();
         let own = history.confirmations.iter().find(|row| row.member_id() == self.owner.0);
-        self.check_end(self.synced.max(LogIndex(own.map_or(0, |row| row.index()))))
+        let committed = history.commit_index.filter(|_| self.commits_what_is_synced);
+        let stored = own.and_then(|row| row.index).max(committed).unwrap_or(0);
+        self.check_end(self.synced.max(LogIndex(stored)))
     }
 
     fn check_end(&self, stored: LogIndex) -> Result<(), UnfitLog> {
@@ -88,4 +92,33 @@ pub fn is_unproven_pair(places: &MemberPaths) -> bool {
     let has_separate_log = !places.wal.starts_with(&places.member);
     !has_traces_of_start(places)
         || (has_separate_log && log_id::is_log_of_other_member(places, aside::earlier_places(places)))
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_api::raftpb::History;
+
+    use super::*;
+
+    #[test]
+    fn only_the_log_of_the_only_voter_must_reach_the_saved_commit() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let places = MemberPaths::new(folder.path(), None);
+        std::fs::create_dir(&places.member).expect("a folder");
+        let history = History { commit_index: Some(7), ..History::default() };
+        HistoryFile::new(Arc::new(RealFileSystem), &places.member).write(history).expect("written");
+
+        for (last, commits_what_is_synced, is_loss) in [(6, true, true), (7, true, false), (6, false, false)] {
+            let pair = DatabaseAndLog {
+                owner: MemberId(1),
+                applied: LogIndex(0),
+                last: LogIndex(last),
+                synced: LogIndex(0),
+                commits_what_is_synced,
+                has_run: true,
+                ends_in_bootstrap: false,
+            };
+            assert_eq!(matches!(pair.check(&places), Err(UnfitLog::LostEntries { .. })), is_loss, "{last}");
+        }
+    }
 }
