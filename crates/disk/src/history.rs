@@ -46,7 +46,16 @@ impl HistoryFile {
         // The second record (how far each member has stored the log) is not synced. After a power loss it may still
         // have the history name from before a restore, and is then ignored.
         let rest = bytes.get(CONFIRMATIONS_OFFSET..).and_then(decode).filter(|rest| rest.name == synced.name);
-        Ok(History { name: synced.name, terms: synced.terms, ..rest.unwrap_or_default() })
+        let rest = rest.unwrap_or_default();
+
+        // After a rollback, a term's number may be used again. Only the start of the term tells whose commit it is.
+        let is_same_term = rest.terms.first() == synced.terms.first();
+        Ok(History {
+            confirmations: rest.confirmations,
+            commit_index: rest.commit_index.filter(|_| is_same_term),
+            commit_term: rest.commit_term.filter(|_| is_same_term),
+            ..synced
+        })
     }
 
     /// Stores `history`, unless it equals what was last written. Syncs only on the first write, after a failed write,
@@ -65,7 +74,8 @@ impl HistoryFile {
                 && (is_synced || !read_checksummed(&*self.file_system, &path)?.is_empty());
             let mode = if is_usable { OpenMode::ReadWrite } else { OpenMode::CreateEmpty };
             let file = self.file_system.open(&path, mode)?;
-            file.write_at(CONFIRMATIONS_OFFSET as u64, &encode(&History { terms: Vec::new(), ..history.clone() }))?;
+            let latest_term = history.terms.iter().take(1).copied().collect();
+            file.write_at(CONFIRMATIONS_OFFSET as u64, &encode(&History { terms: latest_term, ..history.clone() }))?;
             if !is_synced {
                 let lasting = History { name: history.name, terms: history.terms.clone(), ..History::default() };
                 file.write_at(0, &encode(&lasting))?;
@@ -99,6 +109,23 @@ mod tests {
 
     use super::*;
     use crate::RealFileSystem;
+
+    #[test]
+    fn the_commit_in_a_stale_block_of_another_term_is_ignored() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join(FILE);
+        let mut file = HistoryFile::new(Arc::new(RealFileSystem), folder.path());
+        let [abandoned, current] = [1, 2].map(|nonce| {
+            let terms = vec![TermStart { term: Some(3), nonce: Some(nonce), ..TermStart::default() }];
+            file.write(History { terms, commit_index: Some(13), ..History::default() }).expect("written");
+            std::fs::read(&path).expect("read")
+        });
+        assert_eq!(file.read().expect("read").commit_index, Some(13));
+
+        let mixed = [&current[..CONFIRMATIONS_OFFSET], &abandoned[CONFIRMATIONS_OFFSET..]].concat();
+        std::fs::write(&path, mixed).expect("written");
+        assert_eq!(file.read().expect("read").commit_index, None);
+    }
 
     #[test]
     fn damage_costs_only_its_record_and_never_changes_one() {
