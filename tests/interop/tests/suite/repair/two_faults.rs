@@ -59,9 +59,16 @@ fn a_commit_that_only_the_history_records_outlasts_a_rebuild_and_a_restart() {
         let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &["--backend-batch-interval=10ms", REPAIR]).await;
         cluster.move_leader(0).await;
         let [holder, absent, older] = &mut cluster.members[..] else { panic!("three members") };
-        absent.kill();
-        copy_disk(older, "old");
+        // The other two must lack nothing but the last write, or the log's own commit index would reveal the loss.
         write(holder, "before").await;
+        for member in [&*absent, &*older] {
+            read(member, "before").await;
+        }
+        absent.kill();
+        older.signal(Signal::STOP);
+        copy_files(older, "old");
+        older.signal(Signal::CONT);
+
         holder.client().put("account", VALUE).await;
         put_back(older, "old");
         holder.stop();
