@@ -79,7 +79,7 @@ pub struct History {
     /// Set by the receiver if the connection is from a program that keeps no history, such as etcd.
     #[prost(bool, optional, tag = "6")]
     pub not_kept: ::core::option::Option<bool>,
-    /// The sender's last committed entry, for a member that has restarted. Nobody keeps this field or the next three.
+    /// The sender's last committed entry, for a member that has restarted. No recipient keeps this field or the next three.
     #[prost(uint64, optional, tag = "7")]
     pub commit_index: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "8")]
