@@ -9,6 +9,7 @@ use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_disk::database_file::{DatabaseFile, Format};
 use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::directory::pair::{DatabaseAndLog, UnfitLog};
+use kvorum_disk::history::HistoryFile;
 use kvorum_disk::{Generation, Inspected, RealFileSystem, ReopenError, wal};
 use kvorum_node::{RecoveredLog, RecoveryError, restart};
 use kvorum_store::{Backend, Effects, OpenError, Position, ReplyTo, StoreConfig, Writer, decode_deep_request};
@@ -120,6 +121,8 @@ fn continued_log(
         log.reset_to_backend(&restored)?;
     }
     log.continue_backend(owner, &restored, || wal::read_since(&RealFileSystem, &places.wal, applied))?;
+    log.adopt_saved_commit(&HistoryFile::new(Arc::new(RealFileSystem), &places.member).read().unwrap_or_default());
+
     let ends_in_bootstrap = log.ends_in_bootstrap(&restored);
     let commits_what_is_synced = log.is_only_voter(owner, applied);
     let synced = recovered.synced_index(commits_what_is_synced);
