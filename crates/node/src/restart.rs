@@ -139,8 +139,8 @@ impl RecoveredLog {
         self.match_backend(restored)
     }
 
-    /// Raises the commit index to that of the saved `history`. The log records its commit index late, and a leader whose
-    /// disk was rolled back could overwrite the entries after it unnoticed.
+    /// Raises the commit index to that of the saved `history`. The log records its commit index late, and a leader
+    /// whose disk was rolled back could overwrite the entries after it unnoticed.
     ///
     /// This is safe by raft's log matching: if the log has an entry of the committed entry's term, at or before that
     /// entry, then the log is a prefix of the committed log up to there.
