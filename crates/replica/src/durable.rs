@@ -104,8 +104,9 @@ impl Append {
 
         // The log does not ask for a sync if only the commit index changes. But raft writes a commit index without
         // entries only if it must be durable.
-        let must_sync = log.append(&entries, hard_state.as_ref())?.must_sync || entries.is_empty();
-        Ok(Appended { number, must_sync, has_installed: snapshot.is_some() })
+        let appended = log.append(&entries, hard_state.as_ref())?;
+        let must_sync = appended.must_sync || entries.is_empty();
+        Ok(Appended { number, must_sync, sync_time: appended.sync_time, has_installed: snapshot.is_some() })
     }
 }
 
@@ -115,6 +116,8 @@ impl Append {
 pub struct Appended {
     number: u64,
     must_sync: bool,
+    /// How long a sync took that the end of a segment has caused.
+    sync_time: Option<Duration>,
     has_installed: bool,
 }
 
@@ -125,13 +128,14 @@ impl Appended {
         Self {
             number: self.number,
             must_sync: before.must_sync || self.must_sync,
+            sync_time: before.sync_time.max(self.sync_time),
             has_installed: before.has_installed || self.has_installed,
         }
     }
 
     pub fn sync(self, log: &mut Wal) -> Result<Synced, DiskError> {
         let took = if self.must_sync { Some(log.sync()?) } else { None };
-        Ok(Synced { number: self.number, took, has_installed: self.has_installed })
+        Ok(Synced { number: self.number, took: took.max(self.sync_time), has_installed: self.has_installed })
     }
 }
 

@@ -285,6 +285,7 @@ fn full_segments_are_closed_and_purged() {
     let state = HardState { term: Term(1), vote: Some(MemberId(1)), commit: LogIndex(40) };
     for index in 1..=40 {
         let appended = wal.append(&[entry(Term(1), LogIndex(index), &[index as u8; 500])], Some(&state)).unwrap();
+        assert_eq!(appended.must_sync, appended.sync_time.is_none(), "every sync is reported");
         assert_eq!(appended.must_sync, !names(&disk).last().unwrap().ends_with(&format!("{:016x}.wal", index + 1)));
         wal.sync().unwrap();
     }

@@ -54,6 +54,8 @@ pub struct Appended {
     /// Whether raft must wait for [`Wal::sync`]. False if nothing needs to be durable, or if starting a new segment has
     /// already synced the batch.
     pub must_sync: bool,
+    /// How long the sync of the batch took, if it has filled its segment.
+    pub sync_time: Option<Duration>,
     /// Size of the batch in the log.
     pub bytes: u64,
 }
@@ -182,7 +184,7 @@ impl Wal {
         let hard_state = hard_state.filter(|state| **state != HardState::default());
         // A repeated state would look like a sync mark.
         if entries.is_empty() && hard_state.is_none_or(|state| *state == self.hard_state) {
-            return Ok(Appended { must_sync: false, bytes: 0 });
+            return Ok(Appended { must_sync: false, sync_time: None, bytes: 0 });
         }
         self.check_order(entries);
 
@@ -205,11 +207,9 @@ impl Wal {
 
         let bytes = self.buffer.len() as u64;
         self.poison_on_error(Self::write_buffer)?;
-        if self.tail >= self.options.segment_size_bytes {
-            self.poison_on_error(Self::cut)?;
-            must_sync = false;
-        }
-        Ok(Appended { must_sync, bytes })
+        let is_full = self.tail >= self.options.segment_size_bytes;
+        let sync_time = is_full.then(|| self.poison_on_error(Self::cut)).transpose()?;
+        Ok(Appended { must_sync: must_sync && !is_full, sync_time, bytes })
     }
 
     /// Makes all appended records durable with one fdatasync, and returns how long that took; zero if there was nothing
@@ -411,14 +411,14 @@ impl Wal {
 
     /// Closes the full segment and starts the next. The full segment is truncated after its last record, and synced.
     /// The new segment begins with the running checksum, the metadata and the hard state, and gets its name once these
-    /// records are durable.
-    fn cut(&mut self) -> Result<(), DiskError> {
+    /// records are durable. Returns how long the sync of the full segment took.
+    fn cut(&mut self) -> Result<Duration, DiskError> {
         let full = self.last_segment();
         full.file.set_length(self.tail).map_err(DiskError::at("truncate", &full.path))?;
         let sequence = full.sequence + 1;
         let first_index = self.last_index + 1;
         self.is_synced = false;
-        self.sync_tail()?;
+        let took = self.sync_tail()?;
 
         let temporary = self.directory.join(TEMPORARY_NAME);
         let file = create_locked(&*self.file_system, &temporary)?;
@@ -438,7 +438,7 @@ impl Wal {
 
         self.name_segment(sequence, first_index)?;
         self.statistics.cuts += 1;
-        Ok(())
+        Ok(took)
     }
 
     /// Gives the new, durable segment its final name.
