@@ -1,7 +1,7 @@
 //! The frame that wraps every segment, part and manifest: a line with format, length and checksum, a line of JSON as
 //! the header, and a body. The body is compressed, and optionally encrypted.
 
-use std::io::{BufRead, Write};
+use std::io::{Read, Write};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
@@ -57,25 +57,12 @@ impl<H: DeserializeOwned> Frame<H> {
                 &opened[..]
             }
         };
-        decompress(compressed)
-    }
-}
-
-/// Appends the decoder's blocks itself, because `read_to_end` would first fill the body with zeros.
-fn decompress(compressed: &[u8]) -> Result<Vec<u8>, Fault> {
-    let mut decoder = FrameDecoder::new(compressed);
-    let mut body = Vec::with_capacity(compressed.len());
-    loop {
-        let block = decoder.fill_buf().map_err(Fault::damaged)?;
-        let length = block.len();
-        if length == 0 {
-            return Ok(body);
-        }
-        if (body.len() + length) as u64 > OBJECT_BYTES_MAX {
+        let mut body = Vec::new();
+        FrameDecoder::new(compressed).take(OBJECT_BYTES_MAX + 1).read_to_end(&mut body).map_err(Fault::damaged)?;
+        if body.len() as u64 > OBJECT_BYTES_MAX {
             return Err(Fault::damaged("its body is too large"));
         }
-        body.extend_from_slice(block);
-        decoder.consume(length);
+        Ok(body)
     }
 }
 
