@@ -84,7 +84,7 @@ pub fn parse_with_mistake(
     finish(values, &file::FileOnlySettings::default(), notices)
 }
 
-/// The configuration file that takes the place of all flags and variables, if there is one.
+/// The path from `--config-file` or `ETCD_CONFIG_FILE`. If one is given, all other flags and variables are ignored.
 pub fn config_file(arguments: &[String], environment: &[(String, String)]) -> Option<String> {
     let mut values = Values::defaults();
     values.read_arguments(arguments).ok()?;

@@ -2,7 +2,7 @@
 //! cluster's history, which changes with a restore; where recent terms began; the confirmations, which say how far
 //! each member has stored the committed log; and this member's commit index.
 //!
-//! The file only adds checks to those of the log, so it is overwritten in place, and a damaged record counts as empty.
+//! A member can start without the file, so it is overwritten in place, and a damaged record counts as empty.
 //! The name and the terms change rarely, and are synced. The rest changes several times a second and is not
 //! synced, so it has a page of its own.
 
@@ -48,7 +48,8 @@ impl HistoryFile {
         let rest = bytes.get(CONFIRMATIONS_OFFSET..).and_then(decode).filter(|rest| rest.name == synced.name);
         let rest = rest.unwrap_or_default();
 
-        // After a rollback, a term's number may be used again. Only the start of the term tells whose commit it is.
+        // After the disks were rolled back, another leader may reuse a raft term. So the commit index counts only if
+        // both records agree on the latest term's first index, and on the random number that its leader drew.
         let is_same_term = rest.terms.first() == synced.terms.first();
         Ok(History {
             confirmations: rest.confirmations,

@@ -24,7 +24,7 @@ use crate::member::core::Core;
 use crate::member::core::commit_schedule::PROMPT_INTERVAL;
 use crate::member::fatal::Fatal;
 
-/// Ample space for a snapshot file and its record in the log.
+/// The free disk space that is certainly enough to write a `.snap` file, and to record that snapshot in the WAL.
 const SNAPSHOT_ROOM_BYTES: u64 = 1 << 20;
 
 /// The state of the thread that commits applied entries to the backend, and records snapshots in the log.
@@ -62,9 +62,9 @@ impl SnapshotPolicy {
         self.kept.segments > 0 && available_bytes(&self.wal_directory).is_ok_and(|free| tight.contains(&free))
     }
 
-    /// Whether a snapshot at `index` would release a segment that the newest snapshot still needs.
+    /// Whether a new raft snapshot at `index` would allow at least one more WAL file to be purged.
     fn releases_segment(&self, index: LogIndex) -> bool {
-        // A snapshot needs the segment with the entry before it.
+        // A purge keeps the WAL files from the one that has the entry just before the snapshot's index.
         let first_needed = |snapshot: LogIndex| {
             wal::count_before(&*self.file_system, &self.wal_directory, LogIndex(snapshot.0.saturating_sub(1))).ok()
         };

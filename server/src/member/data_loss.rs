@@ -91,7 +91,10 @@ pub fn record_older_copy(core: &Core, member_directory: &Path, reason: &str) {
     refuse_later_starts(member_directory, reason);
     match written {
         Ok(()) => core.lifecycle.ask_for_restart(),
-        Err(error) => tracing::error!(%error, "this member cannot return by itself; mend its disk, and restart it"),
+        Err(error) => tracing::error!(%error,
+            "this member has outdated data, and cannot recover because a write to its data directory failed. Check the \
+             free space and the permissions of that directory, then restart the member"
+        ),
     }
 }
 
@@ -110,7 +113,8 @@ fn waiting_note(reason: String) -> rollback::Note {
     rollback::Note::Waiting { ticket: Ticket(RandomState::new().hash_one(SystemTime::now())), reason }
 }
 
-/// An empty or damaged note beside the file `data-loss` still says that the member waits.
+/// Reads the file `member/rollback`. If that file is empty or damaged, and `member/data-loss` exists, the member's data
+/// still count as an older copy.
 pub fn read_rollback_note(member_directory: &Path) -> Result<Option<rollback::Note>, DiskError> {
     let path = member_directory.join(ROLLBACK_NOTE);
     let note = note::read(&RealFileSystem, &path)?.and_then(|json| serde_json::from_slice(&json).ok());
@@ -150,7 +154,7 @@ pub fn read_data_loss_file(file_system: &dyn FileSystem, member_directory: &Path
     let note = read_whole(&*file_system.open(&path, OpenMode::Read)?)?;
     if note.is_empty() {
         let path = path.display();
-        return Ok(Some(format!("data loss: an earlier run has left the file {path}; its log has the reason")));
+        return Ok(Some(format!("data loss: {path} blocks this start; see the log output from when it was created")));
     }
     Ok(Some(String::from_utf8_lossy(&note).into_owned()))
 }

@@ -19,7 +19,7 @@ pub struct DatabaseAndLog {
     pub last: LogIndex,
     /// The last entry that the log itself proves to have been synced: see [`crate::Recovered::synced_index`].
     pub synced: LogIndex,
-    /// Whether the owner commits an entry only after it has synced it, as the only voter does.
+    /// Whether every committed entry was synced to this member's WAL. That holds for the only voter of a cluster.
     pub commits_what_is_synced: bool,
     /// Whether the log has seen an election, so that its term is above the term of a bootstrap or restore.
     pub has_run: bool,

@@ -54,7 +54,7 @@ pub fn bytes_from(file_system: &dyn FileSystem, directory: &Path, index: LogInde
     segments[unneeded..].iter().map(|path| length(path).map_err(DiskError::at("measure", path))).sum()
 }
 
-/// How many segments precede the one that holds the entry `index`.
+/// Counts the WAL files that are older than the file with the log entry `index`.
 pub fn count_before(file_system: &dyn FileSystem, directory: &Path, index: LogIndex) -> Result<usize, DiskError> {
     segments_before(file_system, directory, index).map(|(_, count)| count)
 }

@@ -54,7 +54,7 @@ pub struct Appended {
     /// Whether raft must wait for [`Wal::sync`]. False if nothing needs to be durable, or if starting a new segment has
     /// already synced the batch.
     pub must_sync: bool,
-    /// How long the sync of the batch took, if it has filled its segment.
+    /// The duration of the fsync, if this append has filled a WAL file and therefore synced it.
     pub sync_time: Option<Duration>,
     /// Size of the batch in the log.
     pub bytes: u64,

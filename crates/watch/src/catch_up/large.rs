@@ -19,7 +19,7 @@ use crate::hub::Inner;
 /// watchers.
 const MATCHED_EVENTS_MAX: usize = 64;
 
-/// At most this many events are encoded in one step. Their previous values are fetched with one read.
+/// The most watch events that are encoded at a time, with one read of the store for their `prev_kv` values.
 const ENCODED_EVENTS_MAX: usize = 1024;
 
 /// How many different responses are kept, so that further watchers of the same events can share them.

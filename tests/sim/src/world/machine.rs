@@ -294,7 +294,8 @@ impl Machine {
             }
             self.has_received_mark = false;
         }
-        // Such a machine changes between etcd and Kvorum.
+
+        // A machine with `is_go` may start as etcd or as Kvorum. As etcd, it has no file `member/history`.
         let needs_history = options.restores || options.lost_disks || options.repairs;
         let is_other_program = self.is_go && !needs_history && !seed.is_multiple_of(4);
         let history = (!is_other_program && options.bug != Some(Bug::HistoryNotTold))

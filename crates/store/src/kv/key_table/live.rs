@@ -110,7 +110,7 @@ impl LiveKeys {
     }
 }
 
-/// What is known about all existing keys of a chunk.
+/// The number of existing keys in a chunk (a run of neighbouring keys), and their lowest and highest revisions.
 #[derive(Clone, Copy)]
 pub(crate) struct Summary<'a>(&'a Chunk);
 
