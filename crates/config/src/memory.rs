@@ -21,8 +21,8 @@ pub fn log_bytes_max(segment_bytes: u64) -> u64 {
     segment_bytes.saturating_mul(LOG_SEGMENTS_PER_SNAPSHOT_MAX).min(limit_bytes() / LOG_MEMORY_DIVISOR)
 }
 
-/// How large the events of one revision may be for a watcher. They are in memory together, and a single deletion can
-/// have the whole store as its previous values.
+/// The memory for large revisions that are sent to watchers. The events of a revision are in memory together, and a
+/// single deletion can have the whole store as its previous values.
 pub fn watched_revision_bytes_max() -> usize {
     const MEMORY_DIVISOR: u64 = 4;
     usize::try_from(limit_bytes() / MEMORY_DIVISOR).unwrap_or(usize::MAX)

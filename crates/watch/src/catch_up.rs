@@ -67,9 +67,15 @@ struct Prefetched {
 }
 
 pub(super) async fn run(inner: Rc<Inner>, history: Rc<dyn HistorySource>) {
+    let mut releases = inner.large_memory.releases();
     let mut task =
         CatchUp { inner, history, schedule: Schedule::default(), prefetched: None, deliveries: Deliveries::default() };
     loop {
+        if releases.has_changed().is_ok_and(|has_changed| has_changed) {
+            let reserved_bytes = *releases.borrow_and_update();
+            task.inner.state.borrow_mut().unpark_for_memory(reserved_bytes);
+        }
+
         match task.next_group() {
             Some(group) => {
                 task.advance(group).await;
@@ -77,8 +83,11 @@ pub(super) async fn run(inner: Rc<Inner>, history: Rc<dyn HistorySource>) {
             }
             None => {
                 task.prefetched = None;
-                let inner = Rc::clone(&task.inner);
-                inner.catch_up.wake.notified().await;
+                tokio::select! {
+                    biased;
+                    () = task.inner.catch_up.wake.notified() => {}
+                    _ = releases.changed() => releases.mark_changed(),
+                }
             }
         }
     }

@@ -9,6 +9,7 @@ use kvorum_api::status::MESSAGE_BYTES_MAX;
 use kvorum_store::{Event, EventKind, KvBytes};
 
 use super::HeaderSource;
+use super::large_memory::Reservation;
 use super::outbox::{OutboxHandle, SHARE_BYTES_MIN, Sink};
 
 /// The maximum size of a response that combines several revisions. gRPC clients accept 4 MiB by default; the margin
@@ -277,6 +278,16 @@ impl LargeResponse {
 
     pub(super) fn event_bytes(&self) -> usize {
         self.fragments.iter().map(|fragment| fragment.length).sum()
+    }
+
+    /// Keeps a reservation until the connections have sent the end of this complete response, and of all that share its
+    /// events.
+    pub(super) fn keep_until_sent(&mut self, reservation: Reservation) {
+        let last = self.fragments.last_mut().expect("there is always a fragment");
+        last.close_tail();
+        if let Some(piece) = last.pieces.pop() {
+            last.pieces.push(reservation.tie_to(piece));
+        }
     }
 
     /// How many bytes of events gRPC can carry. Only a response without fragments has a limit.

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::catch_up::{self, CatchUpSignal};
+use super::large_memory::LargeMemory;
 use super::outbox::{Outbox, OutboxReceiver, OutboxShared, outbox};
 use super::publisher::{PublisherShared, ThreadQueue};
 use super::state::HubState;
@@ -18,6 +19,7 @@ pub(super) struct Inner {
     pub(super) catch_up: Rc<CatchUpSignal>,
     pub(super) outbox: Rc<OutboxShared>,
     pub(super) queue: Arc<ThreadQueue>,
+    pub(super) large_memory: LargeMemory,
     /// Set if a panic in `change` may have left `state` inconsistent.
     pub(super) is_broken: Cell<bool>,
 }
@@ -75,7 +77,9 @@ impl WatchHub {
             HubState::new(config, header, permits, Arc::clone(&shared), Arc::clone(&queue), Rc::clone(&catch_up));
         let state = RefCell::new(state);
         let is_broken = Cell::new(false);
-        Rc::new(Self { inner: Rc::new(Inner { state, catch_up, outbox, queue, is_broken }), shared, history })
+        let large_memory = shared.large_memory.clone();
+        let inner = Rc::new(Inner { state, catch_up, outbox, queue, large_memory, is_broken });
+        Rc::new(Self { inner, shared, history })
     }
 
     /// The two tasks that deliver events: one for synced watchers, and one that catches up unsynced watchers.

@@ -21,6 +21,7 @@ mod encode;
 mod history;
 mod hub;
 mod lagging;
+mod large_memory;
 mod outbox;
 mod pin;
 mod publisher;
@@ -106,8 +107,8 @@ pub struct WatchLimits {
     /// counts as full.
     pub thread_bytes: usize,
     pub outbox_bytes_floor: usize,
-    /// Bytes of the events that a watcher gets for one large revision from history. Beyond this limit, the watcher is
-    /// canceled as compacted.
+    /// Bytes of large revisions from history that are being encoded or wait in outboxes, on all threads together. A
+    /// watcher whose events do not fit waits. If they alone exceed this limit, it is canceled as compacted.
     pub revision_bytes: usize,
     /// Watchers of one stream; `thread_watchers` limits those of all streams of a thread. A watcher beyond either limit
     /// is canceled at creation with "too many requests". etcd has no such limits.

@@ -53,6 +53,10 @@ pub(super) struct OutboxShared {
 }
 
 impl OutboxShared {
+    pub(super) fn is_oversized(&self, event_bytes: usize) -> bool {
+        event_bytes / OVERSIZED_FACTOR >= self.limits.outbox_bytes
+    }
+
     /// Ordinary events stop near the thread's limit, so they alone do not keep an oversized revision waiting.
     fn takes_oversized(&self) -> bool {
         self.thread_bytes.get() / 2 < self.limits.thread_bytes
@@ -288,7 +292,7 @@ impl OutboxHandle {
     /// this check every stream could hold one of any size.
     pub(super) fn takes_revision(&self, bytes: impl FnOnce() -> usize) -> bool {
         let shared = &self.state.borrow().shared;
-        shared.takes_oversized() || bytes() / OVERSIZED_FACTOR < shared.limits.outbox_bytes
+        shared.takes_oversized() || !shared.is_oversized(bytes())
     }
 
     /// Requests a call of [`CatchUpSignal::stream_has_room`] once [`Self::takes_revision`] holds for any size.

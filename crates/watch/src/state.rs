@@ -122,6 +122,8 @@ pub(super) struct HubState {
     pub(super) groups: Slab<Group>,
     /// The groups of unsynced watchers that wait for their turn to read history, by the revision that they need next.
     pub(super) by_position: BTreeMap<i64, usize>,
+    /// The watchers that are parked until the member has memory for their next revision, and the least that each needs.
+    pub(super) awaited_bytes: BTreeMap<u32, usize>,
     /// The index in `groups` of the group that holds all synced watchers.
     pub(super) synced: usize,
     pub(super) delivered: i64,
@@ -160,6 +162,7 @@ impl HubState {
             streams: Slab::new(),
             groups,
             by_position: BTreeMap::new(),
+            awaited_bytes: BTreeMap::new(),
             synced,
             delivered,
             active: false,
@@ -385,6 +388,7 @@ impl HubState {
             let outbox = &self.streams[watcher.stream].outbox;
             (watcher.parked_at == *position && outbox.is_full())
                 || (watcher.oversized_at == *position && !outbox.takes_revision(|| usize::MAX))
+                || self.awaited_bytes.contains_key(&watch.watcher)
         };
         if registry.watches().all(is_blocked) {
             let (position, watchers) = (*position, Vec::from_iter(registry.watches().map(|watch| watch.watcher)));
@@ -401,6 +405,18 @@ impl HubState {
         let pin = state.outbox.take_pin();
         for (_, (position, watch)) in std::mem::take(&mut state.parked) {
             self.add_unsynced(watch, position, pin.as_ref());
+        }
+    }
+
+    /// Resumes the watchers that wait for memory, if their next revision may fit beside `reserved_bytes`.
+    pub(super) fn unpark_for_memory(&mut self, reserved_bytes: usize) {
+        let free_bytes = self.config.limits.revision_bytes.saturating_sub(reserved_bytes);
+        for (watcher, bytes) in std::mem::take(&mut self.awaited_bytes) {
+            if bytes <= free_bytes {
+                self.unpark(self.watchers[watcher as usize].stream);
+            } else {
+                self.awaited_bytes.insert(watcher, bytes);
+            }
         }
     }
 
@@ -590,7 +606,7 @@ impl HubState {
 
     fn remove_watcher(&mut self, watcher: u32) {
         self.take(watcher);
-        self.key_bytes -= self.watchers.remove(watcher as usize).key_bytes();
+        self.forget(watcher);
     }
 
     /// If permissions have changed, cancels the watchers whose user may not read the watched keys any more. etcd lets
@@ -653,8 +669,7 @@ impl HubState {
                 continue;
             }
 
-            let watcher = self.watchers.remove(watch.watcher as usize);
-            self.key_bytes -= watcher.key_bytes();
+            let watcher = self.forget(watch.watcher);
             let stream = &mut self.streams[watcher.stream];
             stream.watches.insert(watcher.watch_id, WatchEntry::Compacted);
             self.compacted += 1;
@@ -670,6 +685,14 @@ impl HubState {
         }
         self.groups.remove(group);
         self.after_removal();
+    }
+
+    /// Frees the number of a watcher that is neither in a group nor parked.
+    fn forget(&mut self, watcher: u32) -> Watcher {
+        self.awaited_bytes.remove(&watcher);
+        let removed = self.watchers.remove(watcher as usize);
+        self.key_bytes -= removed.key_bytes();
+        removed
     }
 
     /// Cancels a watcher whose events of `revision` exceed `bytes_max`. It is told that the revision was compacted,
@@ -782,6 +805,7 @@ impl HubState {
     /// Appends events from history for one watcher, in as few responses as their size allows. Returns the revision from
     /// which on the events did not fit into the watcher's outbox.
     pub(super) fn append_from_history(&mut self, watcher: u32, events: &[EventRef<'_>]) -> Option<i64> {
+        self.awaited_bytes.remove(&watcher);
         let watcher = &mut self.watchers[watcher as usize];
         let stream = &self.streams[watcher.stream];
         let first_revision = |events: &[EventRef<'_>]| events.first().map(|first| first.event.revision.main);
@@ -852,6 +876,7 @@ impl HubState {
 
     /// Appends a finished large response, even if the watcher's outbox has become full since [`Self::begin_large`].
     pub(super) fn append_large(&mut self, watcher: u32, response: &LargeResponse) {
+        self.awaited_bytes.remove(&watcher);
         let watcher = &mut self.watchers[watcher as usize];
         if let Some(due) = &mut watcher.progress_due {
             *due = false;

@@ -5,7 +5,7 @@
 //! appended once it is complete. Between steps the thread does other work, so watchers may leave the group that is
 //! being served, but none joins it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
 use kvorum_store::watch::Deliveries;
@@ -35,6 +35,15 @@ struct Encoded {
     response: LargeResponse,
 }
 
+/// Why a response was not completed.
+#[derive(Clone, Copy)]
+enum Refusal {
+    /// Its events can never be sent.
+    TooLarge { bytes_max: usize },
+    /// Other responses leave less memory than it needs.
+    NoMemory { bytes_min: usize },
+}
+
 /// Counts processed events, and yields to the thread's other tasks after every `events_per_turn` of them.
 struct YieldBudget {
     events_per_turn: usize,
@@ -56,7 +65,8 @@ impl YieldBudget {
 }
 
 /// Appends one response for each watcher of the group that receives events of the batch. A watcher whose outbox is full
-/// gets nothing, and waits (is parked) until the outbox has room. One whose response would be too large is canceled.
+/// gets nothing, and waits (is parked) until the outbox has room. So does one for whose response the member has no
+/// memory at present. One whose response would be too large is canceled.
 pub(super) async fn deliver(
     inner: &Inner,
     history: &dyn HistorySource,
@@ -65,7 +75,7 @@ pub(super) async fn deliver(
 ) -> Result<(), HistoryFailure> {
     let mut budget = YieldBudget::new(inner);
     let mut recent: Vec<Encoded> = Vec::new();
-    let mut refused = Vec::new();
+    let mut refused = HashMap::new();
     for (watcher, runs) in match_events(inner, group, batch, &mut budget).await {
         let (mut response, wants_previous) = {
             let mut state = inner.state.borrow_mut();
@@ -86,27 +96,20 @@ pub(super) async fn deliver(
         let earlier = recent.iter().find(is_same);
         let is_shared = earlier.inspect(|earlier| response.share_events_of(&earlier.response)).is_some();
 
-        let bytes_max = response.event_bytes_max().min(inner.outbox.limits.revision_bytes);
-        let attempt = (runs.clone(), wants_previous, bytes_max);
-        let mut is_too_large = refused.contains(&attempt);
-
-        let mut events = runs.iter().filter(|_| !is_shared).flat_map(|run| &batch.events[run.clone()]);
-        let mut part: Vec<&Event> = Vec::new();
-        while !is_too_large && inner.state.borrow().is_in_group(watcher, group) {
-            part.extend(events.by_ref().take(ENCODED_EVENTS_MAX.min(budget.events_per_turn) - part.len()));
-            if part.is_empty() {
-                break;
-            }
-            let encoded = encode(&part, wants_previous.then_some(history), &mut response).await?;
-            part.drain(..encoded);
-            is_too_large = response.event_bytes() > bytes_max;
-
-            if let Some(pin) = &inner.state.borrow().groups[group].pin {
-                pin.record_progress();
-            }
-            budget.spend(encoded).await;
-        }
-        budget.spend(if is_shared { SHARING_COST_EVENTS } else { 0 }).await;
+        let attempt = (runs.clone(), wants_previous, response.event_bytes_max());
+        let awaited_bytes = inner.state.borrow().awaited_bytes.get(&watcher).copied();
+        let outcome = if is_shared {
+            budget.spend(SHARING_COST_EVENTS).await;
+            Ok(())
+        } else if let Some(bytes_min) = awaited_bytes {
+            Err(Refusal::NoMemory { bytes_min })
+        } else if let Some(refusal) = refused.get(&attempt) {
+            Err(*refusal)
+        } else {
+            let events = runs.iter().flat_map(|run| &batch.events[run.clone()]);
+            let receiver = Receiver { watcher, group, previous_source: wants_previous.then_some(history) };
+            encode_all(inner, &receiver, events, &mut response, &mut budget).await?
+        };
 
         // Other tasks ran during the encoding, so the watcher may have been canceled or lost its permission.
         let mut state = inner.state.borrow_mut();
@@ -114,9 +117,15 @@ pub(super) async fn deliver(
         if !state.is_in_group(watcher, group) {
             continue;
         }
-        if is_too_large {
-            state.cancel_too_large(watcher, batch.revision, bytes_max);
-            refused.push(attempt);
+        if let Err(refusal) = outcome {
+            match refusal {
+                Refusal::TooLarge { bytes_max } => state.cancel_too_large(watcher, batch.revision, bytes_max),
+                Refusal::NoMemory { bytes_min } => {
+                    state.awaited_bytes.insert(watcher, bytes_min);
+                    state.park(watcher, group, batch.revision);
+                }
+            }
+            refused.insert(attempt, refusal);
             continue;
         }
         // A shared response takes no further memory.
@@ -130,6 +139,54 @@ pub(super) async fn deliver(
         }
     }
     Ok(())
+}
+
+/// The watcher for which a response is encoded.
+struct Receiver<'a> {
+    watcher: u32,
+    group: usize,
+    /// `None` if the watcher wants no previous values.
+    previous_source: Option<&'a dyn HistorySource>,
+}
+
+/// Adds all events to a response in steps, and reserves its memory. Stops early if the watcher leaves its group.
+async fn encode_all<'a>(
+    inner: &Inner,
+    receiver: &Receiver<'_>,
+    mut events: impl Iterator<Item = &'a Event>,
+    response: &mut LargeResponse,
+    budget: &mut YieldBudget,
+) -> Result<Result<(), Refusal>, HistoryFailure> {
+    let total_max = inner.outbox.limits.revision_bytes;
+    let bytes_max = response.event_bytes_max().min(total_max);
+    let mut reservation = inner.large_memory.reserve();
+
+    let mut part: Vec<&Event> = Vec::new();
+    while inner.state.borrow().is_in_group(receiver.watcher, receiver.group) {
+        part.extend(events.by_ref().take(ENCODED_EVENTS_MAX.min(budget.events_per_turn) - part.len()));
+        if part.is_empty() {
+            break;
+        }
+        let encoded = encode(&part, receiver.previous_source, response).await?;
+        part.drain(..encoded);
+
+        let bytes = response.event_bytes();
+        if bytes > bytes_max {
+            return Ok(Err(Refusal::TooLarge { bytes_max }));
+        }
+        // A response of ordinary size is not counted, so it never waits for another client.
+        if inner.outbox.is_oversized(bytes) && !reservation.grow_or_release(bytes, total_max) {
+            return Ok(Err(Refusal::NoMemory { bytes_min: bytes }));
+        }
+
+        if let Some(pin) = &inner.state.borrow().groups[receiver.group].pin {
+            pin.record_progress();
+        }
+        budget.spend(encoded).await;
+    }
+
+    response.keep_until_sent(reservation);
+    Ok(Ok(()))
 }
 
 /// Drops the batches, and yields in between if they have many events: freeing millions at once would block the thread.

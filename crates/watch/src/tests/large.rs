@@ -1,5 +1,7 @@
 //! Revisions with more events than one turn delivers, and with more bytes than one response takes.
 
+use std::time::Duration;
+
 use kvorum_api::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use kvorum_api::prost::Message;
 
@@ -219,4 +221,50 @@ fn only_the_watchers_for_which_a_revision_is_too_large_are_canceled() {
             assert_eq!(response.compact_revision, events[0].kv.as_ref().unwrap().mod_revision + 1);
         }
     });
+}
+
+#[test]
+fn threads_take_turns_with_a_revision_that_fits_into_memory_only_once() {
+    for first_client_reads in [true, false] {
+        run(|| async {
+            let limits = WatchLimits { revision_bytes: 150_000, outbox_bytes: 5_000, ..WatchLimits::default() };
+            let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
+            let threads = [(); 3].map(|()| world.other_thread());
+            world.store.lock().unwrap().values_per_read = Some(3);
+            let names: Vec<String> = (0..100).map(|number| format!("{number:04}")).collect();
+            let value = "v".repeat(1_000);
+            world.apply(&names.iter().map(|key| (&key[..], Some(&value[..]))).collect::<Vec<_>>());
+            world.apply_in_bulk(&names.iter().map(|key| (&key[..], None)).collect::<Vec<_>>());
+
+            let watch = |thread: &World, range_end: &'static str| {
+                let client = thread.client();
+                let range_end = range_end.into();
+                client.watch(WatchCreateRequest { range_end, prev_kv: true, start_revision: 3, ..create("0") });
+                client
+            };
+            let receive = async |mut client: Client, events: usize| {
+                assert!(client.next().await.created);
+                assert_eq!(client.next().await.events.len(), events);
+            };
+            let queued_events = async || {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                world.publisher.statistics().pending_events
+            };
+
+            let first = watch(&world, "1");
+            assert_eq!(queued_events().await, 100);
+            let [second, third, leaving] = threads.each_ref().map(|thread| watch(thread, "1"));
+            assert_eq!(queued_events().await, 100, "the other threads wait");
+            drop(leaving);
+            receive(watch(&threads[2], "0010"), 10).await;
+
+            if first_client_reads {
+                receive(first, 100).await
+            } else {
+                drop(first)
+            }
+            assert_eq!(queued_events().await, 100, "one of the waiting threads continues");
+            tokio::join!(receive(second, 100), receive(third, 100));
+        });
+    }
 }

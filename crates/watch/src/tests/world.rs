@@ -195,13 +195,28 @@ impl World {
     }
 
     pub(super) fn with_history(config: WatchConfig, history: Rc<dyn HistorySource>, store: Arc<Mutex<Store>>) -> Self {
-        let publisher = WatchPublisher::new(1);
+        Self::attached(WatchPublisher::new(1), config, history, store)
+    }
+
+    fn attached(
+        publisher: WatchPublisher,
+        config: WatchConfig,
+        history: Rc<dyn HistorySource>,
+        store: Arc<Mutex<Store>>,
+    ) -> Self {
         let permits = Rc::new(Permits::default());
         let hub = publisher.attach(config, Rc::new(Header), history, permits.clone());
         for task in hub.tasks() {
             tokio::task::spawn_local(task);
         }
         Self { store, publisher, hub, permits }
+    }
+
+    /// Another connection thread of the same member.
+    pub(super) fn other_thread(&self) -> Self {
+        let config = self.hub.inner.state.borrow().config.clone();
+        let history = Rc::new(History(Arc::clone(&self.store)));
+        Self::attached(self.publisher.clone(), config, history, Arc::clone(&self.store))
     }
 
     /// Restricts `reader` to keys below this one.
