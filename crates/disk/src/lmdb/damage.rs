@@ -411,7 +411,7 @@ impl FileChecker<'_> {
 
         let mut whole = Vec::new();
         if (bytes.len() as u64) < value.bytes() {
-            whole.resize(value.bytes() as usize, 0);
+            whole = vec![0; value.bytes() as usize];
             if self.file.fill(&mut whole, first * self.page_bytes as u64)? < whole.len() {
                 return damaged(first, "is missing from the file");
             }

@@ -97,7 +97,9 @@ fn next_read(mut pieces: impl Iterator<Item = Range<u64>>) -> (Range<u64>, usize
 
 fn read_up_to_end<'b>(file: &dyn ReadAt, read: &Range<u64>, buffer: &'b mut Vec<u8>) -> io::Result<&'b [u8]> {
     let wanted = (read.end - read.start) as usize;
-    buffer.resize(wanted.max(buffer.len()), 0);
+    if buffer.len() < wanted {
+        *buffer = vec![0; wanted];
+    }
     let filled = file.fill(&mut buffer[..wanted], read.start)?;
     Ok(&buffer[..filled])
 }
