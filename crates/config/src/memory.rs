@@ -28,6 +28,12 @@ pub fn watched_revision_bytes_max() -> usize {
     usize::try_from(limit_bytes() / MEMORY_DIVISOR).unwrap_or(usize::MAX)
 }
 
+/// How many bytes of values one range may hold to sort by them.
+pub fn sorted_value_bytes_max() -> usize {
+    const MEMORY_DIVISOR: u64 = 3;
+    usize::try_from(limit_bytes() / MEMORY_DIVISOR).unwrap_or(usize::MAX)
+}
+
 /// The memory that the process may use; `u64::MAX` if that is unknown.
 pub fn limit_bytes() -> u64 {
     let heap_share = getrlimit(Resource::As).current.map(|bytes| bytes / kvorum_disk::lmdb::ADDRESS_SPACE_SHARES);

@@ -31,13 +31,17 @@ pub struct Replies {
     activity: RefCell<ThreadActivity>,
     /// Limits how many replies of several slices are built at the same time.
     pub long_turns: Arc<Semaphore>,
+    /// How many bytes of values one range may hold to sort by them.
+    pub sorted_bytes_max: usize,
 }
 
 impl Replies {
     pub fn new(core: Arc<Core>, worker: usize) -> Self {
         let durations = core.metrics.durations.for_thread();
         let activity = RefCell::new(ThreadActivity::new(worker as u64));
-        Self { core, worker, durations, activity, long_turns: Arc::new(Semaphore::new(LONG_RANGES_PER_THREAD)) }
+        let long_turns = Arc::new(Semaphore::new(LONG_RANGES_PER_THREAD));
+        let sorted_bytes_max = kvorum_config::memory::sorted_value_bytes_max();
+        Self { core, worker, durations, activity, long_turns, sorted_bytes_max }
     }
 
     /// Answers a unary call.

@@ -170,6 +170,25 @@ async fn a_deletion_of_a_quarter_of_the_memory_cancels_a_watch_of_the_previous_v
 }
 
 #[tokio::test]
+async fn a_sort_of_more_values_than_fit_into_memory_is_refused() {
+    let member = start_limited("-d 500000", &["--value-budget-bytes=0"]).expect("it starts");
+    put_megabytes(&member, 180).await;
+    let all = pb::RangeRequest {
+        key: "large/".into(),
+        range_end: "large0".into(),
+        sort_target: pb::range_request::SortTarget::Value.into(),
+        keys_only: true,
+        ..Default::default()
+    };
+
+    let mut kv = member.client().kv();
+    let refusal = kv.range(all.clone()).await.map(drop).expect_err("equal values must be held as a whole");
+    assert_eq!(refusal.code(), tonic::Code::ResourceExhausted, "{refusal}");
+    let page = kv.range(pb::RangeRequest { limit: 3, ..all }).await.expect("a page holds few values");
+    assert_eq!(page.into_inner().kvs.len(), 3);
+}
+
+#[tokio::test]
 async fn a_compaction_does_not_wait_for_a_slow_reader_until_the_disk_is_full() {
     let Some(member) = member_on_tight_disk(16 * MEGABYTE as u64).await else { return };
     let all = pb::RangeRequest { key: "large/".into(), range_end: "large0".into(), ..Default::default() };

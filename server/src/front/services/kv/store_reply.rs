@@ -57,9 +57,16 @@ impl StoreReply {
         BufferedBytesGuard::new(self.respond.buffered(), bytes)
     }
 
-    /// Makes `held` count the values that a sort has collected so far, and ends a read whose sort fills its connection.
-    /// The read is not refused while the thread's other calls hold little memory, because a retry would fail too.
+    /// Makes `held` count the values that a sort has collected so far. Ends a read whose sort takes too much of the
+    /// member's memory, or fills its connection.
     pub fn count_sort(&self, held: &mut BufferedBytesGuard, value_bytes: usize) -> Result<(), Status> {
+        let bytes_max = self.context.replies.sorted_bytes_max;
+        if value_bytes > bytes_max {
+            let text = format!("the values to sort exceed {bytes_max} bytes; set a limit, or sort by another field");
+            return Err(Status::new(Code::ResourceExhausted, text));
+        }
+
+        // While the thread's other calls hold little memory, a retry would fail too.
         held.set(value_bytes);
         if value_bytes > 0 && self.is_overloaded() && held.has_rivals() {
             Err(EtcdError::RequestTooManyRequests.into())
