@@ -69,8 +69,9 @@ commands:
   simulate [--seconds N | --operations N | --seeds N] [--jobs N] [--keep-going] [--bug NAME] [--seed S] [--trace]
                    run simulated clusters with new seeds for N seconds (60), or repeat one seed
   test             the basic tests: they are short, and need only Rust and a C compiler
-  test --extended [NAME...]
-                   all other tests: those with outside programs, the long ones, and doc tests
+  test --extended [--alone | --not-alone] [NAME...]
+                   all other tests: those with outside programs, the long ones, and doc tests. The flags select
+                   or leave out the tests that need the whole machine
   test (--all | NAME...)
                    both sets, or their tests with one of these texts in their names
   year [--programs FOLDER] [--before FOLDER] [--etcd FOLDER] [--typed]

@@ -30,17 +30,25 @@ pub fn run(arguments: &[&str]) -> Result<(), String> {
         ["--extended" | "--all", rest @ ..] => rest,
         _ => arguments,
     };
+    let (wants_alone, filters) = match filters {
+        ["--alone", rest @ ..] => (Some(true), rest),
+        ["--not-alone", rest @ ..] => (Some(false), rest),
+        _ => (None, filters),
+    };
     if let Some(unknown) = filters.iter().find(|filter| filter.starts_with('-')) {
         return Err(format!("test: unknown argument {unknown:?}"));
     }
+
     let mut tests = list::build(sets)?;
     if sets.contains(&Set::Extended) {
         schedule::check_names(&tests)?;
     }
     tests.retain(|test| filters.is_empty() || filters.iter().any(|filter| test.name.contains(filter)));
+    tests.retain(|test| wants_alone.is_none_or(|wanted| schedule::runs_alone(&test.name) == wanted));
     if tests.is_empty() {
         return Err(format!("no test has one of these texts in its name: {filters:?}"));
     }
+    list::optimize_simulations(&mut tests)?;
 
     let logs = target_folder()?.join("test-logs").join(std::process::id().to_string());
     std::fs::create_dir_all(&logs).map_err(|error| format!("{}: {error}", logs.display()))?;

@@ -14,6 +14,23 @@ use crate::cargo::{cargo, output, target_folder, workspace_root};
 const EXTENDED_PACKAGES: [&str; 5] =
     ["kvorum-bench", "kvorum-fuzzing", "kvorum-history", "kvorum-interop", "kvorum-sim"];
 
+/// The test program of the simulator.
+const SIMULATIONS: &str = "simulations";
+
+/// The packages in which simulations spend their time. [`SIMULATIONS`] is built again with these optimized, which takes
+/// less time than it saves. The profile `simulate` would also build all libraries again.
+const SIMULATED_PACKAGES: [&str; 9] = [
+    "kvorum-api",
+    "kvorum-base",
+    "kvorum-cluster",
+    "kvorum-disk",
+    "kvorum-history",
+    "kvorum-node",
+    "kvorum-replica",
+    "kvorum-sim",
+    "kvorum-store",
+];
+
 /// The tests that run a second time, with members that keep no values in memory.
 const EMBEDDED_MEMBERS: &str = "kvorum-server/suite embed::";
 
@@ -66,12 +83,39 @@ pub fn build(sets: &[Set]) -> Result<Vec<Test>, String> {
     Ok(tests)
 }
 
+/// Lets the simulator's tests among these run in an optimized build. It keeps debug assertions and overflow checks.
+pub fn optimize_simulations(tests: &mut [Test]) -> Result<(), String> {
+    let beginning = format!("kvorum-sim/{SIMULATIONS} ");
+    let mut simulations = tests.iter_mut().filter(|test| test.name.starts_with(&beginning)).peekable();
+    if simulations.peek().is_none() {
+        return Ok(());
+    }
+
+    let mut build = build_command();
+    build.args(["--test", SIMULATIONS]);
+    for package in SIMULATED_PACKAGES {
+        build.arg(format!("--config=profile.test.package.{package}.opt-level=2"));
+    }
+    let optimized = programs_of(build)?.pop().ok_or("cargo built no program for the simulations")?;
+    simulations.for_each(|test| test.program.clone_from(&optimized.path));
+    Ok(())
+}
+
 fn build_programs(sets: &[Set]) -> Result<Vec<Program>, String> {
-    let mut build = cargo(&["test", "--workspace", "--no-run", "--message-format=json-render-diagnostics"]);
+    let mut build = build_command();
     if !sets.contains(&Set::Extended) {
         // Without `--tests`, cargo builds the examples too.
         build.arg("--tests").args(EXTENDED_PACKAGES.map(|package| format!("--exclude={package}")));
     }
+    programs_of(build)
+}
+
+/// With `--workspace`, libraries have the same features in every build, and are built once.
+fn build_command() -> Command {
+    cargo(&["test", "--workspace", "--no-run", "--message-format=json-render-diagnostics"])
+}
+
+fn programs_of(mut build: Command) -> Result<Vec<Program>, String> {
     let messages = output(build.stderr(Stdio::inherit())).map_err(|_| "the tests do not build".to_owned())?;
     let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let mut programs: Vec<Program> = messages.filter_map(|message| program(&message)).collect::<Result<_, _>>()?;

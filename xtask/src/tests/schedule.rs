@@ -17,8 +17,13 @@ const UNDER_LOAD: [&str; 1] = ["kvorum-interop/load "];
 const BESIDE_LOAD_MAX: usize = 2;
 
 /// These start first and in this order, so that no long test is left over at the end.
-const LONGEST: [&str; 4] =
-    ["kvorum-interop/suite mixed::lease_checkpoints", "kvorum-sim/suite ", "kvorum-interop/suite ", "doc tests"];
+const LONGEST: [&str; 5] = [
+    "kvorum-interop/suite mixed::lease_checkpoints",
+    "kvorum-interop/suite ",
+    "kvorum-disk ",
+    "kvorum-sim/simulations ",
+    "doc tests",
+];
 
 /// What a test needs of the machine, in the order in which tests start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,8 +85,13 @@ pub fn check_names(tests: &[Test]) -> Result<(), String> {
     }
 }
 
+/// Whether a test needs the whole machine.
+pub fn runs_alone(name: &str) -> bool {
+    position(&ALONE, name).is_some()
+}
+
 fn demand(name: &str) -> Demand {
-    if position(&ALONE, name).is_some() {
+    if runs_alone(name) {
         Demand::Alone
     } else if position(&UNDER_LOAD, name).is_some() {
         Demand::UnderLoad
