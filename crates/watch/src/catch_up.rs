@@ -72,8 +72,8 @@ pub(super) async fn run(inner: Rc<Inner>, history: Rc<dyn HistorySource>) {
         CatchUp { inner, history, schedule: Schedule::default(), prefetched: None, deliveries: Deliveries::default() };
     loop {
         if releases.has_changed().is_ok_and(|has_changed| has_changed) {
-            let reserved_bytes = *releases.borrow_and_update();
-            task.inner.state.borrow_mut().unpark_for_memory(reserved_bytes);
+            releases.mark_unchanged();
+            task.inner.state.borrow_mut().unpark_for_memory();
         }
 
         match task.next_group() {

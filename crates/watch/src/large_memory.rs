@@ -14,7 +14,11 @@ impl LargeMemory {
         Reservation { memory: self.clone(), bytes: 0 }
     }
 
-    /// The reserved bytes. The receiver counts as changed only when they fall.
+    pub(super) fn reserved_bytes(&self) -> usize {
+        *self.0.borrow()
+    }
+
+    /// A receiver that counts as changed whenever memory was released.
     pub(super) fn releases(&self) -> watch::Receiver<usize> {
         self.0.subscribe()
     }

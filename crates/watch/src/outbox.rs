@@ -318,6 +318,12 @@ impl OutboxHandle {
         }
     }
 
+    /// Gives the outbox's pin the normal idle timeout, because it is not this client that its watchers wait for.
+    pub(super) fn prolong_pin(&self) {
+        let held = &mut self.state.borrow_mut().pin;
+        *held = held.as_ref().and_then(PinnedHistory::for_unparking);
+    }
+
     pub(super) fn take_pin(&self) -> Option<PinnedHistory> {
         self.state.borrow_mut().pin.take()
     }

@@ -122,7 +122,7 @@ pub(super) struct HubState {
     pub(super) groups: Slab<Group>,
     /// The groups of unsynced watchers that wait for their turn to read history, by the revision that they need next.
     pub(super) by_position: BTreeMap<i64, usize>,
-    /// The watchers that are parked until the member has memory for their next revision, and the least that each needs.
+    /// The watchers for whose next revision the member had no memory, and the least that each needs.
     pub(super) awaited_bytes: BTreeMap<u32, usize>,
     /// The index in `groups` of the group that holds all synced watchers.
     pub(super) synced: usize,
@@ -366,9 +366,13 @@ impl HubState {
     fn park_with(&mut self, watcher: u32, position: i64, pin: Option<&PinnedHistory>) {
         let watch = self.take(watcher);
         let index = self.watchers[watcher as usize].stream;
+        let waits_for_others = self.waits_for_others(watcher, position);
         let stream = &mut self.streams[index];
         if let Some(pin) = pin.filter(|_| self.watchers[watcher as usize].was_synced) {
             stream.outbox.keep_history(pin, position);
+            if waits_for_others && !stream.outbox.is_full() {
+                stream.outbox.prolong_pin();
+            }
         }
         stream.parked.insert(watcher, (position, watch));
         stream.outbox.notify_when_roomy(index);
@@ -386,9 +390,7 @@ impl HubState {
         let is_blocked = |watch: &Watch| {
             let watcher = &self.watchers[watch.watcher as usize];
             let outbox = &self.streams[watcher.stream].outbox;
-            (watcher.parked_at == *position && outbox.is_full())
-                || (watcher.oversized_at == *position && !outbox.takes_revision(|| usize::MAX))
-                || self.awaited_bytes.contains_key(&watch.watcher)
+            (watcher.parked_at == *position && outbox.is_full()) || self.waits_for_others(watch.watcher, *position)
         };
         if registry.watches().all(is_blocked) {
             let (position, watchers) = (*position, Vec::from_iter(registry.watches().map(|watch| watch.watcher)));
@@ -408,16 +410,24 @@ impl HubState {
         }
     }
 
-    /// Resumes the watchers that wait for memory, if their next revision may fit beside `reserved_bytes`.
-    pub(super) fn unpark_for_memory(&mut self, reserved_bytes: usize) {
-        let free_bytes = self.config.limits.revision_bytes.saturating_sub(reserved_bytes);
-        for (watcher, bytes) in std::mem::take(&mut self.awaited_bytes) {
-            if bytes <= free_bytes {
-                self.unpark(self.watchers[watcher as usize].stream);
-            } else {
-                self.awaited_bytes.insert(watcher, bytes);
-            }
+    /// Resumes the watchers that wait for memory, if their next revision may fit now.
+    pub(super) fn unpark_for_memory(&mut self) {
+        let fitting = self.awaited_bytes.keys().filter(|watcher| !self.lacks_memory(**watcher));
+        for stream in Vec::from_iter(fitting.map(|watcher| self.watchers[*watcher as usize].stream)) {
+            self.unpark(stream);
         }
+    }
+
+    fn lacks_memory(&self, watcher: u32) -> bool {
+        let free_bytes = || self.config.limits.revision_bytes.saturating_sub(self.shared.large_memory.reserved_bytes());
+        self.awaited_bytes.get(&watcher).is_some_and(|bytes| *bytes > free_bytes())
+    }
+
+    /// Whether the watcher's events of `revision` did not fit beside those of other clients, and still do not.
+    pub(super) fn waits_for_others(&self, watcher: u32, revision: i64) -> bool {
+        let Watcher { stream, oversized_at, .. } = self.watchers[watcher as usize];
+        let is_thread_full = oversized_at == revision && !self.streams[stream].outbox.takes_revision(|| usize::MAX);
+        is_thread_full || self.lacks_memory(watcher)
     }
 
     /// Queues a group of unsynced watchers for its next history read, merged with any group at the same revision. An

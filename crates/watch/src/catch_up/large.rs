@@ -96,13 +96,15 @@ pub(super) async fn deliver(
         let earlier = recent.iter().find(is_same);
         let is_shared = earlier.inspect(|earlier| response.share_events_of(&earlier.response)).is_some();
 
+        if !is_shared && inner.state.borrow().waits_for_others(watcher, batch.revision) {
+            inner.state.borrow_mut().park(watcher, group, batch.revision);
+            continue;
+        }
+
         let attempt = (runs.clone(), wants_previous, response.event_bytes_max());
-        let awaited_bytes = inner.state.borrow().awaited_bytes.get(&watcher).copied();
         let outcome = if is_shared {
             budget.spend(SHARING_COST_EVENTS).await;
             Ok(())
-        } else if let Some(bytes_min) = awaited_bytes {
-            Err(Refusal::NoMemory { bytes_min })
         } else if let Some(refusal) = refused.get(&attempt) {
             Err(*refusal)
         } else {
@@ -159,7 +161,13 @@ async fn encode_all<'a>(
 ) -> Result<Result<(), Refusal>, HistoryFailure> {
     let total_max = inner.outbox.limits.revision_bytes;
     let bytes_max = response.event_bytes_max().min(total_max);
+
+    // What an earlier attempt needed is reserved at once, so that other threads do not begin in vain.
     let mut reservation = inner.large_memory.reserve();
+    let bytes_min = inner.state.borrow().awaited_bytes.get(&receiver.watcher).copied().unwrap_or(0);
+    if !reservation.grow_or_release(bytes_min, total_max) {
+        return Ok(Err(Refusal::NoMemory { bytes_min }));
+    }
 
     let mut part: Vec<&Event> = Vec::new();
     while inner.state.borrow().is_in_group(receiver.watcher, receiver.group) {
@@ -175,7 +183,7 @@ async fn encode_all<'a>(
             return Ok(Err(Refusal::TooLarge { bytes_max }));
         }
         // A response of ordinary size is not counted, so it never waits for another client.
-        if inner.outbox.is_oversized(bytes) && !reservation.grow_or_release(bytes, total_max) {
+        if inner.outbox.is_oversized(bytes) && !reservation.grow_or_release(bytes.max(bytes_min), total_max) {
             return Ok(Err(Refusal::NoMemory { bytes_min: bytes }));
         }
 

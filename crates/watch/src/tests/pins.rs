@@ -255,3 +255,32 @@ fn large_previous_values_are_read_a_few_revisions_at_a_time() {
         assert_eq!(lengths, [1 << 20, 0].repeat(12)[..23]);
     });
 }
+
+#[test]
+fn a_compaction_waits_longer_for_a_watcher_that_waits_for_another_client() {
+    run(|| async {
+        let limits = WatchLimits {
+            revision_bytes: 50_000,
+            outbox_bytes: 5_000,
+            deliveries_per_turn: 4,
+            ..WatchLimits::default()
+        };
+        let mut member = Member::new(0, u64::MAX, limits);
+        (0..30).for_each(|number| member.put(&format!("k{number:01000}"), 1));
+        let mut clients = [member.world.client(), member.world.client()];
+        for (client, first) in clients.iter_mut().zip(0..) {
+            client.watched(WatchCreateRequest { range_end: "l".into(), ..create(&format!("k{first:01000}")) }).await;
+        }
+
+        member.apply(&InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id: 1 }), ..Default::default() });
+        member.put("other", 0);
+        member.compact();
+        while member.world.publisher.statistics().slow_watchers != 1 {
+            settle().await;
+        }
+        assert!(!member.finishes_compaction(10));
+
+        clients[0].events(30).await;
+        clients[1].events(29).await;
+    });
+}
