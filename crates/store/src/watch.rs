@@ -265,6 +265,26 @@ impl Registry {
         self.matches_part(batch, batch_number, 0..batch.events.len(), deliveries);
     }
 
+    /// Like [`Self::matches`], but adds nothing and returns false if the batch has more than `count_max` deliveries before
+    /// its last event.
+    pub fn matches_within(
+        &self,
+        batch: &EventBatch,
+        batch_number: u32,
+        count_max: usize,
+        deliveries: &mut Deliveries,
+    ) -> bool {
+        let before = deliveries.len();
+        for event in 0..batch.events.len() {
+            if deliveries.len() - before > count_max {
+                deliveries.entries.truncate(before);
+                return false;
+            }
+            self.matches_part(batch, batch_number, event..event + 1, deliveries);
+        }
+        true
+    }
+
     /// Like [`Self::matches`], for only the events whose indexes are in `part`.
     pub fn matches_part(&self, batch: &EventBatch, batch_number: u32, part: Range<usize>, deliveries: &mut Deliveries) {
         deliveries.needs_sort |= !deliveries.is_empty() || part.len() > 1;

@@ -306,7 +306,7 @@ impl CatchUp {
     }
 
     /// Matches the batches `start..end` against the group's watchers. Stops early after `enough` deliveries, or before
-    /// a batch with more than `deliveries_per_turn` events. Returns the index of the first batch that was not matched.
+    /// a batch with too many events or deliveries. Returns the index of the first batch that was not matched.
     fn match_batches(
         &mut self,
         group: usize,
@@ -323,7 +323,10 @@ impl CatchUp {
             if self.deliveries.len() >= enough || batch.events.len() > state.config.limits.deliveries_per_turn {
                 return index;
             }
-            registry.matches(batch, u32::try_from(index).expect("a window is small"), &mut self.deliveries);
+            let number = u32::try_from(index).expect("a window is small");
+            if !registry.matches_within(batch, number, state.config.limits.revision_deliveries, &mut self.deliveries) {
+                return index;
+            }
         }
         end
     }

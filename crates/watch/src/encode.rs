@@ -10,11 +10,14 @@ use kvorum_store::{Event, EventKind, KvBytes};
 
 use super::HeaderSource;
 use super::large_memory::Reservation;
-use super::outbox::{OutboxHandle, SHARE_BYTES_MIN, Sink};
+use super::outbox::{OutboxHandle, Sink};
 
 /// The maximum size of a response that combines several revisions. gRPC clients accept 4 MiB by default; the margin
 /// lets a proxy replace the watch id with a longer one.
 const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024 - 16;
+
+/// A large response is held in pieces of about this size. Each watcher that shares it has its own list of the pieces.
+const PIECE_BYTES: usize = 256 * 1024;
 
 const TAG_HEADER: u8 = 1 << 3 | 2;
 const TAG_WATCH_ID: u8 = 2 << 3;
@@ -246,7 +249,7 @@ impl Fragment {
 impl Sink for Fragment {
     fn put(&mut self, bytes: &[u8]) {
         self.tail.extend_from_slice(bytes);
-        if self.tail.len() >= 2 * SHARE_BYTES_MIN {
+        if self.tail.len() >= PIECE_BYTES {
             self.close_tail();
         }
     }
@@ -254,6 +257,10 @@ impl Sink for Fragment {
     fn put_piece(&mut self, bytes: Bytes) {
         self.close_tail();
         self.pieces.push(bytes);
+    }
+
+    fn share_bytes_min(&self) -> usize {
+        PIECE_BYTES
     }
 }
 
@@ -267,8 +274,10 @@ impl LargeResponse {
         let length = event.field_length();
         let is_full =
             |last: &Fragment| last.events > 0 && self.base.len() + 2 + last.length + length >= self.fragment_bytes;
-        if self.fragments.last().is_some_and(is_full) {
-            self.fragments.push(Fragment::default());
+        if let Some(full) = self.fragments.last_mut().filter(|last| is_full(last)) {
+            full.close_tail();
+            let tail = std::mem::take(&mut full.tail);
+            self.fragments.push(Fragment { tail, ..Fragment::default() });
         }
         let last = self.fragments.last_mut().expect("there is always a fragment");
         event.write(last);

@@ -133,6 +133,9 @@ pub struct WatchLimits {
     /// Events delivered to watchers before the thread does other work. A revision from history with more events is
     /// delivered in several steps.
     pub deliveries_per_turn: usize,
+    /// Pairs of watcher and event that are listed for one revision. A revision with more is read from history, and
+    /// delivered in several steps.
+    pub revision_deliveries: usize,
     /// Bytes appended to outboxes before the thread does other work.
     pub bytes_per_turn: usize,
     /// How many watchers that have caught up are moved to the synced watchers before the thread does other work.
@@ -156,6 +159,7 @@ impl Default for WatchLimits {
             queue_bytes: 16 * 1024 * 1024,
             history_revisions: 250,
             deliveries_per_turn: 16_384,
+            revision_deliveries: 500_000,
             bytes_per_turn: 2 * 1024 * 1024,
             moves_per_turn: 4096,
         }

@@ -21,7 +21,7 @@ use super::{WatchLimits, catch_up::CatchUpSignal};
 use std::sync::Arc;
 
 /// Encoded values of this size or more are queued by reference instead of being copied into the outbox's buffer.
-pub(super) const SHARE_BYTES_MIN: usize = 16 * 1024;
+const SHARE_BYTES_MIN: usize = 16 * 1024;
 
 /// The same size within a response that alone fills an outbox, because every watcher may have such a response queued.
 const SHARE_BYTES_MIN_IF_LONG: usize = 512;
@@ -389,9 +389,7 @@ pub(super) trait Sink {
     /// Appends `bytes` by reference, without copying them.
     fn put_piece(&mut self, bytes: Bytes);
 
-    fn share_bytes_min(&self) -> usize {
-        SHARE_BYTES_MIN
-    }
+    fn share_bytes_min(&self) -> usize;
 
     /// Appends an encoded `KeyValue`: by reference if it is large, and otherwise as a copy.
     fn put_shared(&mut self, bytes: &KvBytes) {

@@ -265,7 +265,12 @@ impl HubState {
 
         let mut deliveries = std::mem::take(&mut self.deliveries);
         deliveries.clear();
-        self.groups[self.synced].registry.matches(batch, 0, &mut deliveries);
+        let count_max = self.config.limits.revision_deliveries;
+        if !self.groups[self.synced].registry.matches_within(batch, 0, count_max, &mut deliveries) {
+            self.delivered = batch.revision - 1;
+            self.unsync_all(batch.revision, pin);
+            return (count_max, 0);
+        }
         let count = deliveries.len();
         if count == 0 {
             self.deliveries = deliveries;

@@ -217,7 +217,9 @@ async fn match_events(
 ) -> BTreeMap<u32, Vec<Range<usize>>> {
     let mut matched: BTreeMap<u32, Vec<Range<usize>>> = BTreeMap::new();
     let mut deliveries = Deliveries::default();
-    let step = MATCHED_EVENTS_MAX.min(budget.events_per_turn);
+    let watchers = inner.state.borrow().groups[group].registry.len().max(1);
+    let step =
+        (inner.outbox.limits.revision_deliveries / watchers).clamp(1, MATCHED_EVENTS_MAX).min(budget.events_per_turn);
     for start in (0..batch.events.len()).step_by(step) {
         let part = start..batch.events.len().min(start + step);
         deliveries.clear();

@@ -130,6 +130,7 @@ fn random_limits(random: &mut Random) -> WatchLimits {
         queue_batches: 1 + random.below(10) as usize,
         history_revisions: 1 + random.below(30) as usize,
         deliveries_per_turn: 1 + random.below(20).min(random.below(20)) as usize,
+        revision_deliveries: 1 << random.below(8),
         moves_per_turn: 1 + random.below(5) as usize,
         ..WatchLimits::default()
     }

@@ -268,3 +268,27 @@ fn threads_take_turns_with_a_revision_that_fits_into_memory_only_once() {
         });
     }
 }
+
+#[test]
+fn a_revision_with_too_many_deliveries_is_not_matched_at_once() {
+    run(|| async {
+        let limits = WatchLimits { revision_deliveries: 50, ..WatchLimits::default() };
+        let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
+        let mut clients: Vec<Client> = (0..40).map(|_| world.client()).collect();
+        for client in &mut clients {
+            client.watched(WatchCreateRequest { range_end: "z".into(), ..create("a") }).await;
+        }
+
+        world.apply(&["a", "b", "c"].map(|key| (key, Some("v"))));
+        let queued_events = || world.publisher.statistics().pending_events;
+        while queued_events() == 0 {
+            tokio::task::yield_now().await;
+        }
+        assert!(queued_events() < 120, "the thread does other work in between");
+
+        world.put("d", "v");
+        for client in &mut clients {
+            assert_eq!(mod_revisions(&client.events(4).await), [2, 2, 2, 3]);
+        }
+    });
+}
