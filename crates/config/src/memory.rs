@@ -28,6 +28,13 @@ pub fn watched_revision_bytes_max() -> usize {
     usize::try_from(limit_bytes() / MEMORY_DIVISOR).unwrap_or(usize::MAX)
 }
 
+/// The share of the memory for the unread watch events of one connection thread.
+pub fn unread_event_bytes_max(threads: usize) -> usize {
+    const MEMORY_DIVISOR: u64 = 8;
+    const BYTES_MIN: usize = 8 << 20;
+    (usize::try_from(limit_bytes() / MEMORY_DIVISOR).unwrap_or(usize::MAX) / threads).max(BYTES_MIN)
+}
+
 /// How many bytes of values one range may hold to sort by them.
 pub fn sorted_value_bytes_max() -> usize {
     const MEMORY_DIVISOR: u64 = 3;

@@ -85,6 +85,8 @@ pub fn worker_options(config: &Config, connections_max: usize) -> WorkerOptions 
             fragment_bytes: request_bytes.saturating_add(FRAGMENT_OVERHEAD_BYTES),
             limits: WatchLimits {
                 revision_bytes: kvorum_config::memory::watched_revision_bytes_max(),
+                thread_bytes: kvorum_config::memory::unread_event_bytes_max(worker_count(config))
+                    .min(WatchLimits::default().thread_bytes),
                 ..WatchLimits::default()
             },
         },
