@@ -184,6 +184,16 @@ async fn a_sort_of_more_values_than_fit_into_memory_is_refused() {
     let mut kv = member.client().kv();
     let refusal = kv.range(all.clone()).await.map(drop).expect_err("equal values must be held as a whole");
     assert_eq!(refusal.code(), tonic::Code::ResourceExhausted, "{refusal}");
+
+    // Each of these would fit alone.
+    let most = pb::RangeRequest { range_end: "large/8".into(), ..all.clone() };
+    let sort = async || Client::new(member.url()).kv().range(most.clone()).await.map(drop);
+    let results = <[_; 4]>::from(tokio::join!(sort(), sort(), sort(), sort()));
+    for refusal in results.into_iter().filter_map(Result::err) {
+        assert_eq!(refusal.code(), tonic::Code::ResourceExhausted, "{refusal}");
+    }
+    sort().await.expect("the other sorts have released their memory");
+
     let page = kv.range(pb::RangeRequest { limit: 3, ..all }).await.expect("a page holds few values");
     assert_eq!(page.into_inner().kvs.len(), 3);
 }

@@ -14,7 +14,7 @@ use crate::front::transport::{
     BufferedBytesGuard, Call, HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, StreamResponder, begin_frame,
     finish_head, frame_of_reply,
 };
-use crate::limits::SPLIT_REPLY_BYTES_MIN;
+use crate::limits::{COLLECTED_RANGE_BYTES_MAX, SPLIT_REPLY_BYTES_MIN};
 
 /// A call whose reply is being read.
 pub struct StoreReply {
@@ -57,12 +57,13 @@ impl StoreReply {
         BufferedBytesGuard::new(self.respond.buffered(), bytes)
     }
 
-    /// Makes `held` count the values that a sort has collected so far. Ends a read whose sort takes too much of the
-    /// member's memory, or fills its connection.
+    /// Makes `held` count the values that a sort has collected so far. Ends a large sort if all sorts take too much of
+    /// the member's memory, or if it fills its connection.
     pub fn count_sort(&self, held: &mut BufferedBytesGuard, value_bytes: usize) -> Result<(), Status> {
         let bytes_max = self.context.replies.sorted_bytes_max;
-        if value_bytes > bytes_max {
-            let text = format!("the values to sort exceed {bytes_max} bytes; set a limit, or sort by another field");
+        let is_large = value_bytes > COLLECTED_RANGE_BYTES_MAX;
+        if is_large && self.context.core.reader.sorted_value_bytes() > bytes_max {
+            let text = format!("sorts by value need more than {bytes_max} bytes; use a smaller range or limit");
             return Err(Status::new(Code::ResourceExhausted, text));
         }
 
