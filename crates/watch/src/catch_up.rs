@@ -248,6 +248,7 @@ impl CatchUp {
             };
 
             if slice.is_large {
+                drop(previous);
                 let history = self.source(pin.as_ref());
                 let delivered = large::deliver(&self.inner, history, group, &window.batches[start]).await;
                 delivered.map_err(|failure| (group, failure))?;

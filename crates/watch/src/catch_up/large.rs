@@ -22,6 +22,10 @@ const MATCHED_EVENTS_MAX: usize = 64;
 /// The most watch events that are encoded at a time, with one read of the store for their `prev_kv` values.
 const ENCODED_EVENTS_MAX: usize = 1024;
 
+/// A step encodes twice as many events as the last one, until it adds about this many bytes. The memory of a step is
+/// reserved only after it, so every thread can exceed the member's limit by one step.
+const STEP_BYTES: usize = 1024 * 1024;
+
 /// How many different responses are kept, so that further watchers of the same events can share them.
 const SHARED_RESPONSES_MAX: usize = 8;
 
@@ -170,15 +174,20 @@ async fn encode_all<'a>(
     }
 
     let mut part: Vec<&Event> = Vec::new();
+    let mut step_events: usize = 1;
     while inner.state.borrow().is_in_group(receiver.watcher, receiver.group) {
-        part.extend(events.by_ref().take(ENCODED_EVENTS_MAX.min(budget.events_per_turn) - part.len()));
+        part.extend(events.by_ref().take(step_events.saturating_sub(part.len())));
         if part.is_empty() {
             break;
         }
+        let bytes_before = response.event_bytes();
         let encoded = encode(&part, receiver.previous_source, response).await?;
         part.drain(..encoded);
 
         let bytes = response.event_bytes();
+        step_events = if bytes - bytes_before < STEP_BYTES { encoded * 2 } else { encoded / 2 };
+        step_events = step_events.clamp(1, ENCODED_EVENTS_MAX).min(budget.events_per_turn);
+
         if bytes > bytes_max {
             return Ok(Err(Refusal::TooLarge { bytes_max }));
         }
