@@ -265,8 +265,8 @@ impl Registry {
         self.matches_part(batch, batch_number, 0..batch.events.len(), deliveries);
     }
 
-    /// Like [`Self::matches`], but adds nothing and returns false if the batch has more than `count_max` deliveries before
-    /// its last event.
+    /// Like [`Self::matches`], but adds nothing and returns false if the batch has more than `count_max` deliveries
+    /// before its last event.
     pub fn matches_within(
         &self,
         batch: &EventBatch,
