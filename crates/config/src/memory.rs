@@ -35,7 +35,7 @@ pub fn unread_event_bytes_max(threads: usize) -> usize {
     (usize::try_from(limit_bytes() / MEMORY_DIVISOR).unwrap_or(usize::MAX) / threads).max(BYTES_MIN)
 }
 
-/// How many bytes of values all ranges together may hold to sort by them.
+/// The memory limit that all range requests which sort by value share.
 pub fn sorted_value_bytes_max() -> usize {
     const MEMORY_DIVISOR: u64 = 3;
     usize::try_from(limit_bytes() / MEMORY_DIVISOR).unwrap_or(usize::MAX)

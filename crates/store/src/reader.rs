@@ -75,7 +75,7 @@ impl Reader {
         Self { shared: self.shared.clone(), pin: Some(Arc::new(pin)) }
     }
 
-    /// Bytes of values that all unfinished ranges hold to sort by them.
+    /// The total size of the values that running range requests hold in memory, because they sort by value.
     pub fn sorted_value_bytes(&self) -> usize {
         self.shared.sorted_value_bytes.load(std::sync::atomic::Ordering::Relaxed)
     }

@@ -41,7 +41,7 @@ pub(crate) struct SharedStore {
     pub(crate) hashes: RwLock<FinishedHashes>,
     pub(crate) pins: Mutex<Pins>,
     pub(crate) operations: OperationTotals,
-    /// Bytes of values that all ranges hold to sort by them.
+    /// The total size of the values that running range requests hold in memory, because they sort by value.
     pub(crate) sorted_value_bytes: Arc<AtomicUsize>,
     /// The last complete revision, which readers see. The index may also hold changes of a log entry that is still
     /// being applied.

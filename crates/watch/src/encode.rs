@@ -16,7 +16,8 @@ use super::outbox::{OutboxHandle, Sink};
 /// lets a proxy replace the watch id with a longer one.
 const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024 - 16;
 
-/// A large response is held in pieces of about this size. Each watcher that shares it has its own list of the pieces.
+/// The size of the buffers in which a large watch response is stored. Small buffers would waste memory, because every
+/// watch stream that sends the response queues a reference to each buffer.
 const PIECE_BYTES: usize = 256 * 1024;
 
 const TAG_HEADER: u8 = 1 << 3 | 2;
@@ -289,8 +290,8 @@ impl LargeResponse {
         self.fragments.iter().map(|fragment| fragment.length).sum()
     }
 
-    /// Keeps a reservation until the connections have sent the end of this complete response, and of all that share its
-    /// events.
+    /// Keeps the memory of this complete watch response reserved until every stream that shares its events has sent
+    /// them.
     pub(super) fn keep_until_sent(&mut self, reservation: Reservation) {
         let last = self.fragments.last_mut().expect("there is always a fragment");
         last.close_tail();

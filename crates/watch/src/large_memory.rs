@@ -4,12 +4,12 @@
 use bytes::Bytes;
 use tokio::sync::watch;
 
-/// The bytes of all [`Reservation`]s of a member.
+/// Counts the bytes that large watch responses currently take in this member.
 #[derive(Clone, Default)]
 pub(super) struct LargeMemory(watch::Sender<usize>);
 
 impl LargeMemory {
-    /// A reservation of no bytes.
+    /// Begins to count the memory of one watch response, at zero bytes.
     pub(super) fn reserve(&self) -> Reservation {
         Reservation { memory: self.clone(), bytes: 0 }
     }
@@ -18,13 +18,13 @@ impl LargeMemory {
         *self.0.borrow()
     }
 
-    /// A receiver that counts as changed whenever memory was released.
+    /// Returns a channel that signals whenever a large watch response frees its memory.
     pub(super) fn releases(&self) -> watch::Receiver<usize> {
         self.0.subscribe()
     }
 }
 
-/// The memory of one response. It is released when dropped.
+/// The memory that is counted for one large watch response, until this value is dropped.
 pub(super) struct Reservation {
     memory: LargeMemory,
     bytes: usize,
@@ -43,7 +43,7 @@ impl Reservation {
         self.bytes == bytes
     }
 
-    /// Returns the same bytes. The reservation lasts until they and all their clones are dropped.
+    /// Attaches the reservation to `piece`, so that the memory counts until the piece and its clones are dropped.
     pub(super) fn tie_to(self, piece: Bytes) -> Bytes {
         Bytes::from_owner(ReservedPiece { piece, _reservation: self })
     }

@@ -9,8 +9,9 @@
 //!
 //! A synced watcher can meet three problems: its client does not read, its thread falls behind, or a value for
 //! `prev_kv` is not in memory. In each case the watcher becomes unsynced at the revision that it needs next. So no
-//! event is lost or repeated, and a slow client delays neither the apply path nor other clients. A compaction waits for
-//! such a watcher as long as its client keeps reading (`pin.rs`).
+//! event is lost or repeated, and a slow client never delays the apply path. A compaction waits for such a watcher as
+//! long as its client keeps reading (`pin.rs`). A slow client delays other watchers only if they need the memory of its
+//! unread responses for a large revision (`large_memory.rs`).
 //!
 //! Work is done in *turns*: bounded portions, between which the thread serves its other requests.
 //!
@@ -133,8 +134,8 @@ pub struct WatchLimits {
     /// Events delivered to watchers before the thread does other work. A revision from history with more events is
     /// delivered in several steps.
     pub deliveries_per_turn: usize,
-    /// Pairs of watcher and event that are listed for one revision. A revision with more is read from history, and
-    /// delivered in several steps.
+    /// The most events of one revision that are delivered in one step, counted once for each watcher that receives
+    /// them. A revision with more is read from history, and delivered in several steps.
     pub revision_deliveries: usize,
     /// Bytes appended to outboxes before the thread does other work.
     pub bytes_per_turn: usize,

@@ -318,7 +318,8 @@ impl OutboxHandle {
         }
     }
 
-    /// Gives the outbox's pin the normal idle timeout, because it is not this client that its watchers wait for.
+    /// Makes compactions wait for this stream's watchers with the normal timeout, instead of the short one for a client
+    /// that has stopped reading.
     pub(super) fn prolong_pin(&self) {
         let held = &mut self.state.borrow_mut().pin;
         *held = held.as_ref().and_then(PinnedHistory::for_unparking);

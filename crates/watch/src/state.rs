@@ -122,7 +122,7 @@ pub(super) struct HubState {
     pub(super) groups: Slab<Group>,
     /// The groups of unsynced watchers that wait for their turn to read history, by the revision that they need next.
     pub(super) by_position: BTreeMap<i64, usize>,
-    /// The watchers for whose next revision the member had no memory, and the least that each needs.
+    /// For each watcher that waits for memory, the minimum size of its next response.
     pub(super) awaited_bytes: BTreeMap<u32, usize>,
     /// The index in `groups` of the group that holds all synced watchers.
     pub(super) synced: usize,
@@ -428,7 +428,8 @@ impl HubState {
         self.awaited_bytes.get(&watcher).is_some_and(|bytes| *bytes > free_bytes())
     }
 
-    /// Whether the watcher's events of `revision` did not fit beside those of other clients, and still do not.
+    /// Whether a watcher must keep waiting at `revision`, because responses for other watchers take the memory that it
+    /// needs.
     pub(super) fn waits_for_others(&self, watcher: u32, revision: i64) -> bool {
         let Watcher { stream, oversized_at, .. } = self.watchers[watcher as usize];
         let is_thread_full = oversized_at == revision && !self.streams[stream].outbox.takes_revision(|| usize::MAX);
@@ -702,7 +703,7 @@ impl HubState {
         self.after_removal();
     }
 
-    /// Frees the number of a watcher that is neither in a group nor parked.
+    /// Deletes a watcher from this thread. The caller must already have taken it out of event delivery.
     fn forget(&mut self, watcher: u32) -> Watcher {
         self.awaited_bytes.remove(&watcher);
         let removed = self.watchers.remove(watcher as usize);

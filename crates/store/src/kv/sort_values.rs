@@ -29,7 +29,7 @@ pub(super) struct SortValues {
     /// The checksums of the beginnings of those values, unless `needs_whole_values` is set.
     beginnings: HashSet<u32>,
     needs_whole_values: bool,
-    /// Clones share it, as they share the values.
+    /// Counts this sort's values in the store's total. A cloned sort refers to the same values, so they count once.
     share: Option<Arc<Share>>,
 }
 
@@ -46,7 +46,7 @@ impl Share {
 
     fn set(&self, bytes: usize) {
         let before = self.bytes.swap(bytes, Ordering::Relaxed);
-        // The addition wraps around too, so it also lowers the total.
+        // If the sort has shrunk, the wrapping addition lowers the total.
         self.total.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
     }
 }

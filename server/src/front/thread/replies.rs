@@ -31,7 +31,7 @@ pub struct Replies {
     activity: RefCell<ThreadActivity>,
     /// Limits how many replies of several slices are built at the same time.
     pub long_turns: Arc<Semaphore>,
-    /// How many bytes of values all ranges together may hold to sort by them.
+    /// The memory limit that all range requests which sort by value share.
     pub sorted_bytes_max: usize,
 }
 

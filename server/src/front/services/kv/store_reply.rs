@@ -67,7 +67,8 @@ impl StoreReply {
             return Err(Status::new(Code::ResourceExhausted, text));
         }
 
-        // While the thread's other calls hold little memory, a retry would fail too.
+        // "Too many requests" invites a retry. So a sort gets that error only if other calls hold much memory, which
+        // they will free.
         held.set(value_bytes);
         if value_bytes > 0 && self.is_overloaded() && held.has_rivals() {
             Err(EtcdError::RequestTooManyRequests.into())
