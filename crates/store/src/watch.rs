@@ -84,7 +84,7 @@ pub struct WatchSlot(u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Delivery {
     pub watcher: u32,
-    /// The number that the caller gave the batch in [`Registry::matches`].
+    /// The number that the caller gave the batch in [`Registry::matches_within`].
     pub batch: u32,
     /// The index of the event in `EventBatch::events`.
     pub event: u32,
@@ -261,12 +261,8 @@ impl Registry {
 
     /// Adds to `deliveries` every event of the batch for every watcher that receives it. `batch_number` identifies the
     /// batch in the deliveries; it must increase from call to call until `deliveries` is cleared.
-    pub fn matches(&self, batch: &EventBatch, batch_number: u32, deliveries: &mut Deliveries) {
-        self.matches_part(batch, batch_number, 0..batch.events.len(), deliveries);
-    }
-
-    /// Like [`Self::matches`], but adds nothing and returns false if the batch has more than `count_max` deliveries
-    /// before its last event.
+    ///
+    /// Adds nothing and returns false if the batch has more than `count_max` deliveries before its last event.
     pub fn matches_within(
         &self,
         batch: &EventBatch,
@@ -285,7 +281,7 @@ impl Registry {
         true
     }
 
-    /// Like [`Self::matches`], for only the events whose indexes are in `part`.
+    /// Like [`Self::matches_within`], but without a limit, and for only the events whose indexes are in `part`.
     pub fn matches_part(&self, batch: &EventBatch, batch_number: u32, part: Range<usize>, deliveries: &mut Deliveries) {
         deliveries.needs_sort |= !deliveries.is_empty() || part.len() > 1;
         for (position, event) in part.clone().zip(&batch.events[part]) {

@@ -290,9 +290,9 @@ impl LargeResponse {
         self.fragments.iter().map(|fragment| fragment.length).sum()
     }
 
-    /// Keeps the memory of this complete watch response reserved until every stream that shares its events has sent
-    /// them.
-    pub(super) fn keep_until_sent(&mut self, reservation: Reservation) {
+    /// Completes the response after its last event. Its memory stays reserved until every stream that shares its
+    /// events has sent them.
+    pub(super) fn finish(&mut self, reservation: Reservation) {
         let last = self.fragments.last_mut().expect("there is always a fragment");
         last.close_tail();
         if let Some(piece) = last.pieces.pop() {
@@ -316,7 +316,8 @@ impl LargeResponse {
         self.fragments.clone_from(&other.fragments);
     }
 
-    /// Appends the response to the outbox, in fragments if necessary. Returns the number of events.
+    /// Appends the [finished](Self::finish) response to the outbox, in fragments if necessary. Returns the number of
+    /// events.
     pub(super) fn append_to(&self, outbox: &OutboxHandle) -> usize {
         let length =
             |fragments: &[Fragment]| self.base.len() + fragments.iter().map(|fragment| fragment.length).sum::<usize>();
@@ -331,9 +332,8 @@ impl LargeResponse {
             outbox.append(length(fragments) + flag.len(), events(fragments), |writer| {
                 writer.put(&self.base);
                 writer.put(flag);
-                for fragment in fragments {
-                    fragment.pieces.iter().for_each(|piece| writer.put_piece(piece.clone()));
-                    writer.put(&fragment.tail);
+                for piece in fragments.iter().flat_map(|fragment| &fragment.pieces) {
+                    writer.put_piece(piece.clone());
                 }
             });
         }

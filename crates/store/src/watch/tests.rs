@@ -64,7 +64,7 @@ fn random_watch(random: &mut Random, watcher: u32) -> Watch {
 fn check_against_model(registry: &Registry, model: &[(WatchSlot, Watch)], batches: &[EventBatch]) {
     let mut deliveries = Deliveries::default();
     for (name, batch) in batches.iter().enumerate() {
-        registry.matches(batch, name as u32, &mut deliveries);
+        registry.matches_within(batch, name as u32, usize::MAX, &mut deliveries);
     }
     let mut found: Vec<Delivery> = Vec::new();
     let mut seen = std::collections::BTreeSet::new();
@@ -142,9 +142,10 @@ fn all_events_of_a_batch_come_together_and_in_order() {
     registry.insert(watch(7, b"a", WatchEnd::Unbounded));
     registry.insert(watch(3, b"b", WatchEnd::Single));
     let mut deliveries = Deliveries::default();
-    registry.matches(
+    registry.matches_within(
         &batch(5, &[(EventKind::Put, b"b"), (EventKind::Delete, b"a"), (EventKind::Put, b"c")]),
         0,
+        usize::MAX,
         &mut deliveries,
     );
     let groups: Vec<Vec<(u32, u32)>> =
@@ -157,13 +158,13 @@ fn watchers_of_one_key_join_and_leave_in_constant_time() {
     let mut registry = Registry::new();
     let slots: Vec<WatchSlot> = (0..100_000).map(|id| registry.insert(watch(id, b"same", WatchEnd::Single))).collect();
     let mut deliveries = Deliveries::default();
-    registry.matches(&batch(1, &[(EventKind::Put, b"same")]), 0, &mut deliveries);
+    registry.matches_within(&batch(1, &[(EventKind::Put, b"same")]), 0, usize::MAX, &mut deliveries);
     assert_eq!(deliveries.len(), 100_000);
     for slot in slots {
         registry.remove(slot);
     }
     deliveries.clear();
-    registry.matches(&batch(2, &[(EventKind::Put, b"same")]), 0, &mut deliveries);
+    registry.matches_within(&batch(2, &[(EventKind::Put, b"same")]), 0, usize::MAX, &mut deliveries);
     assert!(deliveries.is_empty());
 }
 
@@ -179,7 +180,7 @@ fn disjoint_ranges_do_not_see_each_other() {
     for id in (0..20_000u32).step_by(7) {
         let key = format!("range/{id:05}/key");
         deliveries.clear();
-        registry.matches(&batch(1, &[(EventKind::Put, key.as_bytes())]), 0, &mut deliveries);
+        registry.matches_within(&batch(1, &[(EventKind::Put, key.as_bytes())]), 0, usize::MAX, &mut deliveries);
         assert_eq!(deliveries.iter().map(|entry| entry.watcher).collect::<Vec<_>>(), vec![id]);
     }
 }

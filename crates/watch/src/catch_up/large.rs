@@ -202,7 +202,7 @@ async fn encode_all<'a>(
         budget.spend(encoded).await;
     }
 
-    response.keep_until_sent(reservation);
+    response.finish(reservation);
     Ok(Ok(()))
 }
 
