@@ -187,17 +187,19 @@ impl Reader {
     /// The events from revision `from` on: at most `limit_revisions` complete revisions, and not much more than 1 MiB.
     /// May read the backend.
     pub fn history(&self, from: i64, limit_revisions: usize) -> Result<PastEvents, HistoryError> {
-        self.history_of(&Interest::everything(), from, limit_revisions)
+        self.history_of(&Interest::everything(), from, limit_revisions, &|| true)
     }
 
     /// Like [`Self::history`], but returns only the events in `interest`. The limits count the other events too.
+    /// Once `is_wanted` returns false, the read stops, and its result covers no revision.
     pub fn history_of(
         &self,
         interest: &Interest,
         from: i64,
         limit_revisions: usize,
+        is_wanted: &dyn Fn() -> bool,
     ) -> Result<PastEvents, HistoryError> {
-        history(&self.shared, self.pin.as_deref(), interest, from, limit_revisions)
+        history(&self.shared, self.pin.as_deref(), interest, from, limit_revisions, is_wanted)
     }
 
     /// The value of a key just before `revision`; `None` if the key did not exist or `revision - 1` is compacted. May

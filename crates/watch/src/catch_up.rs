@@ -119,7 +119,9 @@ impl CatchUp {
     async fn advance(&mut self, group: usize) {
         let position = self.inner.state.borrow().groups[group].position;
         if position <= self.inner.state.borrow().delivered {
-            let window = match self.read(group, position).await {
+            let reading = self.begin_read(group, position);
+            let Some(read) = self.unless_deserted(group, reading).await else { return self.release(group) };
+            let window = match read {
                 Ok(window) => window,
                 Err(failure) => return self.handle_failure(group, &failure),
             };
@@ -138,14 +140,31 @@ impl CatchUp {
         self.release(group);
     }
 
-    async fn read(&mut self, group: usize, position: i64) -> Result<HistoryWindow, HistoryFailure> {
+    fn begin_read(&mut self, group: usize, position: i64) -> HistoryFuture<HistoryWindow> {
         let pin = self.pin_of(group);
         let interest = self.interest_from(group, position);
-        let reading = match self.prefetched.take().filter(|next| next.interest.covers(&interest)) {
+        match self.prefetched.take().filter(|next| next.interest.covers(&interest)) {
             Some(next) if next.from == position && next.is_pinned == pin.is_some() => next.reading,
             _ => self.source(pin.as_ref()).history(interest, position, self.revisions_max()),
-        };
-        reading.await
+        }
+    }
+
+    /// Waits for a read, but drops it and returns `None` once all watchers have left `group`.
+    async fn unless_deserted<T>(
+        &self,
+        group: usize,
+        mut reading: HistoryFuture<T>,
+    ) -> Option<Result<T, HistoryFailure>> {
+        let is_deserted = || self.inner.state.borrow().groups[group].registry.is_empty();
+        while !is_deserted() {
+            // No signal is lost here, because the task looks for all kinds of work before it sleeps again.
+            tokio::select! {
+                biased;
+                read = &mut reading => return (!is_deserted()).then_some(read),
+                () = self.inner.catch_up.wake.notified() => {}
+            }
+        }
+        None
     }
 
     /// The events that a read from `position` on must return: those of `group`, and of the groups that it may reach.

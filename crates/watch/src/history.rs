@@ -7,7 +7,8 @@ use std::pin::Pin;
 use kvorum_store::watch::Interest;
 use kvorum_store::{Event, EventBatch, KvBytes, Previous};
 
-/// A read in progress. It need not be `Send`: it is awaited on the thread that started it.
+/// A read in progress, which may stop when this future is dropped. It need not be `Send`: it is awaited on the thread
+/// that started it.
 pub type HistoryFuture<T> = Pin<Box<dyn Future<Output = Result<T, HistoryFailure>>>>;
 
 /// The result of one history read: the events of consecutive revisions.

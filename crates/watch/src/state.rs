@@ -613,9 +613,10 @@ impl HubState {
         true
     }
 
-    /// Updates the statistics, and stops receiving batches if no watcher is left. Call it after removing watchers and
-    /// answering their streams.
+    /// Updates the statistics, and stops receiving batches or reading history if no watcher is left for them. Call it
+    /// after removing watchers and answering their streams.
     pub(super) fn after_removal(&mut self) {
+        self.catch_up.wake();
         self.deactivate_if_idle();
         self.refresh_counters();
     }

@@ -1,5 +1,7 @@
 //! Implements `HistorySource` with a reader of the store.
 
+use std::sync::Arc;
+
 use kvorum_store::event::key_of;
 use kvorum_store::watch::Interest;
 use kvorum_store::{HistoryError, KvBytes, Reader};
@@ -21,15 +23,15 @@ impl HistorySource for StoreHistory {
     fn history(&self, interest: Interest, from: i64, revisions_max: usize) -> HistoryFuture<HistoryWindow> {
         let reader = self.0.clone();
         let compact_revision = reader.compact_revision();
-        read(move || {
-            let history = reader.history_of(&interest, from, revisions_max).map_err(failure)?;
+        read(move |is_wanted| {
+            let history = reader.history_of(&interest, from, revisions_max, is_wanted).map_err(failure)?;
             Ok(HistoryWindow { interest, batches: history.batches, next: history.next, compact_revision })
         })
     }
 
     fn previous_values(&self, requests: Vec<PreviousRequest>) -> HistoryFuture<Vec<Option<KvBytes>>> {
         let reader = self.0.clone();
-        read(move || {
+        read(move |_| {
             let (mut values, mut bytes) = (Vec::new(), 0);
             for revision in requests.chunk_by(|left, right| left.revision == right.revision) {
                 if bytes >= PREVIOUS_BYTES_MAX {
@@ -63,7 +65,15 @@ fn failure(error: HistoryError) -> HistoryFailure {
     }
 }
 
-fn read<T: Send + 'static>(work: impl FnOnce() -> Result<T, HistoryFailure> + Send + 'static) -> HistoryFuture<T> {
-    let task = tokio::task::spawn_blocking(work);
-    Box::pin(async move { task.await.map_err(|error| HistoryFailure::Backend(error.to_string()))? })
+/// Runs `work` on a blocking thread. Its argument tells it whether the returned future still exists.
+fn read<T: Send + 'static>(
+    work: impl FnOnce(&dyn Fn() -> bool) -> Result<T, HistoryFailure> + Send + 'static,
+) -> HistoryFuture<T> {
+    let waiter = Arc::new(());
+    let waiters = Arc::downgrade(&waiter);
+    let task = tokio::task::spawn_blocking(move || work(&|| waiters.strong_count() > 0));
+    Box::pin(async move {
+        let _waiter = waiter;
+        task.await.map_err(|error| HistoryFailure::Backend(error.to_string()))?
+    })
 }

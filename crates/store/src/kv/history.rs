@@ -37,6 +37,7 @@ pub(crate) fn history(
     interest: &Interest,
     from: i64,
     limit_revisions: usize,
+    is_wanted: &dyn Fn() -> bool,
 ) -> Result<PastEvents, HistoryError> {
     let current = shared.revision();
     check_not_compacted(shared, pin, from)?;
@@ -45,9 +46,15 @@ pub(crate) fn history(
     let mut census = Census::beginning_at(history.next);
     let mut bytes = 0;
     let mut full = false;
+    let mut is_abandoned = false;
     let mut position = Some(Revision::new(history.next, 0));
     while let Some(start) = position {
         position = visit_records(shared, start, current, STEP_RECORDS, &mut |revision, tombstone, stored| {
+            is_abandoned = !is_wanted();
+            if is_abandoned {
+                return ControlFlow::Break(());
+            }
+
             census.record(revision, tombstone, stored.bytes());
             if stored.bytes().is_empty() && !tombstone {
                 // The empty record that `snapshot restore --bump-revision` writes is not an event.
@@ -73,6 +80,10 @@ pub(crate) fn history(
             ControlFlow::Continue(())
         })?;
     }
+    if is_abandoned {
+        return Ok(PastEvents { batches: Vec::new(), next: from });
+    }
+
     history.batches.retain(|batch| !batch.events.is_empty());
     if !full {
         history.next = current + 1;

@@ -352,9 +352,20 @@ fn history_leaves_out_the_events_that_no_watcher_could_want() {
             wants_previous: false,
         });
     }
-    let history = store.reader.history_of(registry.interest(), 1, usize::MAX).expect("no compaction");
+    let history = store.reader.history_of(registry.interest(), 1, usize::MAX, &|| true).expect("no compaction");
     let events: Vec<_> = history.batches.iter().map(|batch| (batch.revision, batch.events.len())).collect();
     assert_eq!((events, history.next), (vec![(2, 1), (4, 3)], 5));
+}
+
+#[test]
+fn a_history_read_stops_when_it_is_no_longer_wanted() {
+    let store = store_of_small_values_on_disk(500);
+    let records = std::cell::Cell::new(0);
+    let is_wanted = || records.replace(records.get() + 1) < 10;
+
+    let everything = kvorum_store::watch::Interest::everything();
+    let history = store.reader.history_of(&everything, 2, usize::MAX, &is_wanted).expect("the rest is not missed");
+    assert_eq!((records.get(), history.batches.len(), history.next), (11, 0, 2));
 }
 
 /// A store with small values, none of which is in memory.

@@ -375,6 +375,25 @@ fn world_with_long_history() -> World {
     world
 }
 
+#[test]
+fn a_history_read_is_dropped_when_its_last_watcher_leaves() {
+    run(|| async {
+        let world = world_with_long_history();
+        world.store.lock().unwrap().read_yields = 100;
+        let mut client = world.client();
+        client.watched(WatchCreateRequest { start_revision: 2, ..create("quiet") }).await;
+        for _ in 0..10 {
+            tokio::task::yield_now().await;
+        }
+
+        drop(client);
+        for _ in 0..200 {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(world.store.lock().unwrap().reads, 0);
+    });
+}
+
 /// After a restart, clients resume at revisions that are many history reads apart. Here each watch also has a twin.
 #[test]
 fn watchers_that_are_far_apart_need_few_more_reads_than_one() {
