@@ -47,9 +47,12 @@ pub const SLICE_PAUSE: Duration = Duration::from_millis(20);
 /// Size of the slices in which a range reply is read from the backend, on another thread.
 pub const BACKEND_SLICE_BYTES: usize = 1024 * 1024;
 
-/// A range reply whose length is not known in advance is collected up to this size. Its rest is walked twice:
-/// first to learn its length, and then while it is sent.
+/// A range reply whose length is not known in advance is collected up to this size, or until its connection is full.
+/// Its rest is walked twice: first to learn its length, and then while it is sent.
 pub const COLLECTED_RANGE_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// A sort that takes at most this much memory is never refused. That includes the search for the owner of a lock.
+pub const SMALL_SORT_BYTES_MAX: usize = 256 * 1024;
 
 /// A range reply with at least this many bytes of keys is sent as the slices it was encoded in; a smaller one is copied
 /// into one frame.

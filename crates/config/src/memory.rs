@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use rustix::process::{Resource, getrlimit};
 
 use crate::limits::{
-    DEFAULT_VALUE_BUDGET_BYTES_MAX, LOG_MEMORY_DIVISOR, LOG_SEGMENTS_PER_SNAPSHOT_MAX, RESERVED_MEMORY_BYTES,
-    VALUE_MEMORY_DIVISOR,
+    DEFAULT_VALUE_BUDGET_BYTES_MAX, LOG_MEMORY_DIVISOR, LOG_SEGMENTS_PER_SNAPSHOT_MAX, ProposalLimits,
+    RESERVED_MEMORY_BYTES, VALUE_MEMORY_DIVISOR,
 };
 
 /// The default of `--value-budget-bytes`.
@@ -24,21 +24,27 @@ pub fn log_bytes_max(segment_bytes: u64) -> u64 {
 /// The memory for large revisions that are sent to watchers. The events of a revision are in memory together, and a
 /// single deletion can have the whole store as its previous values.
 pub fn watched_revision_bytes_max() -> usize {
-    const MEMORY_DIVISOR: u64 = 4;
-    usize::try_from(limit_bytes() / MEMORY_DIVISOR).unwrap_or(usize::MAX)
+    share_of_limit(1, 4)
 }
 
 /// The share of the memory for the unread watch events of one connection thread.
 pub fn unread_event_bytes_max(threads: usize) -> usize {
-    const MEMORY_DIVISOR: u64 = 8;
     const BYTES_MIN: usize = 8 << 20;
-    (usize::try_from(limit_bytes() / MEMORY_DIVISOR).unwrap_or(usize::MAX) / threads).max(BYTES_MIN)
+    (share_of_limit(1, 8) / threads).max(BYTES_MIN)
 }
 
-/// The memory limit that all range requests which sort by value share.
-pub fn sorted_value_bytes_max() -> usize {
-    const MEMORY_DIVISOR: u64 = 3;
-    usize::try_from(limit_bytes() / MEMORY_DIVISOR).unwrap_or(usize::MAX)
+/// The memory for the unread replies, unanswered requests and sorts of all connections together.
+pub fn buffered_bytes_max() -> usize {
+    share_of_limit(2, 5)
+}
+
+/// The bytes of proposals that may wait. On its way to the log and the database, each is copied several times.
+pub fn proposal_bytes_max() -> usize {
+    share_of_limit(1, 8).min(ProposalLimits::default().bytes)
+}
+
+fn share_of_limit(numerator: u64, denominator: u64) -> usize {
+    usize::try_from(limit_bytes() / denominator * numerator).unwrap_or(usize::MAX)
 }
 
 /// The memory that the process may use; `u64::MAX` if that is unknown.

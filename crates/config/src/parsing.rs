@@ -372,7 +372,10 @@ impl Config {
                 cors: values.get(&flags::CORS),
                 host_whitelist: values.get(&flags::HOST_WHITELIST),
                 connection_limits: ConnectionLimits::default(),
-                proposal_limits: ProposalLimits::default(),
+                proposal_limits: ProposalLimits {
+                    bytes: crate::memory::proposal_bytes_max(),
+                    ..ProposalLimits::default()
+                },
                 copy_limits: CopyLimits::default(),
             },
             traces: values.get(&flags::ENABLE_DISTRIBUTED_TRACING).then(|| TracesConfig {

@@ -22,6 +22,7 @@ pub mod range;
 pub(crate) mod reader_wait;
 pub(crate) mod records;
 mod selection;
+mod sort_buffer;
 mod sort_values;
 mod stamps;
 mod steps;

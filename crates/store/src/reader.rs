@@ -75,11 +75,6 @@ impl Reader {
         Self { shared: self.shared.clone(), pin: Some(Arc::new(pin)) }
     }
 
-    /// The total size of the values that running range requests hold in memory, because they sort by value.
-    pub fn sorted_value_bytes(&self) -> usize {
-        self.shared.sorted_value_bytes.load(std::sync::atomic::Ordering::Relaxed)
-    }
-
     /// The revision that this reader has pinned. `None` if it has no pin, or if the pin has become invalid: a
     /// compaction has stopped waiting for it, or a received snapshot is compacted further.
     pub fn pinned_revision(&self) -> Option<i64> {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kvorum_api::LogIndex;
@@ -41,8 +41,6 @@ pub(crate) struct SharedStore {
     pub(crate) hashes: RwLock<FinishedHashes>,
     pub(crate) pins: Mutex<Pins>,
     pub(crate) operations: OperationTotals,
-    /// The total size of the values that running range requests hold in memory, because they sort by value.
-    pub(crate) sorted_value_bytes: Arc<AtomicUsize>,
     /// The last complete revision, which readers see. The index may also hold changes of a log entry that is still
     /// being applied.
     revision: AtomicI64,
@@ -145,7 +143,6 @@ impl SharedStore {
             auth_generation: AtomicU64::new(0),
             hashes: RwLock::default(),
             pins: Mutex::default(),
-            sorted_value_bytes: Arc::default(),
             operations: OperationTotals::default(),
             revision: AtomicI64::new(0),
             compact_revision: AtomicI64::new(-1),

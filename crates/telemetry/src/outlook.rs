@@ -177,6 +177,10 @@ impl OutlookRecords {
         self.buffered[thread].store(bytes as u64, Ordering::Relaxed);
     }
 
+    pub fn all_buffered(&self) -> u64 {
+        self.buffered.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
+    }
+
     pub fn most_buffered(&self) -> u64 {
         self.buffered.iter().map(|bytes| bytes.load(Ordering::Relaxed)).max().unwrap_or(0)
     }

@@ -9,6 +9,7 @@
 //!   client can use, [`inflate_turns`] how much time its compressed requests take.
 
 mod browser_access;
+mod buffer_totals;
 mod buffered_bytes;
 mod call;
 mod call_record;
@@ -21,6 +22,7 @@ mod socket;
 mod stream_meter;
 
 pub use browser_access::{Access, Admission, NOT_LISTED, NOT_LOGGED_IN, allow_origin};
+pub use buffer_totals::{MemberTotal, ThreadTotal};
 pub use buffered_bytes::{BufferedBytes, BufferedBytesGuard, IncompleteMessage, Slice};
 pub use call::{Call, deadline_reached};
 pub use call_record::{CallRecord, add_wait};

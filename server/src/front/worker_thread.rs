@@ -1,6 +1,5 @@
 //! Starts the connection threads, which serve the accepted connections.
 
-use std::cell::Cell;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use tokio::task::LocalSet;
 
 use crate::front::accepting::{self, AcceptedConnection, Listeners};
 use crate::front::resources::Resources;
-use crate::front::transport::{BufferedBytes, ConnectionConfig, PortContent};
+use crate::front::transport::{BufferedBytes, ConnectionConfig, MemberTotal, PortContent, ThreadTotal};
 use crate::front::{connection, worker};
 use crate::limits::{DIAGNOSIS_CONNECTION_TIME_MAX, READER_THREADS_PER_WORKER, STOP_GRACE_MILLISECONDS};
 use crate::member::core::Core;
@@ -27,6 +26,7 @@ pub struct WorkerOptions {
     pub watch: WatchConfig,
     /// Client connections that may be open at once, over all threads.
     pub connections_max: usize,
+    pub buffered: Arc<MemberTotal>,
 }
 
 /// Starts all connection threads. The first one accepts connections for all; those of clients wait until `serving` is
@@ -79,7 +79,7 @@ async fn run(
     options: WorkerOptions,
 ) {
     let dispatcher = worker::start(&core, resources, index, options.watch);
-    let buffered_by_thread = Rc::default();
+    let buffered_by_thread = ThreadTotal::new(&options.buffered);
     tokio::task::spawn_local(report_buffered(Arc::clone(&core), index, Rc::clone(&buffered_by_thread)));
     let config = Rc::new(options.connection);
     let mut stop = core.lifecycle.watch_stop();
@@ -113,9 +113,9 @@ async fn run(
 }
 
 /// Tells the member's outlook how many bytes the connections of a thread hold.
-async fn report_buffered(core: Arc<Core>, thread: usize, bytes: Rc<Cell<usize>>) {
+async fn report_buffered(core: Arc<Core>, thread: usize, total: Rc<ThreadTotal>) {
     loop {
         tokio::time::sleep(MEASURING_INTERVAL).await;
-        core.records.outlook.record_buffered(thread, bytes.get());
+        core.records.outlook.record_buffered(thread, total.bytes());
     }
 }

@@ -98,6 +98,7 @@ pub struct Limits {
     pub client_connections: usize,
     pub thread_watchers: usize,
     pub thread_buffer_bytes: usize,
+    pub member_buffer_bytes: usize,
 }
 
 /// The part of the member's self-monitoring that reads only memory: it records incidents, and evaluates all resources
@@ -350,6 +351,12 @@ impl Observer {
                 "fullest thread",
                 core.records.outlook.most_buffered(),
                 limits.thread_buffer_bytes as u64,
+            ),
+            reserve(
+                Kind::Buffers,
+                "all threads",
+                core.records.outlook.all_buffered(),
+                limits.member_buffer_bytes as u64,
             ),
         ];
         let peers = self.bridge.transport().map(|transport| transport.connections());

@@ -17,6 +17,8 @@ pub(super) struct EncodedKeys {
     field: u8,
     bytes: Vec<u8>,
     taken_bytes: usize,
+    /// The length of the piece that was taken last.
+    last_piece_bytes: usize,
     /// The length of the value that was added last.
     last_value_bytes: usize,
     /// The encoded length of the keys that were not taken. `None` until `switch_to_counting`, after which keys are
@@ -26,7 +28,7 @@ pub(super) struct EncodedKeys {
 
 impl EncodedKeys {
     pub(super) fn new(field: u8) -> Self {
-        Self { field, bytes: Vec::new(), taken_bytes: 0, last_value_bytes: 0, counted_bytes: None }
+        Self { field, bytes: Vec::new(), taken_bytes: 0, last_piece_bytes: 0, last_value_bytes: 0, counted_bytes: None }
     }
 
     /// Adds an encoded `KeyValue`.
@@ -52,6 +54,7 @@ impl EncodedKeys {
             *counted += frame_len(length);
             return;
         }
+        self.reserve(length);
         self.bytes.push(self.field << 3 | 2);
         put_varint(length as u64, &mut self.bytes);
         parts.encode(&mut self.bytes);
@@ -61,11 +64,16 @@ impl EncodedKeys {
     /// `LARGE_REPLY_BYTES` at once, instead of being reallocated and copied several times.
     #[inline]
     fn reserve(&mut self, value_bytes: usize) {
-        let length = self.bytes.len();
-        if length + value_bytes + FRAME_BYTES_MAX > self.bytes.capacity()
-            && (SMALL_REPLY_BYTES..LARGE_REPLY_BYTES).contains(&length)
-        {
-            self.bytes.reserve(LARGE_REPLY_BYTES + value_bytes + FRAME_BYTES_MAX - length);
+        let (length, needed) = (self.bytes.len(), value_bytes + FRAME_BYTES_MAX);
+        if length + needed <= self.bytes.capacity() {
+            return;
+        }
+
+        if length == 0 {
+            // This piece will be about as large as the last one.
+            self.bytes.reserve(needed.max(self.last_piece_bytes + self.last_piece_bytes / 8));
+        } else if (SMALL_REPLY_BYTES..LARGE_REPLY_BYTES).contains(&length) {
+            self.bytes.reserve(LARGE_REPLY_BYTES + needed - length);
         }
     }
 
@@ -74,6 +82,7 @@ impl EncodedKeys {
     pub(super) fn expect_values(&mut self, count: usize, bytes_max: usize) {
         let frame_bytes = self.last_value_bytes + FRAME_BYTES_MAX;
         if self.counted_bytes.is_none() && self.bytes.len() + frame_bytes > self.bytes.capacity() {
+            self.reserve(self.last_value_bytes);
             self.bytes.reserve(frame_bytes * count.min(bytes_max.div_ceil(frame_bytes)));
         }
     }
@@ -88,11 +97,11 @@ impl EncodedKeys {
         self.taken_bytes + self.bytes.len()
     }
 
+    /// Leaves no buffer behind, because the reply may now wait for its client for a long time.
     pub(super) fn take(&mut self) -> Vec<u8> {
         self.taken_bytes += self.bytes.len();
-        // The next piece will be about as large.
-        let next = Vec::with_capacity(self.bytes.len() + self.bytes.len() / 8);
-        std::mem::replace(&mut self.bytes, next)
+        self.last_piece_bytes = self.bytes.len();
+        std::mem::take(&mut self.bytes)
     }
 
     /// Discards the encoded bytes that were not taken. Keys that are added afterwards are only measured, not copied.

@@ -261,17 +261,17 @@ impl PendingReply {
     /// Bytes of keys and values that the reads have found so far, or that the current read holds to sort by them.
     pub fn found_bytes(&self) -> usize {
         let found = self.found_bytes + self.cursor.as_ref().and_then(RangeCursor::counted_bytes).unwrap_or(0);
-        found.max(self.sort_value_bytes())
+        found.max(self.cursor.as_ref().map_or(0, RangeCursor::sort_value_bytes))
     }
 
-    /// Bytes of values that the current read holds to sort by them.
-    pub fn sort_value_bytes(&self) -> usize {
-        self.cursor.as_ref().map_or(0, RangeCursor::sort_value_bytes)
+    /// The memory that this reply holds for sorts, or will hold to sort again while it is sent.
+    pub fn sort_bytes(&self) -> usize {
+        self.sort_bytes + self.cursor.as_ref().map_or(0, RangeCursor::sort_peak_bytes)
     }
 
-    /// Bytes of read results that this reply currently holds in memory, and that it will hold to sort them again.
+    /// Bytes of read results that this reply currently holds in memory, plus [`Self::sort_bytes`].
     pub fn held_bytes(&self) -> usize {
-        self.kept_bytes + self.sort_bytes + self.cursor.as_ref().map_or(0, RangeCursor::encoded_len)
+        self.kept_bytes + self.sort_bytes() + self.cursor.as_ref().map_or(0, RangeCursor::encoded_len)
     }
 
     /// Continues the reads until about `budget_bytes` more were visited. Never reads the backend.

@@ -20,6 +20,7 @@ use super::key_table::Group;
 use super::matches::{Match, lend_values, measure_values};
 use super::measure::{RangeMeasurement, RemainingRange};
 use super::selection::{CutOffSearch, Filters, Sort, best_rank, rank};
+use super::sort_buffer::{SortBuffer, SortedMatches};
 use super::sort_values::SortValues;
 use super::steps::{STEP_BYTES, STEP_KEYS, VISIT_COST_BYTES};
 use crate::backend::BackendError;
@@ -32,6 +33,9 @@ use crate::shared::{Pin, SharedStore};
 /// The maximum number of keys that are sorted on a thread that serves connections. With more keys, the cursor returns
 /// [`Progress::NeedsBackend`], so that the caller continues on another thread.
 const SORT_KEYS_MAX: usize = 1000;
+
+/// Copying a key for a sort is charged at this rate, with which a step copies about [`STEP_BYTES`].
+const COPIED_KEY_BYTES_PER_COST_BYTE: usize = STEP_BYTES / (STEP_KEYS * VISIT_COST_BYTES);
 
 /// The field number of `RangeResponse.kvs`.
 const KVS_FIELD: u8 = 2;
@@ -187,11 +191,11 @@ impl RangeCursor {
         }
     }
 
-    /// The most memory that the range has needed for a sort, with keys and values.
-    pub(crate) fn sort_peak_bytes(&self) -> usize {
+    /// The most memory that the range has needed for a sort so far, with keys and values.
+    pub fn sort_peak_bytes(&self) -> usize {
         match &self.0 {
             Inner::Finished(_) => 0,
-            Inner::Walking(walking) => walking.walk.sort_peak_bytes,
+            Inner::Walking(walking) => walking.walk.sort_peak_bytes(),
         }
     }
 
@@ -269,7 +273,7 @@ impl Walking {
                     return Ok(Progress::NeedsBackend);
                 }
                 Phase::Sort => self.walk.sort_collected(),
-                Phase::Emit => self.walk.emit_sorted(),
+                Phase::Emit(_) => self.walk.emit_sorted(),
                 Phase::Resolve | Phase::Done => {}
             }
         }
@@ -332,7 +336,7 @@ pub(crate) fn read_short_range(
         match walk.phase {
             _ if walk.has_pending() => {}
             Phase::Sort => walk.sort_collected(),
-            Phase::Emit => walk.emit_sorted(),
+            Phase::Emit(_) => walk.emit_sorted(),
             Phase::Walk | Phase::Resolve | Phase::Done => {}
         }
     }
@@ -364,7 +368,7 @@ enum Phase {
     Resolve,
     /// The collected keys can be sorted.
     Sort,
-    Emit,
+    Emit(SortedMatches),
     Done,
 }
 
@@ -394,16 +398,15 @@ pub(crate) struct Walk {
     /// The work that `kvs` does not show, in bytes: a charge for each visited key and each lookup, and the values
     /// that were fetched only to be measured.
     visited_bytes: usize,
-    /// The matches of a sorted request that may be within its limit. Those with equal sort values are in key order.
-    collected: Vec<Match>,
+    collected: SortBuffer,
     /// Once the limit is known to cut off a match: the rank (see [`rank`]) that a further match must be below to be
     /// collected.
     rank_to_beat: Option<i64>,
     /// Runs before the walk, and may set `rank_to_beat`.
     cut_off_search: Option<CutOffSearch>,
     sort_values: SortValues,
-    sort_peak_bytes: usize,
-    sorted: std::vec::IntoIter<Match>,
+    /// The most memory that was needed when `collected` was sorted.
+    sorted_bytes_max: usize,
     /// Matches that are next in the reply, in order, and wait until their values are fetched.
     pending: VecDeque<Match>,
     more: bool,
@@ -462,12 +465,11 @@ impl Walk {
             count: 0,
             matched: 0,
             visited_bytes: 0,
-            collected: Vec::new(),
+            collected: SortBuffer::default(),
             rank_to_beat: None,
             cut_off_search,
             sort_values: SortValues::default(),
-            sort_peak_bytes: 0,
-            sorted: Vec::new().into_iter(),
+            sorted_bytes_max: 0,
             pending: VecDeque::new(),
             more: false,
             kvs: EncodedKeys::new(view.field),
@@ -476,6 +478,10 @@ impl Walk {
 
     fn effort(&self) -> usize {
         self.kvs.encoded_bytes() + self.visited_bytes
+    }
+
+    fn sort_peak_bytes(&self) -> usize {
+        self.sorted_bytes_max.max(self.collected.bytes() + self.sort_values.bytes())
     }
 
     /// Whether the rest of the reply consists of whole `KeyValue`s in key order, so that `RangeMeasurement` can measure
@@ -662,6 +668,9 @@ impl Walk {
                 return;
             }
             let key = index_only.then(|| entry.key().into());
+            if index_only {
+                self.visited_bytes += entry.key().len() / COPIED_KEY_BYTES_PER_COST_BYTE;
+            }
             self.collected.push(Match::new(stamp, value.cloned(), key));
         } else if index_only {
             self.kvs.add_parts(&index_parts(entry.key(), &stamp));
@@ -690,46 +699,38 @@ impl Walk {
     /// stable, so keys with equal sort values stay in that order.
     fn sort_collected(&mut self) {
         let sort = self.sort.expect("only a sorted request collects keys");
-        let items = &mut self.collected;
-        let key_bytes: usize = items.iter().filter_map(|found| found.key.as_ref()).map(|key| key.len()).sum();
-        let bytes = items.capacity() * size_of::<Match>() + key_bytes + self.sort_values.bytes();
-        self.sort_peak_bytes = self.sort_peak_bytes.max(bytes);
+        self.sorted_bytes_max = self.sort_peak_bytes();
+        self.collected.sort(sort);
 
-        match sort {
-            (SortTarget::Value, SortOrder::Descend) => items.sort_by(|a, b| b.sort_value().cmp(a.sort_value())),
-            (SortTarget::Value, _) => items.sort_by(|a, b| a.sort_value().cmp(b.sort_value())),
-            _ => items.sort_by_key(|found| rank(&found.stamp, sort)),
-        }
-
-        if let Some(limit) = self.limit
-            && items.len() > limit
-        {
-            items.truncate(limit);
+        if let Some(last) = self.limit.and_then(|limit| self.collected.cut_off(limit)) {
             self.more = true;
-            self.rank_to_beat = (sort.0 != SortTarget::Value).then(|| rank(&items[limit - 1].stamp, sort));
+            self.rank_to_beat = (sort.0 != SortTarget::Value).then(|| rank(&last.stamp, sort));
         }
 
-        if self.has_visited_all {
-            self.sorted = std::mem::take(items).into_iter();
-            self.phase = Phase::Emit;
+        self.phase = if self.has_visited_all {
+            Phase::Emit(std::mem::take(&mut self.collected).into_sorted())
         } else {
-            self.phase = Phase::Walk;
-        }
+            Phase::Walk
+        };
     }
 
     /// Adds the next sorted keys to the reply, or to `pending` if they need their values.
     fn emit_sorted(&mut self) {
-        for _ in 0..STEP_KEYS {
-            let Some(mut found) = self.sorted.next() else {
-                self.phase = Phase::Done;
-                return;
-            };
-            if self.projection == Projection::Whole {
-                found.forget_shortened_value();
-            }
-            match &found.key {
-                Some(key) => self.kvs.add_parts(&index_parts(key, &found.stamp)),
-                None => self.pending.push_back(found),
+        let step = self.begin_step();
+        while !self.is_over(step)
+            && let Phase::Emit(sorted) = &mut self.phase
+        {
+            self.visited_bytes += VISIT_COST_BYTES;
+            match sorted.take_next() {
+                None => self.phase = Phase::Done,
+                Some(Match { key: Some(key), stamp, .. }) => self.kvs.add_parts(&index_parts(key, stamp)),
+                Some(found) => {
+                    let mut found = found.clone();
+                    if self.projection == Projection::Whole {
+                        found.forget_shortened_value();
+                    }
+                    self.pending.push_back(found);
+                }
             }
         }
     }
@@ -738,9 +739,9 @@ impl Walk {
     /// the backend and `use_backend` is false.
     fn fetch_pending(&mut self, shared: &SharedStore, use_backend: bool) -> Result<bool, BackendError> {
         if matches!(self.phase, Phase::Resolve) {
-            let has_advanced =
-                self.sort_values.step(shared, &mut self.collected, &mut self.visited_bytes, use_backend)?;
-            if self.sort_values.has_all_of(&self.collected) {
+            let matches = self.collected.matches_mut();
+            let has_advanced = self.sort_values.step(shared, matches, &mut self.visited_bytes, use_backend)?;
+            if self.sort_values.has_all_of(matches) {
                 self.phase = Phase::Sort;
             }
             return Ok(has_advanced);

@@ -5,8 +5,6 @@
 //! values.
 
 use std::collections::HashSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::matches::{Match, lend_values};
 use super::steps::{STEP_BYTES, STEP_KEYS, VISIT_COST_BYTES};
@@ -29,32 +27,6 @@ pub(super) struct SortValues {
     /// The checksums of the beginnings of those values, unless `needs_whole_values` is set.
     beginnings: HashSet<u32>,
     needs_whole_values: bool,
-    /// Counts this sort's values in the store's total. A cloned sort refers to the same values, so they count once.
-    share: Option<Arc<Share>>,
-}
-
-/// What one sort adds to the bytes that all sorts of the store hold, until it is dropped.
-struct Share {
-    total: Arc<AtomicUsize>,
-    bytes: AtomicUsize,
-}
-
-impl Share {
-    fn of(shared: &SharedStore) -> Arc<Self> {
-        Arc::new(Self { total: Arc::clone(&shared.sorted_value_bytes), bytes: AtomicUsize::new(0) })
-    }
-
-    fn set(&self, bytes: usize) {
-        let before = self.bytes.swap(bytes, Ordering::Relaxed);
-        // If the sort has shrunk, the wrapping addition lowers the total.
-        self.total.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
-    }
-}
-
-impl Drop for Share {
-    fn drop(&mut self) {
-        self.set(0);
-    }
 }
 
 impl SortValues {
@@ -101,7 +73,6 @@ impl SortValues {
             }
         }
 
-        self.share.get_or_insert_with(|| Share::of(shared)).set(self.bytes);
         if is_ambiguous {
             matches.iter_mut().for_each(Match::forget_shortened_value);
             self.needs_whole_values = true;

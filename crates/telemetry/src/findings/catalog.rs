@@ -225,7 +225,7 @@ pub fn entry(cause: Cause) -> Entry {
         MemoryNearlyFull => row("The member is running out of memory.",
             "Allow more memory, or move other programs away. The member needs less after a compaction, and with a \
              lower --value-budget-bytes."),
-        BuffersNearlyFull => row("Unread replies and incomplete requests fill the buffers of a thread.",
+        BuffersNearlyFull => row("Unread replies and incomplete requests fill the member's buffers.",
             "`kvorumctl top` shows which clients get the most bytes. They should read their replies, and ask for less \
              at a time."),
         DescriptorsNearlyUsedUp => row("The member is running out of file descriptors.",

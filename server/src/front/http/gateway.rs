@@ -423,7 +423,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_reply_that_fails_right_after_its_first_part_does_not_end_like_a_complete_one() {
-        let buffered = BufferedBytes::new(&Rc::default(), BufferLimits::default());
+        let buffered = BufferedBytes::new(&crate::front::transport::ThreadTotal::alone(), BufferLimits::default());
         let (respond, replies) = Responder::for_part(&buffered);
         respond.fail(&EtcdError::Compacted.into());
         let descriptor = descriptors::method(GrpcMethod::Range.path()).expect("every method is described");

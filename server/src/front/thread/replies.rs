@@ -31,8 +31,6 @@ pub struct Replies {
     activity: RefCell<ThreadActivity>,
     /// Limits how many replies of several slices are built at the same time.
     pub long_turns: Arc<Semaphore>,
-    /// The memory limit that all range requests which sort by value share.
-    pub sorted_bytes_max: usize,
 }
 
 impl Replies {
@@ -40,8 +38,7 @@ impl Replies {
         let durations = core.metrics.durations.for_thread();
         let activity = RefCell::new(ThreadActivity::new(worker as u64));
         let long_turns = Arc::new(Semaphore::new(LONG_RANGES_PER_THREAD));
-        let sorted_bytes_max = kvorum_config::memory::sorted_value_bytes_max();
-        Self { core, worker, durations, activity, long_turns, sorted_bytes_max }
+        Self { core, worker, durations, activity, long_turns }
     }
 
     /// Answers a unary call.

@@ -1,6 +1,7 @@
 //! Counts the bytes that clients make the member buffer: replies that they do not read, and messages that they start
-//! but do not finish. Each connection has a count, and each connection thread a total. Above the limits, further calls
-//! of a connection are refused. A connection that buffers little is never refused, however much others buffer.
+//! but do not finish. Each connection has a count, and each connection thread and the member have a total. Above the
+//! limits, further calls of a connection are refused. A connection that buffers little is never refused, however much
+//! others buffer.
 //!
 //! This module only counts. It neither buffers anything nor refuses calls.
 
@@ -14,12 +15,13 @@ use kvorum_api::{Code, EtcdError};
 use kvorum_config::limits::BufferLimits;
 use tokio::time::Sleep;
 
+use super::buffer_totals::ThreadTotal;
 use crate::limits::{LARGE_MESSAGE_BYTES_MIN, LARGE_MESSAGE_TIME_MAX, SLICE_PAUSE};
 
 /// The bytes buffered for one connection.
 pub struct BufferedBytes {
     own: Cell<usize>,
-    thread: Rc<Cell<usize>>,
+    thread: Rc<ThreadTotal>,
     limits: BufferLimits,
     /// Shared with the one [`Slice`] that was begun although the connection was full.
     excess: Rc<()>,
@@ -27,32 +29,47 @@ pub struct BufferedBytes {
 
 impl BufferedBytes {
     /// For a new connection; `thread` is the total of its thread.
-    pub fn new(thread: &Rc<Cell<usize>>, limits: BufferLimits) -> Rc<Self> {
+    pub fn new(thread: &Rc<ThreadTotal>, limits: BufferLimits) -> Rc<Self> {
         Rc::new(Self { own: Cell::new(0), thread: Rc::clone(thread), limits, excess: Rc::default() })
     }
 
     /// Whether the connection has reached its limit.
     pub fn is_full(&self) -> bool {
-        let own = self.own.get();
-        let thread = self.thread.get();
-        let limits = &self.limits;
-        let share = match thread / limits.thread_bytes.max(1) {
-            0 => limits.connection_bytes,
-            1 => limits.connection_bytes_floor,
+        self.own.get() >= self.bytes_max()
+    }
+
+    /// The limit of this connection, which falls as its thread or the member fills up.
+    fn bytes_max(&self) -> usize {
+        let Self { thread, limits, .. } = self;
+        let (member_bytes, member_max) = (thread.member.bytes(), thread.member.bytes_max());
+        if thread.bytes() < limits.thread_bytes && member_bytes < member_max {
+            limits.connection_bytes
+        } else if thread.bytes() / 2 < limits.thread_bytes && member_bytes.saturating_sub(member_max) < member_max / 4 {
+            limits.connection_bytes_floor
+        } else {
             // Thousands of connections, each with a part of a message.
-            _ => limits.connection_bytes_floor.min(LARGE_MESSAGE_BYTES_MIN),
-        };
-        own >= share
+            limits.connection_bytes_floor.min(LARGE_MESSAGE_BYTES_MIN)
+        }
+    }
+
+    /// The limit for all connections of the member together.
+    pub fn member_bytes_max(&self) -> usize {
+        self.thread.member.bytes_max()
+    }
+
+    /// Whether all connections of the member together have reached their limit.
+    pub fn is_member_full(&self) -> bool {
+        self.thread.member.bytes() >= self.member_bytes_max()
     }
 
     fn add(&self, bytes: usize) {
         self.own.set(self.own.get() + bytes);
-        self.thread.set(self.thread.get() + bytes);
+        self.thread.set(self.thread.bytes() + bytes);
     }
 
     fn subtract(&self, bytes: usize) {
         self.own.set(self.own.get() - bytes);
-        self.thread.set(self.thread.get() - bytes);
+        self.thread.set(self.thread.bytes() - bytes);
     }
 }
 
@@ -68,9 +85,11 @@ impl BufferedBytesGuard {
         Self { buffered: Rc::clone(buffered), bytes }
     }
 
-    /// Whether the thread holds as much as one connection may, besides these bytes.
+    /// Whether other calls hold much memory: on this thread as much as one connection may, or half of a full member's.
     pub fn has_rivals(&self) -> bool {
-        self.buffered.thread.get() - self.bytes >= self.buffered.limits.connection_bytes
+        let Self { buffered, bytes } = self;
+        buffered.thread.bytes() - bytes >= buffered.limits.connection_bytes
+            || (buffered.is_member_full() && *bytes <= buffered.member_bytes_max() / 2)
     }
 
     /// Changes the number of bytes.
@@ -162,12 +181,13 @@ mod tests {
     use std::task::Poll;
 
     use super::*;
+    use crate::front::transport::MemberTotal;
 
     const LIMITS: BufferLimits = BufferLimits { connection_bytes: 100, thread_bytes: 150, connection_bytes_floor: 10 };
 
     #[test]
     fn a_connection_is_full_by_itself_or_with_its_thread() {
-        let thread = Rc::default();
+        let thread = ThreadTotal::alone();
         let first = BufferedBytes::new(&thread, LIMITS);
         let second = BufferedBytes::new(&thread, LIMITS);
         let mut large = BufferedBytesGuard::new(&first, 99);
@@ -185,12 +205,12 @@ mod tests {
         assert!(!second.is_full(), "below the floor a connection is never full");
         drop((large, fair, third));
         assert!(!first.is_full());
-        assert_eq!((first.own.get(), second.own.get(), thread.get()), (0, 0, 0));
+        assert_eq!((first.own.get(), second.own.get(), thread.bytes()), (0, 0, 0));
     }
 
     #[test]
     fn thousands_of_connections_with_a_part_of_a_message_share_a_limit() {
-        let thread = Rc::default();
+        let thread = ThreadTotal::alone();
         let limits = BufferLimits { connection_bytes_floor: 2 * LARGE_MESSAGE_BYTES_MIN, ..LIMITS };
         let fill = |bytes| {
             let connection = BufferedBytes::new(&thread, limits);
@@ -202,9 +222,24 @@ mod tests {
         assert!(!second.is_full());
     }
 
+    #[test]
+    fn connections_of_different_threads_share_the_limit_of_the_member() {
+        const MIB: usize = 1 << 20;
+        let member = MemberTotal::new(100 * MIB);
+        let connections = [(); 4].map(|()| BufferedBytes::new(&ThreadTotal::new(&member), BufferLimits::default()));
+        let [greedy, medium, modest, small] = &connections;
+        let _held =
+            [(medium, 4 * MIB), (modest, MIB), (small, 1_000)].map(|(of, bytes)| BufferedBytesGuard::new(of, bytes));
+
+        for (greedy_mib, full_connections) in [(94, 0), (95, 2), (119, 2), (120, 3), (0, 0)] {
+            let _held = BufferedBytesGuard::new(greedy, greedy_mib * MIB);
+            assert_eq!(connections.iter().filter(|connection| connection.is_full()).count(), full_connections);
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_large_message_must_arrive_in_time() {
-        let connection = BufferedBytes::new(&Rc::default(), BufferLimits::default());
+        let connection = BufferedBytes::new(&ThreadTotal::alone(), BufferLimits::default());
         let mut message = IncompleteMessage::new(&connection);
         let mut check = async |bytes| poll_fn(|context| Poll::Ready(message.check(bytes, context))).await;
         assert_eq!(check(LARGE_MESSAGE_BYTES_MIN - 1).await, Ok(()));
@@ -218,7 +253,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_full_connection_gets_one_slice_at_a_time() {
-        let connection = BufferedBytes::new(&Rc::default(), LIMITS);
+        let connection = BufferedBytes::new(&ThreadTotal::alone(), LIMITS);
         let reserve =
             async |bytes| tokio::time::timeout(100 * SLICE_PAUSE, Slice::reserve(&connection, bytes)).await.ok();
         let slices = [reserve(99).await, reserve(1).await, reserve(1).await, reserve(1).await];

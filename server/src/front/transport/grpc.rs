@@ -497,7 +497,10 @@ mod tests {
         let serving = async {
             let mut connection = h2::server::Builder::new().handshake(far).await.expect("a handshake");
             let (_, respond) = connection.accept().await.expect("a request").expect("a valid request");
-            let buffered = BufferedBytes::new(&Rc::default(), kvorum_config::limits::BufferLimits::default());
+            let buffered = BufferedBytes::new(
+                &crate::front::transport::ThreadTotal::alone(),
+                kvorum_config::limits::BufferLimits::default(),
+            );
             let mut responder = Responder::new(respond, None, &buffered, CallRecord::new(None));
             accepted.send(()).expect("the client is waiting");
             tokio::select! {

@@ -102,7 +102,10 @@ mod tests {
     #[test]
     fn a_large_piece_is_claimed_once_and_only_by_its_own_bytes() {
         let piece = Bytes::from(vec![7; 3 * SHARED_BYTES_MIN]);
-        let mut payload = Payload::new(piece.clone(), &BufferedBytes::new(&Rc::default(), BufferLimits::default()));
+        let mut payload = Payload::new(
+            piece.clone(),
+            &BufferedBytes::new(&crate::front::transport::ThreadTotal::alone(), BufferLimits::default()),
+        );
         payload.advance(10);
         let slice = &payload.chunk()[..SHARED_BYTES_MIN];
         assert_eq!(claim(&[7; SHARED_BYTES_MIN]), None);

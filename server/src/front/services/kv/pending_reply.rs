@@ -53,10 +53,11 @@ pub async fn read_and_send(
         Ok(None) => return,
         Err(status) => return reply.fail(status),
     };
+    let mut held = reply.count(pending.held_bytes());
     if reply.respond.buffered().is_full() {
         pending.forget_partial_result();
+        held.set(pending.held_bytes());
     }
-    let _held = reply.count(pending.held_bytes());
     drop(permit);
     let revision = pending.revision();
     match pending.into_short_reply() {
@@ -74,7 +75,7 @@ async fn read(
     mut pending: PendingReply,
     mut progress: Progress,
 ) -> Result<Option<PendingReply>, Status> {
-    let mut sorted = reply.count(0);
+    let mut held = reply.count(pending.held_bytes());
     loop {
         progress = match progress {
             Progress::Done => return Ok(Some(pending)),
@@ -92,7 +93,8 @@ async fn read(
         if !reply.should_continue(pending.found_bytes())? {
             return Ok(None);
         }
-        reply.count_sort(&mut sorted, pending.sort_value_bytes())?;
+        held.set(pending.held_bytes());
+        reply.check_sort(&held, pending.sort_bytes())?;
     }
 }
 

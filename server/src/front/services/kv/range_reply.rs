@@ -47,7 +47,7 @@ fn advance(reply: StoreReply, request: &RangeRequest, mut cursor: RangeCursor, p
     match cursor.advance(RANGE_SLICE_BYTES) {
         Ok(Progress::Done) => reply.send_range(Vec::new(), cursor.finish()),
         Ok(progress) => {
-            let first_slice = reply.count(cursor.encoded_len());
+            let first_slice = reply.count(cursor.encoded_len() + cursor.sort_peak_bytes());
             tokio::task::spawn_local(finish(reply, request.clone(), cursor, progress, permit, first_slice));
         }
         Err(error) => reply.fail_to_read(&error),
@@ -78,9 +78,7 @@ async fn finish(
         return stream(reply, cursor, rest_bytes).await;
     }
 
-    let collected = collect_range(&mut reply, cursor, progress).await;
-    drop(first_slice);
-    match collected {
+    match collect_range(&mut reply, cursor, progress, first_slice).await {
         Ok(Collected::Whole(pieces, last)) => reply.send_range(pieces.into_iter().map(Bytes::from).collect(), last),
         Ok(Collected::TooLong(pieces, cursor)) => {
             let pending = PendingReply::of_range(cursor, pieces, request);
@@ -169,20 +167,24 @@ enum Collected {
 }
 
 /// Reads the rest of a range in slices, so that other requests of the thread run in between. Values that are not in
-/// memory are read on the reader pool.
+/// memory are read on the reader pool. `held` counts the memory meanwhile.
 async fn collect_range(
     reply: &mut StoreReply,
     mut cursor: RangeCursor,
     mut progress: Progress,
+    mut held: BufferedBytesGuard,
 ) -> Result<Collected, Status> {
     let mut pieces = Vec::new();
     let mut pieces_bytes = 0;
-    let mut sorted = reply.count(0);
     while reply.should_continue(cursor.sort_value_bytes().max(pieces_bytes + cursor.encoded_len()))? {
-        reply.count_sort(&mut sorted, cursor.sort_value_bytes())?;
+        let reply_bytes = pieces_bytes + cursor.encoded_len();
+        held.set(reply_bytes + cursor.sort_peak_bytes());
+        reply.check_sort(&held, cursor.sort_peak_bytes())?;
+
+        let bytes_max = if reply.respond.buffered().is_full() { RANGE_SLICE_BYTES } else { COLLECTED_RANGE_BYTES_MAX };
         match progress {
             Progress::Done => return Ok(Collected::Whole(pieces, cursor.finish())),
-            _ if pieces_bytes + cursor.encoded_len() > COLLECTED_RANGE_BYTES_MAX => {
+            _ if reply_bytes > bytes_max => {
                 return Ok(Collected::TooLong(pieces, cursor));
             }
             Progress::More => {

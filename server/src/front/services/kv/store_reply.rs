@@ -14,7 +14,7 @@ use crate::front::transport::{
     BufferedBytesGuard, Call, HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, StreamResponder, begin_frame,
     finish_head, frame_of_reply,
 };
-use crate::limits::{COLLECTED_RANGE_BYTES_MAX, SPLIT_REPLY_BYTES_MIN};
+use crate::limits::{SMALL_SORT_BYTES_MAX, SPLIT_REPLY_BYTES_MIN};
 
 /// A call whose reply is being read.
 pub struct StoreReply {
@@ -57,24 +57,25 @@ impl StoreReply {
         BufferedBytesGuard::new(self.respond.buffered(), bytes)
     }
 
-    /// Makes `held` count the values that a sort has collected so far. Ends a large sort if all sorts take too much of
-    /// the member's memory, or if it fills its connection.
-    pub fn count_sort(&self, held: &mut BufferedBytesGuard, value_bytes: usize) -> Result<(), Status> {
-        let bytes_max = self.context.replies.sorted_bytes_max;
-        let is_large = value_bytes > COLLECTED_RANGE_BYTES_MAX;
-        if is_large && self.context.core.reader.sorted_value_bytes() > bytes_max {
-            let text = format!("sorts by value need more than {bytes_max} bytes; use a smaller range or limit");
-            return Err(Status::new(Code::ResourceExhausted, text));
+    /// Ends a sort for which there is no room. Unlike other reads, it cannot go on with less memory. `held` counts
+    /// all memory of the call, including `sort_bytes`.
+    pub fn check_sort(&self, held: &BufferedBytesGuard, sort_bytes: usize) -> Result<(), Status> {
+        let buffered = self.respond.buffered();
+        if sort_bytes <= SMALL_SORT_BYTES_MAX || !buffered.is_full() {
+            return Ok(());
         }
 
         // "Too many requests" invites a retry. So a sort gets that error only if other calls hold much memory, which
         // they will free.
-        held.set(value_bytes);
-        if value_bytes > 0 && self.is_overloaded() && held.has_rivals() {
-            Err(EtcdError::RequestTooManyRequests.into())
-        } else {
-            Ok(())
+        if self.is_overloaded() && held.has_rivals() {
+            return Err(EtcdError::RequestTooManyRequests.into());
         }
+        if buffered.is_member_full() {
+            let bytes_max = buffered.member_bytes_max();
+            let text = format!("sorts and replies need more than {bytes_max} bytes; use a smaller range or limit");
+            return Err(Status::new(Code::ResourceExhausted, text));
+        }
+        Ok(())
     }
 
     pub fn fail(self, status: Status) {
