@@ -257,6 +257,11 @@ impl Consensus {
         Ok(consensus)
     }
 
+    /// Drops the applied entries from memory. A peer that needs them later gets them from the write-ahead log.
+    pub fn unload_applied_entries(&mut self) {
+        self.raw.mut_store().unload_until(self.applied.0);
+    }
+
     /// Appends requests to the log as one batch, or forwards them to the leader. Returns false if there is no leader,
     /// or leadership is being transferred.
     pub fn propose(&mut self, requests: impl Iterator<Item = Bytes>) -> bool {

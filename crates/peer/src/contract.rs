@@ -35,6 +35,9 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// this member, and that its sender was not removed from the cluster.
     fn receive(&self, messages: Vec<raftpb::Message>, arrival: Arrival);
 
+    /// The bytes of received entries that wait for the log, for the store, or for the next commit of the database.
+    fn waiting_entry_bytes(&self) -> usize;
+
     /// Delivers a `MsgSnap` whose database is still arriving. The member must start reading `database` on another
     /// thread, without waiting for the returned future to be polled.
     ///

@@ -32,6 +32,11 @@ const FRAME_MESSAGE: u8 = 2;
 /// number of empty entries is bounded too.
 const ENTRY_OVERHEAD_BYTES: usize = size_of::<Entry>();
 
+/// Pieces of this size are collected in buffers of at least [`LARGE_BUFFER_BYTES`]. Decoded entries keep their buffer,
+/// and the allocator reuses memory badly if each buffer has another size.
+const LARGE_PIECE_BYTES: usize = 64 * 1024;
+const LARGE_BUFFER_BYTES: usize = 1024 * 1024;
+
 /// The two streams from one member to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamKind {
@@ -207,6 +212,10 @@ impl Decoder {
 
     /// Adds received bytes. Call [`Self::take_message`] until it returns `None` before adding more.
     pub fn push(&mut self, piece: &[u8]) {
+        if piece.len() >= LARGE_PIECE_BYTES && !self.buffer.try_reclaim(piece.len()) {
+            let capacity = (self.buffer.len() + piece.len()).next_power_of_two().max(LARGE_BUFFER_BYTES);
+            self.buffer.reserve(capacity - self.buffer.len());
+        }
         self.buffer.extend_from_slice(piece);
     }
 

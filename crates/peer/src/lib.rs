@@ -34,6 +34,7 @@ pub mod limits;
 pub mod metrics;
 pub mod origin;
 mod outbox;
+mod pace;
 mod probe;
 pub mod questions;
 mod remote;

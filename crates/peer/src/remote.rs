@@ -27,6 +27,7 @@ use super::status::{PeerStatus, Reachability};
 use super::{Arrival, DIAL_INTERVAL, SharedTransport, SnapshotSource, snapshot};
 use super::{Dialect, origin};
 use crate::limits::{PEER_PIPELINE_CONNECTIONS, PEER_PIPELINE_MESSAGES_MAX, PEER_READ_BYTES, PEER_REQUEST_BYTES_MAX};
+use crate::pace::CatchUpPace;
 use kvorum_api::{ETCD_VERSION, MemberId};
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimit;
@@ -392,6 +393,7 @@ impl Remote {
     /// Reads a stream to its end, and delivers its messages to the local member.
     async fn decode_stream(&self, kind: StreamKind, dialect: Dialect, mut body: Incoming) -> io::Result<()> {
         let mut decoder = Decoder::new(kind, self.shared.config.member_id, self.member_id);
+        let mut pace = CatchUpPace::default();
         while let Some(piece) = next_piece(&mut body, self.shared.config.read_timeout).await? {
             // Collect the pieces that have already arrived, and deliver their messages as one batch. Batches cost less
             // per message; without them, a busy member would never catch up with a backlog.
@@ -413,6 +415,10 @@ impl Remote {
                     Err(error) => break Some(error),
                 }
             };
+
+            if kind == StreamKind::Append {
+                pace.admit(&messages, || self.shared.events.waiting_entry_bytes()).await;
+            }
 
             // Deliver the valid messages before reporting an error that followed them.
             if !messages.is_empty() {

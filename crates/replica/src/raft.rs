@@ -273,6 +273,12 @@ impl<W> Raft<W> {
 
         self.consensus.handle_applied(applied);
         self.is_machine_full = shared.is_full();
+
+        // Applied entries stay in memory only in case this member becomes the leader, which it cannot while it lacks
+        // committed entries.
+        if self.consensus.last_index() < self.stalls.leader_commit {
+            self.consensus.unload_applied_entries();
+        }
         Ok(())
     }
 

@@ -123,7 +123,12 @@ impl<W> SharedReplica<W> {
 
     /// Whether so many bytes of committed entries wait to be applied that raft must accept no new entries.
     pub(crate) fn is_full(&self) -> bool {
-        self.unapplied_bytes.load(Ordering::Relaxed) > UNAPPLIED_BYTES_MAX
+        self.unapplied_bytes() > UNAPPLIED_BYTES_MAX
+    }
+
+    /// The bytes of committed entries that wait to be applied.
+    pub fn unapplied_bytes(&self) -> usize {
+        self.unapplied_bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn waiters(&self) -> MutexGuard<'_, Waiters<W>> {

@@ -397,6 +397,12 @@ impl PeerEvents for PeerBridge {
         }
     }
 
+    fn waiting_entry_bytes(&self) -> usize {
+        let Some(core) = self.core.upgrade() else { return 0 };
+        let unsynced_bytes = core.raft().consensus().unpersisted_bytes();
+        unsynced_bytes + core.shared.unapplied_bytes() + core.backend.backlog_bytes()
+    }
+
     fn receive_snapshot(&self, message: raftpb::Message, database: IncomingSnapshot) -> Answer<Result<(), String>> {
         let (sender, receiver) = oneshot::channel();
         if let (Some(core), Some(bridge)) = (self.core.upgrade(), self.weak_self.upgrade()) {

@@ -12,6 +12,9 @@ use crate::file::{create_durable_directories, sync_name};
 use crate::{DiskError, File, FileSystem, OpenMode};
 use kvorum_api::{HardState, LogEntry, LogIndex};
 
+/// Room for a record of the hard state, or for that of an entry without its data.
+const RECORD_BYTES: usize = 64;
+
 /// Temporary name of a new segment until its first records are durable.
 const TEMPORARY_NAME: &str = "0.tmp";
 
@@ -188,7 +191,11 @@ impl Wal {
         }
         self.check_order(entries);
 
+        // The allocator keeps freed memory for a while, so a buffer that grew in steps would take several times its size.
+        let expected_bytes: usize = entries.iter().map(|entry| entry.data.len() + RECORD_BYTES).sum();
         self.buffer.clear();
+        self.buffer.reserve_exact((expected_bytes + 3 * RECORD_BYTES).next_power_of_two());
+
         if self.is_synced && !self.options.unsafe_no_fsync && self.hard_state != HardState::default() {
             (0..2).for_each(|_| record::push_state(&mut self.buffer, &mut self.chain, &self.hard_state));
         }

@@ -91,6 +91,10 @@ impl PeerEvents for Recorder {
         });
     }
 
+    fn waiting_entry_bytes(&self) -> usize {
+        0
+    }
+
     fn receive_snapshot(&self, message: Message, mut database: IncomingSnapshot) -> Answer<Result<(), String>> {
         let recorder = self.clone();
         let reading = tokio::task::spawn_blocking(move || {
