@@ -370,3 +370,18 @@ fn reading_all_revisions_does_not_keep_the_whole_file_mapped() {
     read.unwrap();
     assert!(scan_peak.max(load_peak) < 40 << 20, "a scan maps {scan_peak} bytes, and loading values {load_peak}");
 }
+
+/// LMDB writes some pages of such a transaction early, and reads them back if they change again.
+#[test]
+fn a_commit_may_change_more_pages_than_lmdb_keeps_in_memory() {
+    let folder = tempfile::tempdir().unwrap();
+    let backend = open(&folder);
+    let keys = || (0..10_000_u32).map(u32::to_be_bytes);
+    let large = keys().map(|key| put(Bucket::Lease, &key, &key.repeat(600)));
+    let replaced = keys().step_by(3).map(|key| put(Bucket::Lease, &key, &key));
+    commit(&backend, large.chain(replaced).collect());
+    drop(backend);
+
+    let expected = keys().zip([1, 600, 600].into_iter().cycle()).map(|(key, times)| (key.to_vec(), key.repeat(times)));
+    assert!(scan(&open(&folder), Bucket::Lease, &[], None).into_iter().eq(expected));
+}

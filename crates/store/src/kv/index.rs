@@ -227,6 +227,9 @@ impl Index {
         mut limit: usize,
         deleted: &mut DeletedKeys,
     ) -> Option<Box<[u8]>> {
+        /// With long keys, a step ends early.
+        const DELETED_BYTES_MAX: usize = 1 << 20;
+
         deleted.count = 0;
         deleted.records.clear();
         deleted.leases.clear();
@@ -234,7 +237,7 @@ impl Index {
         let resume = self.keys.change_slices(interval.from, interval.end_bound(), |entries| {
             KeyEntry::prefetch(&entries[..limit.min(entries.len())]);
             for entry in entries {
-                if limit == 0 {
+                if limit == 0 || deleted.records.len() >= DELETED_BYTES_MAX {
                     return ControlFlow::Break(entry.key().into());
                 }
                 limit -= 1;

@@ -76,6 +76,8 @@ pub(crate) struct WriteSession<'a> {
     /// The store's revision before this session. The session's changes get the main revision `begin + 1`.
     begin: i64,
     changes: i64,
+    /// The size of the keys that were deleted one by one.
+    deleted_key_bytes: usize,
     pub(crate) operations: OperationCounts,
     events: Vec<Event>,
     omitted: Option<Box<OmittedDeletions>>,
@@ -103,6 +105,7 @@ impl<'a> WriteSession<'a> {
             reads,
             begin,
             changes: 0,
+            deleted_key_bytes: 0,
             operations: OperationCounts::default(),
             events: Vec::new(),
             omitted: None,
@@ -257,6 +260,7 @@ impl<'a> WriteSession<'a> {
             encode(&stored, scratch)
         })?;
         self.changes += 1;
+        self.deleted_key_bytes += key.len();
 
         if overwritten.lease != LeaseId::NONE && overwritten.lease != self.revoked {
             self.uncommitted.lease_changes.moves.push(LeaseMove {

@@ -92,3 +92,18 @@ fn only_puts_after_a_bulk_deletion_stay_attached_to_their_lease() {
     store.commit();
     assert_eq!(store.reader.first_lease_keys(LeaseId(1), 9), (expected.to_vec(), 2));
 }
+
+#[test]
+fn long_keys_are_deleted_in_bulk_although_they_are_few() {
+    let mut store = Harness::new(config(0), Commits::Eager);
+    for number in 0..100 {
+        let put = Some(PutRequest { key: vec![number; 64 << 10].into(), ..Default::default() });
+        store.apply(InternalRaftRequest { put, ..Default::default() }).expect("valid");
+    }
+
+    store.apply(delete_all(false)).expect("valid");
+    let batch = store.effects.events.pop().expect("the entry changed keys");
+    assert_eq!((batch.events.len(), store.reader.statistics().keys), (64, 0));
+    let history = store.reader.history(batch.revision, 1).expect("not compacted").batches;
+    assert!(history[0].events.iter().map(|event| event.key()[0]).eq(0..100));
+}

@@ -21,6 +21,9 @@ use crate::revision::Revision;
 use crate::shared::SharedStore;
 use crate::tombstones::Tombstones;
 
+/// A log entry also turns to bulk deletion once its deleted keys have this size, because each event copies its key.
+const BULK_AFTER_KEY_BYTES: usize = 4 << 20;
+
 /// The thresholds of bulk deletion, the fast path on which a log entry deletes very many keys without creating events.
 #[derive(Clone, Copy, Debug)]
 pub struct BulkLimits {
@@ -38,7 +41,7 @@ impl Default for BulkLimits {
 
 impl WriteSession<'_> {
     pub(super) fn deletes_in_bulk(&self) -> bool {
-        self.changes as usize >= self.pauses.bulk.after_changes
+        self.changes as usize >= self.pauses.bulk.after_changes || self.deleted_key_bytes >= BULK_AFTER_KEY_BYTES
     }
 
     pub(super) fn delete_in_bulk(&mut self, interval: &Interval<'_>) {
