@@ -9,7 +9,7 @@ use kvorum_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeReq
 use kvorum_api::{EtcdError, LeaseId};
 
 use super::compare::{CompareWalk, Compared};
-use super::index::Interval;
+use super::index::{Interval, Overwritten};
 use super::pending::ReplyField;
 use super::range::{View, resolve_revision};
 use super::write::WriteSession;
@@ -233,12 +233,13 @@ impl WriteSession<'_> {
         self.operations.puts += 1;
         self.operations.put_bytes += (request.key.len() + request.value.len()) as u64;
         self.operations.ranges += u64::from(reads_previous(request));
-        if request.ignore_value || request.ignore_lease {
-            return self.put_with_kept_fields(request);
-        }
 
         let view = self.view(ReplyField::Put);
-        let overwritten = self.put(&request.key, &request.value, LeaseId(request.lease));
+        let overwritten = if request.ignore_value || request.ignore_lease {
+            self.put_with_kept_fields(request)?
+        } else {
+            self.put(&request.key, &request.value, LeaseId(request.lease))
+        };
         let Some(old) = overwritten.filter(|_| request.prev_kv && self.reads.has_requester()) else {
             return Ok(Reply::Put { previous: None });
         };
@@ -254,15 +255,15 @@ impl WriteSession<'_> {
 
     /// Executes a put with `ignore_value` or `ignore_lease`. What it writes depends on the stored value, so every
     /// member reads that value, even a member on which no client waits for the reply.
-    fn put_with_kept_fields(&mut self, request: &PutRequest) -> Result<Reply, BackendError> {
+    fn put_with_kept_fields(&mut self, request: &PutRequest) -> Result<Option<Overwritten>, BackendError> {
         // The key existed when the transaction was checked. But an earlier operation may have deleted it, with a range
         // that etcd's check for duplicate keys misses. etcd panics in that case; here the key is created again.
         let previous: Option<KvBytes> = self.current(&request.key)?;
         let parts = previous.as_deref().and_then(KeyValueParts::parse).unwrap_or_default();
         let value = if request.ignore_value { parts.value } else { &request.value };
         let lease = if request.ignore_lease { parts.lease } else { request.lease };
-        self.put(&request.key, value, LeaseId(lease));
-        Ok(Reply::Put { previous: previous.filter(|_| request.prev_kv) })
+        let overwritten = self.put(&request.key, value, LeaseId(lease));
+        Ok(overwritten.map(|old| Overwritten { value: previous, ..old }))
     }
 }
 

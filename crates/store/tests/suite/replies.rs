@@ -409,3 +409,22 @@ fn an_entry_reads_a_thousand_keys_or_64_kib_while_it_is_applied() {
         assert_eq!(is_deferred, [false, true], "values of {value_bytes} bytes");
     }
 }
+
+#[test]
+fn large_previous_values_are_read_later_also_with_ignore_lease() {
+    let mut store = Harness::new(config(0), Commits::Eager);
+    let mut put_all = |put: PutRequest| {
+        let op = |key: &'static str| Some(Request::RequestPut(PutRequest { key: key.into(), ..put.clone() }));
+        let success = ["a", "b", "c"].map(|key| RequestOp { request: op(key) }).to_vec();
+        let txn = Some(TxnRequest { success, ..Default::default() });
+        store.apply(InternalRaftRequest { txn, ..Default::default() }).expect("valid")
+    };
+    put_all(PutRequest { value: vec![1; 100_000].into(), ..Default::default() });
+
+    let applied = put_all(PutRequest { prev_kv: true, ignore_lease: true, ..Default::default() });
+    assert!(applied.pending.is_some());
+    let Ok(Reply::Txn(txn)) = applied.into_reply() else { panic!("the reply is read") };
+    for response in txn.responses {
+        assert!(matches!(response.reply, Reply::Put { previous: Some(previous) } if previous.len() > 100_000));
+    }
+}
