@@ -40,7 +40,13 @@ pub fn buffered_bytes_max() -> usize {
 
 /// The bytes of proposals that may wait. On its way to the log and the database, each is copied several times.
 pub fn proposal_bytes_max() -> usize {
-    share_of_limit(1, 8).min(ProposalLimits::default().bytes)
+    share_of_limit(1, 7).min(ProposalLimits::default().bytes)
+}
+
+/// The bytes of stored values that one transaction may write again, with `ignore_value`. They are in memory twice
+/// until the database has committed them.
+pub fn copied_value_bytes_max() -> usize {
+    share_of_limit(1, 5)
 }
 
 fn share_of_limit(numerator: u64, denominator: u64) -> usize {

@@ -82,15 +82,20 @@ pub fn put_cost(request: &PutRequest) -> u64 {
 
 /// The quota cost of a transaction: that of its more expensive branch, including nested transactions.
 pub fn txn_cost(request: &TxnRequest) -> u64 {
-    let cost = |ops: &[RequestOp]| -> u64 {
-        let costs = ops.iter().map(|op| match &op.request {
-            Some(Request::RequestPut(put)) => put_cost(put),
-            Some(Request::RequestTxn(txn)) => txn_cost(txn),
+    sum_over_puts(request, &put_cost)
+}
+
+/// The highest sum of `size` over the puts that a transaction can execute, whichever branches it takes.
+pub fn sum_over_puts(request: &TxnRequest, size: &impl Fn(&PutRequest) -> u64) -> u64 {
+    let sum = |ops: &[RequestOp]| -> u64 {
+        let sizes = ops.iter().map(|op| match &op.request {
+            Some(Request::RequestPut(put)) => size(put),
+            Some(Request::RequestTxn(txn)) => sum_over_puts(txn, size),
             _ => 0,
         });
-        costs.sum()
+        sizes.sum()
     };
-    cost(&request.success).max(cost(&request.failure))
+    sum(&request.success).max(sum(&request.failure))
 }
 
 fn check_key(key: &[u8]) -> Result<(), EtcdError> {

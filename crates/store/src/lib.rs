@@ -43,7 +43,7 @@ pub use auth::{AUTH_NAME_BYTES_MAX, Access, AuthState, Caller, Token, TokenChang
 pub use backend::{Backend, BackendError, Bucket, CommitBatch, Operation, ReadTransaction};
 pub use check::{
     check_delete_range, check_put, check_range, check_txn, is_read_only, is_serializable_txn, put_cost, quota_cost,
-    txn_cost,
+    sum_over_puts, txn_cost,
 };
 pub use decode::{
     DecodeError, NESTED_TXNS_MAX, decode, decode_deep_request, decode_request, decode_request_into, decode_txn,

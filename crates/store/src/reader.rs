@@ -221,6 +221,21 @@ impl Reader {
         }
     }
 
+    /// The size of a key's current `KeyValue`, or 0 if the key does not exist. May read the backend, but not the value.
+    pub fn current_size(&self, key: &[u8]) -> Result<usize, BackendError> {
+        let revision = match self.shared.index.read().entry(key).filter(|entry| entry.is_live()) {
+            Some(entry) => entry.latest().revision,
+            None => return Ok(0),
+        };
+        if let Some(uncommitted) = self.shared.overlay.read().value(revision) {
+            return Ok(uncommitted.len());
+        }
+
+        let mut size = None;
+        self.shared.backend.read(&mut |transaction| transaction.revision_length(revision).map(|found| size = found))?;
+        Ok(size.unwrap_or(0))
+    }
+
     /// The `KeyValue` that a put has stored under `revision`; `None` if the store has no such record, for example after
     /// a compaction. May read the backend.
     pub fn fetch(&self, revision: Revision) -> Result<Option<KvBytes>, BackendError> {

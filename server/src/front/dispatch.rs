@@ -248,7 +248,7 @@ impl Dispatcher {
         match method {
             T::LeaseGrant => lease::grant(core, call, message).await,
             T::LeaseRevoke => lease::revoke(core, call, message).await,
-            T::LeaseTimeToLive => lease::time_to_live(core, callers, dialer, call, message).await,
+            T::LeaseTimeToLive => lease::time_to_live(core, callers, &self.resources, call, message).await,
             T::LeaseLeases => lease::leases(core, callers, call),
             T::MemberList => cluster::member_list(core, callers, call, message).await,
             T::MemberAdd => cluster::member_add(core, message).await,

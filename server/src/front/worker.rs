@@ -12,6 +12,7 @@ use crate::front::dispatch::Dispatcher;
 use crate::front::resources::Resources;
 use crate::front::services::keep_alive::KeepAlive;
 use crate::front::services::kv::Kv;
+use crate::front::services::kv::txn_size::CopyLimit;
 use crate::front::services::watch::Watch;
 use crate::front::thread::{CallContext, Callers, FlushSignal, Proposals, Reads, Replies, attach_watch_hub};
 use crate::front::transport::Status;
@@ -33,7 +34,7 @@ pub fn start(core: &Arc<Core>, resources: Arc<Resources>, worker: usize, watch: 
     let flush = Rc::new(FlushSignal::default());
     let proposals = Proposals::new(Arc::clone(core), worker, Rc::clone(&flush));
     let reads = Reads::new(Arc::clone(core), worker, Rc::clone(&flush));
-    let kv = Rc::new(Kv { context: Rc::clone(&context), proposals, reads });
+    let kv = Rc::new(Kv { context: Rc::clone(&context), proposals, reads, copy_limit: CopyLimit::of_this_process() });
 
     hub.tasks().into_iter().for_each(|task| spawn(core, task));
     spawn(core, flush_batches(flush, Rc::clone(&kv)));

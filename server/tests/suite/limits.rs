@@ -491,6 +491,22 @@ fn unread_keys_of_a_lease() {
     });
 }
 
+#[test]
+fn long_lists_of_a_leases_keys_take_turns() {
+    run(async {
+        let member = Member::start(&tools::server_under_test(), &[]).expect("the member starts");
+        let lease = member.client().grant(600).await;
+        let key = "k".repeat(1 << 20);
+        member.client().try_put(pb::PutRequest { lease, ..put(&key, "") }).await.expect("a put");
+
+        let request = pb::LeaseTimeToLiveRequest { id: lease, keys: true };
+        let calls = (0..4).map(async |_| member.client().lease().lease_time_to_live(request).await);
+        for response in futures_util::future::try_join_all(calls).await.expect("each call gets its turn") {
+            assert!(response.into_inner().keys == [key.as_bytes()]);
+        }
+    });
+}
+
 /// The keys of its watches count twice towards the 128 MiB of a connection.
 #[test]
 fn keys_of_watches_at_the_proxy() {

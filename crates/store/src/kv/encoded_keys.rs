@@ -121,3 +121,18 @@ impl EncodedKeys {
         self.bytes
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_buffer_is_kept_between_pieces() {
+        let mut keys = EncodedKeys::new(2);
+        keys.add(&[0; 10_000]);
+        assert_eq!((keys.take().len(), keys.bytes.capacity()), (10_003, 0));
+
+        keys.add(&[0; 10]);
+        assert!(keys.bytes.capacity() >= 10_003, "the next piece need not grow");
+    }
+}

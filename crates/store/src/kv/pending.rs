@@ -269,9 +269,10 @@ impl PendingReply {
         self.sort_bytes + self.cursor.as_ref().map_or(0, RangeCursor::sort_peak_bytes)
     }
 
-    /// Bytes of read results that this reply currently holds in memory, plus [`Self::sort_bytes`].
+    /// The memory that the reads and their results currently take, plus [`Self::sort_bytes`].
     pub fn held_bytes(&self) -> usize {
-        self.kept_bytes + self.sort_bytes() + self.cursor.as_ref().map_or(0, RangeCursor::encoded_len)
+        let read_bytes = self.reads.len() * (size_of::<PendingRead>() + size_of::<OpReply>());
+        read_bytes + self.kept_bytes + self.sort_bytes() + self.cursor.as_ref().map_or(0, RangeCursor::encoded_len)
     }
 
     /// Continues the reads until about `budget_bytes` more were visited. Never reads the backend.

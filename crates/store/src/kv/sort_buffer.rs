@@ -7,7 +7,7 @@ use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use super::matches::Match;
 use super::selection::{Sort, rank};
 
-/// The peak of memory for each match. The list takes twice its size while it grows, and while it is sorted.
+/// The peak of memory for each match. The list takes up to twice its size while it grows or is sorted.
 const MATCH_BYTES: usize = 2 * size_of::<Match>();
 
 /// The matches of a sorted range that may be within its limit. Those with equal sort values are in key order.
@@ -41,7 +41,7 @@ impl SortBuffer {
         match sort {
             (SortTarget::Value, SortOrder::Descend) => self.matches.sort_by(|a, b| b.sort_value().cmp(a.sort_value())),
             (SortTarget::Value, _) => self.matches.sort_by(|a, b| a.sort_value().cmp(b.sort_value())),
-            _ => self.matches.sort_by_key(|found| rank(&found.stamp, sort)),
+            _ => self.matches.sort_by_cached_key(|found| rank(&found.stamp, sort)),
         }
     }
 

@@ -411,3 +411,12 @@ fn a_long_sorted_reply_counts_what_it_holds_to_sort() {
         assert!(reply.held_bytes() > KEYS * 60, "{} bytes, sorted by {target:?}", reply.held_bytes());
     }
 }
+
+#[test]
+fn a_sort_counts_its_keys_while_it_collects_them() {
+    let store = store_of_small_values_on_disk(2_000);
+    let request = sorted(page(&(0..2_000), 0, 0), SortTarget::Mod, SortOrder::Descend);
+    let mut cursor = store.reader.range(&request).expect("the current revision");
+    assert_eq!(cursor.advance(usize::MAX), Ok(Progress::NeedsBackend), "the keys are not sorted yet");
+    assert_eq!(cursor.sort_peak_bytes(), 2_000 * 160);
+}

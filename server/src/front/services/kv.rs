@@ -5,13 +5,14 @@ pub mod log_entry;
 mod pending_reply;
 pub mod range_reply;
 mod store_reply;
+pub mod txn_size;
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
-use kvorum_api::{EtcdError, GrpcMethod, LogIndex};
+use kvorum_api::{Code, EtcdError, GrpcMethod, LogIndex};
 use kvorum_replica::Outcome;
 use kvorum_store::{
     Access, DecodeError, RequestKind, check_delete_range, check_put, check_range, check_txn, decode_txn, is_read_only,
@@ -24,11 +25,13 @@ use crate::front::thread::{CallContext, Proposals, Reads, raise_no_space};
 use crate::front::transport::{Call, Responder, Status, add_wait, decode, frame_of_reply, malformed};
 use log_entry::{COMPACTION_TAG, DELETE_RANGE_TAG, PUT_TAG, TXN_TAG, canonical, canonical_txn, wrap};
 use store_reply::{ReplyOwner, StoreReply};
+use txn_size::CopyLimit;
 
 pub struct Kv {
     pub context: Rc<CallContext>,
     pub proposals: Proposals<PendingWrite>,
     pub reads: Reads<PendingRead>,
+    pub copy_limit: CopyLimit,
 }
 
 /// A call that waits for its log entry to be applied.
@@ -56,6 +59,8 @@ enum ReadRequest {
 enum Work {
     Read(ReadRequest),
     Write(WriteRequest),
+    /// A transaction that may be proposed only if it passes the [`CopyLimit`].
+    CopyingTxn(WriteRequest, TxnRequest),
     /// A write of this cost exceeds the quota. As in etcd, that raises the NOSPACE alarm, unless its caller may not
     /// write.
     NoSpace(u64),
@@ -80,17 +85,20 @@ impl WriteRequest {
 
 impl Kv {
     /// Starts a Range, Put, DeleteRange, Txn or Compact.
-    pub fn begin(&self, method: KvMethod, call: Call, message: Bytes, respond: Responder) {
+    pub fn begin(self: &Rc<Self>, method: KvMethod, call: Call, message: Bytes, mut respond: Responder) {
         let work = match method {
             KvMethod::Range => self.range(&message),
             KvMethod::Put => self.put(&call, message),
             KvMethod::DeleteRange => delete_range(message),
             KvMethod::Compact => compact(message),
-            KvMethod::Txn => self.txn(&call, &message),
+            KvMethod::Txn => self.txn(&call, &message, &mut respond),
         };
         match work {
             Ok(Work::Read(request)) => self.read(PendingRead { call, request, respond }),
             Ok(Work::Write(write)) => self.propose(&call, write, respond),
+            Ok(Work::CopyingTxn(write, txn)) => {
+                tokio::task::spawn_local(Rc::clone(self).check_and_propose(call, write, txn, respond));
+            }
             Ok(Work::NoSpace(cost)) => {
                 let context = Rc::clone(&self.context);
                 tokio::task::spawn_local(async move {
@@ -122,7 +130,7 @@ impl Kv {
         Ok(Work::Write(WriteRequest::new(PUT_TAG, RequestKind::Put, canonical(&request, message))))
     }
 
-    fn txn(&self, call: &Call, message: &Bytes) -> Result<Work, Status> {
+    fn txn(&self, call: &Call, message: &Bytes, respond: &mut Responder) -> Result<Work, Status> {
         let request = decode_txn(message).map_err(|error| match error {
             // etcd counts each nesting level as an operation.
             DecodeError::NestedTooDeeply => EtcdError::TooManyOps.into(),
@@ -133,12 +141,39 @@ impl Kv {
         if is_read_only(&request) {
             return Ok(Work::Read(ReadRequest::Txn(request)));
         }
+
         let cost = txn_cost(&request);
         if !self.context.core.has_room(cost) {
             self.context.callers.check_txn(call, &request)?;
             return Ok(Work::NoSpace(cost));
         }
-        Ok(Work::Write(WriteRequest::new(TXN_TAG, RequestKind::Txn, canonical_txn(&request, message))))
+        if let nested_bytes @ 1.. = txn_size::nested_bytes(&request) {
+            if respond.buffered().is_member_full() && respond.buffered().is_full() {
+                return Err(EtcdError::RequestTooManyRequests.into());
+            }
+            respond.count_request(message.len() + nested_bytes);
+        }
+
+        let write = WriteRequest::new(TXN_TAG, RequestKind::Txn, canonical_txn(&request, message));
+        if self.copy_limit.needs_check(&self.context.core, &request) {
+            self.context.callers.check_txn(call, &request)?;
+            return Ok(Work::CopyingTxn(write, request));
+        }
+        Ok(Work::Write(write))
+    }
+
+    async fn check_and_propose(
+        self: Rc<Self>,
+        call: Call,
+        write: WriteRequest,
+        txn: TxnRequest,
+        mut respond: Responder,
+    ) {
+        let checked = respond.unless_canceled(self.copy_limit.check(&self.context.core, txn)).await;
+        match checked.unwrap_or_else(|| Err(Status::new(Code::Canceled, "context canceled"))) {
+            Ok(()) => self.propose(&call, write, respond),
+            Err(status) => self.context.replies.fail(call.method, respond, status),
+        }
     }
 
     /// Answers a read immediately, unless the leader must be confirmed first.

@@ -10,12 +10,12 @@ use kvorum_api::etcdserverpb::{
 };
 use kvorum_api::kvorumpb::{FirstLeaseKeysRequest, FirstLeaseKeysResponse, FirstLeasesResponse};
 use kvorum_api::{EtcdError, LeaseId};
-use kvorum_peer::Dialer;
 use kvorum_store::{Access, Reply, quota_cost};
 
+use crate::front::resources::Resources;
 use crate::front::thread::{Callers, raise_no_space};
 use crate::front::transport::{Call, Status, decode, frame_of};
-use crate::limits::{FIRST_LEASE_KEYS_MAX, FIRST_LEASES_MAX};
+use crate::limits::{FIRST_LEASE_KEYS_MAX, FIRST_LEASES_MAX, LONG_KEY_LIST_BYTES_MIN};
 use crate::member::core::Core;
 use crate::member::leases::times;
 
@@ -52,12 +52,15 @@ pub async fn revoke(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, S
 pub async fn time_to_live(
     core: &Core,
     callers: &Callers,
-    dialer: &Dialer,
+    resources: &Resources,
     call: &Call,
     message: Bytes,
 ) -> Result<Bytes, Status> {
     let request: LeaseTimeToLiveRequest = decode(&message)?;
-    let found = times(core, dialer, &request).await?;
+    let is_long = request.keys && has_long_key_list(core, LeaseId(request.id));
+    let _turn = if is_long { Some(resources.long_key_list_turn.lock().await) } else { None };
+
+    let found = times(core, &resources.dialer, &request).await?;
     if request.keys {
         // A long list of keys is not checked and encoded if the client has left while it was collected.
         tokio::task::yield_now().await;
@@ -76,6 +79,12 @@ pub async fn time_to_live(
     let response = found.unwrap_or_else(missing);
     // The header is always this member's own, even if the leader supplied the answer.
     Ok(frame_of(&LeaseTimeToLiveResponse { header: core.current_header(), ..response }))
+}
+
+/// Estimates the size of a lease's keys from the first of them.
+fn has_long_key_list(core: &Core, id: LeaseId) -> bool {
+    let (first, count) = core.reader.first_lease_keys(id, 1);
+    first.first().is_some_and(|key| count * (key.len() + size_of::<Bytes>()) >= LONG_KEY_LIST_BYTES_MIN)
 }
 
 /// Returns an error unless the caller may read all keys of the lease (CVE-2023-32082).

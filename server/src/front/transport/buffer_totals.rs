@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// write to shared memory.
 const UNREPORTED_BYTES_MAX: usize = 256 * 1024;
 
-/// The bytes that all connections of the member buffer.
+/// The memory for what all connections of the member buffer.
 pub struct MemberTotal {
     bytes: AtomicUsize,
     bytes_max: usize,
@@ -33,6 +33,8 @@ impl MemberTotal {
 /// The bytes that all connections of one thread buffer.
 pub struct ThreadTotal {
     bytes: Cell<usize>,
+    /// The memory that these bytes need, with their copies.
+    memory_bytes: Cell<usize>,
     /// What this thread has added to the member's total.
     reported_bytes: Cell<usize>,
     pub(super) member: Arc<MemberTotal>,
@@ -40,7 +42,12 @@ pub struct ThreadTotal {
 
 impl ThreadTotal {
     pub fn new(member: &Arc<MemberTotal>) -> Rc<Self> {
-        Rc::new(Self { bytes: Cell::new(0), reported_bytes: Cell::new(0), member: Arc::clone(member) })
+        Rc::new(Self {
+            bytes: Cell::new(0),
+            memory_bytes: Cell::new(0),
+            reported_bytes: Cell::new(0),
+            member: Arc::clone(member),
+        })
     }
 
     /// The only thread of a member with unlimited memory.
@@ -53,8 +60,12 @@ impl ThreadTotal {
         self.bytes.get()
     }
 
-    pub(super) fn set(&self, bytes: usize) {
-        self.bytes.set(bytes);
+    /// Records that a buffer, which needs memory for `copies` of its bytes, has changed its size.
+    pub(super) fn resize(&self, from: usize, to: usize, copies: usize) {
+        self.bytes.set(self.bytes.get() + to - from);
+        let bytes = self.memory_bytes.get() + to * copies - from * copies;
+        self.memory_bytes.set(bytes);
+
         if bytes.abs_diff(self.reported_bytes.get()) >= UNREPORTED_BYTES_MAX {
             // If this thread's total has shrunk, the wrapping addition lowers the member's.
             let change = bytes.wrapping_sub(self.reported_bytes.replace(bytes));

@@ -61,45 +61,47 @@ impl BufferedBytes {
     pub fn is_member_full(&self) -> bool {
         self.thread.member.bytes() >= self.member_bytes_max()
     }
-
-    fn add(&self, bytes: usize) {
-        self.own.set(self.own.get() + bytes);
-        self.thread.set(self.thread.bytes() + bytes);
-    }
-
-    fn subtract(&self, bytes: usize) {
-        self.own.set(self.own.get() - bytes);
-        self.thread.set(self.thread.bytes() - bytes);
-    }
 }
 
 /// Counts a number of bytes until it is dropped.
 pub struct BufferedBytesGuard {
     buffered: Rc<BufferedBytes>,
     bytes: usize,
+    /// How often the bytes count towards the limit of the member.
+    copies: usize,
 }
 
 impl BufferedBytesGuard {
     pub fn new(buffered: &Rc<BufferedBytes>, bytes: usize) -> Self {
-        buffered.add(bytes);
-        Self { buffered: Rc::clone(buffered), bytes }
+        Self::with_copies(buffered, bytes, 1)
+    }
+
+    /// Counts a request. It needs memory three times, because the log and the store copy it.
+    pub fn of_request(buffered: &Rc<BufferedBytes>, bytes: usize) -> Self {
+        Self::with_copies(buffered, bytes, 3)
+    }
+
+    fn with_copies(buffered: &Rc<BufferedBytes>, bytes: usize, copies: usize) -> Self {
+        let mut guard = Self { buffered: Rc::clone(buffered), bytes: 0, copies };
+        guard.set(bytes);
+        guard
     }
 
     /// Whether other calls hold much memory: on this thread as much as one connection may, or half of a full member's.
     pub fn has_rivals(&self) -> bool {
-        let Self { buffered, bytes } = self;
+        let Self { buffered, bytes, .. } = self;
         buffered.thread.bytes() - bytes >= buffered.limits.connection_bytes
             || (buffered.is_member_full() && *bytes <= buffered.member_bytes_max() / 2)
     }
 
     /// Changes the number of bytes.
     pub fn set(&mut self, bytes: usize) {
-        if bytes > self.bytes {
-            self.buffered.add(bytes - self.bytes);
-        } else {
-            self.buffered.subtract(self.bytes - bytes);
+        if bytes != self.bytes {
+            let BufferedBytes { own, thread, .. } = &*self.buffered;
+            own.set(own.get() + bytes - self.bytes);
+            thread.resize(self.bytes, bytes, self.copies);
+            self.bytes = bytes;
         }
-        self.bytes = bytes;
     }
 
     pub fn counter(&self) -> &Rc<BufferedBytes> {
@@ -109,7 +111,7 @@ impl BufferedBytesGuard {
 
 impl Drop for BufferedBytesGuard {
     fn drop(&mut self) {
-        self.buffered.subtract(self.bytes);
+        self.set(0);
     }
 }
 
@@ -141,7 +143,7 @@ pub struct IncompleteMessage {
 
 impl IncompleteMessage {
     pub fn new(buffered: &Rc<BufferedBytes>) -> Self {
-        Self { bytes: BufferedBytesGuard::new(buffered, 0), time_left: None }
+        Self { bytes: BufferedBytesGuard::of_request(buffered, 0), time_left: None }
     }
 
     /// Whether the connection has reached its limit, so that [`Self::check`] fails.
@@ -235,6 +237,9 @@ mod tests {
             let _held = BufferedBytesGuard::new(greedy, greedy_mib * MIB);
             assert_eq!(connections.iter().filter(|connection| connection.is_full()).count(), full_connections);
         }
+
+        let _request = BufferedBytesGuard::of_request(greedy, 32 * MIB);
+        assert!(greedy.is_full(), "a request counts three times");
     }
 
     #[tokio::test(start_paused = true)]

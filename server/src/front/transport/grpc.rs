@@ -138,7 +138,7 @@ impl Responder {
     /// leader, a read index or the check of a token.
     pub fn count_request(&mut self, bytes: usize) {
         if bytes >= COUNTED_REQUEST_BYTES_MIN {
-            self.request = Some(Box::new(BufferedBytesGuard::new(&self.buffered, bytes)));
+            self.request = Some(Box::new(BufferedBytesGuard::of_request(&self.buffered, bytes)));
         }
     }
 

@@ -12,6 +12,7 @@ use kvorum_testkit::wait::until_value;
 use kvorum_testkit::{Client, Folder, tools, usage};
 
 const MEGABYTE: usize = 1_000_000;
+const TOO_MANY: &str = "etcdserver: too many requests";
 
 fn server() -> PathBuf {
     tools::server_under_test()
@@ -172,7 +173,7 @@ async fn a_deletion_of_a_quarter_of_the_memory_cancels_a_watch_of_the_previous_v
 #[tokio::test]
 async fn a_sort_of_more_values_than_fit_into_memory_is_refused() {
     let member = start_limited("-d 500000", &["--value-budget-bytes=0"]).expect("it starts");
-    put_megabytes(&member, 180).await;
+    put_megabytes(&member, 210).await;
     let all = pb::RangeRequest {
         key: "large/".into(),
         range_end: "large0".into(),
@@ -190,12 +191,53 @@ async fn a_sort_of_more_values_than_fit_into_memory_is_refused() {
     let sort = async || Client::new(member.url()).kv().range(most.clone()).await.map(drop);
     let results = <[_; 4]>::from(tokio::join!(sort(), sort(), sort(), sort()));
     for refusal in results.into_iter().filter_map(Result::err) {
-        assert_eq!(refusal.code(), tonic::Code::ResourceExhausted, "{refusal}");
+        assert!(refusal.code() == tonic::Code::ResourceExhausted || refusal.message() == TOO_MANY, "{refusal}");
     }
     sort().await.expect("the other sorts have released their memory");
 
     let page = kv.range(pb::RangeRequest { limit: 3, ..all }).await.expect("a page holds few values");
     assert_eq!(page.into_inner().kvs.len(), 3);
+}
+
+#[tokio::test]
+async fn unread_replies_of_all_connections_fit_into_memory() {
+    let member = start_limited("-d 500000", &["--connection-threads=2"]).expect("it starts");
+    put_megabytes(&member, 8).await;
+    let all = pb::RangeRequest { key: "large/".into(), range_end: "large0".into(), ..Default::default() };
+
+    let clients = [(); 2].map(|()| Client::new(member.url()));
+    let mut unread = Vec::new();
+    let refusal = loop {
+        match clients[unread.len() % 2].kv().range_stream(all.clone()).await {
+            Ok(stream) => unread.push(stream),
+            Err(refusal) => break refusal,
+        }
+    };
+    assert_eq!(refusal.message(), TOO_MANY);
+    assert!(unread.len() >= 90, "only {} replies were begun", unread.len());
+    assert_eq!(member.client().get("large/0").await.map(|value| value.len()), Some(MEGABYTE));
+}
+
+fn txn_of(operations: impl Iterator<Item = pb::request_op::Request>) -> pb::TxnRequest {
+    let success = operations.map(|request| pb::RequestOp { request: Some(request) }).collect();
+    pb::TxnRequest { success, ..Default::default() }
+}
+
+#[tokio::test]
+async fn a_transaction_that_copies_more_values_than_fit_into_memory_is_refused() {
+    let member = start_limited("-d 500000", &["--value-budget-bytes=0"]).expect("it starts");
+    put_megabytes(&member, 104).await;
+    let touch_all = async || {
+        let put =
+            |number| pb::PutRequest { key: format!("large/{number}").into(), ignore_value: true, ..Default::default() };
+        member.client().kv().txn(txn_of((0..104).map(put).map(pb::request_op::Request::RequestPut))).await.map(drop)
+    };
+    assert_eq!(touch_all().await.expect_err("a refusal").message(), "etcdserver: request is too large");
+
+    for number in 4..104 {
+        member.client().put(&format!("large/{number}"), "small").await;
+    }
+    touch_all().await.expect("the same request copies little now");
 }
 
 #[tokio::test]
