@@ -700,15 +700,14 @@ impl Walk {
     fn sort_collected(&mut self) {
         let sort = self.sort.expect("only a sorted request collects keys");
         self.sorted_bytes_max = self.sort_peak_bytes();
-        self.collected.sort(sort);
 
-        if let Some(last) = self.limit.and_then(|limit| self.collected.cut_off(limit)) {
+        if let Some(last) = self.limit.and_then(|limit| self.collected.cut_off(sort, limit)) {
             self.more = true;
             self.rank_to_beat = (sort.0 != SortTarget::Value).then(|| rank(&last.stamp, sort));
         }
 
         self.phase = if self.has_visited_all {
-            Phase::Emit(std::mem::take(&mut self.collected).into_sorted())
+            Phase::Emit(std::mem::take(&mut self.collected).into_sorted(sort))
         } else {
             Phase::Walk
         };
@@ -739,7 +738,7 @@ impl Walk {
     /// the backend and `use_backend` is false.
     fn fetch_pending(&mut self, shared: &SharedStore, use_backend: bool) -> Result<bool, BackendError> {
         if matches!(self.phase, Phase::Resolve) {
-            let matches = self.collected.matches_mut();
+            let matches = &mut self.collected;
             let has_advanced = self.sort_values.step(shared, matches, &mut self.visited_bytes, use_backend)?;
             if self.sort_values.has_all_of(matches) {
                 self.phase = Phase::Sort;

@@ -7,6 +7,7 @@
 use std::collections::HashSet;
 
 use super::matches::{Match, lend_values};
+use super::sort_buffer::SortBuffer;
 use super::steps::{STEP_BYTES, STEP_KEYS, VISIT_COST_BYTES};
 use crate::backend::BackendError;
 use crate::keyspace::key_value::KeyValueParts;
@@ -39,7 +40,7 @@ impl SortValues {
         self.bytes
     }
 
-    pub(super) fn has_all_of(&self, matches: &[Match]) -> bool {
+    pub(super) fn has_all_of(&self, matches: &SortBuffer) -> bool {
         self.fetched == matches.len()
     }
 
@@ -48,12 +49,11 @@ impl SortValues {
     pub(super) fn step(
         &mut self,
         shared: &SharedStore,
-        matches: &mut [Match],
+        matches: &mut SortBuffer,
         effort: &mut usize,
         use_backend: bool,
     ) -> Result<bool, BackendError> {
-        let end = matches.len().min(self.fetched + STEP_KEYS);
-        let next = &mut matches[self.fetched..end];
+        let next = matches.some_from(self.fetched, STEP_KEYS);
         let (mut kept, mut read_bytes) = (Vec::new(), 0);
         lend_values(shared, next, STEP_BYTES, effort, use_backend, &mut |values| {
             read_bytes = values.iter().map(|(_, value)| value.len() + VISIT_COST_BYTES).sum();

@@ -417,6 +417,6 @@ fn a_sort_counts_its_keys_while_it_collects_them() {
     let store = store_of_small_values_on_disk(2_000);
     let request = sorted(page(&(0..2_000), 0, 0), SortTarget::Mod, SortOrder::Descend);
     let mut cursor = store.reader.range(&request).expect("the current revision");
-    assert_eq!(cursor.advance(usize::MAX), Ok(Progress::NeedsBackend), "the keys are not sorted yet");
-    assert_eq!(cursor.sort_peak_bytes(), 2_000 * 160);
+    assert_eq!(cursor.advance(usize::MAX).ok(), Some(Progress::NeedsBackend), "the keys are not sorted yet");
+    assert_eq!(cursor.sort_peak_bytes(), 2_000 * 112);
 }
