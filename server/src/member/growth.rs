@@ -4,21 +4,40 @@
 //! none. Either way each write takes new space: first the file's free pages, and then the disk's.
 
 use std::path::Path;
+use std::sync::{Arc, Weak};
 
 use kvorum_config::limits::CopyLimits;
-use kvorum_disk::LmdbBackend;
 use kvorum_disk::file::available_bytes;
+use kvorum_disk::{Generation, LmdbBackend};
 use kvorum_store::Backend;
 
 /// On a disk that is nearly full, the writes during one read may take the room divided by this number. The room is the
 /// free space of the disk and of the file together. A write can take twice its size in pages.
 const ROOM_DIVISOR: u64 = 3;
 
+/// The database file that a reader began with. If a defragmentation replaces it, its space stays in use until its
+/// readers have ended.
+pub struct ReadFile(Weak<Generation>);
+
+impl ReadFile {
+    pub fn current(backend: &LmdbBackend) -> Self {
+        Self(Arc::downgrade(&backend.generation()))
+    }
+
+    /// The size of the backend's current file, plus that of this file if it was replaced and is still open.
+    pub fn occupied_bytes(&self, backend: &LmdbBackend) -> u64 {
+        let current = backend.generation();
+        let replaced = self.0.upgrade().filter(|read| !Arc::ptr_eq(read, &current));
+        current.size_bytes() + replaced.map_or(0, |read| read.size_bytes())
+    }
+}
+
 /// Follows the space that writes have taken since a reader began to hold it.
 pub struct Growth<'a> {
     backend: &'a LmdbBackend,
     /// Any folder on the database's disk.
     folder: &'a Path,
+    file: ReadFile,
     initial_file_bytes: u64,
     initial_written_bytes: u64,
     initial_room_bytes: u64,
@@ -37,11 +56,12 @@ impl<'a> Growth<'a> {
         let free_page_bytes = initial_file_bytes.saturating_sub(backend.generation().page_bytes());
         let initial_room_bytes = available_bytes(folder).unwrap_or(u64::MAX).saturating_add(free_page_bytes);
         let initial_written_bytes = backend.written_bytes();
-        Self { backend, folder, initial_file_bytes, initial_written_bytes, initial_room_bytes, limits }
+        let file = ReadFile::current(backend);
+        Self { backend, folder, file, initial_file_bytes, initial_written_bytes, initial_room_bytes, limits }
     }
 
     pub fn grown_bytes(&self) -> u64 {
-        self.backend.size_bytes().saturating_sub(self.initial_file_bytes)
+        self.file.occupied_bytes(self.backend).saturating_sub(self.initial_file_bytes)
     }
 
     /// `Some` if the reader must end, to leave disk space for the member.
@@ -75,6 +95,20 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn a_new_file_counts_as_growth_while_a_reader_keeps_the_old_one() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let options = kvorum_disk::LmdbOptions { unsafe_no_fsync: true };
+        let backend = LmdbBackend::open(&folder.path().join("old"), options).expect("it opens");
+        let growth = Growth::from_now(&backend, folder.path(), CopyLimits::default());
+        assert_eq!(growth.grown_bytes(), 0);
+
+        let old = backend.replace(Generation::open(&folder.path().join("new"), options).expect("it opens"));
+        assert!(backend.size_bytes() > 0 && growth.grown_bytes() == backend.size_bytes());
+        drop(old);
+        assert_eq!(growth.grown_bytes(), 0);
+    }
 
     #[test]
     fn a_reader_that_retries_for_ever_leaves_free_space() {

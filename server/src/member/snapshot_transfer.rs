@@ -34,6 +34,7 @@ use crate::member::core::Core;
 use crate::member::database_copies::{self, CopyEvent};
 use crate::member::defragmentation;
 use crate::member::fatal::Fatal;
+use crate::member::growth::ReadFile;
 use crate::member::history::HistoryKeeper;
 use crate::member::replay_check;
 use crate::member::values;
@@ -85,6 +86,7 @@ impl Snapshots {
 
         let disk = DatabaseDisk {
             backend: Arc::downgrade(&self.backend),
+            file: ReadFile::current(&self.backend),
             folder: self.folder.clone(),
             limits: core.config.requests.copy_limits,
         };

@@ -17,13 +17,12 @@ use bytes::Bytes;
 use kvorum_config::limits::CopyLimits;
 use kvorum_disk::LmdbBackend;
 use kvorum_disk::file::available_bytes;
-use kvorum_store::Backend;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
 use super::INTERRUPTED;
 use crate::member::database_copies::{CopyEvent, SPACE_CHECK};
-use crate::member::growth::is_short;
+use crate::member::growth::{ReadFile, is_short};
 
 /// The spool begins when the database file has grown by this share of the rest of the copy.
 const GROWTH_SHARE: u64 = 4;
@@ -43,6 +42,7 @@ pub trait Disk: Send + 'static {
 pub struct DatabaseDisk {
     /// A transfer must not keep the database of a stopped member open.
     pub backend: Weak<LmdbBackend>,
+    pub file: ReadFile,
     /// Any folder on the database's disk.
     pub folder: PathBuf,
     pub limits: CopyLimits,
@@ -50,7 +50,7 @@ pub struct DatabaseDisk {
 
 impl Disk for DatabaseDisk {
     fn database_bytes(&self) -> u64 {
-        self.backend.upgrade().map_or(0, |backend| backend.size_bytes())
+        self.backend.upgrade().map_or(0, |backend| self.file.occupied_bytes(&backend))
     }
 
     /// A file system that does not report its free space stops no copy.
