@@ -23,6 +23,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use kvorum_api::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use kvorum_api::{EtcdError, LeaseId, RenewalOutcome, WhileUndecided};
+use kvorum_base::clock::MemberTime;
 use kvorum_peer::questions::{self, LeaseUnanswered};
 use kvorum_peer::{Dialer, LeaseRefusal};
 use kvorum_replica::Renewed;
@@ -292,13 +293,14 @@ async fn in_parts(ids: &[LeaseId], begin: impl Fn(&[LeaseId], oneshot::Sender<Re
 }
 
 /// Returns the granted and remaining time of a lease, and its keys if requested; `None` if the lease does not exist.
-/// Works on any member.
+/// Works on any member. The wait for a leader counts from `began`.
 pub async fn times(
     core: &Core,
     dialer: &Dialer,
+    began: MemberTime,
     request: &LeaseTimeToLiveRequest,
 ) -> Result<Option<LeaseTimeToLiveResponse>, EtcdError> {
-    ask_leader(core, core.now(), async |leader| match leader {
+    ask_leader(core, began, async |leader| match leader {
         Leader::Here => times_as_leader(core, request).await.ok(),
         Leader::At(urls) => match questions::lease_times(dialer, &urls, *request, core.config.request_timeout).await {
             // A leader that runs etcd or an early release of Kvorum reports a negative TTL for a lease that has run out

@@ -57,10 +57,11 @@ pub async fn time_to_live(
     message: Bytes,
 ) -> Result<Bytes, Status> {
     let request: LeaseTimeToLiveRequest = decode(&message)?;
+    let began = core.now();
     let is_long = request.keys && has_long_key_list(core, LeaseId(request.id));
     let _turn = if is_long { Some(resources.long_key_list_turn.lock().await) } else { None };
 
-    let found = times(core, &resources.dialer, &request).await?;
+    let found = times(core, &resources.dialer, began, &request).await?;
     if request.keys {
         // A long list of keys is not checked and encoded if the client has left while it was collected.
         tokio::task::yield_now().await;
