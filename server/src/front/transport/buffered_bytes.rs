@@ -43,7 +43,8 @@ impl BufferedBytes {
         let Self { thread, limits, .. } = self;
         let (member_bytes, member_max) = (thread.member.bytes(), thread.member.bytes_max());
         if thread.bytes() < limits.thread_bytes && member_bytes < member_max {
-            limits.connection_bytes
+            // One client that reads nothing leaves room for the others.
+            limits.connection_bytes.min(member_max - member_max / 4)
         } else if thread.bytes() / 2 < limits.thread_bytes && member_bytes.saturating_sub(member_max) < member_max / 4 {
             limits.connection_bytes_floor
         } else {
@@ -233,7 +234,7 @@ mod tests {
         let _held =
             [(medium, 4 * MIB), (modest, MIB), (small, 1_000)].map(|(of, bytes)| BufferedBytesGuard::new(of, bytes));
 
-        for (greedy_mib, full_connections) in [(94, 0), (95, 2), (119, 2), (120, 3), (0, 0)] {
+        for (greedy_mib, full_connections) in [(74, 0), (75, 1), (94, 1), (95, 2), (119, 2), (120, 3), (0, 0)] {
             let _held = BufferedBytesGuard::new(greedy, greedy_mib * MIB);
             assert_eq!(connections.iter().filter(|connection| connection.is_full()).count(), full_connections);
         }

@@ -72,7 +72,8 @@ impl StoreReply {
         }
         if buffered.is_member_full() {
             let bytes_max = buffered.member_bytes_max();
-            let text = format!("sorts and replies need more than {bytes_max} bytes; use a smaller range or limit");
+            let text =
+                format!("this sort and other calls need more than {bytes_max} bytes; use a smaller range or limit");
             return Err(Status::new(Code::ResourceExhausted, text));
         }
         Ok(())
