@@ -404,6 +404,10 @@ fn values_count_while_they_are_collected_for_a_sort() {
     run(async {
         let flags = ["--value-budget-bytes=0", "--connection-threads=1"];
         let mut member = kvorum_testkit::embed::Member::prepare_with_flags(&flags).expect("valid flags");
+        member.restart();
+        member.client().put("large", vec![0; 1_100_000]).await;
+        member.stop();
+
         member.config.requests.connection_limits.held.connection_bytes = 1_000_000;
         member.restart();
         for number in 0..40 {
@@ -429,7 +433,7 @@ fn values_count_while_they_are_collected_for_a_sort() {
         let request = http::Request::post("http://m/etcdserverpb.KV/Range").header("content-type", "application/grpc");
         let mut sender = sender.ready().await.expect("the connection is open");
         let (response, mut stream) = sender.send_request(request.body(()).expect("valid"), false).expect("a stream");
-        stream.send_data(frame_of(&kvorum_testkit::client::whole_range()), true).expect("sent");
+        stream.send_data(frame_of(&key_range("large")), true).expect("sent");
         let _unread = response.await.expect("the reply begins");
 
         sort("09", None).await;
@@ -554,23 +558,28 @@ fn watches_with_short_keys_count_at_the_proxy() {
 #[test]
 fn the_proxy_keeps_no_list_of_keys_for_long_transactions_that_wait() {
     run(async {
-        let mut servers = start(&[], &[]);
-        assert_eq!(servers.proxy.client().get("none").await, None);
-        let peak = || usage::memory(servers.proxy.process_id()).expect("the proxy runs").peak_bytes;
+        let mut member = Member::start(&tools::server_under_test(), &[]).expect("the member starts");
+        // By default, the allocator keeps freed memory for a second, so the peak would depend on the machine's speed.
+        let mut command = std::process::Command::new(tools::server_under_test());
+        command.env("MIMALLOC_PURGE_DELAY", "0");
+        let proxy = Proxy::start_command(&mut command, "grpc-proxy", &[member.url()], &[]).expect("the proxy starts");
+
+        assert_eq!(proxy.client().get("none").await, None);
+        let peak = || usage::memory(proxy.process_id()).expect("the proxy runs").peak_bytes;
         let before = peak();
-        servers.member.signal(Signal::STOP);
+        member.signal(Signal::STOP);
 
         // Each request has 160 KB, and the list of its keys would take 2 MB.
         let compare = vec![pb::Compare { key: "k".into(), ..Default::default() }; 32_000];
         let txn = frame_of(&pb::TxnRequest { compare, ..Default::default() });
-        let connection = http2(servers.proxy.address()).await;
+        let connection = http2(proxy.address()).await;
         let timeout = |head: &mut http::Request<()>| {
             head.headers_mut().insert("grpc-timeout", http::HeaderValue::from_static("5S"));
         };
         join_all((0..64).map(|_| connection.call("/etcdserverpb.KV/Txn", txn.clone(), timeout))).await;
 
         let added = peak() - before;
-        assert!(added < 120_000_000, "{added} bytes");
+        assert!(added < 100_000_000, "{added} bytes");
     });
 }
 

@@ -386,7 +386,7 @@ fn a_history_read_is_dropped_when_its_last_watcher_leaves() {
             tokio::task::yield_now().await;
         }
 
-        drop(client);
+        client.cancel(0);
         for _ in 0..200 {
             tokio::task::yield_now().await;
         }

@@ -29,16 +29,29 @@ impl Proxy {
     /// # Errors
     /// The output of a proxy that does not start.
     pub fn start(program: &Path, subcommand: &str, endpoints: &[&str], flags: &[&str]) -> Result<Proxy, String> {
+        Self::start_command(&mut Command::new(program), subcommand, endpoints, flags)
+    }
+
+    /// Like [`Self::start`], for a program with an environment of its own.
+    ///
+    /// # Errors
+    /// The output of a proxy that does not start.
+    pub fn start_command(
+        command: &mut Command,
+        subcommand: &str,
+        endpoints: &[&str],
+        flags: &[&str],
+    ) -> Result<Proxy, String> {
         let folder = Folder::new();
         let address = free_address().to_string();
-        let mut command = Command::new(program);
         command.args([subcommand, "start"]);
         command.args([format!("--listen-addr={address}"), format!("--endpoints={}", endpoints.join(","))]);
         if subcommand == "grpc-proxy" {
             command.args([format!("--advertise-client-url={address}"), format!("--data-dir={}", folder.file("data"))]);
         }
         command.args(flags).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let mut child = command.spawn().map_err(|error| format!("{}: {error}", program.display()))?;
+        let mut child =
+            command.spawn().map_err(|error| format!("{}: {error}", command.get_program().to_string_lossy()))?;
         let output = BufReader::new(child.stderr.take().expect("stderr was piped"));
         let log = Arc::new(Mutex::new(String::new()));
         let (ready, is_ready) = channel();
