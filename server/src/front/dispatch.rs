@@ -242,13 +242,13 @@ impl Dispatcher {
     async fn answer(&self, method: TaskMethod, call: &Call, message: Bytes) -> Result<Bytes, Status> {
         use TaskMethod as T;
         let CallContext { core, callers, .. } = &*self.context;
-        let Resources { dialer, defragmentation, answers, .. } = &*self.resources;
+        let Resources { dialer, defragmentation, answers, long_key_list_turn, .. } = &*self.resources;
         let diagnostics = Diagnostics { core, dialer, answers, has_password: call.credentials.has_password() };
 
         match method {
             T::LeaseGrant => lease::grant(core, call, message).await,
             T::LeaseRevoke => lease::revoke(core, call, message).await,
-            T::LeaseTimeToLive => lease::time_to_live(core, callers, &self.resources, call, message).await,
+            T::LeaseTimeToLive => lease::time_to_live(core, callers, dialer, long_key_list_turn, call, message).await,
             T::LeaseLeases => lease::leases(core, callers, call),
             T::MemberList => cluster::member_list(core, callers, call, message).await,
             T::MemberAdd => cluster::member_add(core, message).await,

@@ -191,7 +191,7 @@ impl Wal {
         }
         self.check_order(entries);
 
-        // The allocator keeps freed memory for a while, so a buffer that grew in steps would take several times its size.
+        // The allocator keeps freed memory for a while, so growing in steps would take several times the space.
         let expected_bytes: usize = entries.iter().map(|entry| entry.data.len() + RECORD_BYTES).sum();
         self.buffer.clear();
         self.buffer.reserve_exact((expected_bytes + 3 * RECORD_BYTES).next_power_of_two());

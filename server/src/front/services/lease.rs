@@ -10,9 +10,9 @@ use kvorum_api::etcdserverpb::{
 };
 use kvorum_api::kvorumpb::{FirstLeaseKeysRequest, FirstLeaseKeysResponse, FirstLeasesResponse};
 use kvorum_api::{EtcdError, LeaseId};
+use kvorum_peer::Dialer;
 use kvorum_store::{Access, Reply, quota_cost};
 
-use crate::front::resources::Resources;
 use crate::front::thread::{Callers, raise_no_space};
 use crate::front::transport::{Call, Status, decode, frame_of};
 use crate::limits::{FIRST_LEASE_KEYS_MAX, FIRST_LEASES_MAX, LONG_KEY_LIST_BYTES_MIN};
@@ -52,16 +52,17 @@ pub async fn revoke(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, S
 pub async fn time_to_live(
     core: &Core,
     callers: &Callers,
-    resources: &Resources,
+    dialer: &Dialer,
+    long_key_list_turn: &tokio::sync::Mutex<()>,
     call: &Call,
     message: Bytes,
 ) -> Result<Bytes, Status> {
     let request: LeaseTimeToLiveRequest = decode(&message)?;
     let began = core.now();
     let is_long = request.keys && has_long_key_list(core, LeaseId(request.id));
-    let _turn = if is_long { Some(resources.long_key_list_turn.lock().await) } else { None };
+    let _turn = if is_long { Some(long_key_list_turn.lock().await) } else { None };
 
-    let found = times(core, &resources.dialer, began, &request).await?;
+    let found = times(core, dialer, began, &request).await?;
     if request.keys {
         // A long list of keys is not checked and encoded if the client has left while it was collected.
         tokio::task::yield_now().await;
