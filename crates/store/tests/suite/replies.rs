@@ -207,7 +207,7 @@ fn a_range_that_turns_out_long_keeps_what_it_has_read() {
         assert_eq!(reply.advance_with_backend(usize::MAX).expect("now"), Progress::Done);
         if forgets {
             reply.forget_partial_result();
-            assert!(reply.held_bytes() < 1_000, "only the request is left, and no value");
+            assert_eq!(reply.held_bytes(), 312, "only the fixed size of one read is left");
         }
 
         let sent = RangeResponse::decode(&encode_in_pieces(reply, 50_000).expect("now")[..]).expect("a whole reply");
