@@ -38,7 +38,8 @@ pub fn buffered_bytes_max() -> usize {
     share_of_limit(2, 5)
 }
 
-/// The bytes of proposals that may wait. On its way to the log and the database, each is copied several times.
+/// The total size of the raft proposals that may wait for the disk or for a majority. The share is small, because each
+/// proposal is copied several times.
 pub fn proposal_bytes_max() -> usize {
     share_of_limit(1, 7).min(ProposalLimits::default().bytes)
 }

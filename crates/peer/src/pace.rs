@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Default)]
 pub(crate) struct CatchUpPace {
-    /// The limit for the waiting bytes; `None` unless the follower is catching up.
+    /// How many bytes of log entries may queue in the follower; `None` unless it is catching up.
     bytes_max: Option<usize>,
 }
 

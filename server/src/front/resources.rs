@@ -20,6 +20,6 @@ pub struct Resources {
     pub dialer: Dialer,
     pub renewal_forwarder: Arc<RenewalForwarder>,
     pub answers: SharedAnswers,
-    /// Held while a long list of a lease's keys is built.
+    /// Lets only one `LeaseTimeToLive` call at a time list the keys of a large lease.
     pub long_key_list_turn: tokio::sync::Mutex<()>,
 }

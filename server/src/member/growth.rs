@@ -24,7 +24,7 @@ impl ReadFile {
         Self(Arc::downgrade(&backend.generation()))
     }
 
-    /// The size of the backend's current file, plus that of this file if it was replaced and is still open.
+    /// The disk space of the current database file, plus that of the reader's old file while it is still open.
     pub fn occupied_bytes(&self, backend: &LmdbBackend) -> u64 {
         let current = backend.generation();
         let replaced = self.0.upgrade().filter(|read| !Arc::ptr_eq(read, &current));

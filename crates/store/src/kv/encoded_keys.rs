@@ -17,7 +17,7 @@ pub(super) struct EncodedKeys {
     field: u8,
     bytes: Vec<u8>,
     taken_bytes: usize,
-    /// The length of the piece that was taken last.
+    /// The length of the part of the reply that [`Self::take`] returned last.
     last_piece_bytes: usize,
     /// The length of the value that was added last.
     last_value_bytes: usize,

@@ -405,7 +405,7 @@ pub(crate) struct Walk {
     /// Runs before the walk, and may set `rank_to_beat`.
     cut_off_search: Option<CutOffSearch>,
     sort_values: SortValues,
-    /// The most memory that was needed when `collected` was sorted.
+    /// The peak memory of this range's sorts so far. A range with a limit sorts its keys several times.
     sorted_bytes_max: usize,
     /// Matches that are next in the reply, in order, and wait until their values are fetched.
     pending: VecDeque<Match>,

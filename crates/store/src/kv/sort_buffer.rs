@@ -34,7 +34,7 @@ pub(super) struct SortBuffer {
 impl SortBuffer {
     pub(super) fn push(&mut self, found: Match) {
         if self.len.is_multiple_of(BLOCK_MATCHES) {
-            // Most sorts are short, so the first block grows as needed.
+            // Most sorted ranges have few keys, so the first block is not allocated at its full size.
             self.blocks.push(Vec::with_capacity(self.len.min(BLOCK_MATCHES)));
         }
 

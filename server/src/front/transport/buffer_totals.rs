@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// write to shared memory.
 const UNREPORTED_BYTES_MAX: usize = 256 * 1024;
 
-/// The memory for what all connections of the member buffer.
+/// The memory that unread replies and unanswered requests take, on all client connections of the member.
 pub struct MemberTotal {
     bytes: AtomicUsize,
     bytes_max: usize,

@@ -77,7 +77,7 @@ impl BufferedBytesGuard {
         Self::with_copies(buffered, bytes, 1)
     }
 
-    /// Counts a request. It needs memory three times, because the log and the store copy it.
+    /// Counts a request. Towards the member's limit it counts three times, because the raft log and the store copy it.
     pub fn of_request(buffered: &Rc<BufferedBytes>, bytes: usize) -> Self {
         Self::with_copies(buffered, bytes, 3)
     }
@@ -88,7 +88,8 @@ impl BufferedBytesGuard {
         guard
     }
 
-    /// Whether other calls hold much memory: on this thread as much as one connection may, or half of a full member's.
+    /// Whether other calls hold much memory. That is so if those of this thread together reach one connection's limit,
+    /// or if the member's buffers are full and this call takes at most half of them.
     pub fn has_rivals(&self) -> bool {
         let Self { buffered, bytes, .. } = self;
         buffered.thread.bytes() - bytes >= buffered.limits.connection_bytes

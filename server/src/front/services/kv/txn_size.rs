@@ -45,9 +45,9 @@ impl CopyLimit {
         copies.saturating_mul(core.config.requests.max_request_bytes) > self.bytes_max
     }
 
-    /// Looks up the sizes of the values, and fails if they exceed the limit.
+    /// Fails with "request is too large" if the puts with `ignore_value` would copy too many bytes of stored values.
     pub async fn check(self, core: &Core, txn: TxnRequest) -> Result<(), Status> {
-        // A member that lags would overlook the newest values.
+        // Apply all committed writes first, or this member could measure outdated values.
         core.linearize().await?;
 
         // An unreadable value counts as empty, because a fault of this member's disk is no reason to refuse a write.
