@@ -20,6 +20,7 @@ mod lists;
 mod release_49e52aa5;
 mod release_6107341b;
 mod release_966bc37;
+mod release_9dac23fd;
 mod release_f1c0894_client;
 mod release_f1c0894_server;
 
@@ -48,4 +49,9 @@ fn a_program_of_49e52aa5_works() {
 #[test]
 fn a_program_of_6107341b_works() {
     run(async { release_6107341b::run(Folder::new().path()).await.expect("the program succeeds") });
+}
+
+#[test]
+fn a_program_of_9dac23fd_works() {
+    run(async { release_9dac23fd::run(Folder::new().path()).await.expect("the program succeeds") });
 }

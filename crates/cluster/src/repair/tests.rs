@@ -240,3 +240,16 @@ fn files_are_newer_than_a_quorum_whose_log_ends_before_their_last_commit() {
         assert_eq!(origin.is_newer_than(&Standing { last, ..Standing::default() }), is_newer, "{last:?}");
     }
 }
+
+/// A note that cannot be parsed counts as missing, so a renamed field would abandon a repair without an error.
+#[test]
+fn the_note_of_release_0_2_keeps_its_format() {
+    let stored = concat!(
+        r#"{"began_unix_seconds":9,"pending":{"stage":"STAGE","cluster_id":77,"history":5,"other_voters":[2,3],"#,
+        r#""old_id":1,"new_id":4,"peer_urls":["http://m1:2380"],"other_urls":["http://m2:2380"]},"is_rebuild":false}"#,
+    );
+    for stored in ["Removing", "Moving", "Joining"].map(|stage| stored.replace("STAGE", stage)) {
+        let note: Note = serde_json::from_str(&stored).expect("the note is read");
+        assert_eq!(serde_json::to_string(&note).expect("the note is written"), stored);
+    }
+}

@@ -219,3 +219,14 @@ fn a_report_of_loss_counts_only_if_a_listed_member_repeats_it() {
     known.members[2].peer_urls = vec!["http://former:2380".to_owned()];
     assert_eq!(confirmed_loss(&own, &known, report(3, 11), &with_etcd), Some(LogIndex(11)));
 }
+
+#[test]
+fn the_note_of_release_0_2_keeps_its_format() {
+    for stored in [
+        r#"{"Waiting":{"ticket":7,"reason":"an older copy"}}"#,
+        r#"{"Resumed":{"tickets":[7,8],"term":5,"newest":{"index":20,"term":3},"lost_until":30}}"#,
+    ] {
+        let note: Note = serde_json::from_str(stored).expect("the note is read");
+        assert_eq!(serde_json::to_string(&note).expect("the note is written"), stored);
+    }
+}

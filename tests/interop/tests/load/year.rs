@@ -28,13 +28,24 @@ async fn an_operators_year_loses_nothing() {
     assert_eq!(wrong, Vec::<String>::new());
 }
 
-/// The way back to the previous release, which cannot open a data directory of format 2.
+/// The way back to a release that cannot open a data directory of format 2.
 #[tokio::test]
-async fn the_previous_release_restores_the_backups_of_this_one() {
+async fn the_last_release_without_checksums_restores_the_backups_of_this_one() {
+    let _alone = crate::ONE_AT_A_TIME.lock().await;
+    let Some(earlier) = tools::or_skip(Release::last_without_checksums().programs()) else { return };
+    let stored = Folder::new();
+    releases::store(&Programs::of_workspace(), &stored).await;
+    check::assert_snapshot_restores(&stored, &earlier).await;
+    check::assert_archives_restore(&stored, &earlier).await;
+}
+
+#[tokio::test]
+async fn the_previous_release_opens_the_data_and_the_backups_of_this_one() {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let Some(previous) = tools::or_skip(Release::previous().programs()) else { return };
     let stored = Folder::new();
     releases::store(&Programs::of_workspace(), &stored).await;
+    check::assert_directory_opens(&stored, &previous.server).await;
     check::assert_snapshot_restores(&stored, &previous).await;
     check::assert_archives_restore(&stored, &previous).await;
 }
