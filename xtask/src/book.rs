@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-use crate::cargo::workspace_root;
-
 const BOOK: &str = "docs";
 const CONTENTS: &str = "docs/SUMMARY.md";
 const INCLUDE: &str = "{{#include ";
@@ -14,9 +12,8 @@ const INCLUDE: &str = "{{#include ";
 /// Pages by their path in the repository.
 pub type Pages = BTreeMap<PathBuf, String>;
 
-pub fn check() -> Result<(), String> {
-    let root = workspace_root();
-    let pages = pages()?;
+pub fn check(root: &Path) -> Result<(), String> {
+    let pages = pages(root)?;
     let exists = |path: &Path| root.join(path).exists();
     let mut errors = contents(&pages);
     for (path, text) in &pages {
@@ -26,9 +23,9 @@ pub fn check() -> Result<(), String> {
 }
 
 /// All Markdown pages of the repository.
-pub fn pages() -> Result<Pages, String> {
+pub fn pages(root: &Path) -> Result<Pages, String> {
     let mut pages = Pages::new();
-    read_pages(&workspace_root(), Path::new(""), &mut pages)?;
+    read_pages(root, Path::new(""), &mut pages)?;
     Ok(pages)
 }
 

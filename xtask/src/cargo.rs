@@ -47,9 +47,9 @@ pub fn output(command: &mut Command) -> Result<String, String> {
     String::from_utf8(output.stdout).map_err(|error| format!("{command:?}: {error}"))
 }
 
-/// What cargo reports about all packages of the workspace and their dependencies.
-pub fn metadata() -> Result<serde_json::Value, String> {
-    let text = output(&mut cargo(&["metadata", "--locked", "--format-version=1"]))?;
+/// What cargo reports about all packages of the workspace in `root`, and their dependencies.
+pub fn metadata(root: &Path) -> Result<serde_json::Value, String> {
+    let text = output(cargo(&["metadata", "--locked", "--format-version=1"]).current_dir(root))?;
     serde_json::from_str(&text).map_err(|error| format!("cargo metadata: {error}"))
 }
 

@@ -13,18 +13,19 @@ pub fn run() -> Result<(), String> {
 
 /// Every step but the tests.
 pub fn lint() -> Result<(), String> {
-    step("generated code is fresh", codegen::check)?;
-    step("the map names every crate", map::check)?;
-    step("the book is complete and its links lead somewhere", book::check)?;
-    step("translated pages say the same as their originals", readme::check)?;
-    step("pictures are fresh", pictures::check)?;
+    let root = &cargo::workspace_root();
+    step("generated code is fresh", || codegen::check(root))?;
+    step("the map names every crate", || map::check(root))?;
+    step("the book is complete and its links lead somewhere", || book::check(root))?;
+    step("translated pages say the same as their originals", || readme::check(root))?;
+    step("pictures are fresh", || pictures::check(root))?;
     step("dependencies and layers", dependencies)?;
-    step("published crates are complete", packages::check)?;
-    step("buckets and encryption can be left out", packages::check_optional)?;
-    step("no circles of modules", circles::check)?;
-    step("every metric is written", metrics::check)?;
+    step("published crates are complete", || packages::check(root))?;
+    step("buckets and encryption can be left out", || packages::check_optional(root))?;
+    step("no circles of modules", || circles::check(root))?;
+    step("every metric is written", || metrics::check(root))?;
     step("format", || cargo(&["fmt", "--all", "--check"]))?;
-    step("no line is too long", width::check)?;
+    step("no line is too long", || width::check(root))?;
     step("lints", || cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))?;
     // The workspace builds the client with the feature `tls`, because other crates enable it.
     step("lints of the client without TLS", || {

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use crate::cargo::workspace_root;
+/// A circle that is allowed: its folder, its modules, and the reason.
+type Explained = (&'static str, &'static [&'static str], &'static str);
 
-/// Circles that are allowed, each with its reason.
-const EXPLAINED: &[(&str, &[&str], &str)] = &[
+const EXPLAINED: &[Explained] = &[
     (
         "store",
         &["apply", "auth", "kv", "open", "reader", "reply", "shared"],
@@ -28,9 +28,13 @@ const EXPLAINED: &[(&str, &[&str], &str)] = &[
 /// For each folder, its modules with the siblings that they import.
 type Imports = BTreeMap<Vec<String>, BTreeMap<String, BTreeSet<String>>>;
 
-pub fn check() -> Result<(), String> {
+pub fn check(root: &Path) -> Result<(), String> {
+    check_except(root, EXPLAINED)
+}
+
+pub fn check_except(root: &Path, explained: &[Explained]) -> Result<(), String> {
     let mut found = BTreeSet::new();
-    let folders = [".", "crates", "tests"].map(|folder| fs::read_dir(workspace_root().join(folder)));
+    let folders = [".", "crates", "tests"].map(|folder| fs::read_dir(root.join(folder)));
     for entry in
         folders.into_iter().collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?.into_iter().flatten()
     {
@@ -46,20 +50,19 @@ pub fn check() -> Result<(), String> {
             found.extend(circles(&imports).into_iter().map(|circle| (place.clone(), circle)));
         }
     }
-    compare(&found)
+    compare(&found, explained)
 }
 
-fn compare(found: &BTreeSet<(String, Vec<String>)>) -> Result<(), String> {
-    let is_same = |(place, circle, _): &(&str, &[&str], &str), found: &(String, Vec<String>)| {
-        found.0 == *place && found.1 == *circle
-    };
-    if let Some((place, circle)) = found.iter().find(|circle| !EXPLAINED.iter().any(|known| is_same(known, circle))) {
+fn compare(found: &BTreeSet<(String, Vec<String>)>, explained: &[Explained]) -> Result<(), String> {
+    let is_same =
+        |(place, circle, _): &Explained, found: &(String, Vec<String>)| found.0 == *place && found.1 == *circle;
+    if let Some((place, circle)) = found.iter().find(|circle| !explained.iter().any(|known| is_same(known, circle))) {
         return Err(format!(
             "modules of {place} import each other in a circle: {}. Move what they share into a module of its own",
             circle.join(", ")
         ));
     }
-    match EXPLAINED.iter().find(|known| !found.iter().any(|circle| is_same(known, circle))) {
+    match explained.iter().find(|known| !found.iter().any(|circle| is_same(known, circle))) {
         Some((place, circle, _)) => Err(format!(
             "the circle {place}: {} is gone: remove it from EXPLAINED in xtask/src/circles.rs",
             circle.join(", ")

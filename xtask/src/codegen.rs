@@ -4,36 +4,41 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use protox::prost_reflect::DescriptorPool;
 
-use crate::cargo::{cargo, succeed, workspace_root};
+use crate::cargo::{cargo, succeed};
 use crate::descriptors;
 
 type Files = BTreeMap<String, String>;
 
 /// Regenerates the committed files.
-pub fn write() -> Result<(), String> {
-    let target = generated_folder();
+pub fn write(root: &Path) -> Result<(), String> {
+    write_code(root)?;
+    write_reference(root)
+}
+
+pub fn write_code(root: &Path) -> Result<(), String> {
+    let target = generated_folder(root);
     fs::create_dir_all(&target).map_err(|error| format!("{}: {error}", target.display()))?;
-    for (name, text) in generate()? {
+    for (name, text) in generate(root)? {
         let path = target.join(name);
         fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))?;
     }
-    write_reference()
+    Ok(())
 }
 
 /// See `tests/testkit/src/reference.rs`.
-fn write_reference() -> Result<(), String> {
+fn write_reference(root: &Path) -> Result<(), String> {
     let tests = ["test", "--workspace", "--lib", "--quiet", "reference_page"];
-    succeed(cargo(&tests).env("KVORUM_WRITE_REFERENCE", "1"))
+    succeed(cargo(&tests).current_dir(root).env("KVORUM_WRITE_REFERENCE", "1"))
 }
 
 /// Fails when a committed file differs from what `write` would produce.
-pub fn check() -> Result<(), String> {
-    for (name, text) in generate()? {
-        let path = generated_folder().join(name);
+pub fn check(root: &Path) -> Result<(), String> {
+    for (name, text) in generate(root)? {
+        let path = generated_folder(root).join(name);
         let committed = fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
         if committed != text {
             return Err(format!("{} is stale: run `cargo xtask codegen`", path.display()));
@@ -53,8 +58,8 @@ const SECRETS: [&str; 6] = [
     ".etcdserverpb.InternalAuthenticateRequest",
 ];
 
-fn generate() -> Result<Files, String> {
-    let source = workspace_root().join("crates/api/proto");
+fn generate(root: &Path) -> Result<Files, String> {
+    let source = root.join("crates/api/proto");
     let mut protos: Vec<PathBuf> = fs::read_dir(&source)
         .map_err(|error| format!("{}: {error}", source.display()))?
         .filter_map(|entry| entry.ok().map(|entry| entry.path()))
@@ -63,7 +68,7 @@ fn generate() -> Result<Files, String> {
     protos.sort();
     let descriptors = protox::compile(&protos, [&source]).map_err(|error| format!("{error:?}"))?;
     let pool = DescriptorPool::from_file_descriptor_set(descriptors.clone()).map_err(|error| error.to_string())?;
-    let scratch = workspace_root().join("target/codegen");
+    let scratch = root.join("target/codegen");
     fs::create_dir_all(&scratch).map_err(|error| format!("{}: {error}", scratch.display()))?;
     tonic_prost_build::configure()
         .out_dir(&scratch)
@@ -92,6 +97,6 @@ fn readable_names(text: &str) -> String {
     text.replace("peer_ur_ls", "peer_urls").replace("client_ur_ls", "client_urls")
 }
 
-fn generated_folder() -> PathBuf {
-    workspace_root().join("crates/api/src/generated")
+fn generated_folder(root: &Path) -> PathBuf {
+    root.join("crates/api/src/generated")
 }

@@ -19,7 +19,8 @@ pub fn measure(arguments: &[&str]) -> Result<(), String> {
         bench.args(["--build", concat!("Kvorum ", env!("CARGO_PKG_VERSION"))]);
     }
     let measured = succeed(&mut bench);
-    measured.and(pictures::write().and(readme::write()))
+    let root = workspace_root();
+    measured.and(pictures::write(&root).and(readme::write(&root)))
 }
 
 fn bench(command: &str, arguments: &[&str]) -> Result<Command, String> {

@@ -63,7 +63,7 @@ pub fn run(arguments: &[&str]) -> Result<(), String> {
     let is_arm64 = others.len() < arguments.len();
     let platform = programs::Platform::new(is_arm64)?;
     let (revision, time) = commit()?;
-    let metadata = crate::cargo::metadata()?;
+    let metadata = crate::cargo::metadata(&workspace_root())?;
     let target = PathBuf::from(metadata["target_directory"].as_str().unwrap_or("target"));
     let programs = programs::obtain(&source, &platform, &target, &revision)?;
     let version = env!("CARGO_PKG_VERSION").to_owned();

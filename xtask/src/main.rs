@@ -81,11 +81,12 @@ commands:
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let root = &cargo::workspace_root();
     let result = match words.as_slice() {
-        ["book"] => book::check().and_then(|()| readme::check()),
+        ["book"] => book::check(root).and_then(|()| readme::check(root)),
         ["check"] => check::run(),
-        ["codegen"] => codegen::write(),
-        ["codegen", "--check"] => codegen::check(),
+        ["codegen"] => codegen::write(root),
+        ["codegen", "--check"] => codegen::check(root),
         ["compare", rest @ ..] => compare::run(rest),
         ["compare-clients", rest @ ..] => compare_clients::run(rest),
         ["dist", rest @ ..] => dist::run(rest),
@@ -93,7 +94,7 @@ fn main() -> ExitCode {
         ["lint"] => check::lint(),
         ["measure", rest @ ..] => compare::measure(rest),
         ["package"] => packages::build(),
-        ["pictures"] => pictures::write().and_then(|()| readme::write()),
+        ["pictures"] => pictures::write(root).and_then(|()| readme::write(root)),
         ["platforms"] => platforms::check(),
         ["platforms", "--run"] => platforms::run_on_arm64(),
         ["mixed", rest @ ..] => mixed::run(rest),
@@ -121,11 +122,13 @@ fn run_with_feature(command: &str, arguments: &[&str]) -> Result<(), String> {
 
 #[cfg(not(feature = "codegen"))]
 mod codegen {
-    pub fn write() -> Result<(), String> {
+    use std::path::Path;
+
+    pub fn write(_root: &Path) -> Result<(), String> {
         crate::run_with_feature("codegen", &[])
     }
 
-    pub fn check() -> Result<(), String> {
+    pub fn check(_root: &Path) -> Result<(), String> {
         crate::run_with_feature("codegen", &["--check"])
     }
 }

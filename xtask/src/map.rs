@@ -3,15 +3,12 @@
 use std::fs;
 use std::path::Path;
 
-use crate::cargo::workspace_root;
-
 /// Fails when a workspace member has no section in ARCHITECTURE.md, or a section has no member.
-pub fn check() -> Result<(), String> {
-    let root = workspace_root();
-    let metadata = crate::cargo::metadata()?;
+pub fn check(root: &Path) -> Result<(), String> {
+    let metadata = crate::cargo::metadata(root)?;
     let packages = metadata["packages"].as_array().into_iter().flatten().filter(|package| package["source"].is_null());
     let folders =
-        packages.filter_map(|package| Path::new(package["manifest_path"].as_str()?).parent()?.strip_prefix(&root).ok());
+        packages.filter_map(|package| Path::new(package["manifest_path"].as_str()?).parent()?.strip_prefix(root).ok());
     let members: Vec<String> = folders.map(|folder| folder.display().to_string()).collect();
     compare(&members, &fs::read_to_string(root.join("ARCHITECTURE.md")).map_err(|error| error.to_string())?)
 }

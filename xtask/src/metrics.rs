@@ -4,13 +4,10 @@
 use std::fs;
 use std::path::Path;
 
-use crate::cargo::workspace_root;
-
 /// The macro call that declares the metrics, one `name: Kind` each.
 const DECLARATIONS: &str = "crates/telemetry/src/metrics.rs";
 
-pub fn check() -> Result<(), String> {
-    let root = workspace_root();
+pub fn check(root: &Path) -> Result<(), String> {
     let text = fs::read_to_string(root.join(DECLARATIONS)).map_err(|error| format!("{DECLARATIONS}: {error}"))?;
     let mut code = String::new();
     read_code(&root.join("server/src"), &mut code)?;

@@ -23,12 +23,12 @@ const OPTIONAL: [&str; 3] = ["aws-lc-sys", "age", "object_store"];
 const NAMING_RUST: &[&str] = &["VERSIONS.md", "client/src/lib.rs"];
 
 /// Fails with the first crate that could not be published, and what it lacks.
-pub fn check() -> Result<(), String> {
-    let packages = Packages::of(metadata()?)?;
+pub fn check(root: &Path) -> Result<(), String> {
+    let packages = Packages::of(metadata(root)?)?;
     packages.check()?;
     let rust = &packages.rust_version;
     for page in NAMING_RUST {
-        let text = fs::read_to_string(workspace_root().join(page)).map_err(|error| format!("{page}: {error}"))?;
+        let text = fs::read_to_string(root.join(page)).map_err(|error| format!("{page}: {error}"))?;
         if !text.contains(rust) {
             return Err(format!("{page} does not name the oldest supported Rust, {rust}"));
         }
@@ -37,11 +37,11 @@ pub fn check() -> Result<(), String> {
 }
 
 /// Fails if the client, or the server without its default features, needs a library of [`OPTIONAL`] that it should not.
-pub fn check_optional() -> Result<(), String> {
+pub fn check_optional(root: &Path) -> Result<(), String> {
     let optional_in = |package: &str, features: &[&str]| -> Result<Vec<&str>, String> {
         let mut tree = cargo(&["tree", "--locked", "--edges=normal,build", "--prefix=none", "--package", package]);
         // A developer may have set this, to share builds among all packages.
-        let tree = output(tree.args(features).env_remove("CARGO_RESOLVER_FEATURE_UNIFICATION"))?;
+        let tree = output(tree.current_dir(root).args(features).env_remove("CARGO_RESOLVER_FEATURE_UNIFICATION"))?;
         let is_needed = |name: &&str| tree.lines().any(|line| line.split(' ').next() == Some(name));
         Ok(OPTIONAL.into_iter().filter(is_needed).collect())
     };
@@ -68,7 +68,7 @@ fn document() -> Result<(), String> {
 
 /// Packs all crates that can be published, and builds each from its package, with the oldest supported Rust.
 pub fn build() -> Result<(), String> {
-    let packages = Packages::of(metadata()?)?;
+    let packages = Packages::of(metadata(&workspace_root())?)?;
     packages.check()?;
     document()?;
     let mut command = cargo(&["package", "--locked", "--all-features"]);

@@ -3,8 +3,7 @@
 
 use std::fmt::Write;
 use std::fs;
-
-use crate::cargo::workspace_root;
+use std::path::Path;
 
 pub const MEASURED: &str = "docs/performance.md";
 const SPEED: &str = "docs/speed.svg";
@@ -26,25 +25,25 @@ const STYLE: &str = "<style>text{font:14px system-ui,sans-serif;fill:#57606a}.st
     @media(prefers-color-scheme:dark){text{fill:#9da7b3}.strong{fill:#e6edf3}}</style>";
 
 /// Writes both pictures.
-pub fn write() -> Result<(), String> {
-    for (name, picture) in draw()? {
-        fs::write(workspace_root().join(name), picture).map_err(|error| format!("{name}: {error}"))?;
+pub fn write(root: &Path) -> Result<(), String> {
+    for (name, picture) in draw(root)? {
+        fs::write(root.join(name), picture).map_err(|error| format!("{name}: {error}"))?;
     }
     Ok(())
 }
 
 /// Fails if a committed picture is stale.
-pub fn check() -> Result<(), String> {
-    for (name, picture) in draw()? {
-        if fs::read_to_string(workspace_root().join(name)).ok() != Some(picture) {
+pub fn check(root: &Path) -> Result<(), String> {
+    for (name, picture) in draw(root)? {
+        if fs::read_to_string(root.join(name)).ok() != Some(picture) {
             return Err(format!("{name} is stale: run `cargo xtask pictures`"));
         }
     }
     Ok(())
 }
 
-fn draw() -> Result<[(&'static str, String); 2], String> {
-    let tables = fs::read_to_string(workspace_root().join(MEASURED)).map_err(|error| format!("{MEASURED}: {error}"))?;
+fn draw(root: &Path) -> Result<[(&'static str, String); 2], String> {
+    let tables = fs::read_to_string(root.join(MEASURED)).map_err(|error| format!("{MEASURED}: {error}"))?;
     Ok([(SPEED, speed(&tables)?), (MEMBER, member())])
 }
 

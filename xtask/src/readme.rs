@@ -4,9 +4,9 @@
 //! What pages repeat must equal its source: the headline figures, and the programs that they show.
 
 use std::fs;
+use std::path::Path;
 
 use crate::book;
-use crate::cargo::workspace_root;
 use crate::pictures::MEASURED;
 
 const ENGLISH: &str = "README.md";
@@ -38,7 +38,8 @@ const UNITS: [(&str, &str); 7] = [
 ];
 
 /// Fails with the first difference.
-pub fn check() -> Result<(), String> {
+pub fn check(root: &Path) -> Result<(), String> {
+    let read = |name: &str| read(root, name);
     for (english, chinese) in PAGES {
         compare((english, &read(english)?), (chinese, &read(chinese)?))
             .map_err(|error| format!("{english} and {chinese} differ: {error}"))?;
@@ -50,14 +51,14 @@ pub fn check() -> Result<(), String> {
     if !read(CLIENT)?.contains(&format!("```rust\n{}```", without_heading(&read(PROGRAM)?))) {
         return Err(format!("{PROGRAM} is not the program in {CLIENT}"));
     }
-    for (path, page) in book::pages()? {
+    for (path, page) in book::pages(root)? {
         check_copies(&page, read).map_err(|error| format!("{}: {error}", path.display()))?;
     }
     Ok(())
 }
 
 /// Compares each block that is marked as a copy with its program.
-fn check_copies(page: &str, read: fn(&str) -> Result<String, String>) -> Result<(), String> {
+fn check_copies(page: &str, read: impl Fn(&str) -> Result<String, String>) -> Result<(), String> {
     for marked in page.split(&format!("\n{COPY}")).skip(1) {
         let (path, block) = marked.split_once(" -->\n```").ok_or("a block of code must follow the mark of a copy")?;
         let code = block.split_once('\n').and_then(|(_, rest)| rest.split("```").next());
@@ -75,16 +76,16 @@ fn without_heading(program: &str) -> &str {
 }
 
 /// Copies the headline figures into both READMEs.
-pub fn write() -> Result<(), String> {
+pub fn write(root: &Path) -> Result<(), String> {
     let (english, chinese) = PAGES[0];
     [english, chinese].into_iter().try_for_each(|name| {
-        let readme = with_headlines(&read(name)?, &read(MEASURED)?)?;
-        fs::write(workspace_root().join(name), readme).map_err(|error| format!("{name}: {error}"))
+        let readme = with_headlines(&read(root, name)?, &read(root, MEASURED)?)?;
+        fs::write(root.join(name), readme).map_err(|error| format!("{name}: {error}"))
     })
 }
 
-fn read(name: &str) -> Result<String, String> {
-    fs::read_to_string(workspace_root().join(name)).map_err(|error| format!("{name}: {error}"))
+fn read(root: &Path, name: &str) -> Result<String, String> {
+    fs::read_to_string(root.join(name)).map_err(|error| format!("{name}: {error}"))
 }
 
 /// Fills the last two cells of each row with measurements: etcd's figure and Kvorum's. A comment in the row names the

@@ -3,8 +3,6 @@
 use std::fs;
 use std::path::Path;
 
-use crate::cargo::workspace_root;
-
 /// The same as `max_width` in `rustfmt.toml`.
 const CHARACTERS_MAX: usize = 120;
 
@@ -12,9 +10,9 @@ const CHARACTERS_MAX: usize = 120;
 const EXEMPT_FOLDERS: [&str; 2] = ["crates/api/src/generated", "tests/promises"];
 
 /// Fails with a list of all lines that are too long.
-pub fn check() -> Result<(), String> {
+pub fn check(root: &Path) -> Result<(), String> {
     let mut places = Vec::new();
-    find_in_folder(&workspace_root(), Path::new(""), &mut places)?;
+    find_in_folder(root, Path::new(""), &mut places)?;
     if places.is_empty() {
         return Ok(());
     }
