@@ -17,6 +17,7 @@ pub mod repair;
 pub mod rollback;
 pub mod srv;
 pub mod start_mark;
+pub mod successor;
 pub mod survey;
 pub mod verdict;
 pub mod versions;

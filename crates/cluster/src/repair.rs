@@ -20,8 +20,6 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use kvorum_api::{HistoryName, LogIndex, MemberId, raftpb};
-use kvorum_base::ids;
-use kvorum_base::random::mix;
 use kvorum_base::units::size;
 use kvorum_store::Member;
 use prost::Message as _;
@@ -30,14 +28,12 @@ use serde::{Deserialize, Serialize};
 use crate::PeerMembers;
 use crate::reconfiguration::{self, healthy_voters_for_promotion, healthy_voters_for_removal, majority};
 use crate::start_mark::has_published;
+use crate::successor::{is_successor, successor_id};
 use crate::survey::{Standing, Survey, Witness};
 use crate::verdict::Flags;
 
 /// The least time between two repairs of a member. A disk that fails again so soon needs an operator.
 const PAUSE_SECONDS: u64 = 24 * 3600;
-
-/// A copy of a disk is recognized for this many repairs after it was made.
-const SUCCESSORS_MAX: usize = 100;
 
 /// The room that a new member needs besides its database, for the first files of its log.
 const SPARE_BYTES: u64 = 16 << 20;
@@ -505,30 +501,4 @@ pub fn find_successor<'a>(cluster_id: u64, id: MemberId, flags: &Flags, survey: 
     // A list need not be current for this, because it has only members whose addition is committed.
     let mut listed = survey.of_cluster(cluster_id).flat_map(|witness| &witness.cluster.members);
     listed.find(|member| flags.has_url_of(member) && is_successor(member, id))
-}
-
-fn is_successor(member: &Member, id: MemberId) -> bool {
-    let is_learner = member.is_learner && !promotes_itself(member.id);
-    let next = |id: &MemberId| Some(successor_id(&Member { id: *id, is_learner, ..member.clone() }));
-    std::iter::successors(next(&id), next).take(SUCCESSORS_MAX).any(|id| id == member.id)
-}
-
-/// The id of the member that replaces `old`. If the new member shall vote, its id says so: see [`promotes_itself`].
-fn successor_id(old: &Member) -> MemberId {
-    let hash = ids::member_id(&old.peer_urls, &format!("successor of {:x}", old.id), None);
-    MemberId(if !old.is_learner || promotes_itself(old.id) { with_mark(hash) } else { hash })
-}
-
-/// Whether a repair has added the member with this id in the place of a voter, so that it asks for its own promotion.
-/// A learner that an operator has added never does.
-///
-/// The mark is part of the id, and not of a file, because the disk may be lost again before the promotion.
-pub fn promotes_itself(id: MemberId) -> bool {
-    with_mark(id.0) == id.0
-}
-
-/// Replaces the lower half of `id` by a checksum of its upper half.
-fn with_mark(id: u64) -> u64 {
-    let upper = id & !u64::from(u32::MAX);
-    upper | (mix(!upper) >> 32)
 }

@@ -23,7 +23,7 @@ use kvorum_node::DataLoss;
 use kvorum_store::Member;
 
 use crate::start_mark::StartMark;
-use crate::{PeerMembers, repair};
+use crate::{PeerMembers, successor};
 pub use evidence::{
     Answer, Archived, Caller, Data, Disk, Evidence, Exposure, Flags, Founding, Intent, PeerPort, Running,
 };
@@ -259,7 +259,7 @@ fn enter_running_cluster(evidence: &Evidence, founding: &Founding, cluster: &Pee
         return Verdict::Found;
     }
 
-    let has_begun_to_join = repair::promotes_itself(member.id) || StartMark::of(member) == Some(evidence.mark);
+    let has_begun_to_join = successor::promotes_itself(member.id) || StartMark::of(member) == Some(evidence.mark);
     match join(evidence, cluster, member) {
         verdict if is_late_founder || founding.waits_for_all || has_begun_to_join => verdict,
         // Further answers may show that the member has run, and needs a repair instead of other flags.

@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::repair::{self, Local, Note, Remains, Room};
+use kvorum_cluster::successor::promotes_itself;
 use kvorum_cluster::survey::Survey;
 use kvorum_cluster::verdict::Flags;
 use kvorum_config::Config;
@@ -124,7 +125,7 @@ async fn check_stop(core: &Core, dialer: &Dialer, files: &RepairFiles) -> anyhow
 pub async fn become_voter(core: &Core, dialer: &Dialer) {
     let own = core.config.member_id;
     let is_voter = || core.reader.members().voters().any(|voter| voter.id == own);
-    if !repair::promotes_itself(own) || is_voter() {
+    if !promotes_itself(own) || is_voter() {
         return;
     }
 

@@ -1,6 +1,7 @@
 use kvorum_api::{LogIndex, Position, Term};
 
 use super::*;
+use crate::successor::promotes_itself;
 
 const CLUSTER_ID: u64 = 77;
 const OWN: MemberId = MemberId(1);

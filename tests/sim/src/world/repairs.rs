@@ -10,6 +10,7 @@ use kvorum_api::{MemberId, raftpb};
 use kvorum_base::random::{Random, mix};
 use kvorum_cluster::reconfiguration::remove_change;
 use kvorum_cluster::repair::{self, Local, Origin, Proposal, Remains, Room, Stage, Step};
+use kvorum_cluster::successor::promotes_itself;
 use kvorum_history::Violation;
 use kvorum_peer::Dialect;
 use kvorum_store::backend::Bucket;
@@ -117,7 +118,7 @@ impl World {
     fn take_repair_step(&mut self, repair: &mut Repair) -> Result<(), Violation> {
         if let Some(new) = repair.new.filter(|new| !self.machines[*new].is_removed) {
             let id = self.machines[new].id;
-            if repair::promotes_itself(id) && self.could_read(new) {
+            if promotes_itself(id) && self.could_read(new) {
                 let survey = self.survey(new, &BTreeMap::new())?;
                 repair::promotion(CLUSTER_ID, id, &survey).map(|proposal| self.send_proposal(repair, proposal)).ok();
             }
