@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
+use crate::sources::{self, Modules};
+
 /// A circle that is allowed: its folder, its modules, and the reason.
 type Explained = (&'static str, &'static [&'static str], &'static str);
 
@@ -43,8 +45,7 @@ pub fn check_except(root: &Path, explained: &[Explained]) -> Result<(), String> 
         if !path.join("src").is_dir() {
             continue;
         }
-        let mut modules = BTreeMap::new();
-        read_modules(&path.join("src"), &[], &mut modules)?;
+        let modules = sources::read(&path.join("src"))?;
         for (folder, imports) in imports(&modules) {
             let place = std::iter::once(name.clone()).chain(folder).collect::<Vec<_>>().join("/");
             found.extend(circles(&imports).into_iter().map(|circle| (place.clone(), circle)));
@@ -71,35 +72,7 @@ fn compare(found: &BTreeSet<(String, Vec<String>)>, explained: &[Explained]) -> 
     }
 }
 
-/// The source text of each module by its path, without comments and tests.
-fn read_modules(folder: &Path, above: &[String], modules: &mut BTreeMap<Vec<String>, String>) -> Result<(), String> {
-    for entry in fs::read_dir(folder).map_err(|error| format!("{}: {error}", folder.display()))? {
-        let path = entry.map_err(|error| error.to_string())?.path();
-        let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        if name.contains("test") || name == "generated" || name == "bin" {
-            continue;
-        }
-        let mut module = above.to_vec();
-        if path.is_dir() {
-            module.push(name);
-            read_modules(&path, &module, modules)?;
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            if !(above.is_empty() && (name == "lib" || name == "main")) {
-                module.push(name);
-            }
-            let text = fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-            modules.insert(module, without_tests_and_comments(&text));
-        }
-    }
-    Ok(())
-}
-
-fn without_tests_and_comments(text: &str) -> String {
-    let text = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
-    text.lines().map(|line| line.split("//").next().unwrap_or_default()).collect::<Vec<_>>().join("\n")
-}
-
-fn imports(modules: &BTreeMap<Vec<String>, String>) -> Imports {
+fn imports(modules: &Modules) -> Imports {
     let mut imports = Imports::new();
     for (module, text) in modules {
         for path in paths(text) {
@@ -115,7 +88,7 @@ fn imports(modules: &BTreeMap<Vec<String>, String>) -> Imports {
 }
 
 /// The module that a path refers to.
-fn target(module: &[String], path: &[String], modules: &BTreeMap<Vec<String>, String>) -> Option<Vec<String>> {
+fn target(module: &[String], path: &[String], modules: &Modules) -> Option<Vec<String>> {
     let mut target = match path.first()?.as_str() {
         "crate" => path[1..].to_vec(),
         "super" => {
@@ -132,19 +105,14 @@ fn target(module: &[String], path: &[String], modules: &BTreeMap<Vec<String>, St
 
 /// All paths in a module's text: those of `use` declarations, expanded, and others that begin with `crate` or `super`.
 fn paths(text: &str) -> Vec<Vec<String>> {
-    let mut paths = Vec::new();
-    let mut others = String::new();
-    for (number, part) in text.split("use ").enumerate() {
-        match part.split_once(';') {
-            Some((tree, rest)) if number > 0 => {
-                expand(&[], tree, &mut paths);
-                others.push_str(rest);
-            }
-            _ => others.push_str(part),
-        }
-    }
     let is_part = |letter: char| letter.is_alphanumeric() || letter == '_' || letter == ':';
-    let words = others.split(|letter| !is_part(letter));
+    let mut paths = Vec::new();
+    for (start, keyword) in text.match_indices("use ").filter(|(start, _)| !text[..*start].ends_with(is_part)) {
+        let tree = text[start + keyword.len()..].split(';').next().unwrap_or_default();
+        expand(&[], tree, &mut paths);
+    }
+
+    let words = text.split(|letter| !is_part(letter));
     let named = words.filter(|word| word.starts_with("crate::") || word.starts_with("super::"));
     paths.extend(named.map(|word| word.split("::").map(str::to_owned).collect()));
     paths
@@ -204,7 +172,7 @@ mod tests {
 
     fn found(modules: &[(&str, &str)]) -> Vec<Vec<String>> {
         let path = |name: &str| name.split('/').map(str::to_owned).collect::<Vec<_>>();
-        let modules = modules.iter().map(|(name, text)| (path(name), without_tests_and_comments(text))).collect();
+        let modules = modules.iter().map(|(name, text)| (path(name), (*text).to_owned())).collect();
         imports(&modules).values().flat_map(circles).collect()
     }
 
@@ -213,7 +181,7 @@ mod tests {
         let b = ("b", "use super::{c::{self, X}, d};");
         let c = ("c", "fn f() { crate::a::deep::g() }");
         assert_eq!(found(&[("a", "use crate::b::Y;"), ("a/deep", ""), b, c, ("d", "")]), [["a", "b", "c"]]);
-        assert_eq!(found(&[("a", "// use crate::b::Y;"), ("a/deep", ""), b, c]), Vec::<Vec<String>>::new());
+        assert_eq!(found(&[("a", "use other::b::Y;"), ("a/deep", ""), b, c]), Vec::<Vec<String>>::new());
         assert_eq!(found(&[("a", "use deep::Z;"), ("a/deep", "use super::Y;")]), Vec::<Vec<String>>::new());
     }
 }

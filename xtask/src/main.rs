@@ -14,6 +14,8 @@ mod descriptors;
 #[cfg(feature = "dist")]
 mod dist;
 mod harness;
+#[cfg(test)]
+mod lint_tests;
 mod map;
 mod metrics;
 mod mixed;
@@ -21,6 +23,7 @@ mod packages;
 mod pictures;
 mod platforms;
 mod readme;
+mod sources;
 mod tests;
 mod width;
 

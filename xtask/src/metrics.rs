@@ -4,14 +4,19 @@
 use std::fs;
 use std::path::Path;
 
+use crate::sources;
+
 /// The macro call that declares the metrics, one `name: Kind` each.
 const DECLARATIONS: &str = "crates/telemetry/src/metrics.rs";
 
 pub fn check(root: &Path) -> Result<(), String> {
     let text = fs::read_to_string(root.join(DECLARATIONS)).map_err(|error| format!("{DECLARATIONS}: {error}"))?;
     let mut code = String::new();
-    read_code(&root.join("server/src"), &mut code)?;
-    read_code(&root.join("crates/telemetry/src"), &mut code)?;
+    for folder in ["server/src", "crates/telemetry/src"] {
+        // Spaces are left out, because a call may continue on the next line.
+        code.extend(sources::read(&root.join(folder))?.values().flat_map(|module| module.split_whitespace()));
+    }
+
     let metrics = declared(&text);
     if metrics.len() < 40 {
         return Err(format!(
@@ -36,22 +41,6 @@ fn declared(text: &str) -> Vec<&str> {
 fn is_written(code: &str, name: &str) -> bool {
     ["add", "increment", "observe", "set"].iter().any(|method| code.contains(&format!(".{name}.{method}")))
         || code.contains(&format!("timed(&metrics.{name},"))
-}
-
-/// Appends all code without tests, and without spaces, because a call may continue on the next line.
-fn read_code(folder: &Path, code: &mut String) -> Result<(), String> {
-    for entry in fs::read_dir(folder).map_err(|error| error.to_string())? {
-        let path = entry.map_err(|error| error.to_string())?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        if path.is_dir() {
-            read_code(&path, code)?;
-        } else if name.ends_with(".rs") && !name.ends_with("tests.rs") {
-            let text = fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-            let shipped = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-            code.extend(shipped.split_whitespace());
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]
