@@ -14,6 +14,7 @@ pub mod status;
 
 mod request;
 mod response;
+mod scalars;
 mod scanner;
 
 pub use request::JsonError;

@@ -6,15 +6,13 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use base64::Engine as _;
-use base64::alphabet::{self, Alphabet};
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
 use kvorum_api::descriptors::{FieldDescriptor, Fields, Kind};
 use kvorum_api::nested;
 use kvorum_api::prost::encoding::encode_varint;
 use kvorum_base::golang::quote;
 
+use crate::scalars::{decode_base64, parse_integer, parse_quoted_integer};
 use crate::scanner::SyntaxError;
 
 /// Go's limit for nested messages.
@@ -432,76 +430,8 @@ fn kind_name(kind: Kind) -> &'static str {
     }
 }
 
-/// Reads a number, or a string that starts with one.
 fn integer(token: &Token<'_>) -> Option<i128> {
-    let Some(text) = &token.text else { return parse_integer(token.raw) };
-    if text.trim() != text {
-        return None;
-    }
-    let is_inside = |character: char| character.is_ascii_alphanumeric() || matches!(character, '-' | '+' | '.' | '_');
-    parse_integer(&text[..text.find(|character| !is_inside(character)).unwrap_or(text.len())])
-}
-
-/// Reads a JSON number that has an integer value and at most 20 digits: `12`, `1.0`, `1.2e1`.
-fn parse_integer(text: &str) -> Option<i128> {
-    const DIGITS_MAX: usize = 20;
-    let (sign, rest) = text.strip_prefix('-').map_or((1, text), |rest| (-1, rest));
-    let (mantissa, exponent) =
-        rest.split_once(['e', 'E']).map_or((rest, None), |(mantissa, exponent)| (mantissa, Some(exponent)));
-    let (whole, fraction) =
-        mantissa.split_once('.').map_or((mantissa, None), |(whole, fraction)| (whole, Some(fraction)));
-    let is_number = |digits: &str| !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-    let exponent_digits = exponent.map(|exponent| exponent.strip_prefix(['+', '-']).unwrap_or(exponent));
-    let has_leading_zero = whole.len() > 1 && whole.starts_with('0');
-    if !is_number(whole) || has_leading_zero || ![fraction, exponent_digits].into_iter().flatten().all(is_number) {
-        return None;
-    }
-    let whole = whole.trim_start_matches('0');
-    let fraction = fraction.unwrap_or_default().trim_end_matches('0');
-    if whole.is_empty() && fraction.is_empty() {
-        return Some(0);
-    }
-    let exponent = exponent.map_or(Some(0), |exponent| exponent.parse::<i32>().ok())?;
-    let shift = usize::try_from(exponent.unsigned_abs()).ok()?;
-    let digits = if exponent >= 0 {
-        if fraction.len() > shift || whole.len() + shift > DIGITS_MAX {
-            return None;
-        }
-        format!("{whole}{fraction}{}", "0".repeat(shift - fraction.len()))
-    } else {
-        let kept = whole.len().checked_sub(shift).filter(|_| fraction.is_empty())?;
-        let (kept, dropped) = whole.split_at(kept);
-        if dropped.bytes().any(|byte| byte != b'0') {
-            return None;
-        }
-        kept.to_owned()
-    };
-    Some(sign * digits.parse::<i128>().ok()?)
-}
-
-/// Accepts both base64 alphabets, with or without padding, and line breaks, like Go.
-fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    const fn engine(alphabet: &Alphabet, padding: DecodePaddingMode) -> GeneralPurpose {
-        let config =
-            GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true).with_decode_padding_mode(padding);
-        GeneralPurpose::new(alphabet, config)
-    }
-    const STANDARD: GeneralPurpose = engine(&alphabet::STANDARD, DecodePaddingMode::RequireCanonical);
-    const STANDARD_BARE: GeneralPurpose = engine(&alphabet::STANDARD, DecodePaddingMode::RequireNone);
-    const URL: GeneralPurpose = engine(&alphabet::URL_SAFE, DecodePaddingMode::RequireCanonical);
-    const URL_BARE: GeneralPurpose = engine(&alphabet::URL_SAFE, DecodePaddingMode::RequireNone);
-    let is_padded = text.len().is_multiple_of(4);
-    // Nearly all clients use this alphabet, and no line breaks.
-    if let Ok(bytes) = if is_padded { &STANDARD } else { &STANDARD_BARE }.decode(text) {
-        return Some(bytes);
-    }
-    let engine = match (text.contains(['-', '_']), is_padded) {
-        (false, true) => &STANDARD,
-        (false, false) => &STANDARD_BARE,
-        (true, true) => &URL,
-        (true, false) => &URL_BARE,
-    };
-    engine.decode(text.replace(['\r', '\n'], "")).ok()
+    token.text.as_deref().map_or_else(|| parse_integer(token.raw), parse_quoted_integer)
 }
 
 #[cfg(test)]
@@ -605,37 +535,6 @@ mod tests {
             encode(b"{\"key\":\"\xff\"}", method("/etcdserverpb.KV/Put").expect("a method").request),
             Err("proto: syntax error (line 1:8): invalid UTF-8 in string".to_owned())
         );
-    }
-
-    #[test]
-    fn integers_are_parsed_as_in_go() {
-        for (text, value) in [
-            ("0", Some(0)),
-            ("-0", Some(0)),
-            ("0.0", Some(0)),
-            ("12", Some(12)),
-            ("-12", Some(-12)),
-            ("1e3", Some(1_000)),
-            ("1.5e1", Some(15)),
-            ("0.5e1", Some(5)),
-            ("100e-2", Some(1)),
-            ("1.5", None),
-            ("15e-1", None),
-            ("1e-1", None),
-            ("1e19", Some(10_000_000_000_000_000_000)),
-            ("1e20", None),
-            ("1e99999999999", None),
-            ("", None),
-            ("-", None),
-            ("01", None),
-            ("1.", None),
-            (".5", None),
-            ("1e", None),
-            ("+1", None),
-            ("0x1", None),
-        ] {
-            assert_eq!(parse_integer(text), value, "{text}");
-        }
     }
 
     proptest::proptest! {

@@ -278,6 +278,14 @@ pub fn check(text: &[u8]) -> Result<(), SyntaxError> {
     }
 }
 
+/// Splits `text` after the JSON number with which it begins.
+pub fn split_number(text: &str) -> Option<(&str, &str)> {
+    let (first, rest) = text.as_bytes().split_first()?;
+    let Token::Number(mut number) = Token::beginning_with(*first)? else { return None };
+    let length = 1 + number.read(rest).ok()?.unwrap_or(rest.len());
+    number.is_complete().then(|| text.split_at(length))
+}
+
 /// A byte as the error texts show it: in single quotes, with Go's escapes.
 fn quoted(byte: u8) -> String {
     let backslash = if br"'\".contains(&byte) { "\\" } else { "" };
