@@ -12,7 +12,7 @@ use kvorum_api::nested;
 use kvorum_api::prost::encoding::encode_varint;
 use kvorum_base::golang::quote;
 
-use crate::scalars::{decode_base64, parse_integer, parse_quoted_integer};
+use crate::scalars::{UNICODE_ESCAPE_BYTES, decode_base64, parse_integer, parse_quoted_integer, unescape};
 use crate::scanner::SyntaxError;
 
 /// Go's limit for nested messages.
@@ -64,11 +64,7 @@ impl Encoder {
                 }
                 continue;
             }
-            let step = match current.list {
-                Some(field) => reader.next_in_list(field, encoded)?,
-                None => reader.next_field(current, encoded)?,
-            };
-            match step {
+            match reader.step(current, encoded)? {
                 Step::Continue => {}
                 Step::Skip => *skipping = Some(0),
                 Step::Enter(field, within) => {
@@ -78,6 +74,7 @@ impl Encoder {
                     let content = nested::begin(field.number, encoded);
                     open.push(Open::new(within, content));
                 }
+                Step::BeginList(field) => current.list = Some(field),
                 Step::EndList => current.list = None,
                 Step::EndMessage => {
                     let content = current.content;
@@ -149,17 +146,41 @@ impl Open {
         Self { fields, content, list: None, seen: 0, set: 0 }
     }
 
+    /// Records that the JSON has a member with this name. Returns the field that takes the member's value, if any does.
+    fn claim(&mut self, name: &str, has_value: bool) -> Result<Option<&'static FieldDescriptor>, Conflict> {
+        let mut fields = self.fields.iter().enumerate();
+        let Some((index, field)) = fields.find(|(_, field)| [field.name, field.json_name].contains(&name)) else {
+            return Ok(None);
+        };
+        match field.oneof {
+            _ if self.seen >> index & 1 == 1 => Err(Conflict::SameField),
+            Some(oneof) if has_value && self.has_oneof(oneof) => Err(Conflict::SameOneof(oneof)),
+            _ => {
+                self.seen |= 1 << index;
+                self.set |= u64::from(has_value) << index;
+                Ok(has_value.then_some(field))
+            }
+        }
+    }
+
     fn has_oneof(&self, oneof: &str) -> bool {
         let fields = self.fields.iter().enumerate();
         fields.filter(|(index, _)| self.set >> index & 1 == 1).any(|(_, field)| field.oneof == Some(oneof))
     }
 }
 
+/// What a member of a JSON object must not share with an earlier member.
+enum Conflict {
+    SameField,
+    SameOneof(&'static str),
+}
+
 enum Step {
     Continue,
-    /// The value of an unknown field follows.
+    /// A value follows that is `null`, or belongs to an unknown field.
     Skip,
     Enter(&'static FieldDescriptor, Fields),
+    BeginList(&'static FieldDescriptor),
     EndList,
     EndMessage,
 }
@@ -189,56 +210,32 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn next_in_list(&mut self, field: &'static FieldDescriptor, encoded: &mut Vec<u8>) -> Result<Step, JsonError> {
-        if self.peek() == b']' {
-            self.at += 1;
-            return Ok(Step::EndList);
-        }
-        let Kind::Message(fields) = field.kind else {
-            return self.scalar(field, encoded).map(|()| Step::Continue);
+    /// Reads a closing bracket, an element of a list, or a member of an object.
+    fn step(&mut self, current: &mut Open, encoded: &mut Vec<u8>) -> Result<Step, JsonError> {
+        let field = match (self.peek(), current.list) {
+            (b']', _) => return self.expect(b']').map(|()| Step::EndList),
+            (b'}', _) => return self.expect(b'}').map(|()| Step::EndMessage),
+            (_, Some(list)) => Some(list),
+            (_, None) => self.member_name(current)?,
         };
-        self.expect(b'{')?;
-        Ok(Step::Enter(field, fields))
+        let Some(field) = field else { return Ok(Step::Skip) };
+
+        match field.kind {
+            _ if field.is_list && current.list.is_none() => self.expect(b'[').map(|()| Step::BeginList(field)),
+            Kind::Message(fields) => self.expect(b'{').map(|()| Step::Enter(field, fields)),
+            _ => self.scalar(field, encoded).map(|()| Step::Continue),
+        }
     }
 
-    fn next_field(&mut self, current: &mut Open, encoded: &mut Vec<u8>) -> Result<Step, JsonError> {
-        if self.peek() == b'}' {
-            self.at += 1;
-            return Ok(Step::EndMessage);
-        }
-        let at = self.at;
-        let name = self.token()?;
-        let text = name.text.as_deref().unwrap_or_default();
-        let fields = current.fields;
-        let is_named = |by: fn(&FieldDescriptor) -> &'static str| fields.iter().position(|field| by(field) == text);
-        let Some(index) = is_named(|field| field.json_name).or_else(|| is_named(|field| field.name)) else {
-            return Ok(Step::Skip);
-        };
-        let field = &fields[index];
-        if current.seen >> index & 1 == 1 {
-            return Err(JsonError::DuplicateField(self.position(at), name.raw.to_owned()));
-        }
-        current.seen |= 1 << index;
-        if self.peek() == b'n' {
-            self.token()?;
-            return Ok(Step::Continue);
-        }
-        if let Some(oneof) = field.oneof.filter(|oneof| current.has_oneof(oneof)) {
-            return Err(JsonError::OneofIsSet { at: self.position(at), field: name.raw.to_owned(), oneof });
-        }
-        current.set |= 1 << index;
-        match (field.is_list, field.kind) {
-            (true, _) => {
-                self.expect(b'[')?;
-                current.list = Some(field);
-            }
-            (false, Kind::Message(fields)) => {
-                self.expect(b'{')?;
-                return Ok(Step::Enter(field, fields));
-            }
-            (false, _) => self.scalar(field, encoded)?,
-        }
-        Ok(Step::Continue)
+    /// Reads the name of an object's member, and [claims](Open::claim) its field.
+    fn member_name(&mut self, current: &mut Open) -> Result<Option<&'static FieldDescriptor>, JsonError> {
+        let start = self.at;
+        let Token { raw, text } = self.token()?;
+        let has_value = self.peek() != b'n';
+        current.claim(&text.unwrap_or_default(), has_value).map_err(|conflict| match conflict {
+            Conflict::SameField => JsonError::DuplicateField(self.position(start), raw.into()),
+            Conflict::SameOneof(oneof) => JsonError::OneofIsSet { at: self.position(start), field: raw.into(), oneof },
+        })
     }
 
     /// Appends a field with the next value. Zero is omitted unless it is in a list or a oneof.
@@ -309,73 +306,42 @@ impl<'a> Reader<'a> {
         Ok(Token { raw, text })
     }
 
-    /// Reads the contents of a string.
+    /// Reads the contents of a string, which are pieces of plain text with escapes between them.
     fn string(&mut self) -> Result<Cow<'a, str>, JsonError> {
         let json = self.json;
         let start = self.at;
         self.at += 1;
-        let plain = json[self.at..].iter().take_while(|byte| !matches!(byte, b'"' | b'\\')).count();
-        if json[self.at + plain] == b'"' {
-            let text = &json[self.at..self.at + plain];
-            self.at += plain + 1;
-            let text = str::from_utf8(text).map_err(|_| JsonError::InvalidUtf8(self.position(start)))?;
-            return Ok(text.into());
-        }
-        let mut text = Vec::new();
+
+        let mut text = Cow::Borrowed("");
         loop {
-            let rest = &self.json[self.at..];
-            let plain = rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\')).count();
-            text.extend(&rest[..plain]);
-            self.at += plain + 1;
-            if rest[plain] == b'"' {
-                break;
+            let plain = json[self.at..].split(|byte| matches!(byte, b'"' | b'\\')).next().unwrap_or_default();
+            text += str::from_utf8(plain).map_err(|_| JsonError::InvalidUtf8(self.position(start)))?;
+            self.at += plain.len();
+            if json[self.at] == b'"' {
+                self.at += 1;
+                return Ok(text);
             }
-            let letter = rest[plain + 1];
-            self.at += 1;
-            match letter {
-                b'b' => text.push(0x08),
-                b'f' => text.push(0x0c),
-                b'n' => text.push(b'\n'),
-                b'r' => text.push(b'\r'),
-                b't' => text.push(b'\t'),
-                b'u' => {
-                    let character = self.escaped(start)?;
-                    text.extend(character.encode_utf8(&mut [0; 4]).as_bytes());
-                }
-                other => text.push(other),
-            }
+
+            let (character, length) = unescape(&json[self.at..]).ok_or_else(|| self.lone_surrogate(start))?;
+            text.to_mut().push(character);
+            self.at += length;
         }
-        let text = String::from_utf8(text).map_err(|_| JsonError::InvalidUtf8(self.position(start)))?;
-        Ok(text.into())
     }
 
-    /// Reads the digits of `\uXXXX`, and a second escape if it is a surrogate pair.
-    fn escaped(&mut self, start: usize) -> Result<char, JsonError> {
-        let first = self.digits(self.at).unwrap_or_default();
-        self.at += 4;
-        if let Some(character) = char::from_u32(first) {
-            return Ok(character);
+    /// The error for half a surrogate pair. It quotes what stands in the place of the other half.
+    fn lone_surrogate(&self, string_start: usize) -> JsonError {
+        match self.json[self.at..].chunks_exact(UNICODE_ESCAPE_BYTES).nth(1) {
+            Some(found) => JsonError::InvalidEscape(self.position(string_start), found.to_vec()),
+            None => JsonError::IncompleteEscape,
         }
-        let Some(next) = self.json.get(self.at..self.at + 6) else { return Err(JsonError::IncompleteEscape) };
-        let second = if next.starts_with(b"\\u") { self.digits(self.at + 2) } else { None };
-        let pair = second.and_then(|second| char::decode_utf16([first as u16, second as u16]).next()?.ok());
-        let Some(character) = pair else {
-            return Err(JsonError::InvalidEscape(self.position(start), next.to_vec()));
-        };
-        self.at += 6;
-        Ok(character)
-    }
-
-    fn digits(&self, at: usize) -> Option<u32> {
-        let digits = str::from_utf8(self.json.get(at..at + 4)?).ok()?;
-        u32::from_str_radix(digits, 16).ok()
     }
 
     fn position(&self, at: usize) -> Position {
-        let before = &self.json[..at];
-        let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-        let begin = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |newline| newline + 1);
-        Position { line, column: String::from_utf8_lossy(&before[begin..]).chars().count() + 1 }
+        let advance = |Position { line, column }, character| match character {
+            '\n' => Position { line: line + 1, column: 1 },
+            _ => Position { line, column: column + 1 },
+        };
+        String::from_utf8_lossy(&self.json[..at]).chars().fold(Position { line: 1, column: 1 }, advance)
     }
 }
 
@@ -481,6 +447,17 @@ mod tests {
         let member: pb::MemberAddRequest =
             read("/etcdserverpb.Cluster/MemberAdd", r#"{"peerURLs":["http://a","\ud83d\ude00"]}"#).expect("a member");
         assert_eq!(member.peer_urls, ["http://a", "\u{1f600}"]);
+    }
+
+    #[test]
+    fn escapes_are_decoded_and_the_first_fault_of_a_string_is_reported() {
+        let json = r#"{"name":"\"\\\/\b\f\n\r\t \u00e9\ud83d\ude00z"}"#;
+        let role: pb::AuthRoleAddRequest = read("/etcdserverpb.Auth/RoleAdd", json).expect("a role");
+        assert_eq!(role.name, "\"\\/\x08\x0c\n\r\t \u{e9}\u{1f600}z");
+
+        assert_eq!(put(r#"{"key":"\ud800"}"#), Err("proto: unexpected EOF".to_owned()));
+        let error = "proto: syntax error (line 1:8): invalid UTF-8 in string";
+        assert_eq!(encode(b"{\"key\":\"\xff\\ud800\"}", &[]), Err(error.to_owned()));
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Reads integers and bytes from their spellings in JSON. A spelling that a release has accepted must keep its meaning.
+//! Reads integers, bytes and escaped characters from their spellings in JSON. A spelling that a release has accepted
+//! must keep its meaning.
 
 use std::borrow::Cow;
 
@@ -6,6 +7,8 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use base64::{Engine as _, alphabet};
 
 use crate::scanner::split_number;
+
+pub const UNICODE_ESCAPE_BYTES: usize = r"\u0000".len();
 
 /// etcd refuses a higher exponent even if the value would fit, as in `0.001e21`. Zero may have any exponent.
 const EXPONENT_MAX: i64 = 20;
@@ -55,6 +58,18 @@ pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
         return None;
     }
     ALPHABETS.iter().find_map(|alphabet| alphabet.decode(symbols).ok())
+}
+
+/// The character for the well-formed escape at the start of `json`, and the escape's length. `\u` escapes are UTF-16,
+/// so a character may take two of them. Returns `None` for half of such a pair.
+pub fn unescape(json: &[u8]) -> Option<(char, usize)> {
+    if let Some(index) = br#""\/bfnrt"#.iter().position(|letter| json.get(1) == Some(letter)) {
+        return Some((b"\"\\/\x08\x0c\n\r\t"[index].into(), 2));
+    }
+
+    let code_unit = |escape: &[u8]| u16::from_str_radix(str::from_utf8(escape.strip_prefix(br"\u")?).ok()?, 16).ok();
+    let character = char::decode_utf16(json.chunks_exact(UNICODE_ESCAPE_BYTES).map_while(code_unit)).next()?.ok()?;
+    Some((character, character.len_utf16() * UNICODE_ESCAPE_BYTES))
 }
 
 #[cfg(test)]
