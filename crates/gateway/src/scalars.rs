@@ -33,7 +33,7 @@ pub fn parse_integer(text: &str) -> Option<i128> {
 }
 
 /// Reads the integer with which a string begins. Text that is set apart from the number is ignored, as in `5 s` and
-/// `1,000`, unless it ends with a space.
+/// `1,000`, unless it ends with a space. etcd refuses such text, but earlier releases of Kvorum accept it.
 pub fn parse_quoted_integer(text: &str) -> Option<i128> {
     let (number, suffix) = split_number(text)?;
     let is_attached = suffix.starts_with(|letter: char| letter.is_ascii_alphanumeric() || "+-._".contains(letter));
