@@ -17,7 +17,7 @@
   {{- $parts = append $parts (and $tag (print ":" (toJson $tag | trimAll "\""))) }}
   {{- $image = append $parts (and $image.digest (print "@" $image.digest)) | compact | join "" }}
 {{- end }}
-{{- $image = required "set image to the image of Kvorum that you use, such as kvorum:0.2.0" $image }}
+{{- $image = required "set image to the image of Kvorum that you use, such as kvorum:0.3.0" $image }}
 {{- with (.Values.global).imageRegistry }}
   {{- /* The first part of an image's name is a registry if it has a dot or a port, or is localhost. */}}
   {{- $image = printf "%s/%s" (trimSuffix "/" .) (regexReplaceAll "^([^/]*[.:][^/]*|localhost)/" $image "") }}
