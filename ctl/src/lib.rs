@@ -16,7 +16,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::process::ExitCode;
 
 /// The version of the etcd tools that these replace.
-const ETCD_VERSION: &str = "3.7.4";
+const ETCD_VERSION: &str = "3.7.5";
 const API_VERSION: &str = "3.7";
 
 /// The main function of both tools.

@@ -1,4 +1,4 @@
-//! The client against an embedded Kvorum, a real etcd 3.7.4 and an installed etcd (Debian: 3.4), through a proxy that
+//! The client against an embedded Kvorum, a real etcd 3.7.5 and an installed etcd (Debian: 3.4), through a proxy that
 //! can break connections and drop data. The tests never sleep: they wait for the expected event.
 
 #![allow(clippy::unwrap_used)]

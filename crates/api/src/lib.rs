@@ -30,7 +30,7 @@ pub use numbers::{HistoryName, LogIndex, MemberId, Term};
 pub use raft_log::{HardState, LogEntry, Position, UnknownEntryType};
 
 /// The etcd release whose behaviour Kvorum matches on the wire, in its files and on its command line.
-pub const ETCD_VERSION: &str = "3.7.4";
+pub const ETCD_VERSION: &str = "3.7.5";
 
 /// The cluster version and storage version of this release.
 pub const STORAGE_VERSION: &str = "3.7.0";

@@ -760,7 +760,7 @@ fn version_and_help() {
     }
     let version = version_text();
     let lines: Vec<&str> = version.lines().collect();
-    assert_eq!(lines[0], "etcd Version: 3.7.4");
+    assert_eq!(lines[0], "etcd Version: 3.7.5");
     assert!(lines[1].starts_with("Kvorum Version: "));
     let help = flags_text();
     for flag in FLAGS.iter().filter(|flag| flag.group != flags::Group::Hidden) {

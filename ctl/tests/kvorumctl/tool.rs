@@ -12,7 +12,7 @@ use super::server::{RunningCommand, TestServer, words};
 fn version_help_and_unknown_flags() {
     let server = TestServer::start();
     let version = server.output("version");
-    assert!(version.starts_with("etcdctl version: 3.7.4\nAPI version: 3.7\nkvorumctl version: "), "{version}");
+    assert!(version.starts_with("etcdctl version: 3.7.5\nAPI version: 3.7\nkvorumctl version: "), "{version}");
     assert_eq!(server.output("help get"), server.output("get --help"));
     assert!(server.output("").contains("\nKeys:\n  put "));
     assert!(server.output("options").contains("      --endpoints strings            "));

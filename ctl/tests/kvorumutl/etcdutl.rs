@@ -142,5 +142,5 @@ fn errors_equal_etcdutls() {
         assert_eq!(ours.status.code(), theirs.status.code(), "{arguments:?}");
     }
     let version = run(ours, &["version"]);
-    assert!(String::from_utf8_lossy(&version.stdout).starts_with("etcdutl version: 3.7.4\nAPI version: 3.7\n"));
+    assert!(String::from_utf8_lossy(&version.stdout).starts_with("etcdutl version: 3.7.5\nAPI version: 3.7\n"));
 }

@@ -213,7 +213,7 @@ fn version_and_help_end_with_0() {
     assert_eq!((code, stderr.as_str()), (Some(0), ""));
     let keys: Vec<&str> = stdout.lines().filter_map(|line| line.split(": ").next()).collect();
     assert_eq!(keys, ["etcd Version", "Kvorum Version", "Git SHA", "Rust Version", "Rust OS/Arch"]);
-    assert_eq!(stdout.lines().next(), Some("etcd Version: 3.7.4"));
+    assert_eq!(stdout.lines().next(), Some("etcd Version: 3.7.5"));
 
     let (code, stdout, stderr) = texts(&kvorum(&["--help"], &[]));
     assert_eq!(code, Some(0));

@@ -506,7 +506,7 @@ async fn pages_over_http2() {
     let driver = tokio::spawn(connection);
     let mut client = client.ready().await.expect("ready");
     for (method, path, status, part) in [
-        ("GET", "/version", 200, r#""etcdserver":"3.7.4""#),
+        ("GET", "/version", 200, r#""etcdserver":"3.7.5""#),
         ("GET", "/metrics", 200, "etcd_server_has_leader 1"),
         ("GET", "/health", 200, r#"{"health":"true""#),
         ("HEAD", "/metrics", 200, ""),

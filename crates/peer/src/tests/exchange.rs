@@ -220,7 +220,7 @@ fn a_member_that_never_reads_fills_a_bounded_queue_and_delays_no_other() {
         .expect("a URL");
     let mut slow = TcpStream::connect(one.address).expect("connected");
     let request = format!(
-        "GET /raft/stream/msgapp/3 HTTP/1.1\r\nHost: x\r\nX-Server-From: 3\r\nX-Server-Version: 3.7.4\r\n\
+        "GET /raft/stream/msgapp/3 HTTP/1.1\r\nHost: x\r\nX-Server-From: 3\r\nX-Server-Version: 3.7.5\r\n\
          X-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-ID: {}\r\nX-Raft-To: 1\r\n\r\n",
         to_hex(CLUSTER)
     );

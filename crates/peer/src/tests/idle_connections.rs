@@ -16,7 +16,7 @@ use crate::questions::{LeaseUnanswered, Unanswered, members_of, promote, renew_l
 use kvorum_base::urls::Url;
 
 const DEADLINE: Duration = Duration::from_secs(120);
-const VERSIONS: &str = r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0"}"#;
+const VERSIONS: &str = r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0"}"#;
 
 /// How the member behaves on one connection.
 #[derive(Clone, Copy)]

@@ -24,7 +24,7 @@ async fn requests_get_the_expected_responses() {
     let expected = PeerMembers { cluster_id: CLUSTER, members: members(), ..PeerMembers::default() };
     assert_eq!(members_of(&dialer(), &url, DEADLINE).await, Ok(expected));
     let versions = version_of(&dialer(), &url, DEADLINE).await.expect("answered");
-    assert_eq!((versions.server.as_str(), versions.cluster.as_str()), ("3.7.4", "3.7.0"));
+    assert_eq!((versions.server.as_str(), versions.cluster.as_str()), ("3.7.5", "3.7.0"));
     assert_eq!(downgrade_enabled(&dialer(), &url, DEADLINE).await, Ok(true));
 
     let by_text = HttpPeers::default();
@@ -132,7 +132,7 @@ fn pages_have_etcds_bodies_and_headers() {
          {\"id\":3,\"peerURLs\":[\"http://127.0.0.1:3\"],\"isLearner\":true}]\n"
     );
     let version = ask(node.address, "GET", "/version", &[], b"");
-    assert_eq!(version.body, r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#);
+    assert_eq!(version.body, r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#);
     let hash = ask(node.address, "GET", "/members/hashkv", &[], br#"{"revision":5}"#);
     assert_eq!(hash.body, r#"{"header":{"revision":9},"hash":3735928559,"hash_revision":5}"#);
     let bad = ask(node.address, "GET", "/members/hashkv", &[], b"x");

@@ -18,7 +18,7 @@ fn cluster_header() -> String {
 /// The status and body of an answer, and whether it has the expected cluster id and version.
 fn seen(answer: &RawAnswer) -> (u16, &str, bool, bool) {
     let cluster = answer.header("X-Etcd-Cluster-ID") == Some(to_hex(CLUSTER).as_str());
-    (answer.status, &answer.body, cluster, answer.header("X-Server-Version") == Some("3.7.4"))
+    (answer.status, &answer.body, cluster, answer.header("X-Server-Version") == Some("3.7.5"))
 }
 
 #[test]
@@ -80,13 +80,13 @@ fn etcd_3_5_14_messages_for_others_are_refused() {
     let node = Node::start(1);
     node.recorder.change(|notes| notes.removed.push(5));
     let cluster = cluster_header();
-    let headers = [cluster.as_str(), "X-Server-Version: 3.7.4", "X-Min-Cluster-Version: 3.0.0"];
+    let headers = [cluster.as_str(), "X-Server-Version: 3.7.5", "X-Min-Cluster-Version: 3.0.0"];
     for (from, to) in [(2, 7), (2, 0), (1, 2), (5, 1), (u64::MAX, u64::MAX)] {
         let answer = ask(node.address, "POST", "/raft", &headers, &heartbeat(from, to, 1).encode_to_vec());
         // etcd exits when it gets 403, so only a removed member may get that.
         assert_eq!(answer.status, if from == 5 { 403 } else { 412 }, "from {from} to {to}");
     }
-    let other_cluster = ["X-Etcd-Cluster-ID: 1", "X-Server-Version: 3.7.4", "X-Min-Cluster-Version: 3.0.0"];
+    let other_cluster = ["X-Etcd-Cluster-ID: 1", "X-Server-Version: 3.7.5", "X-Min-Cluster-Version: 3.0.0"];
     let answer = ask(node.address, "POST", "/raft", &other_cluster, &heartbeat(2, 1, 1).encode_to_vec());
     assert_eq!(answer.status, 412);
     assert!(node.recorder.wait("the current notes", |notes| Some(notes.messages.is_empty())));
@@ -97,7 +97,7 @@ fn messages_are_refused_with_etcds_texts() {
     let node = Node::start(1);
     node.recorder.change(|notes| notes.removed.push(5));
     let cluster = cluster_header();
-    let good = [cluster.as_str(), "X-Server-Version: 3.7.4", "X-Min-Cluster-Version: 3.0.0"];
+    let good = [cluster.as_str(), "X-Server-Version: 3.7.5", "X-Min-Cluster-Version: 3.0.0"];
     let post = |headers: &[&str], body: &[u8]| ask(node.address, "POST", "/raft", headers, body);
 
     let wrong_method = get(&node, "/raft", &good);

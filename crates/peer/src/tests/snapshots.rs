@@ -86,7 +86,7 @@ fn failed_transfers_are_reported() {
 
 fn headers() -> Vec<String> {
     let cluster = format!("X-Etcd-Cluster-ID: {}", to_hex(CLUSTER));
-    vec![cluster, "X-Server-Version: 3.7.4".to_owned(), "X-Min-Cluster-Version: 3.0.0".to_owned()]
+    vec![cluster, "X-Server-Version: 3.7.5".to_owned(), "X-Min-Cluster-Version: 3.0.0".to_owned()]
 }
 
 /// Sends all but the last byte of a database.

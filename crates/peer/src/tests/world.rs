@@ -157,7 +157,7 @@ impl PeerAnswers for Answers {
     }
 
     fn versions(&self) -> Versions {
-        Versions { server: "3.7.4".to_owned(), cluster: "3.7.0".to_owned(), storage: "3.7.0".to_owned() }
+        Versions { server: "3.7.5".to_owned(), cluster: "3.7.0".to_owned(), storage: "3.7.0".to_owned() }
     }
 
     fn renew_leases(

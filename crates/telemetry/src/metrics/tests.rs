@@ -80,7 +80,7 @@ fn the_page_is_valid_prometheus_text() {
         ("etcd_mvcc_put_total", 3.0),
         ("etcd_mvcc_db_total_size_in_bytes", 20_971_520.0),
         ("etcd_debugging_mvcc_compact_revision", -1.0),
-        (r#"etcd_server_version{server_version="3.7.4"}"#, 1.0),
+        (r#"etcd_server_version{server_version="3.7.5"}"#, 1.0),
         (r#"etcd_cluster_version{cluster_version="3.7"}"#, 1.0),
         (r#"etcd_server_id{server_id="8e9e05c52164694d"}"#, 1.0),
         (r#"etcd_server_feature_enabled{name="LeaseCheckpoint",stage="ALPHA"}"#, 0.0),

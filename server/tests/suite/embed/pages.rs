@@ -20,7 +20,7 @@ fn pages_return_etcds_responses() {
             ("/readyz", "ok\n"),
             ("/livez?verbose", "[+]serializable_read ok\nok\n"),
             ("/readyz/linearizable_read", "ok\n"),
-            ("/version", "{\"etcdserver\":\"3.7.4\",\"etcdcluster\":\"3.7.0\",\"storage\":\"3.7.0\"}"),
+            ("/version", "{\"etcdserver\":\"3.7.5\",\"etcdcluster\":\"3.7.0\",\"storage\":\"3.7.0\"}"),
         ] {
             let (code, head, found) = http1(&client.address, "GET", target).await;
             assert_eq!((code, found.as_str()), (200, body), "{target}");

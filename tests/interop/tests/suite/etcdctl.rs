@@ -219,13 +219,13 @@ fn endpoint() {
     assert_eq!((&health[0]["endpoint"], &health[0]["health"]), (&Value::from(url), &Value::Bool(true)));
 
     let status = etcdctl.json(&["endpoint", "status"])[0]["Status"].clone();
-    assert_eq!(status["version"], "3.7.4");
+    assert_eq!(status["version"], "3.7.5");
     assert_eq!(status["leader"], status["header"]["member_id"]);
     assert_eq!(number(&status["header"]["revision"]), 2);
     assert!(number(&status["dbSize"]) > 0 && number(&status["raftIndex"]) > 0, "{status}");
     let table = etcdctl.run(&["endpoint", "status", "-w", "table"]);
     let row: Vec<&str> = table.lines().nth(3).expect("one row").split('|').map(str::trim).collect();
-    assert_eq!((row[1], row[3], row[5], row[6]), (url, "3.7.4", "true", "false"), "{table}");
+    assert_eq!((row[1], row[3], row[5], row[6]), (url, "3.7.5", "true", "false"), "{table}");
 
     let hash = etcdctl.json(&["endpoint", "hashkv"])[0]["HashKV"].clone();
     assert_eq!((number(&hash["header"]["revision"]), number(&hash["compact_revision"])), (2, -1));

@@ -92,7 +92,7 @@ fn pages_of_a_healthy_member() {
     let good = r#"{"health":"true","reason":""}"#;
     let all = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n";
     let but_one = "[+]data_corruption ok\n[+]serializable_read ok\n[+]non_learner ok\nok\n";
-    let versions = r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
+    let versions = r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
     let not_found = "404 page not found\n";
     for (target, status, body, content_type, nosniff) in [
         ("/health", 200, good, text, ""),
@@ -205,7 +205,7 @@ fn readiness_of_an_unhealthy_member() {
 fn unknown_versions_have_placeholders() {
     let starting = Member { versions: None, ..Member::default() };
     let (_, body, _) = request(&starting, Method::GET, "/version");
-    assert_eq!(body, r#"{"etcdserver":"3.7.4","etcdcluster":"not_decided","storage":"unknown"}"#);
+    assert_eq!(body, r#"{"etcdserver":"3.7.5","etcdcluster":"not_decided","storage":"unknown"}"#);
 }
 
 #[test]
