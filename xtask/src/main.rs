@@ -9,6 +9,8 @@ mod circles;
 mod codegen;
 mod compare;
 mod compare_clients;
+#[cfg(feature = "conformance")]
+mod conformance;
 #[cfg(feature = "codegen")]
 mod descriptors;
 #[cfg(feature = "dist")]
@@ -48,6 +50,9 @@ commands:
   compare-clients --etcd PATH [--kvorum PATH] [--client NAME=PATH] [--only CASE,...] [--seconds N] [--runs N]
                   [--markdown]
                    compare the speed of our client with Go's clientv3 and the crate etcd-client, on etcd and Kvorum
+  conformance [--programs FOLDER] [--jobs N] [NAME...]
+                   run etcd's e2e tests, or those with one of these texts in their names, on this build or on
+                   the programs of Kvorum or etcd in FOLDER
   dist [--arm64] [--profile NAME | --programs FOLDER]
                    make the packages of a release; the first build takes many minutes. See docs/packages.md
   faults [--profile cloud|distant] [--kvorum PATH] [--minutes N] [--seed S] [--members 3|5] [--round-seconds N]
@@ -92,6 +97,7 @@ fn main() -> ExitCode {
         ["codegen", "--check"] => codegen::check(root),
         ["compare", rest @ ..] => compare::run(rest),
         ["compare-clients", rest @ ..] => compare_clients::run(rest),
+        ["conformance", rest @ ..] => conformance::run(rest),
         ["dist", rest @ ..] => dist::run(rest),
         [name @ ("faults" | "migrate" | "year"), rest @ ..] => harness::run(name, rest),
         ["lint"] => check::lint(),
@@ -115,9 +121,11 @@ fn main() -> ExitCode {
 }
 
 /// Runs a command that needs the feature of its name, in a build of xtask that has it.
-#[cfg(not(all(feature = "codegen", feature = "dist")))]
+#[cfg(not(all(feature = "codegen", feature = "conformance", feature = "dist")))]
 fn run_with_feature(command: &str, arguments: &[&str]) -> Result<(), String> {
-    let mut run = cargo::cargo(&["run", "--quiet", "--package=xtask", "--features", command, "--", command]);
+    // Without the other features: `conformance` needs the code that `codegen` generates.
+    let mut run = cargo::cargo(&["run", "--quiet", "--package=xtask", "--no-default-features"]);
+    run.args(["--features", command, "--", command]);
     // Arguments may be relative paths.
     run.current_dir(".");
     cargo::succeed(run.args(arguments))
@@ -133,6 +141,13 @@ mod codegen {
 
     pub fn check(_root: &Path) -> Result<(), String> {
         crate::run_with_feature("codegen", &["--check"])
+    }
+}
+
+#[cfg(not(feature = "conformance"))]
+mod conformance {
+    pub fn run(arguments: &[&str]) -> Result<(), String> {
+        crate::run_with_feature("conformance", arguments)
     }
 }
 

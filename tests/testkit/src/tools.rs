@@ -162,8 +162,22 @@ pub fn etcd_source() -> Result<PathBuf, String> {
         return Ok(source);
     }
     // Outside of our modules, so that Go does not change their files.
-    let arguments = ["mod", "download", "-json", ETCD_ROOT];
-    let module = run(Command::new(program("go")?).current_dir(target_folder()).args(arguments))?;
+    download_go_module(ETCD_ROOT, &target_folder())
+}
+
+/// The source of etcd's tests, with their certificates.
+pub fn etcd_tests_source() -> Result<PathBuf, String> {
+    download_go_module(ETCD_TESTS, &workspace_root().join(E2E_MODULE))
+}
+
+/// Builds the test program that contains etcd's e2e tests.
+pub fn etcd_e2e_tests() -> Result<PathBuf, String> {
+    build_go(E2E_MODULE, "e2e.test", &format!("{ETCD_TESTS}/e2e"))
+}
+
+/// Returns the folder of the module's source. A module without a version gets the one of the `go.mod` in `folder`.
+fn download_go_module(module: &str, folder: &Path) -> Result<PathBuf, String> {
+    let module = run(Command::new(program("go")?).current_dir(folder).args(["mod", "download", "-json", module]))?;
     let module: serde_json::Value = serde_json::from_str(&module).expect("Go prints JSON");
     Ok(module["Dir"].as_str().expect("a downloaded module has a folder").into())
 }
@@ -218,6 +232,12 @@ const ETCD_SERVER: &str = "go.etcd.io/etcd/server/v3";
 /// version.
 const ETCD_ROOT: &str = "go.etcd.io/etcd/v3@v3.7.1";
 
+/// The Go module of etcd's tests.
+const ETCD_TESTS: &str = "go.etcd.io/etcd/tests/v3";
+
+/// The module that selects the version of [`ETCD_TESTS`]. Its builds are test programs.
+const E2E_MODULE: &str = "tests/clients/e2e";
+
 /// The module of the Go programs that need only etcd's code.
 const GO_MODULE: &str = "tests/clients/go";
 
@@ -260,10 +280,11 @@ fn build_go(module: &str, name: &str, package: &str) -> Result<PathBuf, String> 
         _ => return Err("Go modules cannot be downloaded".to_owned()),
     }
     let mut build = Command::new(&go);
+    build.args(if module == E2E_MODULE { &["test", "-c", "-vet=off"][..] } else { &["build"] });
     // Tables for debuggers are of no use here. Inlining in Kubernetes costs the compiler more time than it saves the
     // test.
     let flags = ["-ldflags=-w", "-gcflags=all=-dwarf=false", "-gcflags=k8s.io/...=-dwarf=false -l"];
-    build.current_dir(&source).args(["build", "-buildvcs=false"]).args(flags).arg("-o").arg(&binary).arg(package);
+    build.current_dir(&source).arg("-buildvcs=false").args(flags).arg("-o").arg(&binary).arg(package);
     // With fewer garbage collections, the compiler needs less time.
     build.env("GOGC", "400");
     run(&mut build).expect("the Go programs of the tests must build");
