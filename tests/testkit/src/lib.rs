@@ -25,7 +25,9 @@
 //! programs. [`slow_disk`] and [`network`] delay or stall the syncs and the peer traffic of processes; [`profile`] has
 //! typical times. [`frames`] builds HTTP/2 frames, [`usage`] tells what a process costs, [`reference`](mod@reference)
 //! compares generated pages. With the feature `traces`, `traces::Collector` takes the traces of members.
+//! [`builds`] keeps long builds out of the quick level of CI.
 
+pub mod builds;
 pub mod certificates;
 pub mod client;
 pub mod command;

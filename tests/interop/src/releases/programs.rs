@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
-use kvorum_testkit::tools;
+use kvorum_testkit::{builds, tools};
 
 use super::Release;
 use crate::year::Programs;
@@ -35,6 +35,8 @@ impl Release {
     /// # Panics
     /// If the build fails.
     pub fn programs(&self) -> Result<Programs, String> {
+        builds::refuse_in_quick_part("an earlier release");
+
         let folder = tools::target_folder().join("releases").join(&self.commit);
         let built = folder.join(PROFILE.1);
         let work = folder.join("incomplete");

@@ -30,6 +30,7 @@ fn go_recipes_and_services_exclude_each_other() {
 
 #[test]
 fn rust_etcd_client() {
+    kvorum_testkit::builds::refuse_in_quick_part("the crate etcd-client");
     let target = tools::target_folder().join("etcd-client");
     let member = start();
     let manifest = tools::workspace_root().join("tests/clients/etcd-client/Cargo.toml");
