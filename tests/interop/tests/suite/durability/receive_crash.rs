@@ -9,19 +9,15 @@ use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::disk::{Calls, Fault, ForgetfulDisk, Forgetting, Strike};
 use kvorum_interop::machine::Programs;
 use kvorum_interop::random::Random;
-use kvorum_interop::releases::Release;
 use kvorum_testkit::process::{Cluster, Program};
 use kvorum_testkit::wait::until;
 use kvorum_testkit::{client, tools};
 
 /// Flags with which snapshots are frequent and only the log after them is kept.
-const FLAGS: [&str; 5] = [
-    "--snapshot-count=20",
-    "--snapshot-catchup-entries=5",
-    "--max-wals=1",
-    "--max-snapshots=1",
-    "--wal-segment-bytes=5000",
-];
+const FLAGS: [&str; 4] = ["--snapshot-count=20", "--snapshot-catchup-entries=5", "--max-wals=1", "--max-snapshots=1"];
+
+/// etcd does not have this flag.
+const SMALL_SEGMENTS: &str = "--wal-segment-bytes=5000";
 
 /// This number of puts fills several log segments.
 const PUTS: usize = 60;
@@ -107,24 +103,35 @@ async fn keys(cluster: &Cluster, through: usize) -> BTreeMap<String, Vec<u8>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_follower_is_killed_while_it_applies_a_database_snapshot() {
     let Some(programs) = Programs::find() else { return };
-    let log = kill_at_each_step(&programs, &programs.server, STEPS).await;
+    let log = kill_at_each_step(&programs, None, STEPS).await;
     assert!(log.contains("Recovering from snapshot backend"), "no start wrote the record that the log lacked");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_follower_is_killed_while_it_saves_a_database_file() {
     let Some(programs) = Programs::find() else { return };
-    let Some(sender_of_files) = tools::or_skip(Release::last_without_extensions().programs()) else { return };
-    kill_at_each_step(&programs, &sender_of_files.server, FILE_STEPS).await;
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+    kill_at_each_step(&programs, Some(&etcd), FILE_STEPS).await;
 }
 
-/// Returns the victim's log.
-async fn kill_at_each_step(programs: &Programs, leader: &Path, steps: &[Step]) -> String {
+/// Returns the victim's log. The leader is `etcd` if that is given, and else Kvorum.
+async fn kill_at_each_step(programs: &Programs, etcd: Option<&Path>, steps: &[Step]) -> String {
     let kvorum = Program::new("kvorum", &programs.server);
-    let mut cluster = Cluster::bootstrap(&[&Program::new("leader", leader), &kvorum, &kvorum], &FLAGS).await;
+    let leader = Program::new("leader", etcd.unwrap_or(&programs.server));
+    let (mut cluster, ()) = Cluster::bootstrap_with(&[&leader, &kvorum, &kvorum], &FLAGS, |members| {
+        let ours = if etcd.is_some() { &mut members[1..] } else { members };
+        ours.iter_mut().for_each(|member| member.set_program(&programs.server, &[SMALL_SEGMENTS]));
+    })
+    .await;
     let disk = ForgetfulDisk::new(&programs.library, cluster.members[VICTIM].folder()).expect("a folder");
     let mut expected = BTreeMap::new();
     for (round, (name, calls, path, number, strike_at)) in steps.iter().enumerate() {
+        if etcd.is_some() {
+            // For 30 s after it has sent a database, etcd keeps its whole log, and would send entries instead.
+            cluster.move_leader(1).await;
+            cluster.members[0].kill();
+            cluster.members[0].restart().expect("etcd starts again");
+        }
         cluster.move_leader(0).await;
         cluster.members[VICTIM].kill();
         remove_incomplete_snap_files(&cluster);
