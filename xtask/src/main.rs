@@ -80,6 +80,8 @@ commands:
   test --extended [--alone | --not-alone] [NAME...]
                    all other tests: those with outside programs, the long ones, and doc tests. The flags select
                    or leave out the tests that need the whole machine
+  test --part PART [--part PART]... [--alone | --not-alone] [--results FILE] [NAME...]
+                   the tests of these parts of CI (.ci/parts). FILE gets the time and the result of each part
   test (--all | NAME...)
                    both sets, or their tests with one of these texts in their names
   year [--programs FOLDER] [--before FOLDER] [--etcd FOLDER] [--typed]

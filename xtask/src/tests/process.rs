@@ -45,6 +45,11 @@ impl Outcome {
     pub fn has_failed(&self) -> bool {
         matches!(self.verdict, Verdict::Failed { .. })
     }
+
+    /// Whether a run can succeed with this outcome.
+    pub fn is_accepted(&self, may_skip: bool) -> bool {
+        if may_skip { !self.has_failed() } else { self.verdict == Verdict::Passed }
+    }
 }
 
 impl fmt::Display for Outcome {
