@@ -60,11 +60,6 @@ impl Release {
         Release::all().pop().expect("the data of the releases are committed")
     }
 
-    /// The last release whose members speak only etcd's peer protocol.
-    pub fn last_without_extensions() -> Release {
-        Release::of_commit("49e52aa5")
-    }
-
     /// The last release that writes data format 1.
     pub fn last_without_checksums() -> Release {
         Release::of_commit("6107341b")

@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use kvorum_interop::releases::{Release, store};
+use kvorum_interop::releases::{Release, overload, store};
 use kvorum_interop::year::Programs;
 
 const USAGE: &str = "usage: cargo run -p kvorum-interop --bin interop-release -- COMMAND
 
   build                  build the releases that tests run from the git history, which they otherwise do when needed
+  overload COMMIT...     store the figures of these releases' clients in the simulation of overload
   store COMMIT [FOLDER]  write the data of this release to tests/interop/releases, with the programs in FOLDER or
                          with those built from the commit";
 
@@ -27,13 +28,16 @@ async fn main() -> ExitCode {
 async fn run(arguments: &[&str]) -> Result<(), String> {
     match arguments {
         ["build"] => {
-            for release in [Release::last_without_extensions(), Release::previous()] {
+            for release in [Release::last_without_checksums(), Release::previous()] {
                 println!("{}", release.programs()?.server.display());
             }
         }
-        ["store", commit, folder @ ..]
-            if folder.len() <= 1 && commit.chars().all(|digit| digit.is_ascii_hexdigit()) =>
-        {
+        ["overload", commits @ ..] if !commits.is_empty() && commits.iter().all(|commit| is_commit(commit)) => {
+            for commit in commits {
+                println!("{}", overload::store(&Release::of_commit(commit))?.display());
+            }
+        }
+        ["store", commit, folder @ ..] if folder.len() <= 1 && is_commit(commit) => {
             let release = Release::of_commit(commit);
             let given = folder.first().map(|folder| Programs::in_folder(Path::new(folder)));
             store(&given.unwrap_or_else(|| release.programs())?, &release.folder()).await;
@@ -42,4 +46,8 @@ async fn run(arguments: &[&str]) -> Result<(), String> {
         _ => return Err(USAGE.to_owned()),
     }
     Ok(())
+}
+
+fn is_commit(text: &str) -> bool {
+    text.chars().all(|digit| digit.is_ascii_hexdigit())
 }

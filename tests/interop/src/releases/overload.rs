@@ -1,18 +1,22 @@
 //! Runs the client's simulation of overload (`client/src/simulation/overload`) with the client of any release.
 //!
 //! The simulation uses only the public API, so it is built as an example of a copy of that client. The only change to
-//! the copy is that its jitter comes from a counter, so that every run gives the same figures.
+//! the copy is that its jitter comes from a counter, so that every run gives the same figures. The figures of a
+//! release are therefore stored, with a hash of the simulation, and only this workspace's client is built for a test.
 
 use std::fs::{self, File};
+use std::hash::{DefaultHasher, Hasher};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kvorum_testkit::tools;
+use kvorum_testkit::{builds, tools};
 
 use super::Release;
 
 const SIMULATION: &str = "client/src/simulation/overload";
+
+const SEEDS: usize = 25;
 
 /// What cargo needs to load the workspace.
 const WORKSPACE: [&str; 8] = ["Cargo.toml", "Cargo.lock", "client", "crates", "ctl", "server", "tests", "xtask"];
@@ -37,14 +41,61 @@ pub struct Figures {
     pub lasting_outages: u64,
 }
 
-/// The figures of the first `seeds` seeds, with the client of a release, or else with that of this workspace.
-///
-/// # Errors
-/// If git or the commit is not available.
+/// The figures of each seed with the client of this workspace.
 ///
 /// # Panics
 /// If the build or the simulation fails.
-pub fn simulate(release: Option<&Release>, seeds: u64) -> Result<Vec<Figures>, String> {
+pub fn of_workspace() -> Vec<Figures> {
+    parse_all(&simulate(None).expect("the workspace needs no git history"))
+}
+
+/// The figures of each seed that [`store`] has written for a release.
+///
+/// # Errors
+/// If the figures are missing, or are those of another simulation.
+pub fn stored(release: &Release) -> Result<Vec<Figures>, String> {
+    let file = file_of(release);
+    let text = fs::read_to_string(&file).unwrap_or_default();
+    parse_if_current(&text, &tools::workspace_root().join(SIMULATION)).ok_or_else(|| {
+        let command = format!("cargo run -p kvorum-interop --bin interop-release -- overload {}", release.commit);
+        format!("{} is missing or outdated; run `{command}`", file.display())
+    })
+}
+
+/// Runs the simulation with the client of a release, and returns the file to which it wrote the figures.
+///
+/// # Errors
+/// If git or the commit is not available, or the file cannot be written.
+pub fn store(release: &Release) -> Result<PathBuf, String> {
+    let text = header(&tools::workspace_root().join(SIMULATION)) + &simulate(Some(release))?;
+    let file = file_of(release);
+    fs::write(&file, text).map_err(|error| format!("{}: {error}", file.display()))?;
+    Ok(file)
+}
+
+fn file_of(release: &Release) -> PathBuf {
+    super::list().join(format!("overload/{}.txt", release.commit))
+}
+
+/// The first line of stored figures. It changes with everything that decides them, except the release's own code.
+fn header(simulation: &Path) -> String {
+    let entries = fs::read_dir(simulation).expect("the simulation is committed");
+    let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+    files.sort();
+
+    // The simulation draws its numbers from this hasher too, so a Rust with another algorithm outdates the figures.
+    let mut hasher = DefaultHasher::new();
+    hasher.write(COUNTED_NUMBER.as_bytes());
+    for file in files {
+        hasher.write(&fs::read(file).expect("the simulation's folder has only files"));
+    }
+    format!("simulation {:016x}, {SEEDS} seeds\n", hasher.finish())
+}
+
+/// Returns a line for each seed, with the client of a release, or else with that of this workspace.
+fn simulate(release: Option<&Release>) -> Result<String, String> {
+    builds::refuse_in_quick_part("a copy of the client");
+
     // All clients are built in the same place, one after the other, so that they share other people's libraries.
     let folder = tools::target_folder().join("releases/clients");
     let lock = fs::create_dir_all(&folder).and_then(|()| File::create(folder.join("lock")));
@@ -63,10 +114,10 @@ pub fn simulate(release: Option<&Release>, seeds: u64) -> Result<Vec<Figures>, S
 
     let mut run = Command::new(tools::cargo());
     run.current_dir(&sources).args(["run", "--profile=test", "--package=kvorum-client", "--example=overload"]);
-    run.args(["--features=tokio/test-util", "--", &seeds.to_string()]);
+    run.args(["--features=tokio/test-util", "--", &SEEDS.to_string()]);
     run.env("CARGO_TARGET_DIR", folder.join("target")).env("CARGO_BUILD_BUILD_DIR", folder.join("target"));
     run.env("CARGO_INCREMENTAL", "0");
-    Ok(tools::run(&mut run).expect("the simulation must build and run").lines().map(parse).collect())
+    Ok(tools::run(&mut run).expect("the simulation must build and run"))
 }
 
 /// The copies get the current time, so that cargo does not take the previous client's build for theirs.
@@ -84,9 +135,38 @@ fn add_simulation(sources: &Path) -> io::Result<()> {
     fs::write(&backoff, text.replace(RANDOM_NUMBER, COUNTED_NUMBER))
 }
 
+fn parse_if_current(text: &str, simulation: &Path) -> Option<Vec<Figures>> {
+    text.strip_prefix(&header(simulation)).map(parse_all)
+}
+
+fn parse_all(lines: &str) -> Vec<Figures> {
+    assert_eq!(lines.lines().count(), SEEDS, "each seed has a line of figures");
+    lines.lines().map(parse).collect()
+}
+
 fn parse(line: &str) -> Figures {
     let mut numbers = line.split(' ').map(|number| number.parse().expect("a line begins with five numbers"));
     let [requests, logins, failed_reads, lost_sessions, lasting_outages] =
         [(); 5].map(|()| numbers.next().expect("a line begins with five numbers"));
     Figures { requests, logins, failed_reads, lost_sessions, lasting_outages }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_testkit::Folder;
+
+    use super::*;
+
+    #[test]
+    fn a_changed_or_added_source_file_outdates_stored_figures() {
+        for name in ["main.rs", "added.rs"] {
+            let simulation = Folder::new();
+            fs::write(simulation.join("main.rs"), "one").expect("the folder is writable");
+            let text = header(&simulation) + &"5 4 3 2 1 scenario\n".repeat(SEEDS);
+            assert_eq!(parse_if_current(&text, &simulation).expect("nothing has changed")[0].lost_sessions, 2);
+
+            fs::write(simulation.join(name), "two").expect("the folder is writable");
+            assert!(parse_if_current(&text, &simulation).is_none(), "{name}");
+        }
+    }
 }

@@ -1,10 +1,10 @@
 //! The client library burdens an overloaded cluster no more than those of earlier releases, in the same simulation.
 
 use kvorum_interop::releases::Release;
-use kvorum_interop::releases::overload::{Figures, simulate};
-use kvorum_testkit::tools;
+use kvorum_interop::releases::overload::{self, Figures};
 
-const SEEDS: u64 = 25;
+/// The first release with probes. It stays a limit, whichever release is the previous one.
+const FIRST_WITH_PROBES: &str = "6107341b";
 
 /// The last release whose client sends nothing because an answer is late: no probe, and no second stream.
 const WITHOUT_PROBES: &str = "49e52aa5";
@@ -24,29 +24,33 @@ fn total(seeds: &[Figures], figure: fn(&Figures) -> u64) -> u64 {
     seeds.iter().map(figure).sum()
 }
 
+fn print_totals(name: &str, seeds: &[Figures]) {
+    println!(
+        "{name}: {} requests, {} logins, {} failed reads, {} lost sessions, {} lasting outages",
+        total(seeds, |seed| seed.requests),
+        total(seeds, |seed| seed.logins),
+        total(seeds, |seed| seed.failed_reads),
+        total(seeds, |seed| seed.lost_sessions),
+        total(seeds, |seed| seed.lasting_outages),
+    );
+}
+
 #[test]
 fn the_client_sends_no_more_requests_and_loses_no_more_sessions_than_earlier_releases() {
-    let Some(previous) = tools::or_skip(simulate(Some(&Release::previous()), SEEDS)) else { return };
-    let Some(without_probes) = tools::or_skip(simulate(Some(&Release::of_commit(WITHOUT_PROBES)), SEEDS)) else {
-        return;
-    };
-    let ours = simulate(None, SEEDS).expect("the simulation of this workspace runs");
-    for (name, seeds) in [("this workspace", &ours), ("previous release", &previous), (WITHOUT_PROBES, &without_probes)]
-    {
-        println!(
-            "{name}: {} requests, {} logins, {} failed reads, {} lost sessions, {} lasting outages",
-            total(seeds, |seed| seed.requests),
-            total(seeds, |seed| seed.logins),
-            total(seeds, |seed| seed.failed_reads),
-            total(seeds, |seed| seed.lost_sessions),
-            total(seeds, |seed| seed.lasting_outages),
-        );
-    }
+    let limits = [
+        (Release::previous(), 0),
+        (Release::of_commit(FIRST_WITH_PROBES), 0),
+        (Release::of_commit(WITHOUT_PROBES), PROBES_PERCENT_MAX),
+    ];
+    let ours = overload::of_workspace();
+    print_totals("this workspace", &ours);
     assert_eq!(total(&ours, |seed| seed.lasting_outages), 0);
 
-    for (name, theirs, extra_percent) in
-        [("the previous release", &previous, 0), (WITHOUT_PROBES, &without_probes, PROBES_PERCENT_MAX)]
-    {
+    for (release, extra_percent) in limits {
+        let name = &release.commit;
+        let theirs = &overload::stored(&release).expect("the release's figures are current");
+        print_totals(name, theirs);
+
         let (our_requests, their_requests) = sums(&ours, theirs, |seed| seed.requests);
         let (our_losses, their_losses) = sums(&ours, theirs, |seed| seed.lost_sessions);
         println!(
