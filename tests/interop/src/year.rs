@@ -6,8 +6,6 @@
 //! are accepted. Times are only reported.
 
 mod chapters;
-mod operator;
-mod programs;
 mod table;
 
 use std::sync::Arc;
@@ -16,18 +14,17 @@ use std::time::{Duration, Instant};
 use kvorum_client::{Client, Config, Tls};
 use kvorum_testkit::process::Member;
 
+pub use crate::programs::Programs;
 pub use chapters::{Changes, Chapter};
-pub use operator::Typed;
-pub use programs::Programs;
 pub use table::{markdown, transcript};
 
+use crate::operator::{Operator, Typed};
 use crate::workload::checker::Writers;
 use crate::workload::clients::{WatchEnd, Writer, watch};
 use crate::workload::counts::Counts;
 use crate::workload::recorder::Recorder;
 use crate::workload::requests::Route;
 use crate::workload::{Workload, prefix};
-use operator::Operator;
 
 /// How often clients update their list of members.
 const SYNC: Duration = Duration::from_secs(1);

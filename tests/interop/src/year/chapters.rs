@@ -7,8 +7,8 @@ use kvorum_testkit::certificates::{Authority, write};
 use kvorum_testkit::process::{Member, initial_cluster, start_together};
 use kvorum_testkit::tools;
 
-use super::operator::{Operator, Typed};
-use super::programs::{Programs, name};
+use crate::operator::{Operator, Typed};
+use crate::programs::{Programs, name};
 
 /// Size of the values that fill the database, below the limit for requests.
 const FILLING_BYTES: usize = 1_000_000;

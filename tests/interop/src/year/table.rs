@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use super::{Report, Typed};
+use super::Report;
+use crate::operator::Typed;
 
 /// Lines of a command's output that are shown.
 const OUTPUT_LINES: usize = 12;

@@ -11,7 +11,7 @@ use kvorum_testkit::Folder;
 use kvorum_testkit::certificates::{Authority, CertificateSpec, Issued, write};
 use kvorum_testkit::process::Member;
 
-use super::programs::{Programs, name};
+use crate::programs::{Programs, name};
 
 /// How long a command is repeated before the operator gives up: long enough for any busy machine.
 const PATIENCE: Duration = Duration::from_secs(300);
