@@ -2,12 +2,12 @@
 //! may become leader.
 
 use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{StatusRequest, StatusResponse};
-use kvorum_testkit::network::Network;
-use kvorum_testkit::process::start_together;
+use kvorum_testkit::process::{self, agreed_leader};
 use prost::Message;
 use tokio_rustls::TlsConnector;
 
@@ -31,11 +31,23 @@ const COMMITTING_TIME: Duration = Duration::from_millis(500);
 
 /// A running cluster.
 pub struct Cluster {
-    pub members: Vec<Server>,
+    processes: process::Cluster<Server>,
     /// Connects to the members if they use TLS.
     pub tls: Option<TlsConnector>,
-    /// Members connect directly unless the profile has a round trip.
-    _network: Option<Network>,
+}
+
+impl Deref for Cluster {
+    type Target = process::Cluster<Server>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.processes
+    }
+}
+
+impl DerefMut for Cluster {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.processes
+    }
 }
 
 impl Processes for Cluster {
@@ -75,13 +87,14 @@ impl Cluster {
             server.member.name = format!("member{number}");
             members.push(server);
         }
+
+        let mut processes = process::Cluster::of(members);
         let round_trip = trial.program.profile.round_trip;
-        let network =
-            (!round_trip.is_zero()).then(|| Network::between(members.iter_mut().map(|server| &mut server.member)));
-        let network = network.transpose().map_err(|error| format!("relays: {error}"))?;
-        network.iter().for_each(|network| network.set_round_trip(round_trip));
-        start_together(&mut members.iter_mut().map(|server| &mut server.member).collect::<Vec<_>>())?;
-        let cluster = Cluster { members, tls: authority.map(Authority::connector).transpose()?, _network: network };
+        if !round_trip.is_zero() {
+            processes.add_network(round_trip)?;
+        }
+        processes.start_together()?;
+        let cluster = Cluster { processes, tls: authority.map(Authority::connector).transpose()? };
         cluster.settle()?;
         trial.wait_for_others();
         Ok(cluster)
@@ -101,14 +114,8 @@ impl Cluster {
     pub fn leader(&self) -> Result<usize, String> {
         let deadline = Instant::now() + ELECTION_TIME_MAX;
         loop {
-            let statuses = self.statuses()?;
-            let leader = statuses[0].leader;
-            if leader != 0 && statuses.iter().all(|status| status.leader == leader) {
-                let id_of = |status: &StatusResponse| status.header.as_ref().map_or(0, |header| header.member_id);
-                return statuses
-                    .iter()
-                    .position(|status| id_of(status) == leader)
-                    .ok_or("an unknown leader".to_owned());
+            if let Ok(leader) = agreed_leader(&self.statuses()?) {
+                return Ok(leader);
             }
             if Instant::now() > deadline {
                 return Err(format!("no leader after {} s", ELECTION_TIME_MAX.as_secs()));

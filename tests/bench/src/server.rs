@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kvorum_testkit::Folder;
 use kvorum_testkit::ports::free_address;
-use kvorum_testkit::process::{Member, Signal};
+use kvorum_testkit::process::{HasMember, Member, Signal};
 use kvorum_testkit::profile::Profile;
 use kvorum_testkit::slow_disk::{SlowDisk, SyncTime};
 use tokio_rustls::TlsConnector;
@@ -59,6 +59,16 @@ pub struct Server {
     pub member: Member,
     /// Stops what runs for the server's [`Extras`].
     extras: Arc<Control>,
+}
+
+impl HasMember for Server {
+    fn member(&self) -> &Member {
+        &self.member
+    }
+
+    fn member_mut(&mut self) -> &mut Member {
+        &mut self.member
+    }
 }
 
 impl Drop for Server {

@@ -227,21 +227,21 @@ async fn hold(guard: LeaseGuard, recorder: Arc<Recorder>, mut stop: Stop) {
 async fn go(site: &mut Site, programs: &Programs, step: Step, calm: Duration) -> usize {
     let binary = if step.is_to_kvorum() { &programs.kvorum } else { &programs.etcd };
     let mut databases_received = 0;
-    for index in 0..site.slots.len() {
+    for index in 0..site.cluster.size() {
         if step.is_in_place() {
             site.in_place(index, binary, step == Step::GiveBack).await;
         } else {
             site.replace(0, binary).await;
-            let log = site.slots.last().expect("the new member").log().await;
+            let log = site.cluster.members.last().expect("the new member").log();
             assert!(step.is_to_kvorum() || log.contains("published local member"), "the new member joined: {log}");
             databases_received += usize::from(log.contains("received and saved database snapshot"));
         }
         tokio::time::sleep(calm).await;
     }
-    for slot in &site.slots {
-        let log = slot.log().await;
+    for member in &site.cluster.members {
+        let log = member.log();
         let took_over = log.contains("took over the data of etcd");
-        assert!(step != Step::TakeOver || took_over, "{} took over", slot.name);
+        assert!(step != Step::TakeOver || took_over, "{} took over", member.name);
     }
     databases_received
 }

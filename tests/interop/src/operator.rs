@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_testkit::Folder;
 use kvorum_testkit::certificates::{Authority, CertificateSpec, Issued, write};
-use kvorum_testkit::process::Member;
+use kvorum_testkit::process::{Cluster, Member};
 
 use crate::programs::{Programs, name};
 
@@ -38,7 +38,7 @@ pub struct Typed {
 /// An operator with a cluster.
 pub struct Operator {
     pub programs: Programs,
-    pub members: Vec<Member>,
+    pub cluster: Cluster,
     pub authority: Authority,
     /// Flags for all members, besides those for addresses and certificates.
     pub flags: Vec<String>,
@@ -54,7 +54,7 @@ impl Operator {
         let aliases = vec![(format!("{}/", folder.path().display()), String::new())];
         let authority = Authority::new("first authority");
         std::fs::create_dir(folder.join(CLIENT)).expect("the folder is new");
-        Operator { programs, members: Vec::new(), authority, flags, typed: Vec::new(), aliases, folder }
+        Operator { programs, cluster: Cluster::of(Vec::new()), authority, flags, typed: Vec::new(), aliases, folder }
     }
 
     /// The path of a file of the operator.
@@ -144,10 +144,9 @@ impl Operator {
         let mut command = Command::new(program);
         command.args(arguments).env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
         command.env("XDG_STATE_HOME", self.file("state"));
-        let urls: Vec<&str> = self.members.iter().map(Member::url).collect();
         let file = |name: &str| self.client_file(name).display().to_string();
         let settings = [
-            ("endpoints", urls.join(",")),
+            ("endpoints", self.cluster.urls().join(",")),
             ("cacert", file("ca.crt")),
             ("cert", file("client.crt")),
             ("key", file("client.key")),
@@ -167,14 +166,7 @@ impl Operator {
 
     /// The flags of a member whose files are in `folder`, besides those for addresses.
     pub fn flags_in(&self, folder: &Folder) -> Vec<String> {
-        let mut flags = self.flags.clone();
-        for port in ["", "peer-"] {
-            flags.push(format!("--{port}cert-file={}", folder.file("member.crt")));
-            flags.push(format!("--{port}key-file={}", folder.file("member.key")));
-            flags.push(format!("--{port}trusted-ca-file={}", folder.file("ca.crt")));
-            flags.push(format!("--{port}client-cert-auth"));
-        }
-        flags
+        [self.flags.clone(), tls_flags(folder)].concat()
     }
 
     /// Prepares a machine for a member: a folder with certificates, and free ports.
@@ -193,28 +185,20 @@ impl Operator {
         member
     }
 
-    /// The position of a member.
-    ///
-    /// # Panics
-    /// If there is none with this name.
-    pub fn index(&self, name: &str) -> usize {
-        self.members.iter().position(|member| member.name == name).expect("the operator knows the members")
-    }
-
     /// Starts a member, and waits until it serves.
     ///
     /// # Panics
     /// If it does not start.
     pub fn start(&mut self, index: usize) {
-        let member = &mut self.members[index];
+        let member = &mut self.cluster.members[index];
         member.restart().unwrap_or_else(|error| panic!("{}: {error}", member.name));
         let name = member.name.clone();
         self.note(format!("(start {name})"));
     }
 
     pub fn stop(&mut self, index: usize) {
-        self.members[index].stop();
-        let name = self.members[index].name.clone();
+        self.cluster.members[index].stop();
+        let name = self.cluster.members[index].name.clone();
         self.note(format!("(stop {name})"));
     }
 
@@ -227,7 +211,7 @@ impl Operator {
 
     /// Ends a member without a shutdown, and deletes its data.
     pub fn lose(&mut self, index: usize) {
-        let member = &mut self.members[index];
+        let member = &mut self.cluster.members[index];
         member.kill();
         std::fs::remove_dir_all(member.folder().join("data")).expect("the member has data");
         let name = member.name.clone();
@@ -241,7 +225,7 @@ impl Operator {
     pub fn id(&mut self, name: &str) -> String {
         let list = self.ctl_until_done(&["member", "list"]);
         let columns = list.lines().map(|line| line.split(", ").collect::<Vec<_>>());
-        let peer_url = self.members[self.index(name)].peer_url();
+        let peer_url = self.cluster.members[self.cluster.index_of(name)].peer_url();
         let member = columns.into_iter().find(|columns| columns.get(3) == Some(&peer_url));
         let id = member.unwrap_or_else(|| panic!("{name} is not in {list}"))[0].to_owned();
         self.call(&id, &format!("ID_OF_{}", name.to_uppercase()));
@@ -280,7 +264,7 @@ impl Operator {
 
     /// Issues certificates for all members and clients. Running programs read them when the next connection opens.
     pub fn renew_certificates(&mut self) {
-        for member in &self.members {
+        for member in &self.cluster.members {
             identify(member.folder(), "member", &member_certificate(&self.authority));
         }
         self.renew_client_certificate();
@@ -293,14 +277,26 @@ impl Operator {
 
     /// Distributes the certificates of trusted authorities to members and clients.
     pub fn trust(&mut self, authorities: &str) {
-        for member in &self.members {
+        for member in &self.cluster.members {
             trust(member.folder(), authorities);
         }
         trust(&self.folder.join(CLIENT), authorities);
     }
 }
 
-fn member_certificate(authority: &Authority) -> Issued {
+/// The flags for TLS on both ports, with `member.crt`, `member.key` and `ca.crt` in `folder`.
+pub fn tls_flags(folder: &Folder) -> Vec<String> {
+    let mut flags = Vec::new();
+    for port in ["", "peer-"] {
+        flags.push(format!("--{port}cert-file={}", folder.file("member.crt")));
+        flags.push(format!("--{port}key-file={}", folder.file("member.key")));
+        flags.push(format!("--{port}trusted-ca-file={}", folder.file("ca.crt")));
+        flags.push(format!("--{port}client-cert-auth"));
+    }
+    flags
+}
+
+pub fn member_certificate(authority: &Authority) -> Issued {
     let names = &["127.0.0.1", "localhost"];
     authority.issue(CertificateSpec { common_name: "member", names, ..CertificateSpec::default() })
 }

@@ -5,13 +5,12 @@
 //! Raft's requests name their sender in a header. Other requests, and all with TLS, have a known sender only if the
 //! member connects from its [`source_address`].
 
+use std::fmt;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
-
-use crate::process::Member;
 
 /// Maximum number of pieces in flight in one direction, and their maximum size. Beyond that, the sender waits.
 const PIECES_BOUND: usize = 1_024;
@@ -64,6 +63,14 @@ impl Pipe {
     }
 }
 
+/// A member in front of which a relay can be put.
+pub trait PeerPort {
+    fn advertised_url(&self) -> &str;
+
+    /// Leaves the peer URL to a relay, and returns the address on which the member will listen instead.
+    fn listen_behind_relay(&mut self) -> SocketAddr;
+}
+
 /// The relays of one cluster. Dropping this value stops them.
 pub struct Network {
     shared: Arc<Shared>,
@@ -99,13 +106,13 @@ pub fn source_address(member: usize) -> Ipv4Addr {
 
 impl Network {
     /// Puts relays in front of members that have not started yet.
-    pub fn between<'m>(members: impl IntoIterator<Item = &'m mut Member>) -> io::Result<Network> {
-        let members: Vec<&mut Member> = members.into_iter().collect();
-        let urls = members.iter().map(|member| member.peer_url().to_owned()).collect();
+    pub fn between<'m, M: PeerPort + 'm>(members: impl IntoIterator<Item = &'m mut M>) -> io::Result<Network> {
+        let members: Vec<&mut M> = members.into_iter().collect();
+        let urls = members.iter().map(|member| member.advertised_url().to_owned()).collect();
         let shared = Arc::new(Shared { urls, rules: Mutex::default(), rules_changed: Condvar::new() });
         let mut network = Network { shared, listeners: Vec::new() };
         for (index, member) in members.into_iter().enumerate() {
-            let listener = TcpListener::bind(member.peer_url().rsplit('/').next().unwrap_or_default())?;
+            let listener = TcpListener::bind(member.advertised_url().rsplit('/').next().unwrap_or_default())?;
             network.listeners.push(listener.try_clone()?);
             let shared = Arc::clone(&network.shared);
             let target = member.listen_behind_relay();
@@ -168,6 +175,12 @@ impl Network {
     pub fn heal(&self) {
         lock(&self.shared.rules).flows.clear();
         self.shared.rules_changed.notify_all();
+    }
+}
+
+impl fmt::Debug for Network {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_tuple("Network").field(&self.shared.urls).finish()
     }
 }
 

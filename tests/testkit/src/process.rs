@@ -15,15 +15,18 @@ use std::sync::{Mutex, Once, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use kvorum_api::etcdserverpb as pb;
 use rustix::process::{Pid, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
 pub use self::cluster::{
-    Cluster, Program, QUICK_ELECTIONS, cluster_version, form_cluster, initial_cluster, prepare_to_join, start_together,
+    Cluster, HasMember, Program, QUICK_ELECTIONS, agreed_leader, cluster_version, form_cluster, initial_cluster,
+    newest_leader, prepare_to_join, start_together,
 };
 pub use self::proxy::Proxy;
 pub use rustix::process::Signal;
 
+use crate::network::PeerPort;
 use crate::ports::{client_url, free_address, free_url, peer_url};
 use crate::slow_disk::SlowDisk;
 use crate::wait::{LONG, until};
@@ -134,13 +137,6 @@ impl Member {
         self.disk = Some(disk.clone());
     }
 
-    /// Leaves the peer URL to a relay, and returns the address on which the member will listen instead.
-    pub(crate) fn listen_behind_relay(&mut self) -> SocketAddr {
-        let address = free_address();
-        self.listen_peer_url = Some(peer_url(&format!("http://{address}"), self.flags.iter().map(String::as_str)));
-        address
-    }
-
     /// Makes this member part of a cluster: `initial_cluster` is the value of that flag, `exists` tells whether the
     /// member joins a running cluster. From then on its peer URL does not change.
     pub fn set_initial_cluster(&mut self, initial_cluster: String, exists: bool) {
@@ -155,6 +151,11 @@ impl Member {
     /// The peer URL; https if the flags include a certificate for peers.
     pub fn peer_url(&self) -> &str {
         &self.peer_url
+    }
+
+    /// This member's entry in a member list. The peer URL identifies it, because a new member has no name there yet.
+    pub fn entry_in<'l>(&self, list: &'l [pb::Member]) -> Option<&'l pb::Member> {
+        list.iter().find(|entry| entry.peer_urls.contains(&self.peer_url))
     }
 
     /// A client, for members that serve plain text. All clients share one connection until the next start; it belongs
@@ -345,6 +346,18 @@ impl Member {
         let log = self.log();
         let lines: Vec<String> = log.lines().map(|line| line.chars().take(LOG_CHARACTERS_SHOWN).collect()).collect();
         lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")
+    }
+}
+
+impl PeerPort for Member {
+    fn advertised_url(&self) -> &str {
+        &self.peer_url
+    }
+
+    fn listen_behind_relay(&mut self) -> SocketAddr {
+        let address = free_address();
+        self.listen_peer_url = Some(peer_url(&format!("http://{address}"), self.flags.iter().map(String::as_str)));
+        address
     }
 }
 

@@ -28,7 +28,7 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     let cluster = Cluster::start(trial)?;
     let pids = cluster.pids();
     let cpu = || pids.iter().map(|pid| usage::cpu_time(*pid)).sum::<Result<Duration, String>>();
-    let addresses: Vec<String> = cluster.members.iter().map(|server| server.member.url().to_owned()).collect();
+    let addresses = cluster.urls();
     let requests = trial.time.as_secs_f64() * REQUESTS_PER_SECOND;
     let before = cpu()?;
     let mut load = Command::new(program);

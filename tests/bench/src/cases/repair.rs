@@ -4,7 +4,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use kvorum_testkit::process::{Member, initial_cluster};
+use kvorum_testkit::process::Member;
 use kvorum_testkit::{damage, tools};
 
 use super::recovery::RECOVERY_TIME_MAX;
@@ -25,7 +25,7 @@ pub const CASE: Case =
 
 fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     let mut cluster = Cluster::start(trial)?;
-    let members = initial_cluster(cluster.members.iter().map(|server| &server.member));
+    let members = cluster.initial_cluster();
     let leader = cluster.leader()?;
     cluster.members.swap(0, leader);
     let [leader, replaced, repaired] = &mut cluster.members[..] else { unreachable!("a cluster has three members") };

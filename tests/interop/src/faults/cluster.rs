@@ -1,13 +1,14 @@
-//! A cluster of processes with its network, and the operations of an administrator. Each operation runs once, or is
-//! retried until it succeeds or [`RECOVERY`] is over. Nothing is judged here.
+//! testkit's cluster with disks that can fail, and the requests of an administrator during faults. Each request runs
+//! once, or is retried at one member after another until it succeeds or [`RECOVERY`] is over. Nothing is judged here.
 
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvorum_api::{EtcdError, etcdserverpb as pb};
-use kvorum_testkit::network::{Network, source_address};
-use kvorum_testkit::process::{Signal, form_cluster, prepare_to_join};
+use kvorum_testkit::network::source_address;
+use kvorum_testkit::process::{self, Signal, newest_leader, prepare_to_join};
 use kvorum_testkit::profile::Profile;
 use kvorum_testkit::wait::try_until;
 use tokio::time::Instant;
@@ -41,11 +42,24 @@ pub struct Setup {
 }
 
 pub struct Cluster {
-    pub members: Vec<MemberProcess>,
-    pub network: Network,
+    processes: process::Cluster<MemberProcess>,
     setup: Setup,
     login: Login,
     channels: Vec<Connection>,
+}
+
+impl Deref for Cluster {
+    type Target = process::Cluster<MemberProcess>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.processes
+    }
+}
+
+impl DerefMut for Cluster {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.processes
+    }
 }
 
 impl Cluster {
@@ -54,28 +68,18 @@ impl Cluster {
         let members: Result<Vec<MemberProcess>, String> = (0..size)
             .map(|index| MemberProcess::new(&format!("m{index}"), &setup.binary, folder, &setup.library))
             .collect();
-        let mut members = members?;
-        let network = Network::between(members.iter_mut().map(|process| &mut process.member));
-        let network = network.map_err(|error| error.to_string())?;
-        network.set_round_trip(setup.profile.round_trip);
-        form_cluster(&mut members.iter_mut().map(|process| &mut process.member).collect::<Vec<_>>());
-        for member in &members {
+        let mut processes = process::Cluster::of(members?);
+        processes.add_network(setup.profile.round_trip)?;
+        processes.form();
+        for member in &processes.members {
             member.syncs.set_sync_time(setup.profile.sync_time);
         }
-        let mut cluster = Cluster { members, network, setup, login: Login::default(), channels: Vec::new() };
+        let mut cluster = Cluster { processes, setup, login: Login::default(), channels: Vec::new() };
         cluster.channels = cluster.connect_to_all();
         for member in 0..size {
             cluster.start(member)?;
         }
         Ok(cluster)
-    }
-
-    pub fn size(&self) -> usize {
-        self.members.len()
-    }
-
-    pub fn urls(&self) -> Vec<String> {
-        self.members.iter().map(MemberProcess::client_url).collect()
     }
 
     /// A new connection to a member.
@@ -109,7 +113,7 @@ impl Cluster {
 
     pub fn start(&mut self, member: usize) -> Result<(), String> {
         let Setup { flags, deaf, .. } = &self.setup;
-        self.members[member].start(flags, source_address(member), *deaf)
+        self.processes.members[member].start(flags, source_address(member), *deaf)
     }
 
     /// Returns an error if a member exited without a known reason. A member that could not join yet is restarted.
@@ -129,7 +133,7 @@ impl Cluster {
     /// Ends all faults of a member: it runs, on a disk that works.
     pub fn repair(&mut self, member: usize) -> Result<(), String> {
         self.check_alive()?;
-        let process = &mut self.members[member];
+        let process = &mut self.processes.members[member];
         process.syncs.set_sync_time(self.setup.profile.sync_time);
         process.slow_sync = None;
         process.syncs.resume();
@@ -173,15 +177,11 @@ impl Cluster {
 
     /// The index of the leader, according to the member with the highest term.
     pub async fn leader(&self) -> Option<usize> {
-        let mut answers = Vec::new();
+        let mut statuses = Vec::new();
         for member in 0..self.size() {
-            answers.extend(self.status(member).await.map(|status| (member, status)));
+            statuses.push(self.status(member).await.unwrap_or_default());
         }
-        let newest = answers.iter().max_by_key(|(_, status)| status.raft_term)?;
-        let id = newest.1.leader;
-        let is_leader =
-            |(_, status): &&(usize, pb::StatusResponse)| status.header.is_some_and(|header| header.member_id == id);
-        answers.iter().find(is_leader).map(|(member, _)| *member)
+        newest_leader(&statuses)
     }
 
     /// Waits until another member knows a leader other than `before`, and returns how long that took.
@@ -300,8 +300,13 @@ impl Cluster {
     /// For each member, its id if it belongs to the cluster.
     pub async fn ids(&mut self) -> Result<Vec<Option<u64>>, String> {
         let listed = self.list(self.size()).await?;
-        let id = |url: String| listed.iter().find(|found| found.peer_urls.contains(&url)).map(|found| found.id);
-        Ok(self.members.iter().map(MemberProcess::advertised_url).map(id).collect())
+        Ok(self.members.iter().map(|process| Some(process.member.entry_in(&listed)?.id)).collect())
+    }
+
+    /// A member's entry in the member list of the others.
+    async fn entry(&mut self, member: usize) -> Result<Option<pb::Member>, String> {
+        let listed = self.list(member).await?;
+        Ok(self.members[member].member.entry_in(&listed).cloned())
     }
 
     /// The member list, by a linearizable read. The member `except` is not asked.
@@ -340,10 +345,8 @@ impl Cluster {
 
     /// Removes a member permanently; its process must exit by itself.
     pub async fn remove(&mut self, member: usize) -> Result<(), String> {
-        let url = self.members[member].advertised_url();
-        let find = |members: &[pb::Member]| members.iter().find(|found| found.peer_urls.contains(&url)).map(|m| m.id);
         self.members[member].may_have_exited = true;
-        while let Some(id) = find(&self.list(member).await?) {
+        while let Some(pb::Member { id, .. }) = self.entry(member).await? {
             let removal = self.retry(member, |mut client| async move {
                 match client.member_remove(pb::MemberRemoveRequest { id }).await {
                     Err(status) if status.code() == tonic::Code::NotFound => Ok(()),
@@ -360,7 +363,7 @@ impl Cluster {
         let url = self.members[member].advertised_url();
         let members = loop {
             let members = self.list(member).await?;
-            if members.iter().any(|found| found.peer_urls.contains(&url)) {
+            if self.members[member].member.entry_in(&members).is_some() {
                 break members;
             }
             let addition = self.retry(member, |mut client| {
@@ -375,7 +378,7 @@ impl Cluster {
             });
             addition.await?;
         };
-        self.members[member].replace_disk(&self.setup.library)?;
+        self.processes.members[member].replace_disk(&self.setup.library)?;
         prepare_to_join(&mut self.members[member].member, &members);
         self.members[member].may_have_exited = false;
         self.members[member].is_joining = true;
@@ -385,9 +388,7 @@ impl Cluster {
     /// Promotes a learner to a voter as soon as it has caught up. With `then_leads`, a request to make it the leader
     /// follows at once.
     pub async fn promote(&mut self, member: usize, then_leads: bool) -> Result<(), String> {
-        let url = self.members[member].advertised_url();
-        let is_learner = |found: &&pb::Member| found.peer_urls.contains(&url) && found.is_learner;
-        while let Some(id) = self.list(member).await?.iter().find(is_learner).map(|found| found.id) {
+        while let Some(pb::Member { id, is_learner: true, .. }) = self.entry(member).await? {
             let promotion = self.retry(member, |mut client| async move {
                 match client.member_promote(pb::MemberPromoteRequest { id }).await {
                     // An earlier attempt was executed after all.

@@ -7,7 +7,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use kvorum_testkit::Folder;
-use kvorum_testkit::process::{Member, Signal};
+use kvorum_testkit::process::{HasMember, Member, Signal};
 use kvorum_testkit::slow_disk::SlowDisk;
 
 use crate::disk::{ForgetfulDisk, Forgetting};
@@ -37,6 +37,16 @@ pub struct MemberProcess {
     pub(super) member: Member,
     incarnation: usize,
     disk: Option<ForgetfulDisk>,
+}
+
+impl HasMember for MemberProcess {
+    fn member(&self) -> &Member {
+        &self.member
+    }
+
+    fn member_mut(&mut self) -> &mut Member {
+        &mut self.member
+    }
 }
 
 impl MemberProcess {

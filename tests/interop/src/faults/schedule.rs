@@ -194,7 +194,7 @@ impl<'c> Schedule<'c> {
         if self.random.chance(stays_percent) {
             self.has_faults = true;
         } else {
-            self.cluster.network.heal();
+            self.cluster.network().heal();
         }
         for member in 0..self.cluster.size() {
             if self.random.chance(stays_percent) {
@@ -332,7 +332,7 @@ impl<'c> Schedule<'c> {
             ]);
             if self.random.chance(70) {
                 let stalled = (Some(from), Some(to), traffic);
-                self.cluster.network.set_where(Flow::Held, move |pipe| (pipe.from, pipe.to, pipe.traffic) == stalled);
+                self.cluster.network().set_where(Flow::Held, move |pipe| (pipe.from, pipe.to, pipe.traffic) == stalled);
             }
         }
         if self.random.chance(50) {
@@ -342,11 +342,11 @@ impl<'c> Schedule<'c> {
 
     async fn break_posts(&mut self) {
         let member = Some(self.any_member());
-        self.cluster.network.set_where(Flow::Cut, move |pipe| pipe.from == member && pipe.is_stream());
+        self.cluster.network().set_where(Flow::Cut, move |pipe| pipe.from == member && pipe.is_stream());
         self.pause(CALM_MILLISECONDS).await;
-        self.cluster.network.set_where(Flow::Held, move |pipe| pipe.to == member && pipe.traffic == Traffic::Other);
+        self.cluster.network().set_where(Flow::Held, move |pipe| pipe.to == member && pipe.traffic == Traffic::Other);
         self.pause(CALM_MILLISECONDS).await;
-        self.cluster.network.reset_where(move |pipe| pipe.from == member && pipe.traffic == Traffic::Posts);
+        self.cluster.network().reset_where(move |pipe| pipe.from == member && pipe.traffic == Traffic::Posts);
     }
 
     async fn disturb_network(&mut self, fault: Fault) {
@@ -356,7 +356,7 @@ impl<'c> Schedule<'c> {
             Fault::IsolateOne | Fault::IsolateLeader => {
                 let one = fault == Fault::IsolateOne;
                 let member = if one { self.any_member() } else { self.leader_or_any_member().await };
-                self.cluster.network.set_boundary(&[member], broken, broken);
+                self.cluster.network().set_boundary(&[member], broken, broken);
                 if !one {
                     self.pause(LONG_PAUSE_MILLISECONDS).await;
                 }
@@ -367,22 +367,22 @@ impl<'c> Schedule<'c> {
                     true => (Flow::Held, Flow::Open),
                     false => (Flow::Open, Flow::Held),
                 };
-                self.cluster.network.set_boundary(&[member], outward, inward);
+                self.cluster.network().set_boundary(&[member], outward, inward);
             }
             Fault::Halves => {
                 let first = self.any_member();
                 let half: Vec<usize> = (0..size / 2).map(|offset| (first + offset) % size).collect();
-                self.cluster.network.set_boundary(&half, broken, broken);
+                self.cluster.network().set_boundary(&half, broken, broken);
             }
             Fault::IsolateAll => {
-                self.cluster.network.set_where(broken, |_| true);
+                self.cluster.network().set_where(broken, |_| true);
                 self.pause(OUTAGE_MILLISECONDS).await;
             }
             Fault::CutPair => {
                 let (from, to) = self.pair();
-                self.cluster.network.set(from, to, broken);
+                self.cluster.network().set(from, to, broken);
                 if self.random.chance(50) {
-                    self.cluster.network.set(to, from, broken);
+                    self.cluster.network().set(to, from, broken);
                 }
             }
             _ => {
@@ -390,7 +390,7 @@ impl<'c> Schedule<'c> {
                 let links = 1 + self.random.below(size * 2);
                 for _ in 0..links {
                     let (from, to) = self.pair();
-                    self.cluster.network.set(from, to, delay);
+                    self.cluster.network().set(from, to, delay);
                 }
             }
         }

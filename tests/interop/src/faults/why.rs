@@ -140,7 +140,7 @@ impl Injected {
                 injected.slow.push(index);
             }
             for other in 0..index {
-                let flows = [cluster.network.flows(index, other), cluster.network.flows(other, index)];
+                let flows = [cluster.network().flows(index, other), cluster.network().flows(other, index)];
                 let delay =
                     |flows: &[Flow; 4]| if let Flow::Delayed(delay) = flows[0] { delay } else { Duration::ZERO };
                 match flows.iter().map(delay).sum() {

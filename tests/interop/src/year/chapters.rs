@@ -104,9 +104,9 @@ impl Operator {
         self.renew_client_certificate();
         for name in ["m1", "m2", "m3"] {
             let member = self.prepare(name);
-            self.members.push(member);
+            self.cluster.members.push(member);
         }
-        start_together(&mut self.members.iter_mut().collect::<Vec<_>>()).unwrap_or_else(|error| panic!("{error}"));
+        self.cluster.start_together().unwrap_or_else(|error| panic!("{error}"));
         self.note("(start m1, m2 and m3)".to_owned());
         self.ctl_until_done(&["endpoint", "health", "--cluster"]);
     }
@@ -118,13 +118,13 @@ impl Operator {
         let urls = format!("--peer-urls={}", machine.peer_url());
         let add = ["member", "add", name.as_str(), "--learner", urls.as_str()];
         let added = self.ctl_until(&add, "Peer URLs already exists");
-        self.members.push(machine);
+        self.cluster.members.push(machine);
         let added = added.unwrap_or_else(|_| {
             // The answer to an earlier attempt was lost, and with it the settings.
             self.remove(&name);
             self.ctl_until_done(&add)
         });
-        self.start_with(self.members.len() - 1, &added);
+        self.start_with(self.cluster.size() - 1, &added);
         let id = self.id(&name);
         // The answer to an earlier attempt may have been lost. The same text continues if the learner has not caught up
         // yet.
@@ -136,7 +136,7 @@ impl Operator {
     fn start_with(&mut self, index: usize, printed: &str) {
         let setting = printed.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
         let initial_cluster = setting.unwrap_or_else(|| panic!("no settings for the new member in {printed}"));
-        self.members[index].set_initial_cluster(initial_cluster.trim_matches('"').to_owned(), true);
+        self.cluster.members[index].set_initial_cluster(initial_cluster.trim_matches('"').to_owned(), true);
         self.start(index);
     }
 
@@ -148,23 +148,23 @@ impl Operator {
 
     /// The supervisor starts the member again without its data, which it must refuse. Then the operator replaces it.
     fn replace(&mut self) {
-        let index = self.index("m2");
+        let index = self.cluster.index_of("m2");
         self.lose(index);
-        let refusal = self.members[index].restart().expect_err("a member that lost its data does not start");
+        let refusal = self.cluster.members[index].restart().expect_err("a member that lost its data does not start");
         self.typed.push(Typed {
             command: "(start m2 with an empty disk)".to_owned(),
             repeated: 0,
             output: refusal,
             refused: None,
         });
-        std::fs::remove_dir_all(self.members[index].folder().join("data")).ok();
+        std::fs::remove_dir_all(self.cluster.members[index].folder().join("data")).ok();
         if self.programs.is_kvorum() {
             let settings = self.ctl_until_done(&["member", "replace", "m2", "--no-wait", "--timeout=5m"]);
             self.start_with(index, &settings);
             self.ctl_until_done(&["member", "replace", "m2", "--timeout=5m"]);
         } else {
             self.remove("m2");
-            let machine = self.members.remove(index);
+            let machine = self.cluster.members.remove(index);
             self.join(machine);
         }
     }
@@ -198,13 +198,13 @@ impl Operator {
 
     fn load_authorities(&mut self) {
         if !self.programs.reloads_authorities() {
-            (0..self.members.len()).for_each(|index| self.restart(index));
+            (0..self.cluster.size()).for_each(|index| self.restart(index));
         }
     }
 
     /// Restores a snapshot into three new members, which must have the same data as the cluster had.
     fn restore(&mut self) {
-        let from = format!("--endpoints={}", self.members[0].url());
+        let from = format!("--endpoints={}", self.cluster.members[0].url());
         let file = self.file("backup.db").display().to_string();
         self.ctl_until_done(&[&from, "snapshot", "save", &file]);
         self.utl(&["snapshot", "status", &file, "-w", "table"]);
@@ -224,7 +224,7 @@ impl Operator {
         }
         start_together(&mut restored.iter_mut().collect::<Vec<_>>()).unwrap_or_else(|error| panic!("{error}"));
         self.note("(start r1, r2 and r3)".to_owned());
-        let hashes = [self.members[0].url(), restored[0].url(), restored[1].url(), restored[2].url()]
+        let hashes = [self.cluster.members[0].url(), restored[0].url(), restored[1].url(), restored[2].url()]
             .map(|url| format!("--endpoints={url}"))
             .map(|endpoint| self.ctl_until_done(&[&endpoint, "endpoint", "hashkv", &revision, "-w", "fields"]))
             .map(|output| field(&output, "Hash"));
@@ -259,9 +259,9 @@ impl Operator {
     }
 
     fn upgrade(&mut self, programs: &Programs) {
-        for index in 0..self.members.len() {
-            self.members[index].set_program(&programs.server, &[]);
-            self.note(format!("(install {} on {})", programs.name(), self.members[index].name));
+        for index in 0..self.cluster.size() {
+            self.cluster.members[index].set_program(&programs.server, &[]);
+            self.note(format!("(install {} on {})", programs.name(), self.cluster.members[index].name));
             self.restart(index);
         }
         self.programs = programs.clone();
@@ -272,7 +272,7 @@ impl Operator {
     fn lose_quorum(&mut self) {
         let status = self.ctl_until_done(&["endpoint", "status", "-w", "fields"]);
         let leader = format!("{:x}", field(&status, "Leader").parse::<u64>().expect("an id"));
-        let names: Vec<String> = self.members.iter().map(|member| member.name.clone()).collect();
+        let names: Vec<String> = self.cluster.members.iter().map(|member| member.name.clone()).collect();
         let mut leading = Vec::new();
         let mut following = Vec::new();
         for name in names {
@@ -281,23 +281,23 @@ impl Operator {
         let survivor = following.pop().expect("four members follow");
         let mut machines = Vec::new();
         for (number, name) in following.iter().chain(&leading).enumerate() {
-            let index = self.index(name);
+            let index = self.cluster.index_of(name);
             self.lose(index);
-            machines.push(self.members.remove(index));
+            machines.push(self.cluster.members.remove(index));
             if number == 1 {
                 self.ctl_until_done(&["put", "two-members", "failed"]);
             }
         }
-        assert_eq!(self.members[0].name, survivor);
+        assert_eq!(self.cluster.members[0].name, survivor);
         self.ctl_until_done(&["endpoint", "status", "-w", "table"]);
         self.stop(0);
-        let flags = self.flags_in(self.members[0].folder());
+        let flags = self.flags_in(self.cluster.members[0].folder());
         let forced = flags.iter().cloned().chain(["--force-new-cluster".to_owned()]).collect();
-        self.members[0].set_flags(forced);
+        self.cluster.members[0].set_flags(forced);
         self.note(format!("(add --force-new-cluster to the flags of {survivor})"));
         self.start(0);
         self.ctl_until_done(&["member", "list"]);
-        self.members[0].set_flags(flags);
+        self.cluster.members[0].set_flags(flags);
         self.note(format!("(remove --force-new-cluster from the flags of {survivor})"));
         self.restart(0);
         machines.truncate(2);
@@ -307,13 +307,13 @@ impl Operator {
     /// Exports the data of each member for etcd, then starts Kvorum on the data of etcd.
     fn visit(&mut self, etcd: &Programs) {
         let own = self.programs.clone();
-        for index in 0..self.members.len() {
+        for index in 0..self.cluster.size() {
             self.stop(index);
-            let data = self.members[index].folder().file("data");
+            let data = self.cluster.members[index].folder().file("data");
             self.utl(&["export", "--data-dir", &data, "--to", &format!("{data}.etcd")]);
             std::fs::remove_dir_all(&data).expect("the member has data");
             std::fs::rename(format!("{data}.etcd"), &data).expect("the data are exported");
-            self.members[index].set_program(&etcd.server, &[]);
+            self.cluster.members[index].set_program(&etcd.server, &[]);
             self.note("(move the exported data to the data directory)".to_owned());
             self.start(index);
             self.ctl_until_done(&["endpoint", "health", "--cluster"]);

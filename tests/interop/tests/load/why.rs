@@ -205,7 +205,7 @@ async fn a_slow_network_to_one_member() {
         let mut cluster = Cluster::bootstrap(3, setup, &folder).expect("the cluster starts");
         cluster.wait_until_all_serve().await.expect("all members serve");
         let slow = Flow::Delayed(std::time::Duration::from_millis(50));
-        cluster.network.set_boundary(&[2], slow, slow);
+        cluster.network().set_boundary(&[2], slow, slow);
         // Members probe each other every four seconds, and look at the last three probes.
         let url = cluster.members[0].client_url();
         until("there is a finding", async || {

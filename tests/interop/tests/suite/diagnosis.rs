@@ -78,7 +78,7 @@ async fn an_isolated_member_is_seen_from_everywhere() {
     let proxy = |kind| Proxy::start(&tools::kvorum(), kind, &[m2, m1, m0], &[]).expect("the proxy starts");
     let grpc = proxy("grpc-proxy");
     let tcp = proxy("gateway");
-    cluster.network.set_boundary(&[2], Flow::Cut, Flow::Cut);
+    cluster.network().set_boundary(&[2], Flow::Cut, Flow::Cut);
     let words = ["m2 has had no leader", "m0 cannot reach m2", "m2 cannot reach m0"];
     for endpoints in [&[m2, m1, m0][..], &[m0], &[m2], &[grpc.address()], &[tcp.address()]] {
         let answer = expect(endpoints, "member-without-leader", &words).await;
@@ -103,11 +103,11 @@ async fn a_cut_between_two_members_is_seen_through_the_third() {
     let Some(cluster) = three_members(&folder).await else { return };
     let urls = cluster.urls();
     // The streams that m0 opens carry the messages of m2.
-    cluster.network.set_where(Flow::Cut, |pipe| (pipe.from, pipe.to) == (Some(2), Some(0)) && pipe.is_stream());
+    cluster.network().set_where(Flow::Cut, |pipe| (pipe.from, pipe.to) == (Some(2), Some(0)) && pipe.is_stream());
     let answer = expect(&[&urls[1]], "broken-link", &["m0 cannot reach m2"]).await;
     assert!(answer["members"][0]["contacts"][1]["failure"].is_string(), "{answer:#}");
 
-    cluster.network.set(0, 2, Flow::Cut);
+    cluster.network().set(0, 2, Flow::Cut);
     let client = kvorum_client::Client::connect(&urls[0]).await.expect("it answers");
     until("m0 gets the report of m2 through m1", async || {
         let answer = client.diagnostics().examine().await.map_err(|error| Status::unknown(error.to_string()))?;

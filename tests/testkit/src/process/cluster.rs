@@ -1,13 +1,17 @@
 //! Clusters of member processes, also of different programs: bootstrap, join, promote, remove, and compare the members'
 //! data. Must not know which keys the tests write.
+//!
+//! Every driver of processes holds a [`Cluster`], and adds only its own faults or commands.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvorum_api::etcdserverpb as pb;
 use tonic::Status;
 
 use super::Member;
+use crate::network::Network;
 use crate::wait::{LONG, try_until, until};
 use crate::{Client, http};
 
@@ -31,15 +35,97 @@ impl Program {
     }
 }
 
+/// A [`Member`], or a driver's type that contains one.
+pub trait HasMember {
+    fn member(&self) -> &Member;
+    fn member_mut(&mut self) -> &mut Member;
+}
+
+impl HasMember for Member {
+    fn member(&self) -> &Member {
+        self
+    }
+
+    fn member_mut(&mut self) -> &mut Member {
+        self
+    }
+}
+
 /// A cluster without the members that were removed from it.
 #[derive(Debug)]
-pub struct Cluster {
-    pub members: Vec<Member>,
+pub struct Cluster<M = Member> {
+    pub members: Vec<M>,
+    network: Option<Network>,
     flags: Vec<String>,
     members_named: usize,
 }
 
+impl<M: HasMember> Cluster<M> {
+    /// A cluster of members that have not started yet.
+    pub fn of(members: Vec<M>) -> Self {
+        Cluster { members, network: None, flags: Vec::new(), members_named: 0 }
+    }
+
+    /// Leads the peer traffic of the present members, which must not have started, through a [`Network`].
+    pub fn add_network(&mut self, round_trip: Duration) -> Result<(), String> {
+        let network = Network::between(self.processes_mut()).map_err(|error| format!("relays: {error}"))?;
+        self.network.insert(network).set_round_trip(round_trip);
+        Ok(())
+    }
+
+    /// # Panics
+    /// Without [`Self::add_network`].
+    pub fn network(&self) -> &Network {
+        self.network.as_ref().expect("the cluster has a network")
+    }
+
+    /// Makes the members the first ones of a new cluster, without starting them.
+    pub fn form(&mut self) {
+        form_cluster(&mut self.processes_mut());
+    }
+
+    /// Starts the members as a new cluster, and waits until all serve.
+    pub fn start_together(&mut self) -> Result<(), String> {
+        start_together(&mut self.processes_mut())
+    }
+
+    pub fn size(&self) -> usize {
+        self.members.len()
+    }
+
+    /// The client URLs.
+    pub fn urls(&self) -> Vec<String> {
+        self.processes().map(|member| member.url().to_owned()).collect()
+    }
+
+    /// The value of `--initial-cluster` for the present members.
+    pub fn initial_cluster(&self) -> String {
+        initial_cluster(self.processes())
+    }
+
+    /// # Panics
+    /// If no member has this name.
+    pub fn index_of(&self, name: &str) -> usize {
+        self.processes().position(|member| member.name == name).expect("a member has this name")
+    }
+
+    fn processes(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().map(M::member)
+    }
+
+    fn processes_mut(&mut self) -> Vec<&mut Member> {
+        self.members.iter_mut().map(M::member_mut).collect()
+    }
+}
+
 impl Cluster {
+    /// A cluster with one member per program, none of which has started. These and later members get only `flags`.
+    pub fn prepare_all(programs: &[&Program], flags: Vec<String>) -> Cluster {
+        let mut cluster = Cluster { flags, ..Cluster::of(Vec::new()) };
+        cluster.members = programs.iter().map(|program| cluster.prepare(program)).collect();
+        cluster
+    }
+
     /// Bootstraps a cluster with one member per program; all get `flags`. Its leader is stable unless they set an
     /// election timeout, such as [`QUICK_ELECTIONS`].
     ///
@@ -56,13 +142,9 @@ impl Cluster {
         equip: impl FnOnce(&mut [Member]) -> T,
     ) -> (Cluster, T) {
         let flags: Vec<String> = [STABLE_LEADER].iter().chain(flags).map(|&flag| flag.to_owned()).collect();
-        let mut cluster = Cluster { members: Vec::new(), flags, members_named: 0 };
-        for program in programs {
-            let member = cluster.prepare(program);
-            cluster.members.push(member);
-        }
+        let mut cluster = Cluster::prepare_all(programs, flags);
         let equipment = equip(&mut cluster.members);
-        start_together(&mut cluster.members.iter_mut().collect::<Vec<_>>()).expect("the first members start");
+        cluster.start_together().expect("the first members start");
         for member in &mut cluster.members {
             let status = member.client().status().await;
             member.id = status.header.expect("a header").member_id;
@@ -94,10 +176,23 @@ impl Cluster {
         let added = added.await.into_inner();
         joiner.id = added.member.expect("the response contains the member").id;
         prepare_to_join(&mut joiner, &added.members);
-        // Starting blocks the thread, and other tasks must keep running.
-        let started = tokio::task::spawn_blocking(move || joiner.restart().map(|_| joiner));
-        self.members.push(started.await.expect("no panic").expect("a joining member starts"));
-        self.members.len() - 1
+        let index = self.size();
+        self.members.push(joiner);
+        self.on_thread(index, Member::restart).await.expect("a joining member starts");
+        index
+    }
+
+    /// Does blocking work with a member, such as a start or a stop, while the other tasks of this thread keep running.
+    pub async fn on_thread<T: Send + 'static>(
+        &mut self,
+        index: usize,
+        work: impl FnOnce(&mut Member) -> T + Send + 'static,
+    ) -> T {
+        let mut member = self.members.remove(index);
+        let (result, member) =
+            tokio::task::spawn_blocking(move || (work(&mut member), member)).await.expect("no panic");
+        self.members.insert(index, member);
+        result
     }
 
     /// Promotes the learner at `index` to a voter, once it has caught up.
@@ -128,17 +223,8 @@ impl Cluster {
             self.client(through).cluster().member_remove(pb::MemberRemoveRequest { id }).await
         })
         .await;
-        let mut member = self.members.remove(index);
-        let ended = tokio::task::spawn_blocking(move || {
-            member.wait().expect("a removed member stops by itself");
-            member
-        });
-        ended.await.expect("no panic")
-    }
-
-    /// The client URLs.
-    pub fn urls(&self) -> Vec<String> {
-        self.members.iter().map(|member| member.url().to_owned()).collect()
+        self.on_thread(index, Member::wait).await.expect("a removed member stops by itself");
+        self.members.remove(index)
     }
 
     pub fn client(&self, index: usize) -> Client {
@@ -160,10 +246,7 @@ impl Cluster {
 
     /// The index of the leader, or an error while the members disagree.
     pub async fn agreed_leader(&self) -> Result<usize, Status> {
-        let leaders: Vec<u64> = self.statuses().await?.iter().map(|status| status.leader).collect();
-        let index = self.members.iter().position(|member| member.id == leaders[0]);
-        let agree = leaders.iter().all(|leader| *leader == leaders[0]);
-        index.filter(|_| agree).ok_or_else(|| Status::unavailable(format!("leaders are {leaders:x?}")))
+        agreed_leader(&self.statuses().await?).map_err(Status::unavailable)
     }
 
     /// Transfers leadership to the member at `index`.
@@ -226,6 +309,19 @@ impl Cluster {
         }
         Ok((holdings[0].revision, holdings[0].hash))
     }
+}
+
+/// The position of the leader's status, or an error unless all statuses name that leader.
+pub fn agreed_leader(statuses: &[pb::StatusResponse]) -> Result<usize, String> {
+    let leaders: Vec<u64> = statuses.iter().map(|status| status.leader).collect();
+    let agree = leaders.iter().all(|leader| *leader == leaders[0]);
+    newest_leader(statuses).filter(|_| agree).ok_or_else(|| format!("leaders are {leaders:x?}"))
+}
+
+/// The position of the leader's status, according to the member with the highest term.
+pub fn newest_leader(statuses: &[pb::StatusResponse]) -> Option<usize> {
+    let leader = statuses.iter().max_by_key(|status| status.raft_term)?.leader;
+    statuses.iter().position(|status| status.header.is_some_and(|header| header.member_id == leader))
 }
 
 /// The value of `--initial-cluster` for these members, under the names they have.
