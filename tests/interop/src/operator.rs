@@ -1,26 +1,30 @@
 //! The operator: types commands, starts and stops members, and distributes certificates. Everything here blocks, as an
 //! operator does; clients work on other threads.
 
+mod procedures;
+
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use kvorum_client::{Config, Tls};
 use kvorum_testkit::Folder;
 use kvorum_testkit::certificates::{Authority, CertificateSpec, Issued, write};
 use kvorum_testkit::process::{Cluster, Member};
+use kvorum_testkit::wait::LONG;
 
 use crate::programs::{Programs, name};
-
-/// How long a command is repeated before the operator gives up: long enough for any busy machine.
-const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Pause before a command is repeated.
 const REPEAT: Duration = Duration::from_millis(100);
 
 /// The folder with the certificates of clients and tools.
 const CLIENT: &str = "client";
+
+/// The user in the certificate of clients and tools.
+pub const OPERATOR: &str = "operator";
 
 /// A command that the operator typed.
 #[derive(Clone, Debug)]
@@ -42,6 +46,8 @@ pub struct Operator {
     pub authority: Authority,
     /// Flags for all members, besides those for addresses and certificates.
     pub flags: Vec<String>,
+    /// How long the operator repeats a command, or waits for a start. The default suffices on any busy machine.
+    pub timeout: Duration,
     pub typed: Vec<Typed>,
     /// Texts in commands, and what the reader sees instead.
     aliases: Vec<(String, String)>,
@@ -54,7 +60,20 @@ impl Operator {
         let aliases = vec![(format!("{}/", folder.path().display()), String::new())];
         let authority = Authority::new("first authority");
         std::fs::create_dir(folder.join(CLIENT)).expect("the folder is new");
-        Operator { programs, cluster: Cluster::of(Vec::new()), authority, flags, typed: Vec::new(), aliases, folder }
+        trust(&folder.join(CLIENT), authority.pem());
+
+        let cluster = Cluster::of(Vec::new());
+        let operator =
+            Operator { programs, cluster, authority, flags, timeout: LONG, typed: Vec::new(), aliases, folder };
+        operator.renew_client_certificate();
+        operator
+    }
+
+    /// The settings of a client with the operator's certificate.
+    pub fn client_config(&self, urls: Vec<String>) -> Config {
+        let file = |name: &str| self.client_file(name);
+        let tls = Tls::new().ca_file(file("ca.crt")).identity_files(file("client.crt"), file("client.key"));
+        Config::new(urls).tls(tls).expect("the certificates are valid")
     }
 
     /// The path of a file of the operator.
@@ -92,15 +111,20 @@ impl Operator {
     /// # Panics
     /// If it does not succeed in time.
     pub fn ctl_until_done(&mut self, arguments: &[&str]) -> String {
-        self.ctl_until(arguments, "no such text").unwrap_or_else(|output| panic!("{output}"))
+        self.try_ctl_until_done(arguments).unwrap_or_else(|output| panic!("{output}"))
+    }
+
+    /// Like [`Self::ctl_until_done`], but returns the last failure.
+    pub fn try_ctl_until_done(&mut self, arguments: &[&str]) -> Result<String, String> {
+        self.ctl_until(arguments, "no such text")
     }
 
     /// Types a command for a running cluster until it succeeds, or is refused for a reason that contains `done`: then
     /// an earlier attempt succeeded, and its answer was lost.
     pub fn ctl_until(&mut self, arguments: &[&str], done: &str) -> Result<String, String> {
         let program = self.programs.ctl.clone();
-        let began = Instant::now();
-        self.type_command(&program, arguments, |output| output.contains(done) || began.elapsed() > PATIENCE)
+        let deadline = Instant::now() + self.timeout;
+        self.type_command(&program, arguments, |output| output.contains(done) || Instant::now() > deadline)
     }
 
     /// Types a command for files.
@@ -190,10 +214,16 @@ impl Operator {
     /// # Panics
     /// If it does not start.
     pub fn start(&mut self, index: usize) {
+        self.try_start(index).unwrap_or_else(|error| panic!("{error}"));
+    }
+
+    fn try_start(&mut self, index: usize) -> Result<(), String> {
         let member = &mut self.cluster.members[index];
-        member.restart().unwrap_or_else(|error| panic!("{}: {error}", member.name));
         let name = member.name.clone();
+        let started = member.launch().and_then(|()| member.wait_until_ready(self.timeout));
+        started.map_err(|error| format!("{name}: {error}"))?;
         self.note(format!("(start {name})"));
+        Ok(())
     }
 
     pub fn stop(&mut self, index: usize) {
@@ -218,20 +248,6 @@ impl Operator {
         self.note(format!("(the machine of {name} fails; its disk is lost)"));
     }
 
-    /// The id of a member in hexadecimal, from `member list`.
-    ///
-    /// # Panics
-    /// If the cluster has no such member.
-    pub fn id(&mut self, name: &str) -> String {
-        let list = self.ctl_until_done(&["member", "list"]);
-        let columns = list.lines().map(|line| line.split(", ").collect::<Vec<_>>());
-        let peer_url = self.cluster.members[self.cluster.index_of(name)].peer_url();
-        let member = columns.into_iter().find(|columns| columns.get(3) == Some(&peer_url));
-        let id = member.unwrap_or_else(|| panic!("{name} is not in {list}"))[0].to_owned();
-        self.call(&id, &format!("ID_OF_{}", name.to_uppercase()));
-        id
-    }
-
     /// Compares the hashes of all members' data while no client writes. Members that are behind get time to catch up.
     /// Returns a difference that remains.
     ///
@@ -245,7 +261,7 @@ impl Operator {
             if values("\"Revision\"").len() == 1 && values("\"Hash\"").len() == 1 {
                 return None;
             }
-            if began.elapsed() > PATIENCE {
+            if began.elapsed() > self.timeout {
                 return Some(format!("members hold different data: {output}"));
             }
         }
@@ -258,7 +274,7 @@ impl Operator {
     pub fn ctl_until_refused(&mut self, arguments: &[&str]) {
         let began = Instant::now();
         while self.ctl(arguments).is_ok() {
-            assert!(began.elapsed() < PATIENCE, "{arguments:?} is refused");
+            assert!(began.elapsed() < self.timeout, "{arguments:?} is refused");
         }
     }
 
@@ -271,7 +287,7 @@ impl Operator {
     }
 
     pub fn renew_client_certificate(&self) {
-        let issued = self.authority.issue(CertificateSpec { common_name: "operator", ..CertificateSpec::default() });
+        let issued = self.authority.issue(CertificateSpec { common_name: OPERATOR, ..CertificateSpec::default() });
         identify(&self.folder.join(CLIENT), "client", &issued);
     }
 

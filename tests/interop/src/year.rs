@@ -11,7 +11,7 @@ mod table;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum_client::{Client, Config, Tls};
+use kvorum_client::Client;
 
 pub use crate::programs::Programs;
 pub use chapters::{Changes, Chapter};
@@ -131,9 +131,7 @@ async fn live_through(
 }
 
 async fn connect(operator: &Operator, year: &Year) -> Client {
-    let file = |name: &str| operator.client_file(name);
-    let tls = Tls::new().ca_file(file("ca.crt")).identity_files(file("client.crt"), file("client.key"));
-    let config = Config::new(operator.cluster.urls()).tls(tls).expect("the certificates are valid");
+    let config = operator.client_config(operator.cluster.urls());
     let config = config.request_timeout(year.request_timeout).auto_sync(SYNC);
     Client::connect_with(config).await.expect("the cluster answers")
 }

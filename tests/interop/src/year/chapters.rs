@@ -4,7 +4,7 @@ use std::fmt;
 use std::process::Command;
 
 use kvorum_testkit::certificates::{Authority, write};
-use kvorum_testkit::process::{Member, initial_cluster, start_together};
+use kvorum_testkit::process::{Cluster, Member};
 use kvorum_testkit::tools;
 
 use crate::operator::{Operator, Typed};
@@ -80,7 +80,7 @@ impl Operator {
             Chapter::Form => self.form(),
             Chapter::Grow => ["m4", "m5"].iter().for_each(|name| {
                 let machine = self.prepare(name);
-                self.join(machine);
+                self.grow(machine);
             }),
             Chapter::Replace => self.replace(),
             Chapter::Rotate => self.rotate(),
@@ -99,9 +99,6 @@ impl Operator {
             let command = format!("{} {argument}", name(&program));
             self.typed.push(Typed { command, repeated: 0, output, refused: None });
         }
-        let authority = self.authority.pem().to_owned();
-        self.trust(&authority);
-        self.renew_client_certificate();
         for name in ["m1", "m2", "m3"] {
             let member = self.prepare(name);
             self.cluster.members.push(member);
@@ -111,39 +108,9 @@ impl Operator {
         self.ctl_until_done(&["endpoint", "health", "--cluster"]);
     }
 
-    /// Adds a machine to the cluster as a learner, starts it with the settings that `member add` prints, and promotes
-    /// it.
-    fn join(&mut self, machine: Member) {
-        let name = machine.name.clone();
-        let urls = format!("--peer-urls={}", machine.peer_url());
-        let add = ["member", "add", name.as_str(), "--learner", urls.as_str()];
-        let added = self.ctl_until(&add, "Peer URLs already exists");
-        self.cluster.members.push(machine);
-        let added = added.unwrap_or_else(|_| {
-            // The answer to an earlier attempt was lost, and with it the settings.
-            self.remove(&name);
-            self.ctl_until_done(&add)
-        });
-        self.start_with(self.cluster.size() - 1, &added);
-        let id = self.id(&name);
-        // The answer to an earlier attempt may have been lost. The same text continues if the learner has not caught up
-        // yet.
-        drop(self.ctl_until(&["member", "promote", &id], "can only promote a learner member\n"));
+    fn grow(&mut self, machine: Member) {
+        self.join(machine).expect("a member joins");
         self.ctl_until_done(&["endpoint", "health", "--cluster"]);
-    }
-
-    /// Starts a new member with the settings that a command has printed.
-    fn start_with(&mut self, index: usize, printed: &str) {
-        let setting = printed.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
-        let initial_cluster = setting.unwrap_or_else(|| panic!("no settings for the new member in {printed}"));
-        self.cluster.members[index].set_initial_cluster(initial_cluster.trim_matches('"').to_owned(), true);
-        self.start(index);
-    }
-
-    fn remove(&mut self, name: &str) {
-        let id = self.id(name);
-        // The answer to an earlier attempt may have been lost.
-        drop(self.ctl_until(&["member", "remove", &id], "member not found"));
     }
 
     /// The supervisor starts the member again without its data, which it must refuse. Then the operator replaces it.
@@ -160,12 +127,12 @@ impl Operator {
         std::fs::remove_dir_all(self.cluster.members[index].folder().join("data")).ok();
         if self.programs.is_kvorum() {
             let settings = self.ctl_until_done(&["member", "replace", "m2", "--no-wait", "--timeout=5m"]);
-            self.start_with(index, &settings);
+            self.start_with(index, &settings).expect("the new member starts");
             self.ctl_until_done(&["member", "replace", "m2", "--timeout=5m"]);
         } else {
-            self.remove("m2");
+            self.remove("m2").expect("the member is removed");
             let machine = self.cluster.members.remove(index);
-            self.join(machine);
+            self.grow(machine);
         }
     }
 
@@ -211,18 +178,10 @@ impl Operator {
         let status = self.utl(&["snapshot", "status", &file, "-w", "json"]);
         let status: serde_json::Value = serde_json::from_str(&status).expect("the status is JSON");
         let revision = format!("--rev={}", status["revision"]);
-        let mut restored = ["r1", "r2", "r3"].map(|name| self.prepare(name));
-        let all = format!("--initial-cluster={}", initial_cluster(&restored));
-        for member in &restored {
-            let own = [
-                format!("--name={}", member.name),
-                format!("--initial-advertise-peer-urls={}", member.peer_url()),
-                format!("--data-dir={}", member.folder().file("data")),
-            ];
-            let token = "--initial-cluster-token=restored";
-            self.utl(&["snapshot", "restore", &file, &own[0], &own[1], &own[2], &all, token]);
-        }
-        start_together(&mut restored.iter_mut().collect::<Vec<_>>()).unwrap_or_else(|error| panic!("{error}"));
+        let mut restored = Cluster::of(["r1", "r2", "r3"].map(|name| self.prepare(name)).into());
+        self.restore_on(&restored.members, &file, &[]).expect("the snapshot is restored");
+        restored.start_together().unwrap_or_else(|error| panic!("{error}"));
+        let restored = &restored.members;
         self.note("(start r1, r2 and r3)".to_owned());
         let hashes = [self.cluster.members[0].url(), restored[0].url(), restored[1].url(), restored[2].url()]
             .map(|url| format!("--endpoints={url}"))
@@ -276,7 +235,7 @@ impl Operator {
         let mut leading = Vec::new();
         let mut following = Vec::new();
         for name in names {
-            if self.id(&name) == leader { &mut leading } else { &mut following }.push(name);
+            if self.id(&name).expect("it is a member") == leader { &mut leading } else { &mut following }.push(name);
         }
         let survivor = following.pop().expect("four members follow");
         let mut machines = Vec::new();
@@ -301,7 +260,7 @@ impl Operator {
         self.note(format!("(remove --force-new-cluster from the flags of {survivor})"));
         self.restart(0);
         machines.truncate(2);
-        machines.into_iter().for_each(|machine| self.join(machine));
+        machines.into_iter().for_each(|machine| self.grow(machine));
     }
 
     /// Exports the data of each member for etcd, then starts Kvorum on the data of etcd.
