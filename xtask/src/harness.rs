@@ -1,5 +1,5 @@
-//! `cargo xtask faults`, `migrate`, `year` and `simulate`: each builds a program with optimizations and runs it, with
-//! all arguments after the command's name. The program does all checks.
+//! `cargo xtask availability`, `faults`, `migrate`, `year` and `simulate`: each builds a program with optimizations and
+//! runs it, with all arguments after the command's name. The program does all checks.
 
 use crate::cargo::{clean_command, succeed};
 

@@ -34,6 +34,10 @@ use std::process::ExitCode;
 const USAGE: &str = "usage: cargo xtask <command>
 
 commands:
+  availability [--seed S] [--rounds N] [--runs N] [--jobs N] [--list] [--programs FOLDER] [--before FOLDER]
+               [--etcd FOLDER]
+                   let the same events happen to etcd, the last release and this build, and name those that
+                   cost the clients of this build more
   book             check the book's contents, links and translations alone
   check            lint, then test --all
   codegen          regenerate crates/api/src/generated from crates/api/proto, and the book's lists of flags,
@@ -101,7 +105,7 @@ fn main() -> ExitCode {
         ["compare-clients", rest @ ..] => compare_clients::run(rest),
         ["conformance", rest @ ..] => conformance::run(rest),
         ["dist", rest @ ..] => dist::run(rest),
-        [name @ ("faults" | "migrate" | "year"), rest @ ..] => harness::run(name, rest),
+        [name @ ("availability" | "faults" | "migrate" | "year"), rest @ ..] => harness::run(name, rest),
         ["lint"] => check::lint(),
         ["measure", rest @ ..] => compare::measure(rest),
         ["package"] => packages::build(),

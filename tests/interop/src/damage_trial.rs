@@ -6,7 +6,7 @@
 //! without a command, and have every write that was acknowledged meanwhile.
 
 mod contents;
-mod harm;
+pub(crate) mod harm;
 
 use std::fmt;
 use std::path::Path;

@@ -29,10 +29,12 @@
 //! is killed and checks its data afterwards, [`disk`] also loses unsynced writes, [`machine`] combines the two,
 //! [`load`] keeps clusters busy, [`full_speed`] changes leaders
 //! under maximum load, [`faults`] injects faults into whole clusters, [`damage_trial`] damages one member's files,
-//! [`migration`] moves a cluster from etcd to Kvorum
-//! and back, [`year`] operates one from its first start to the loss of its quorum, [`transcript`] compares the output
-//! of two command line tools, [`hostile`] generates messages that no normal client would send.
+//! [`migration`] moves a cluster from etcd to Kvorum and back, an [`operator`] types the commands of some [`programs`],
+//! [`year`] operates a cluster from its first start to the loss of its quorum, [`availability`] compares what events
+//! cost clients, [`transcript`] compares the output of two command line tools, [`hostile`] generates messages that no
+//! normal client would send.
 
+pub mod availability;
 pub mod call;
 pub mod compare;
 pub mod crash;

@@ -41,6 +41,11 @@ impl Programs {
         Programs { server: tools::server_under_test(), ctl: tools::kvorumctl(), utl: tools::kvorumutl() }
     }
 
+    /// The programs of etcd 3.7.
+    pub fn of_etcd() -> Result<Programs, String> {
+        Ok(Programs { server: tools::etcd()?, ctl: tools::released("etcdctl")?, utl: tools::released("etcdutl")? })
+    }
+
     /// The name of the server's program.
     pub fn name(&self) -> String {
         name(&self.server)

@@ -24,15 +24,21 @@ impl OlderFiles {
         copied.map(|_| Self(copy))
     }
 
+    /// Replaces the data directory `data` by this copy.
+    pub fn put_back(&self, data: &Path) {
+        std::fs::remove_dir_all(data).expect("the directory exists");
+        std::fs::rename(&self.0, data).expect("the copy exists");
+    }
+
     /// Damages the data directory `data`, and says how. With `may_lose_all`, the whole directory is sometimes lost, or
     /// replaced by the older copy.
     pub fn harm(&self, data: &Path, random: &mut Random, may_lose_all: bool) -> String {
         if may_lose_all && random.chance(20) {
-            std::fs::remove_dir_all(data).expect("the directory exists");
             if random.chance(50) {
+                std::fs::remove_dir_all(data).expect("the directory exists");
                 return "the data directory was lost".to_owned();
             }
-            std::fs::rename(&self.0, data).expect("the copy exists");
+            self.put_back(data);
             return "the data directory was replaced by an older copy".to_owned();
         }
         // A running member may remove the chosen file at any time.

@@ -1,6 +1,7 @@
 //! Members under a load that lasts until the test ends. On a busy machine the load leaves no time for the test's steps,
 //! so these tests run one at a time.
 
+mod availability;
 mod faults;
 mod full_speed;
 mod kubernetes;

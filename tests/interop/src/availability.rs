@@ -1,0 +1,94 @@
+//! The benchmark of availability: the same events happen to etcd, to the last release and to this build, while clients
+//! work. It names the events that cost the clients of this build more. Whether replies are right is left to
+//! [`crate::faults`].
+//!
+//! [`schedule`] turns a seed into a round of events. `supervisor` keeps the operator's members running, and `events`
+//! makes each event happen. `clients` observe, [`cost`] sums up what they saw, [`comparison`] repeats a round until a
+//! difference is gone or confirmed, and [`report`] prints the result.
+
+mod clients;
+pub mod comparison;
+pub mod cost;
+mod events;
+pub mod report;
+pub mod schedule;
+mod supervisor;
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use self::clients::{CALL_TIMEOUT, Clients};
+use self::cost::{Cost, Outcome};
+use self::schedule::{Event, Round, Target};
+use self::supervisor::Supervisor;
+use crate::programs::Programs;
+
+/// What runs a round.
+#[derive(Clone, Debug)]
+pub struct Setup {
+    pub programs: Programs,
+    /// The server that runs before a rolling upgrade.
+    pub before_upgrade: PathBuf,
+    pub has_auto_repair: bool,
+    /// The Go program `availability`.
+    pub go_client: PathBuf,
+    /// How long the cluster may take to recover by itself, or to accept a command.
+    pub timeout: Duration,
+}
+
+/// Runs a round on a new cluster, and returns the cost of each event. The round ends early after an event from which
+/// the cluster does not recover. The logs of members, operator and clients are written to the folder `logs`.
+///
+/// # Errors
+/// If the cluster or the clients do not work before the first event, or if an event cannot be staged.
+pub fn run(round: &Round, setup: &Setup, logs: &Path) -> Result<Vec<Cost>, String> {
+    std::fs::create_dir_all(logs).map_err(|error| format!("{}: {error}", logs.display()))?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtime = runtime.map_err(|error| error.to_string())?;
+    let _inside = runtime.enter();
+
+    let mut supervisor = Supervisor::prepare(round, setup)?;
+    let costs = measure_round(round, setup, &mut supervisor, logs);
+    supervisor.save_logs(logs).map_err(|error| format!("{}: {error}", logs.display()))?;
+    costs
+}
+
+fn measure_round(round: &Round, setup: &Setup, supervisor: &mut Supervisor, logs: &Path) -> Result<Vec<Cost>, String> {
+    supervisor.found_cluster()?;
+    if round.steps.first().is_some_and(|step| step.is_one_down) {
+        supervisor.stage(Event::MachineFails(Target::Follower), setup)?;
+    }
+    let changes_members = round.has(|event| matches!(event, Event::Grow | Event::Shrink(_)));
+    let clients = Clients::start(supervisor, &setup.go_client, changes_members, logs)?;
+    if !supervisor.wait_until(|_| clients.have_started()) {
+        return Err("the clients do not work before the first event".to_owned());
+    }
+
+    let mut costs: Vec<Cost> = Vec::new();
+    for step in &round.steps {
+        if costs.last().is_some_and(|cost| cost.outcome != Outcome::Recovered) {
+            break;
+        }
+        costs.push(measure_event(step.event, setup, supervisor, &clients).map_err(|error| format!("{step}: {error}"))?);
+    }
+    Ok(costs)
+}
+
+fn measure_event(event: Event, setup: &Setup, supervisor: &mut Supervisor, clients: &Clients) -> Result<Cost, String> {
+    supervisor.operator.note(format!("({event})"));
+    let began = Instant::now();
+    let mut outcome = supervisor.stage(event, setup)?;
+
+    let staged = Instant::now();
+    let has_recovered = supervisor.wait_until(Supervisor::all_serve);
+    if has_recovered {
+        supervisor.wait_until(|_| clients.have_worked_since(staged));
+        // The calls that are still waiting belong to this event.
+        supervisor.wait(CALL_TIMEOUT);
+    }
+    // A member may also give up just after it has begun to serve.
+    if !has_recovered || !supervisor.wait_until(Supervisor::all_serve) {
+        outcome = Outcome::NeedsCommand;
+    }
+    Ok(Cost { clients: clients.losses(began..Instant::now())?, outcome })
+}

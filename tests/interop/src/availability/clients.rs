@@ -1,0 +1,161 @@
+//! Two programs that use the cluster through all its endpoints: one with Go's `clientv3`, in
+//! `tests/clients/go/cmd/availability`, and one with our client, in `library`. Both do the same, with their libraries'
+//! defaults, and report [`Observation`]s.
+
+mod library;
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, Write};
+use std::ops::Range;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use kvorum_client::Client;
+use tokio::task::JoinSet;
+
+use super::cost::{Losses, Observation};
+use super::supervisor::{PASSWORD, Supervisor, USER};
+
+/// Longer than an election with etcd's default timers.
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+const PUT_INTERVAL: Duration = Duration::from_millis(50);
+const GET_INTERVAL: Duration = Duration::from_millis(200);
+const LOGIN_INTERVAL: Duration = Duration::from_secs(1);
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause before a watch, a lease or a lock is requested again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Each program has one plain lease, and one for its lock.
+const LEASES: usize = 2;
+const LEASE_TTL_SECONDS: i64 = 10;
+
+/// The running programs. Dropping this value ends them.
+pub struct Clients {
+    /// In the order of [`super::cost::CLIENTS`].
+    journals: [Arc<Journal>; 2],
+    go_process: Child,
+    go_reader: JoinHandle<()>,
+    _library_tasks: JoinSet<()>,
+}
+
+impl Clients {
+    /// With `follows_members`, the programs update their endpoints from the member list.
+    pub fn start(
+        supervisor: &Supervisor,
+        go_program: &Path,
+        follows_members: bool,
+        logs: &Path,
+    ) -> Result<Clients, String> {
+        let operator = &supervisor.operator;
+        let mut urls = operator.cluster.urls();
+        urls.extend(supervisor.missing.iter().map(|member| member.url().to_owned()));
+        let create = |name: &str| File::create(logs.join(name)).map_err(|error| format!("{name}: {error}"));
+        let journals = [create("go-client.log")?, create("rust-client.log")?].map(Journal::new);
+
+        let mut config = operator.client_config(urls.clone()).user(USER, PASSWORD).request_timeout(CALL_TIMEOUT);
+        let mut go = go_command(go_program, &urls, &operator.client_file(""));
+        if follows_members {
+            config = config.auto_sync(SYNC_INTERVAL);
+            go.arg(format!("-sync={SYNC_INTERVAL:?}"));
+        }
+        let library_tasks = library::start(&Client::lazy(config).map_err(|error| error.to_string())?, &journals[1]);
+
+        go.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(create("go-library.log")?);
+        let mut go_process = go.spawn().map_err(|error| format!("{}: {error}", go_program.display()))?;
+        let lines = BufReader::new(go_process.stdout.take().expect("stdout was piped")).lines().map_while(Result::ok);
+        let journal = Arc::clone(&journals[0]);
+        let go_reader = std::thread::spawn(move || lines.for_each(|line| journal.record(parse(&line))));
+        Ok(Clients { journals, go_process, go_reader, _library_tasks: library_tasks })
+    }
+
+    /// Whether both programs hold their leases and locks, and have seen a write in their watches.
+    pub fn have_started(&self) -> bool {
+        self.journals.iter().all(|journal| {
+            journal.count(&Observation::Holds, journal.opened) >= LEASES && journal.has_worked_since(journal.opened)
+        })
+    }
+
+    pub fn have_worked_since(&self, time: Instant) -> bool {
+        self.journals.iter().all(|journal| journal.has_worked_since(time))
+    }
+
+    pub fn losses(&self, period: Range<Instant>) -> Result<[Losses; 2], String> {
+        if self.go_reader.is_finished() {
+            return Err("the Go client has ended".to_owned());
+        }
+        Ok(self.journals.each_ref().map(|journal| Losses::of(&journal.observations(), period.clone())))
+    }
+}
+
+impl Drop for Clients {
+    fn drop(&mut self) {
+        // The process may have exited already.
+        self.go_process.kill().ok();
+        self.go_process.wait().ok();
+    }
+}
+
+/// What one program has observed, and when.
+struct Journal {
+    opened: Instant,
+    observations: Mutex<Vec<(Instant, Observation)>>,
+    log: File,
+}
+
+impl Journal {
+    fn new(log: File) -> Arc<Journal> {
+        Arc::new(Journal { opened: Instant::now(), observations: Mutex::default(), log })
+    }
+
+    fn record(&self, observation: Observation) {
+        let line = format!("{:.3} {observation:?}\n", self.opened.elapsed().as_secs_f64());
+        self.observations().push((Instant::now(), observation));
+        // No figure depends on the log.
+        (&self.log).write_all(line.as_bytes()).ok();
+    }
+
+    fn has_worked_since(&self, time: Instant) -> bool {
+        self.count(&Observation::Wrote, time) > 0 && self.count(&Observation::Watched, time) > 0
+    }
+
+    fn count(&self, wanted: &Observation, since: Instant) -> usize {
+        self.observations().iter().filter(|(time, observation)| *time >= since && observation == wanted).count()
+    }
+
+    fn observations(&self) -> MutexGuard<'_, Vec<(Instant, Observation)>> {
+        self.observations.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn go_command(program: &Path, urls: &[String], certificates: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.env_clear().args(["-endpoints", &urls.join(","), "-user", USER, "-password", PASSWORD]);
+    command.arg("-certificates").arg(certificates).arg(format!("-ttl={LEASE_TTL_SECONDS}"));
+    let times = [
+        ("timeout", CALL_TIMEOUT),
+        ("put", PUT_INTERVAL),
+        ("get", GET_INTERVAL),
+        ("login", LOGIN_INTERVAL),
+        ("retry", RETRY_INTERVAL),
+    ];
+    command.args(times.map(|(flag, time)| format!("-{flag}={time:?}")));
+    command
+}
+
+/// Reads a line of the Go program.
+fn parse(line: &str) -> Observation {
+    match line.split_once(' ').unwrap_or((line, "")) {
+        ("wrote", _) => Observation::Wrote,
+        ("watched", _) => Observation::Watched,
+        ("holds", _) => Observation::Holds,
+        ("failed", reason) => Observation::Failed(reason.to_owned()),
+        ("watch-ended", reason) => Observation::WatchEnded(reason.to_owned()),
+        ("lease-lost", _) => Observation::LeaseLost,
+        _ => panic!("the Go client has printed {line:?}"),
+    }
+}
