@@ -12,6 +12,8 @@ const KEY_BYTES: usize = 17;
 const TOTALS: &[u8] = b"kvorum-totals";
 const TOTALS_BYTES: usize = 11 * 16;
 
+const BLOCK_BYTES: usize = 4096;
+
 /// Flips the lowest bit of the last byte of `value`, wherever the database has that value.
 ///
 /// # Panics
@@ -94,7 +96,11 @@ fn flipped(value: &[u8]) -> Vec<u8> {
 
 fn places(path: &Path, value: &[u8]) -> Vec<u64> {
     let bytes = std::fs::read(path).expect("a database");
-    (0..).zip(bytes.windows(value.len())).filter(|(_, window)| *window == value).map(|(place, _)| place).collect()
+    // Most of etcd's file is zeros. `contains` passes over those quickly, also without optimizations.
+    let blocks = (0..).step_by(BLOCK_BYTES).zip(bytes.chunks(BLOCK_BYTES));
+    let candidates =
+        blocks.filter(|(_, block)| block.contains(&value[0])).flat_map(|(start, block)| start..start + block.len());
+    candidates.filter(|&place| bytes[place..].starts_with(value)).map(|place| place as u64).collect()
 }
 
 fn databases(data_dir: &Path) -> Vec<PathBuf> {
