@@ -43,8 +43,7 @@ pub struct Setup {
 /// If the cluster or the clients do not work before the first event, or if an event cannot be staged.
 pub fn run(round: &Round, setup: &Setup, logs: &Path) -> Result<Vec<Cost>, String> {
     std::fs::create_dir_all(logs).map_err(|error| format!("{}: {error}", logs.display()))?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let runtime = runtime.map_err(|error| error.to_string())?;
+    let runtime = clients::runtime()?;
     let _inside = runtime.enter();
 
     let mut supervisor = Supervisor::prepare(round, setup)?;
@@ -61,12 +60,14 @@ fn measure_round(round: &Round, setup: &Setup, supervisor: &mut Supervisor, logs
     let changes_members = round.has(|event| matches!(event, Event::Grow | Event::Shrink(_)));
     let clients = Clients::start(supervisor, &setup.go_client, changes_members, logs)?;
     if !supervisor.wait_until(|_| clients.have_started()) {
-        return Err("the clients do not work before the first event".to_owned());
+        return Err("clients are not served steadily before the first event; is the machine too busy?".to_owned());
     }
 
     let mut costs: Vec<Cost> = Vec::new();
     for step in &round.steps {
-        if costs.last().is_some_and(|cost| cost.outcome != Outcome::Recovered) {
+        // The return of the missing member may be all that a cluster waits for.
+        let has_recovered = costs.last().is_none_or(|cost| cost.outcome == Outcome::Recovered);
+        if !has_recovered && step.event != Event::MachineReturns {
             break;
         }
         costs.push(measure_event(step.event, setup, supervisor, &clients).map_err(|error| format!("{step}: {error}"))?);
@@ -86,8 +87,8 @@ fn measure_event(event: Event, setup: &Setup, supervisor: &mut Supervisor, clien
         // The calls that are still waiting belong to this event.
         supervisor.wait(CALL_TIMEOUT);
     }
-    // A member may also give up just after it has begun to serve.
-    if !has_recovered || !supervisor.wait_until(Supervisor::all_serve) {
+    // Members may also refuse all writes, or give up just after they have begun to serve.
+    if !has_recovered || !clients.has_any_written_since(staged) || !supervisor.wait_until(Supervisor::all_serve) {
         outcome = Outcome::NeedsCommand;
     }
     Ok(Cost { clients: clients.losses(began..Instant::now())?, outcome })

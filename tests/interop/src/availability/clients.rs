@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use kvorum_client::Client;
-use tokio::task::JoinSet;
+use tokio::runtime::Runtime;
 
 use super::cost::{Losses, Observation};
 use super::supervisor::{PASSWORD, Supervisor, USER};
@@ -30,6 +30,9 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause before a watch, a lease or a lock is requested again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
+/// On a machine that cannot serve the programs for this long, an event would be blamed for the overload.
+const STEADY_TIME: Duration = Duration::from_secs(1);
+
 /// Each program has one plain lease, and one for its lock.
 const LEASES: usize = 2;
 const LEASE_TTL_SECONDS: i64 = 10;
@@ -40,7 +43,8 @@ pub struct Clients {
     journals: [Arc<Journal>; 2],
     go_process: Child,
     go_reader: JoinHandle<()>,
-    _library_tasks: JoinSet<()>,
+    /// Runs only our client, so that health checks do not delay its calls.
+    _runtime: Runtime,
 }
 
 impl Clients {
@@ -63,23 +67,34 @@ impl Clients {
             config = config.auto_sync(SYNC_INTERVAL);
             go.arg(format!("-sync={SYNC_INTERVAL:?}"));
         }
-        let library_tasks = library::start(&Client::lazy(config).map_err(|error| error.to_string())?, &journals[1]);
+        let runtime = runtime()?;
+        let inside = runtime.enter();
+        library::start(&Client::lazy(config).map_err(|error| error.to_string())?, &journals[1]);
+        drop(inside);
 
         go.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(create("go-library.log")?);
         let mut go_process = go.spawn().map_err(|error| format!("{}: {error}", go_program.display()))?;
         let lines = BufReader::new(go_process.stdout.take().expect("stdout was piped")).lines().map_while(Result::ok);
         let journal = Arc::clone(&journals[0]);
         let go_reader = std::thread::spawn(move || lines.for_each(|line| journal.record(parse(&line))));
-        Ok(Clients { journals, go_process, go_reader, _library_tasks: library_tasks })
+        Ok(Clients { journals, go_process, go_reader, _runtime: runtime })
     }
 
-    /// Whether both programs hold their leases and locks, and have seen a write in their watches.
+    /// Whether both programs hold their leases and locks, and have lost nothing for [`STEADY_TIME`].
     pub fn have_started(&self) -> bool {
-        self.journals.iter().all(|journal| {
-            journal.count(&Observation::Holds, journal.opened) >= LEASES && journal.has_worked_since(journal.opened)
-        })
+        let now = Instant::now();
+        self.have_worked_since(now - STEADY_TIME)
+            && self.journals.iter().all(|journal| {
+                let losses = Losses::of(&journal.observations(), now - STEADY_TIME..now);
+                losses == Losses::default() && journal.count(&Observation::Holds, journal.opened) >= LEASES
+            })
     }
 
+    pub fn has_any_written_since(&self, time: Instant) -> bool {
+        self.journals.iter().any(|journal| journal.count(&Observation::Wrote, time) > 0)
+    }
+
+    /// Whether both programs have written, and have seen a write in their watches.
     pub fn have_worked_since(&self, time: Instant) -> bool {
         self.journals.iter().all(|journal| journal.has_worked_since(time))
     }
@@ -98,6 +113,15 @@ impl Drop for Clients {
         self.go_process.kill().ok();
         self.go_process.wait().ok();
     }
+}
+
+/// A runtime with one thread of its own.
+pub fn runtime() -> Result<Runtime, String> {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .map_err(|error| error.to_string())
 }
 
 /// What one program has observed, and when.

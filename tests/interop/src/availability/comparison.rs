@@ -24,7 +24,8 @@ const PAIRS: [(Contender, Contender); 4] = [
     (Contender::BuildWithRepair, Contender::ReleaseWithRepair),
 ];
 
-/// The costs of a round's events on each cluster. A list is shorter than the round if its cluster has not recovered.
+/// The costs of a round's events on each cluster. A list is shorter than the round if its cluster has not recovered,
+/// and empty if the round could not be measured.
 pub type Run = BTreeMap<Contender, Vec<Cost>>;
 
 /// A respect in which an event is worse with this build.
@@ -43,8 +44,10 @@ pub struct Comparison {
     pub round: Round,
     /// The first run has all clusters.
     pub runs: Vec<Run>,
-    /// The differences that every run has shown.
+    /// The differences of the first run that no later run has refuted.
     pub findings: Vec<Finding>,
+    /// Why runs could not be measured.
+    pub errors: Vec<(Contender, String)>,
 }
 
 impl Comparison {
@@ -53,7 +56,7 @@ impl Comparison {
         seed: u64,
         runs_max: usize,
         mut measure: impl FnMut(&Round, Contender, usize) -> Result<Vec<Cost>, String>,
-    ) -> Result<Comparison, String> {
+    ) -> Comparison {
         let round = Round::of_seed(seed);
         let mut findings = Vec::new();
         for position in 0..round.steps.len() {
@@ -64,23 +67,26 @@ impl Comparison {
 
         // Every finding is possible until a run refutes it.
         let mut runs = Vec::new();
+        let mut errors = Vec::new();
         while runs.len() < runs_max && !findings.is_empty() {
             let contenders: BTreeSet<_> = findings.iter().flat_map(|finding| [finding.ours, finding.theirs]).collect();
             let mut run = Run::new();
             for contender in contenders {
-                run.insert(contender, measure(&round, contender, runs.len() + 1)?);
+                let costs = measure(&round, contender, runs.len() + 1).map_err(|error| errors.push((contender, error)));
+                run.insert(contender, costs.unwrap_or_default());
             }
-            findings.retain(|finding| finding.is_shown_by(&run));
+            findings.retain(|finding| finding.is_shown_by(&run).unwrap_or(!runs.is_empty()));
             runs.push(run);
         }
-        Ok(Comparison { seed, round, runs, findings })
+        Comparison { seed, round, runs, findings, errors }
     }
 }
 
 impl Finding {
-    fn is_shown_by(&self, run: &Run) -> bool {
+    /// `None` if one of the two clusters has not reached the event.
+    fn is_shown_by(&self, run: &Run) -> Option<bool> {
         let costs = run[&self.ours].get(self.position).zip(run[&self.theirs].get(self.position));
-        costs.is_some_and(|(ours, theirs)| self.criterion.is_worse(ours, theirs))
+        costs.map(|(ours, theirs)| self.criterion.is_worse(ours, theirs))
     }
 }
 
@@ -96,7 +102,7 @@ mod tests {
             let failure = vec![Cost { outcome: Outcome::NeedsCommand, ..Cost::default() }];
             Ok(if fails(contender, run) { failure } else { vec![Cost::default(); round.steps.len()] })
         });
-        let Comparison { findings, runs, .. } = comparison.expect("all runs succeed");
+        let Comparison { findings, runs, .. } = comparison;
         (findings.iter().map(|finding| (finding.ours, finding.theirs)).collect(), runs.iter().map(Run::len).collect())
     }
 
@@ -109,6 +115,18 @@ mod tests {
     #[test]
     fn a_difference_that_one_run_lacks_is_noise() {
         assert_eq!(compare(|contender, run| contender == Build && run != 2), (vec![], vec![5, 3]));
+    }
+
+    #[test]
+    fn a_run_that_cannot_be_measured_neither_makes_nor_refutes_a_finding() {
+        for (broken_run, findings) in [(1, 0), (2, 2)] {
+            let comparison = Comparison::of(1, 3, |_, contender, run| match contender {
+                Build if run == broken_run => Err("busy".to_owned()),
+                Build => Ok(vec![Cost { outcome: Outcome::Refused, ..Cost::default() }]),
+                _ => Ok(vec![Cost::default()]),
+            });
+            assert_eq!((comparison.findings.len(), comparison.errors), (findings, vec![(Build, "busy".to_owned())]));
+        }
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub enum Outcome {
     Recovered,
     /// The members serve, but a command that belongs to the event has failed.
     Refused,
-    /// A member does not serve the right data, although the event is over.
+    /// A member does not serve the right data, or no put succeeds, although the event is over.
     NeedsCommand,
 }
 

@@ -26,7 +26,8 @@ impl Supervisor {
     pub fn stage(&mut self, event: Event, setup: &Setup) -> Result<Outcome, String> {
         let size = self.operator.cluster.size();
         let all: Vec<usize> = (0..size).collect();
-        let leader = self.leader()?;
+        // The missing member also returns to a cluster without a leader.
+        let leader = if event == Event::MachineReturns { 0 } else { self.leader()? };
         let follower = (leader + 1) % size;
         let index = |target| if target == Target::Leader { leader } else { follower };
 

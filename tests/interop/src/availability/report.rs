@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Add;
 
 use super::comparison::{Comparison, Contender, Finding};
 use super::cost::{CLIENTS, Cost, Criterion, Figure, Outcome};
@@ -15,7 +16,7 @@ pub fn round(comparison: &Comparison) -> String {
         }
     }
     lines.push(String::new());
-    lines.extend(worse_events(comparison));
+    lines.extend(worse_events(comparison).chain(errors(comparison)));
     lines.join("\n")
 }
 
@@ -32,6 +33,7 @@ pub fn summary(comparisons: &[Comparison]) -> String {
     let worse: Vec<String> = comparisons.iter().flat_map(worse_events).collect();
     lines.push(format!("\nEvents in which this build is worse: {}\n", worse.len()));
     lines.extend(worse);
+    lines.extend(comparisons.iter().flat_map(errors));
     lines.join("\n")
 }
 
@@ -49,7 +51,7 @@ fn row(first: impl fmt::Display, contender: Contender, costs: &[&Cost]) -> Strin
 
 fn sum(costs: &[&Cost], client: usize, figure: Figure) -> String {
     let decimals = usize::from(figure == Figure::SecondsWithoutWrites);
-    format!("{:.decimals$}", costs.iter().map(|cost| cost.clients[client].figure(figure)).sum::<f64>())
+    format!("{:.decimals$}", costs.iter().map(|cost| cost.clients[client].figure(figure)).fold(0.0, f64::add))
 }
 
 /// One list item for each event with findings.
@@ -62,11 +64,19 @@ fn worse_events(comparison: &Comparison) -> impl Iterator<Item = String> {
     })
 }
 
-/// A line with the figures of all runs.
+fn errors(comparison: &Comparison) -> impl Iterator<Item = String> {
+    let seed = comparison.seed;
+    comparison
+        .errors
+        .iter()
+        .map(move |(contender, error)| format!("- NOT MEASURED: seed {seed}, {contender}: {error}\n"))
+}
+
+/// A line with the figures of all runs that have reached the event.
 fn describe(finding: &Finding, comparison: &Comparison) -> String {
     let Finding { position, ours, theirs, criterion } = *finding;
     let values = |contender| {
-        let costs = comparison.runs.iter().map(|run| &run[&contender][position]);
+        let costs = comparison.runs.iter().filter_map(|run| run[&contender].get(position));
         let values = costs.map(|cost| match criterion {
             Criterion::Client(client, figure) => sum(&[cost], client, figure),
             Criterion::Outcome => cost.outcome.to_string(),
@@ -137,7 +147,7 @@ mod tests {
                 .insert("put: refused".to_owned(), if contender == Contender::Build { 10 * run } else { 1 });
             Ok(vec![cost; if contender == Contender::Build { 1 } else { round.steps.len() }])
         });
-        let text = summary(&[comparison.expect("all runs succeed")]);
+        let text = summary(&[comparison]);
         for part in [
             "| 1 | etcd | 0.0 / 0.0 | 1 / 0 | 0 / 0 | 0 / 0 | 0 | 0 |\n",
             "this build is worse: 1\n",

@@ -1,4 +1,4 @@
-//! Stands for systemd and the health checks beside the [`Operator`]: it starts a member again that has exited, and
+//! Stands for a service manager and the health checks beside the [`Operator`]: it starts a member again that has exited, and
 //! asks whether members serve.
 
 use std::collections::BTreeMap;

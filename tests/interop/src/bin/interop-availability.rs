@@ -20,7 +20,7 @@ const USAGE: &str = "usage: cargo xtask availability [OPTION...]
   --seed S           the seed of the first round; each further round has the next (default: from the clock)
   --rounds N         how many rounds to run (default: enough for every event, also while one member is down)
   --runs N           in how many runs of a round a difference must show (default: 4)
-  --jobs N           how many rounds run at the same time (default: three for each core)
+  --jobs N           how many rounds run at the same time (default: one for each core)
   --list             only print the events of each round
   --programs FOLDER  kvorum, kvorumctl and kvorumutl (default: those of the workspace)
   --before FOLDER    the programs of the last release (default: built from the git history)
@@ -60,7 +60,7 @@ fn main() -> ExitCode {
 fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String> {
     let mut seed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let mut rounds = ROUNDS_PER_CYCLE;
-    let jobs = 3 * std::thread::available_parallelism().map_or(1, usize::from);
+    let jobs = std::thread::available_parallelism().map_or(1, usize::from);
     let mut options = Options { seeds: 0..0, runs: 4, jobs, only_lists: false, build: None, release: None, etcd: None };
     while let Some(flag) = arguments.next() {
         if flag == "--list" {
@@ -103,47 +103,36 @@ fn run(options: Options) -> Result<(), String> {
     println!("The seeds are {} to {}, and the logs are in {}.", seeds.start, seeds.end - 1, logs.display());
     println!("Pairs of figures are those of {}.\n", CLIENTS.join(" / "));
 
-    let (comparisons, errors) = benchmark.compare_all(seeds, runs, jobs);
+    let comparisons = benchmark.compare_all(seeds, runs, jobs);
     println!("{}", report::summary(&comparisons));
-    if !errors.is_empty() {
-        return Err(format!("These rounds could not be measured:\n{}", errors.join("\n")));
-    }
-    if comparisons.iter().any(|comparison| !comparison.findings.is_empty()) {
+    if comparisons.iter().any(|comparison| !comparison.findings.is_empty() || !comparison.errors.is_empty()) {
         return Err("Repeat a round with: cargo xtask availability --seed S --rounds 1".to_owned());
     }
     Ok(())
 }
 
 impl Benchmark {
-    /// Prints each round when it has ended. Returns the measured rounds, and the errors of the others.
-    fn compare_all(&self, seeds: Range<u64>, runs: usize, jobs: usize) -> (Vec<Comparison>, Vec<String>) {
-        let threads = seeds.clone().take(jobs).count();
-        let seeds = Mutex::new(seeds);
-        let (sender, results) = std::sync::mpsc::channel();
-        let mut comparisons = Vec::new();
-        let mut errors = Vec::new();
-        std::thread::scope(|scope| {
-            for sender in std::iter::repeat_n(sender, threads) {
-                let mut own_seeds = std::iter::from_fn(|| seeds.lock().ok()?.next());
-                scope.spawn(move || own_seeds.try_for_each(|seed| sender.send(self.compare(seed, runs)).ok()));
-            }
-            for result in results {
-                println!("{}", result.as_ref().map_or_else(String::clone, report::round));
-                match result {
-                    Ok(comparison) => comparisons.push(comparison),
-                    Err(error) => errors.push(error),
-                }
-            }
+    /// Prints each round when it has ended.
+    fn compare_all(&self, seeds: Range<u64>, runs: usize, jobs: usize) -> Vec<Comparison> {
+        let waiting = Mutex::new(seeds.clone());
+        let work = || -> Vec<Comparison> {
+            let comparisons = std::iter::from_fn(|| waiting.lock().ok()?.next()).map(|seed| self.compare(seed, runs));
+            comparisons.inspect(|comparison| println!("{}", report::round(comparison))).collect()
+        };
+        let mut comparisons: Vec<Comparison> = std::thread::scope(|scope| {
+            let threads: Vec<_> = seeds.take(jobs).map(|_| scope.spawn(work)).collect();
+            threads.into_iter().flat_map(|thread| thread.join().expect("the panics of rounds are caught")).collect()
         });
         comparisons.sort_by_key(|comparison| comparison.seed);
-        (comparisons, errors)
+        comparisons
     }
 
-    fn compare(&self, seed: u64, runs: usize) -> Result<Comparison, String> {
+    fn compare(&self, seed: u64, runs: usize) -> Comparison {
         Comparison::of(seed, runs, |round, contender, run| {
             let logs = self.logs.join(format!("{seed}/{contender} {run}").replace(' ', "-"));
-            let costs = availability::run(round, &self.setup(contender), &logs);
-            costs.map_err(|error| format!("Seed {seed}, {contender}: {error}"))
+            // testkit panics if a member does not stop, for example. The other rounds keep their results.
+            let costs = std::panic::catch_unwind(|| availability::run(round, &self.setup(contender), &logs));
+            costs.unwrap_or_else(|_| Err("the round has panicked; see above".to_owned()))
         })
     }
 

@@ -15,16 +15,15 @@ use crate::availability::cost::Observation;
 
 const KEY: &str = "rust/key";
 
-pub(super) fn start(client: &Client, journal: &Arc<Journal>) -> JoinSet<()> {
+/// The program ends with the current runtime.
+pub(super) fn start(client: &Client, journal: &Arc<Journal>) {
     let program = || Program { client: client.clone(), journal: Arc::clone(journal) };
-    let mut tasks = JoinSet::new();
-    tasks.spawn(program().call_every(PUT_INTERVAL, "put", Program::put));
-    tasks.spawn(program().call_every(GET_INTERVAL, "get", Program::get));
-    tasks.spawn(program().call_every(LOGIN_INTERVAL, "login", Program::log_in));
-    tasks.spawn(program().repeat("watch", Program::watch));
-    tasks.spawn(program().repeat("lease", Program::hold_lease));
-    tasks.spawn(program().repeat("lock", Program::hold_lock));
-    tasks
+    tokio::spawn(program().call_every(PUT_INTERVAL, "put", Program::put));
+    tokio::spawn(program().call_every(GET_INTERVAL, "get", Program::get));
+    tokio::spawn(program().call_every(LOGIN_INTERVAL, "login", Program::log_in));
+    tokio::spawn(program().repeat("watch", Program::watch));
+    tokio::spawn(program().repeat("lease", Program::hold_lease));
+    tokio::spawn(program().repeat("lock", Program::hold_lock));
 }
 
 #[derive(Clone)]
