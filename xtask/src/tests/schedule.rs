@@ -4,11 +4,12 @@ use super::list::Test;
 
 /// Tests that saturate the machine, compare times, or expect a diagnosis that other load would change. Like the lists
 /// below, it has the beginnings of names.
-const ALONE: [&str; 4] = [
+const ALONE: [&str; 5] = [
     "kvorum-interop/load full_speed::",
     "kvorum-interop/load why::",
     "kvorum-interop/suite refusals::refusals_match_etcd",
     "kvorum-interop/suite book::every_command",
+    "kvorum-interop/load availability::",
 ];
 
 const UNDER_LOAD: [&str; 1] = ["kvorum-interop/load "];
