@@ -11,8 +11,17 @@ use kvorum_testkit::{Folder, tools};
 
 #[tokio::test]
 async fn an_operators_year_loses_nothing() {
+    check_year_from(Release::previous()).await;
+}
+
+#[tokio::test]
+async fn a_year_that_begins_without_checksums_loses_nothing() {
+    check_year_from(Release::last_without_checksums()).await;
+}
+
+async fn check_year_from(release: Release) {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
-    let Some(programs) = tools::or_skip(Release::previous().programs()) else { return };
+    let Some(programs) = tools::or_skip(release.programs()) else { return };
     let upgraded = Programs::of_workspace();
     let year = Year {
         changes: Changes { upgraded, etcd: None },
