@@ -1,7 +1,7 @@
 //! Data that the releases stored open, whole.
 
+use kvorum_interop::programs::Programs;
 use kvorum_interop::releases::{Release, check};
-use kvorum_interop::year::Programs;
 
 fn releases() -> Vec<Release> {
     let all = Release::all();

@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 
 use kvorum_client::Client;
 
-pub use crate::programs::Programs;
 pub use chapters::{Changes, Chapter};
 pub use table::{markdown, transcript};
 
 use crate::operator::{Operator, Typed};
+use crate::programs::Programs;
 use crate::workload::checker::Writers;
 use crate::workload::clients::{WatchEnd, Writer, watch};
 use crate::workload::counts::Counts;

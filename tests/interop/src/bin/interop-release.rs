@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use kvorum_interop::programs::Programs;
 use kvorum_interop::releases::{Release, overload, store};
-use kvorum_interop::year::Programs;
 
 const USAGE: &str = "usage: cargo run -p kvorum-interop --bin interop-release -- COMMAND
 

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use kvorum_interop::programs::Programs;
 use kvorum_interop::releases::Release;
-use kvorum_interop::year::{Changes, Programs, Report, Year, markdown, run, transcript};
+use kvorum_interop::year::{Changes, Report, Year, markdown, run, transcript};
 
 const USAGE: &str = "usage: cargo xtask year [--programs FOLDER] [--before FOLDER] [--etcd FOLDER] [--typed]
 

@@ -20,7 +20,7 @@ use super::{
     ARCHIVES, AUDIT_CONTENTS, AUDIT_FILE, DIRECTORY_CONTENTS, ENCRYPTED_ARCHIVE, FILES, PLAIN_ARCHIVE, SNAPSHOT,
     SNAPSHOT_CONTENTS, archive_key,
 };
-use crate::year::Programs;
+use crate::programs::Programs;
 
 /// The data directory is whole, the member takes writes, and continues and searches its audit file.
 pub async fn assert_directory_opens(stored: &Path, server: &Path) {

@@ -11,7 +11,7 @@ use std::process::Command;
 use kvorum_testkit::{builds, tools};
 
 use super::Release;
-use crate::year::Programs;
+use crate::programs::Programs;
 
 const PROGRAMS: [&str; 3] = ["kvorum", "kvorumctl", "kvorumutl"];
 

@@ -27,7 +27,7 @@ use super::{
     PLAIN_ARCHIVE, SNAPSHOT, SNAPSHOT_CONTENTS,
 };
 use crate::http;
-use crate::year::Programs;
+use crate::programs::Programs;
 
 /// Several snapshot files, and several segments of the log.
 const SMALL_FILES: [&str; 2] = ["--snapshot-count=20", "--wal-segment-bytes=16384"];

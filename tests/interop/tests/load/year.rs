@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
+use kvorum_interop::programs::Programs;
 use kvorum_interop::releases::{self, Release, check};
-use kvorum_interop::year::{Changes, Programs, Year, run};
+use kvorum_interop::year::{Changes, Year, run};
 use kvorum_testkit::{Folder, tools};
 
 #[tokio::test]
