@@ -182,11 +182,11 @@ mod tests {
             Outcome { test: "D", verdict: Verdict::Unexpected(vec!["D/x: why".into()]), has_leaked: false },
         ];
         assert_eq!(
-            summary(&outcomes[..3], 7).unwrap(),
+            summary(&outcomes[..3], 7).expect("all results are expected"),
             "note: A left goroutines in the test program\n1 passed, 0 failed, 1 known to fail, 1 not applicable in 7 s"
         );
         assert_eq!(
-            summary(&outcomes[2..], 7).unwrap_err(),
+            summary(&outcomes[2..], 7).expect_err("one result is unexpected"),
             "FAILED D/x: why\n0 passed, 1 failed, 1 known to fail, 0 not applicable in 7 s"
         );
     }

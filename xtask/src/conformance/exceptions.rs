@@ -110,7 +110,7 @@ mod tests {
 
     fn judge(list: &str, cases: &[(&str, Status)]) -> Verdict {
         let cases = cases.iter().map(|&(name, status)| (name.to_owned(), status)).collect();
-        parse(list).unwrap().judge("A", &Results { cases, has_leaked: false })
+        parse(list).expect("the list is valid").judge("A", &Results { cases, has_leaked: false })
     }
 
     #[test]
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn only_an_omitted_test_is_not_run() {
-        let exceptions = parse("omitted A why\nfails AB why").unwrap();
+        let exceptions = parse("omitted A why\nfails AB why").expect("the list is valid");
         assert!(exceptions.has(Kind::Omitted, "A") && !exceptions.has(Kind::Omitted, "AB"));
     }
 }

@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn a_parent_counts_only_if_its_subtests_do_not_explain_its_status() {
-        let cases = |output, exit_code| parse(&["A", "A/x"], output, exit_code).unwrap().cases;
+        let cases = |output, exit_code| parse(&["A", "A/x"], output, exit_code).expect("the output is complete").cases;
         assert_eq!(cases("^--- SKIP: A/x (0s)\n^--- PASS: A (0s)\n^PASS\n", 0), [("A/x".into(), Skipped)]);
         assert_eq!(cases("^--- FAIL: A/x (0s)\n^--- FAIL: A (0s)\n^FAIL\n", 1), [("A/x".into(), Failed)]);
         assert_eq!(cases("panic: test timed out\n", 2), [("A/x".into(), Unfinished)]);
@@ -99,14 +99,17 @@ mod tests {
     #[test]
     fn a_leak_is_told_from_a_crash() {
         let passed = "^--- PASS: A (0s)\n^PASS\n";
-        assert!(parse(&["A"], passed, 1).unwrap().has_leaked);
+        assert!(parse(&["A"], passed, 1).expect("the output is complete").has_leaked);
         assert!(parse(&["A"], passed, 2).is_err());
         assert!(parse(&[], "^PASS\n", 0).is_err());
     }
 
     #[test]
     fn a_panic_is_an_ordinary_failure_unless_it_can_hide_subtests() {
-        assert_eq!(parse(&["A"], "^--- FAIL: A (0s)\n", 2).unwrap().cases, [("A".into(), Failed)]);
+        assert_eq!(
+            parse(&["A"], "^--- FAIL: A (0s)\n", 2).expect("the output is complete").cases,
+            [("A".into(), Failed)]
+        );
         assert!(parse(&["A", "A/x"], "^--- FAIL: A/x (0s)\n^--- FAIL: A (0s)\n", 2).is_err());
     }
 }
