@@ -257,6 +257,9 @@ pub fn kubernetes_program(name: &str) -> Result<PathBuf, String> {
 }
 
 fn build_go(module: &str, name: &str, package: &str) -> Result<PathBuf, String> {
+    if module != GO_MODULE {
+        crate::builds::refuse_in_quick_part(module);
+    }
     let go = on_path("go").ok_or_else(|| "go not installed".to_owned())?;
     let source = workspace_root().join(module);
     let folder = target_folder().join(module.replace("tests/clients/", ""));
