@@ -1,5 +1,5 @@
-//! Stands for a service manager and the health checks beside the [`Operator`]: it starts a member again that has exited, and
-//! asks whether members serve.
+//! Stands for a service manager and the health checks beside the [`Operator`]: it starts a member again that has
+//! exited, and asks whether members serve.
 
 use std::collections::BTreeMap;
 use std::io;
