@@ -41,17 +41,17 @@ impl Supervisor {
                 self.member(size).launch()?;
             }
             Event::Restart(target) => self.restart(index(target))?,
-            Event::Kill(target) => self.crash(&[index(target)], |_, _| ())?,
-            Event::KillAll => self.crash(&all, |_, _| ())?,
+            Event::Kill(target) => self.crash(&[index(target)], |_| ())?,
+            Event::KillAll => self.crash(&all, |_| ())?,
             Event::Freeze(target) => self.freeze(index(target)),
             Event::Upgrade => self.upgrade(leader, setup)?,
-            Event::LateVolume => self.mount_late(&[follower], &[follower])?,
-            Event::LateVolumes => self.mount_late(&all, &[&all[..leader], &all[leader + 1..]].concat())?,
+            Event::LateVolume => self.mount_late(&[follower])?,
+            Event::LateVolumes => self.mount_late(&[&all[..leader], &all[leader + 1..]].concat())?,
             Event::SlowPeer(target) => self.slow_down_network(&[index(target)]),
             Event::DistantPeers => self.slow_down_network(&all),
             Event::StalledDisk(target) => self.stall_disk(index(target)),
             Event::FlippedBit(target) => self.flip_bit(index(target))?,
-            Event::EmptyDisk => self.crash(&[follower], |_, member| exchange_volume(member))?,
+            Event::EmptyDisk => self.crash(&[follower], exchange_volume)?,
             Event::OlderDisk => self.roll_back(follower)?,
             Event::MoveLeader => commands = self.move_leader(leader, follower),
             Event::Grow => commands = self.grow(),
@@ -73,10 +73,10 @@ impl Supervisor {
     }
 
     /// Kills members together, lets `meanwhile` change their disks, and starts them again at once.
-    fn crash(&mut self, indexes: &[usize], meanwhile: impl Fn(usize, &Member)) -> Result<(), String> {
+    fn crash(&mut self, indexes: &[usize], meanwhile: impl Fn(&Member)) -> Result<(), String> {
         indexes.iter().for_each(|&index| self.member(index).kill());
         indexes.iter().try_for_each(|&index| {
-            meanwhile(index, self.member(index));
+            meanwhile(self.member(index));
             self.member(index).launch()
         })
     }
@@ -103,13 +103,9 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Restarts members, of which the `late` ones first find only the empty mount point of their volume.
-    fn mount_late(&mut self, restarted: &[usize], late: &[usize]) -> Result<(), String> {
-        self.crash(restarted, |index, member| {
-            if late.contains(&index) {
-                exchange_volume(member);
-            }
-        })?;
+    /// Restarts members that first find only the empty mount point of their volume.
+    fn mount_late(&mut self, late: &[usize]) -> Result<(), String> {
+        self.crash(late, exchange_volume)?;
         self.wait(FAULT_TIME);
         late.iter().for_each(|&index| exchange_volume(self.member(index)));
         Ok(())
@@ -152,7 +148,7 @@ impl Supervisor {
     fn roll_back(&mut self, index: usize) -> Result<(), String> {
         let older = OlderFiles::copy(self.member(index))?;
         self.wait(FAULT_TIME);
-        self.crash(&[index], |_, member| older.put_back(&data_dir(member)))
+        self.crash(&[index], |member| older.put_back(&data_dir(member)))
     }
 
     fn move_leader(&mut self, leader: usize, successor: usize) -> Result<(), String> {

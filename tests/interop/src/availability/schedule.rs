@@ -71,7 +71,7 @@ pub enum Event {
     Backup,
     Restore,
     LateVolume,
-    /// All members restart, and only one finds its volume at once.
+    /// Hits all followers. The leader keeps running, or etcd's empty members would start as if the cluster were new.
     LateVolumes,
     SlowPeer(Target),
     DistantPeers,
