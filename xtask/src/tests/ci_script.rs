@@ -118,3 +118,12 @@ fn named_parts_get_only_what_they_need() {
     let unknown = run(&["lint", "unknown"], "nothing");
     assert_eq!((unknown.code, &*unknown.calls), (Some(2), ""));
 }
+
+#[test]
+#[ignore = "needs bash"]
+fn conformance_waits_for_the_builds_in_the_background() {
+    let Some(_bash) = tools::or_skip(tools::program("bash")) else { return };
+    let output = run(&["conformance", "platforms", "upgrades"], "nothing").output;
+    let (_, afterwards) = output.split_once("== (wait-for-idle):").expect("the script waits for its background job");
+    assert!(afterwards.contains("\n== conformance\n"));
+}

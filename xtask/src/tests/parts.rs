@@ -81,7 +81,7 @@ impl Parts {
                         return Err(format!("{line:?} is listed twice"));
                     }
                 }
-                [name, level @ ("quick" | "full"), kind @ ("command" | "idle" | "tests"), ..] => {
+                [name, level @ ("quick" | "full"), kind @ ("command" | "idle" | "alone" | "tests"), ..] => {
                     if parts.iter().any(|part| part.name == name) {
                         return Err(format!("{name:?} is listed twice"));
                     }
