@@ -62,7 +62,7 @@ pub(super) struct Values {
     /// [`leftovers`](super::leftovers) applies them later.
     pub leftovers: Vec<(OldName, String)>,
     /// The values of `ETCD_*` variables of flags that etcd lacks, by the name of the flag.
-    /// [`borrowed`](super::borrowed) applies them later.
+    /// [`tentative`](super::tentative) applies them later.
     pub borrowed: BTreeMap<&'static str, String>,
     /// Kvorum's own flags that name a file or a location, and were given twice with different values.
     pub overridden: BTreeSet<&'static str>,

@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use super::Notice;
 use super::arguments::Values;
 use super::discovery::FileOnlyDiscovery;
+use super::file_names::{DISCOVERY_AUTH, DISCOVERY_CLIENT, DISCOVERY_SECURE, NOT_IN_FILES, SECURITY};
 use super::flags::{self, Flag, Kind};
 use super::old_names::{self, OldName};
 use super::value_error::ValueError;
@@ -34,64 +35,6 @@ impl FileOnlySettings {
         client_tls.skip_client_san_verification = self.client_skip_san_verification;
     }
 }
-
-/// Flags that etcd does not read from a file.
-const NOT_IN_FILES: &[Flag] = &[
-    flags::DISCOVERY_TOKEN.flag,
-    flags::DISCOVERY_ENDPOINTS.flag,
-    flags::DISCOVERY_DIAL_TIMEOUT.flag,
-    flags::DISCOVERY_REQUEST_TIMEOUT.flag,
-    flags::DISCOVERY_KEEPALIVE_TIME.flag,
-    flags::DISCOVERY_KEEPALIVE_TIMEOUT.flag,
-    flags::DISCOVERY_INSECURE_TRANSPORT.flag,
-    flags::DISCOVERY_INSECURE_SKIP_TLS_VERIFY.flag,
-    flags::DISCOVERY_CERT.flag,
-    flags::DISCOVERY_KEY.flag,
-    flags::DISCOVERY_CACERT.flag,
-    flags::DISCOVERY_USER.flag,
-    flags::DISCOVERY_PASSWORD.flag,
-    flags::DISCOVERY_FALLBACK.flag,
-    flags::RAFT_READ_TIMEOUT.flag,
-    flags::RAFT_WRITE_TIMEOUT.flag,
-    flags::SOCKET_REUSE_PORT.flag,
-    flags::SOCKET_REUSE_ADDRESS.flag,
-    flags::CONFIG_FILE.flag,
-    flags::VERSION.flag,
-];
-
-/// The settings of the TLS sections, with the corresponding flags for clients and for peers. The two client settings
-/// without a flag are in [`FileOnlySettings`].
-const SECURITY: &[(&str, Option<Flag>, Flag)] = &[
-    ("cert-file", Some(flags::CERT_FILE.flag), flags::PEER_CERT_FILE.flag),
-    ("key-file", Some(flags::KEY_FILE.flag), flags::PEER_KEY_FILE.flag),
-    ("client-cert-file", Some(flags::CLIENT_CERT_FILE.flag), flags::PEER_CLIENT_CERT_FILE.flag),
-    ("client-key-file", Some(flags::CLIENT_KEY_FILE.flag), flags::PEER_CLIENT_KEY_FILE.flag),
-    ("client-cert-auth", Some(flags::CLIENT_CERT_AUTH.flag), flags::PEER_CLIENT_CERT_AUTH.flag),
-    ("trusted-ca-file", Some(flags::TRUSTED_CA_FILE.flag), flags::PEER_TRUSTED_CA_FILE.flag),
-    ("auto-tls", Some(flags::AUTO_TLS.flag), flags::PEER_AUTO_TLS.flag),
-    ("allowed-cn", None, flags::PEER_CERT_ALLOWED_CN.flag),
-    ("allowed-hostname", Some(flags::CLIENT_CERT_ALLOWED_HOSTNAME.flag), flags::PEER_CERT_ALLOWED_HOSTNAME.flag),
-    ("skip-client-san-verification", None, flags::PEER_SKIP_CLIENT_SAN_VERIFICATION.flag),
-];
-
-/// The settings of the section `discovery-config` and the corresponding flags. Those without a flag are in
-/// [`FileOnlyDiscovery`].
-const DISCOVERY_CLIENT: &[(&str, Flag)] = &[
-    ("endpoints", flags::DISCOVERY_ENDPOINTS.flag),
-    ("dial-timeout", flags::DISCOVERY_DIAL_TIMEOUT.flag),
-    ("request-timeout", flags::DISCOVERY_REQUEST_TIMEOUT.flag),
-    ("keepalive-time", flags::DISCOVERY_KEEPALIVE_TIME.flag),
-    ("keepalive-timeout", flags::DISCOVERY_KEEPALIVE_TIMEOUT.flag),
-];
-const DISCOVERY_SECURE: &[(&str, Flag)] = &[
-    ("cert", flags::DISCOVERY_CERT.flag),
-    ("key", flags::DISCOVERY_KEY.flag),
-    ("cacert", flags::DISCOVERY_CACERT.flag),
-    ("insecure-transport", flags::DISCOVERY_INSECURE_TRANSPORT.flag),
-    ("insecure-skip-tls-verify", flags::DISCOVERY_INSECURE_SKIP_TLS_VERIFY.flag),
-];
-const DISCOVERY_AUTH: &[(&str, Flag)] =
-    &[("username", flags::DISCOVERY_USER.flag), ("password", flags::DISCOVERY_PASSWORD.flag)];
 
 /// Fields of etcd's `TLSInfo` that a file can set, and that have no equivalent here.
 const UNSUPPORTED_TLS_FIELDS: &[&str] =

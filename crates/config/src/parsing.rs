@@ -19,7 +19,7 @@ use super::{
     AutoCompaction, ClusterState, ConfigError, ConnectionLimits, CopyLimits, DEFAULT_CATCHUP_ENTRIES,
     DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, DEFAULT_QUOTA_BYTES, DEFAULT_SNAPSHOT_COUNT, DiscoveryConfig, Failure,
     Mistake, Notice, ProposalLimits, Rejection, StartCheck, TracesConfig, WATCH_PROGRESS_INTERVAL_MIN, archive,
-    borrowed, certs_dir, default_host, error, file, leftovers, limits, logging, nonzero_or, notices, tls,
+    certs_dir, default_host, error, file, leftovers, limits, logging, nonzero_or, notices, tentative, tls,
 };
 
 /// The largest size of a configuration file. A larger file was named by mistake, and may be a snapshot.
@@ -80,7 +80,7 @@ pub fn parse_with_mistake(
         !special
     });
     values.read_environment(&environment, &mut notices)?;
-    notices.extend(borrowed::apply(&mut values, start_check));
+    notices.extend(tentative::apply(&mut values, start_check));
     finish(values, &file::FileOnlySettings::default(), notices)
 }
 
