@@ -16,6 +16,8 @@
 #[allow(missing_docs, reason = "fuzz targets use some of it")]
 mod archive_settings;
 pub mod config;
+#[doc(hidden)]
+pub mod descriptor_shares;
 pub mod embed;
 mod front;
 #[doc(hidden)]
@@ -39,7 +41,7 @@ pub use kvorum_base::KVORUM_VERSION;
 /// The limit of open files, which bounds the connections of a member.
 pub mod descriptors {
     #[doc(inline)]
-    pub use crate::start::descriptors::{ConnectionShares as Shares, raise, shares};
+    pub use crate::descriptor_shares::{ConnectionShares as Shares, raise, shares};
 }
 
 /// Ids of members and clusters, computed as etcd does.

@@ -28,8 +28,6 @@ mod blocking;
 pub mod check;
 mod client_port;
 mod decision;
-#[doc(hidden)]
-pub mod descriptors;
 mod discovery_service;
 mod folders;
 mod inquiry;
@@ -64,6 +62,9 @@ use kvorum_disk::{LmdbBackend, RealFileSystem, SnapDirectory};
 use kvorum_node::bootstrap::BOOTSTRAP_TERM;
 use kvorum_store::Backend;
 use parking_lot::Mutex;
+
+#[doc(hidden)]
+pub use crate::descriptor_shares as descriptors;
 
 use crate::archive_settings;
 use crate::front::resources::Resources;
