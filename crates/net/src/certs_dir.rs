@@ -72,10 +72,23 @@ impl CertsDir {
         self.0.join("ca.crl")
     }
 
-    /// The folder of a file of trusted authorities, if that is a `ca.crt` from `kvorumutl certs`.
-    pub fn of_authorities(file: &Path) -> Option<Self> {
-        let folder = Self::new(file.parent()?);
-        (folder.authorities() == file && folder.is_from_kvorumutl()).then_some(folder)
+    /// The folders whose revocation list applies to a file of trusted authorities, whatever its name is. If the file
+    /// has an authority from `kvorumutl certs`, these are its own folder, the folder to which it links, and that of the
+    /// port's `certificate`. A `ca.crl` beside another authority is not read, as in etcd.
+    pub fn of_authorities(file: &Path, certificate: Option<&Path>) -> Vec<Self> {
+        let Some(own) = file.parent() else { return Vec::new() };
+        if !mentions_our_authority(file) {
+            let folder = Self::new(own);
+            return Vec::from_iter((folder.authorities() == file && folder.is_from_kvorumutl()).then_some(folder));
+        }
+
+        // Only one link is followed: the last one of a Kubernetes secret leads to a folder that each update replaces.
+        let target = std::fs::read_link(file).map(|target| own.join(target));
+        let mut folders: Vec<&Path> =
+            [Some(file), target.as_deref().ok(), certificate].into_iter().filter_map(|path| path?.parent()).collect();
+        folders.sort();
+        folders.dedup();
+        folders.into_iter().map(Self::new).collect()
     }
 
     pub fn certificate(&self, holder: &Holder) -> PathBuf {
@@ -89,11 +102,8 @@ impl CertsDir {
     /// Whether `kvorumutl certs` has made this folder. Folders of other origins can have the same file names.
     pub fn is_from_kvorumutl(&self) -> bool {
         let holders = self.holders().unwrap_or_default();
-        let paths = holders.iter().map(|holder| self.certificate(holder)).chain([self.authorities()]);
-        let mut certificates =
-            paths.filter_map(|path| std::fs::read(path).ok()).flat_map(|file| crate::pem::blocks(&file));
-        certificates
-            .any(|block| block.content.windows(AUTHORITY_PREFIX.len()).any(|part| part == AUTHORITY_PREFIX.as_bytes()))
+        let mut paths = holders.iter().map(|holder| self.certificate(holder)).chain([self.authorities()]);
+        paths.any(|path| mentions_our_authority(&path))
     }
 
     /// Says how to get a certificate that this folder lacks. `certs create` in a folder without the authority's key
@@ -134,4 +144,10 @@ pub fn files_text(holders: &[Holder]) -> String {
         [] => "none".to_owned(),
         _ => holders.iter().map(|holder| format!("{holder}.crt")).collect::<Vec<_>>().join(", "),
     }
+}
+
+/// Whether a file has an authority that `kvorumutl certs` has made, or a certificate that such an authority has signed.
+fn mentions_our_authority(file: &Path) -> bool {
+    let has_prefix = |der: &[u8]| der.windows(AUTHORITY_PREFIX.len()).any(|part| part == AUTHORITY_PREFIX.as_bytes());
+    std::fs::read(file).is_ok_and(|pem| crate::pem::blocks(&pem).iter().any(|block| has_prefix(&block.content)))
 }

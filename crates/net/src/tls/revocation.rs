@@ -1,5 +1,5 @@
 //! The revocation lists of a port: the file of `--client-crl-file` or `--peer-crl-file`, and the one that `kvorumutl
-//! certs revoke` writes beside its `ca.crt`. They apply to handshakes and to open connections.
+//! certs revoke` writes beside its authority. They apply to handshakes and to open connections.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -43,10 +43,11 @@ impl Revocations {
     /// `None` if no list applies.
     pub fn of(options: &TlsOptions) -> Option<Arc<Self>> {
         let given = options.crl_file.as_deref().map(RevocationList::new);
-        let folder = options.trusted_ca_file.as_deref().and_then(CertsDir::of_authorities);
-        let of_folder =
-            folder.map(|folder| RevocationList { is_optional: true, ..RevocationList::new(&folder.revocation_list()) });
-        let lists: Vec<_> = given.into_iter().chain(of_folder).collect();
+        let authorities = options.trusted_ca_file.iter();
+        let folders = authorities.flat_map(|file| CertsDir::of_authorities(file, options.cert_file.as_deref()));
+        let of_folders = folders
+            .map(|folder| RevocationList { is_optional: true, ..RevocationList::new(&folder.revocation_list()) });
+        let lists: Vec<_> = given.into_iter().chain(of_folders).collect();
         (!lists.is_empty()).then(|| Arc::new(Self { lists, recent: (Instant::now(), Vec::new()).into() }))
     }
 

@@ -450,6 +450,26 @@ async fn a_certificate_is_refused_without_its_key() {
 }
 
 #[test]
+fn the_list_beside_our_authority_applies_under_every_name_of_the_authority() {
+    for (authority, expected) in [("kvorum-ca-1234", 1), ("another", 0)] {
+        let [folder, elsewhere] = [Folder::new(), Folder::new()];
+        let authority = Authority::new(authority);
+        write(folder.path(), "ca.crl", authority.revoke(&[1]).1);
+        let renamed = write(folder.path(), "ca.pem", authority.pem());
+        let copy = write(elsewhere.path(), "copy.pem", authority.pem());
+        std::os::unix::fs::symlink(&renamed, elsewhere.join("link.pem")).expect("a link");
+
+        for (file, cert_file) in
+            [(renamed, None), (elsewhere.join("link.pem"), None), (copy, Some(folder.join("member-a.crt")))]
+        {
+            let options = TlsOptions { trusted_ca_file: Some(file), cert_file, ..TlsOptions::default() };
+            let lists = revocation::Revocations::of(&options).map(|all| all.serials().expect("usable lists"));
+            assert_eq!(lists.iter().flatten().map(|serials| serials.len()).sum::<usize>(), expected, "{options:?}");
+        }
+    }
+}
+
+#[test]
 fn a_damaged_revocation_list_is_not_skipped() {
     let pki = TestPki::new();
     let first = pki.authority.revoke(&[1]).1;
