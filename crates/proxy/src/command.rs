@@ -17,7 +17,7 @@ use crate::flags::{
 };
 use crate::gateway::Gateway;
 use crate::ports::{connections_max, listen};
-use crate::start;
+use crate::{ineffective, start};
 
 /// What the program around the proxies does for them.
 pub struct Program {
@@ -140,6 +140,7 @@ fn usage(subcommand: &Subcommand) -> String {
 
 async fn run_gateway(parsed: &Parsed, program: &Program) -> anyhow::Result<()> {
     (program.start_log)(false);
+    ineffective::warn_for_gateway(parsed);
     let found = discovered(parsed, &GATEWAY_CA_FILE).await?;
     let mut servers: Vec<Server> = found.into_iter().map(|found| found.server).collect();
     if servers.is_empty() {

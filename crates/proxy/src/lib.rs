@@ -3,7 +3,7 @@
 //!
 //! In reading order:
 //!
-//! - [`command`] parses a command line and starts one of the two.
+//! - [`command`] parses a command line and starts one of the two; `ineffective` warns about flags that protect nothing.
 //! - [`gateway`] passes on TCP connections.
 //! - [`start`] starts the gRPC proxy, with its [`flags`]. Its clients arrive at a [`connection`] (over a [`socket`]),
 //!   and [`services`] passes each call to the handler that [`routes`] names: [`kv`] with its [`cache`] and
@@ -26,6 +26,7 @@ pub mod discovery;
 pub mod flags;
 pub mod gateway;
 pub mod grpc;
+mod ineffective;
 pub mod kv;
 pub mod lease;
 pub mod limits;

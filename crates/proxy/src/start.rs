@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 use crate::cluster::{Proxies, Registration};
 use crate::connection::{PAGE_PROTOCOLS, PROTOCOLS, Port, accept};
 use crate::flags::{self, list, optional};
+use crate::ineffective;
 use crate::kv::Kv;
 use crate::lease::KeepAlives;
 use crate::metrics::Metrics;
@@ -45,6 +46,7 @@ pub async fn run(parsed: &Parsed, start_log: fn(bool), announce: fn()) -> anyhow
     check(parsed)?;
     let options = listen_tls(parsed)?;
     start_log(parsed.is_set(&flags::DEBUG));
+    ineffective::warn_for_grpc_proxy(parsed);
     let options = with_generated_certificate(parsed, options)?;
     if let Some(options) = &options {
         tracing::info!(tls_info = options.describe(), "gRPC proxy server TLS");
