@@ -106,6 +106,7 @@ causes! {
     PromotableLearner = "promotable-learner",
     DifferentVersions = "different-versions",
     DifferentSettings = "different-settings",
+    Misconfiguration = "misconfiguration",
     IncompatibleTimeouts = "incompatible-timeouts",
     LocalClientUrls = "local-client-urls",
     ClockDifference = "clock-difference",

@@ -18,6 +18,7 @@ mod disks;
 mod failures;
 mod followers;
 mod load;
+mod misconfigurations;
 mod network;
 mod outlook;
 mod overview;
@@ -59,6 +60,7 @@ const RULES: &[fn(&Cluster) -> Vec<Finding>] = &[
     load::findings,
     followers::findings,
     settings::findings,
+    misconfigurations::findings,
     outlook::findings,
     failures::findings,
     warnings::findings,
@@ -77,7 +79,7 @@ pub fn check(request: &ExamineRequest) -> Result<(), TooLong> {
     }
 }
 
-fn list_lengths(report: &MemberReport) -> [usize; 17] {
+fn list_lengths(report: &MemberReport) -> [usize; 18] {
     [
         report.activity.as_ref().map_or(0, |own| own.links.len()),
         report.activity.as_ref().map_or(0, |own| own.alarms.len() / 2),
@@ -96,6 +98,7 @@ fn list_lengths(report: &MemberReport) -> [usize; 17] {
         report.tasks.len(),
         report.failed_calls.len() / 2,
         report.further_settings.len(),
+        report.misconfigurations.len(),
         report.warnings.len(),
         report.interventions.len(),
         report.lock_queues.len(),

@@ -101,6 +101,9 @@ pub const WARNINGS_MAX: usize = 32;
 /// Bytes of the message, the fields and the hint of a remembered warning, each; the rest is left out.
 pub const WARNING_TEXT_BYTES_MAX: usize = 600;
 
+/// Misconfigurations in a member's report. Its log has all of them.
+pub const MISCONFIGURATIONS_MAX: usize = 32;
+
 /// Callers of one method that affects other clients, such as `Compact`; a further one displaces the least recent.
 pub const INTERVENING_CALLERS_MAX: usize = 4;
 

@@ -856,6 +856,17 @@ pub struct MemberReport {
     pub machine_network_bytes: u64,
     #[prost(uint64, tag = "66")]
     pub network_bytes: u64,
+    #[prost(message, repeated, tag = "67")]
+    pub misconfigurations: ::prost::alloc::vec::Vec<Misconfiguration>,
+}
+/// A setting of a member that guards access or data, and is not in effect as it was meant. Both texts are parts of a
+/// sentence.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Misconfiguration {
+    #[prost(string, tag = "1")]
+    pub problem: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub remedy: ::prost::alloc::string::String,
 }
 /// The lines that one place in the code has logged with one message.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

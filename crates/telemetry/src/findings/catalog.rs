@@ -274,6 +274,10 @@ pub fn entry(cause: Cause) -> Entry {
              version."),
         DifferentSettings => row("Flags that should be equal differ. Different keys for tokens are a warning.",
             "Give all members the same values: otherwise elections, and which requests succeed, depend on the member."),
+        Misconfiguration => row("A setting that guards access or data is [not in \
+            effect](flags.md#settings-that-are-not-in-effect): it is misspelled, overridden, or plainly not what was \
+            meant.",
+            "Write the setting as the finding says, and restart the member."),
         IncompatibleTimeouts => row("One member's election timeout is too short for another member's heartbeat \
             interval.",
             "Give all members the same --heartbeat-interval and --election-timeout.")

@@ -1,7 +1,9 @@
 //! Findings that name who causes a problem, that pass on what members have logged, and that give the way to recover.
 
 use kvorum_api::GrpcMethod;
-use kvorum_api::kvorumpb::{ContactFailure, DuplicateMember, FailureKind, Intervention, LockQueue, LoggedWarning};
+use kvorum_api::kvorumpb::{
+    ContactFailure, DuplicateMember, FailureKind, Intervention, LockQueue, LoggedWarning, Misconfiguration,
+};
 
 use super::*;
 
@@ -71,6 +73,16 @@ fn timeouts_that_do_not_fit_together_explain_elections() {
         assert_eq!(causes(&with_timeouts(heartbeat)), ["incompatible-timeouts", "different-settings"]);
     }
     assert_eq!(causes(&with_timeouts(250)), ["leader-changes", "different-settings"]);
+}
+
+#[test]
+fn a_misconfiguration_is_one_warning_for_all_members_that_have_it() {
+    let reported = Misconfiguration { problem: "A is ignored".into(), remedy: "rename it to B".into() };
+    let found = findings_after(|reports| {
+        reports[1..].iter_mut().for_each(|one| one.misconfigurations = vec![reported.clone()])
+    });
+    expect(&found, "misconfiguration", &["On m2, A is ignored. This also concerns m3."]);
+    assert!(found.len() == 1 && found[0].severity() == Severity::Warning && found[0].advice.contains("rename it to B"));
 }
 
 #[test]
