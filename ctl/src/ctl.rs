@@ -36,6 +36,7 @@ mod move_leader;
 mod options;
 mod output;
 mod page;
+mod password_file;
 mod probe;
 mod put;
 mod role;

@@ -270,9 +270,7 @@ pub fn parse_for_start(
     arguments: &[String],
     environment: &[(String, String)],
 ) -> Result<kvorum_config::Command, Rejection> {
-    let check_archive =
-        |config: &Grouped| crate::archive_settings::destination(config).map(drop).map_err(|error| format!("{error:#}"));
-    parse_with_mistake(arguments, environment, check_archive)
+    parse_with_mistake(arguments, environment, crate::trial_start::check)
 }
 
 /// Parses the content of a configuration file; `path` is only used in messages.

@@ -50,7 +50,8 @@ pub fn start_with_flags(data_dir: impl AsRef<Path>, flags: &[impl AsRef<str>]) -
     arguments.extend(flags.iter().map(|flag| flag.as_ref().to_owned()));
     match config::parse(&arguments, &[]) {
         Ok(Command::Serve { config, notices }) => {
-            for notice in notices {
+            // The start logs the misconfigurations.
+            for notice in notices.iter().filter(|notice| !notice.is_misconfiguration()) {
                 tracing::info!(fields = ?notice.fields, "{}", notice.message);
             }
             start::start(&config)

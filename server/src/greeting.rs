@@ -124,47 +124,20 @@ pub fn hint(mistake: &Mistake) -> &str {
 
 /// Explains a command line that cannot be parsed. Programs get etcd's format, with the whole usage.
 pub fn usage_error(message: &str, mistake: Option<&Mistake>) -> String {
+    let meant = if let Some(Mistake::UnknownFlag(typed)) = mistake { config::similar_flag(typed) } else { None };
+    let question = |style: Style| {
+        meant.map(|flag| format!("Did you mean {}?\n", style.strong(&format!("--{flag}")))).unwrap_or_default()
+    };
     if !std::io::stderr().is_terminal() || log::is_started_as_etcd() {
-        return format!("{message}\n{}", config::USAGE);
+        return format!("{message}\n{}{}", config::USAGE, question(Style::plain()));
     }
     let style = Style::of_environment();
-    let meant = if let Some(Mistake::UnknownFlag(typed)) = mistake { similar_flag(typed) } else { None };
-    let meant = meant.map(|flag| format!("Did you mean {}?\n", style.strong(&format!("--{flag}")))).unwrap_or_default();
-    format!("{}\n{meant}`kvorum --help` explains all flags.\n", style.error(message))
-}
-
-/// The flag that shares the most pairs of letters with a misspelt one, if that is at least half of them.
-fn similar_flag(typed: &str) -> Option<String> {
-    let pairs = |word: &str| word.as_bytes().windows(2).map(<[u8]>::to_vec).collect::<Vec<_>>();
-    let typed = pairs(&typed.to_lowercase().replace('_', "-"));
-    let similarity = |flag: &str| {
-        let flag = pairs(flag);
-        let shared = typed.iter().filter(|pair| flag.contains(pair)).count();
-        (200 * shared).checked_div(typed.len() + flag.len()).unwrap_or(0)
-    };
-    let text = config::flags_text();
-    let flags = text.lines().filter_map(|line| line.strip_prefix("  --")?.split(' ').next());
-    let (similarity, flag) = flags.map(|flag| (similarity(flag), flag)).max_by_key(|(similarity, _)| *similarity)?;
-    (similarity >= 50).then(|| flag.to_owned())
+    format!("{}\n{}`kvorum --help` explains all flags.\n", style.error(message), question(style))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn misspelt_flags_are_recognised() {
-        for (typed, flag) in [
-            ("data-dri", Some("data-dir")),
-            ("data_dir", Some("data-dir")),
-            ("advertise-client-url", Some("advertise-client-urls")),
-            ("quota-backend", Some("quota-backend-bytes")),
-            ("foo", None),
-            ("", None),
-        ] {
-            assert_eq!(similar_flag(typed).as_deref(), flag, "{typed}");
-        }
-    }
 
     #[test]
     fn the_command_reaches_the_server() {

@@ -32,6 +32,7 @@ pub mod member;
 #[doc(hidden)]
 pub mod service_manager;
 pub mod start;
+mod trial_start;
 
 #[doc(inline)]
 pub use kvorum_api::{ETCD_VERSION, STORAGE_VERSION};

@@ -118,6 +118,7 @@ fn run_command() -> ExitCode {
         log::emit(Level::Warn, "failed to verify flags", &with_hint(error, None));
         return ExitCode::FAILURE;
     }
+    kvorum_server::start::descriptors::raise();
     let is_check = |argument: &String| matches!(argument.as_str(), "--check" | "-check" | "--check=true");
     if arguments.iter().any(is_check) && !arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
         return check(&arguments.into_iter().filter(|argument| !is_check(argument)).collect::<Vec<_>>(), &environment);
@@ -129,7 +130,6 @@ fn run_command() -> ExitCode {
             print(&config::flags_text())
         }
         Ok(Command::Serve { config, notices }) => {
-            kvorum_server::start::descriptors::raise();
             serve(&config, config::config_file(&arguments, &environment).as_deref(), &notices, stop_requests)
         }
         Err(Rejection { failure: Failure::Usage { message }, mistake }) => {
@@ -169,7 +169,6 @@ fn find_invalid_text() -> Option<String> {
 }
 
 fn check(arguments: &[String], environment: &[(String, String)]) -> ExitCode {
-    kvorum_server::start::descriptors::raise();
     let report = kvorum_server::start::check::run(arguments, environment);
     // The exit code tells the result even if nobody reads the text.
     print(&report.to_string());
@@ -310,7 +309,7 @@ fn start_log(log: &LogConfig) -> bool {
 
 fn announce(notices: &[Notice]) {
     for notice in notices {
-        if notice.is_about_default() {
+        if notice.is_about_default() || notice.is_misconfiguration() {
             log::emit_to_log_only(notice.level, &notice.message, &notice.fields);
         } else {
             log::emit(notice.level, &notice.message, &notice.fields);

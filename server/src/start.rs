@@ -96,7 +96,7 @@ use kvorum_auth::Authenticator;
 use kvorum_base::golang::io_error_text;
 use kvorum_base::urls::Url;
 use kvorum_cluster::bootstrap::BootstrapError;
-use kvorum_config::{Config, Mistake};
+use kvorum_config::{Config, Misconfiguration, Mistake};
 use kvorum_net::listener::Listener;
 use kvorum_net::tls::IncomingTls;
 use kvorum_peer::{Dialer, PeerAnswers, PeerConfig, PeerEvents, PeerTransport};
@@ -186,7 +186,11 @@ pub fn start(config: &crate::config::Config) -> Result<Running, StartError> {
 
 /// Starts a member without waiting for a leader. [`Running::wait_until_ready`] waits until the member serves clients.
 pub fn begin(config: &crate::config::Config) -> Result<Running, StartError> {
-    launch(&config.grouped().with_absolute_folders())
+    let config = config.grouped().with_absolute_folders();
+    for misconfiguration in config.misconfigurations().iter().map(Misconfiguration::to_message) {
+        tracing::warn!(for_why = false, hint = misconfiguration.remedy, "{}", misconfiguration.problem);
+    }
+    launch(&config)
 }
 
 /// Starts a member without waiting for a leader. Unlike [`begin`], takes the server's internal form of the
@@ -199,7 +203,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     // Check the settings that need no data. A first start also finds its members in SRV records, if so configured.
     let shares = descriptors::shares().map_err(StartError::of)?;
     let archive = archive_settings::destination(config).map_err(|error| StartError::of(format_args!("{error:#}")))?;
-    let required_auth = required_auth(config).map_err(StartError::of)?;
+    let required_auth = RequiredAuth::of(config).map_err(StartError::of)?;
     let with_members = if is_first_start(config)? {
         // Only a first start checks `--initial-cluster`. As in etcd, an invalid value does not fail a restart.
         config.initial_cluster().named_members().map_err(StartError::of)?;
@@ -367,19 +371,6 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     Ok(running)
 }
 
-/// `None` without `--require-auth`. Refuses settings with which nobody could log in as root.
-fn required_auth(config: &Config) -> Result<Option<RequiredAuth>, String> {
-    match (config.auth.is_required, &config.auth.root_password_file) {
-        (false, None) => Ok(None),
-        (false, Some(_)) => Err("--root-password-file needs --require-auth".to_owned()),
-        (true, Some(file)) => RequiredAuth::with_password_of(file).map(Some),
-        (true, None) if config.listen.client_tls.client_cert_auth => Ok(Some(RequiredAuth::WITHOUT_PASSWORD)),
-        (true, None) => Err("--require-auth needs --root-password-file, --certs-dir or --client-cert-auth: \
-            otherwise root could not log in"
-            .to_owned()),
-    }
-}
-
 /// Builds the `Core` around the recovered replica. Starts none of the threads that drive the core.
 fn assemble(config: &Config, replica: ReplicaParts, backend: &LmdbBackend, authenticator: Authenticator) -> Arc<Core> {
     let mut metrics = Metrics::with_detail(config.listen.extensive_metrics);
@@ -458,6 +449,7 @@ fn core_config(config: &Config, member_id: MemberId, cluster_id: u64) -> CoreCon
         listen_peer_urls: config.listen.listen_peer_urls.iter().map(ToString::to_string).collect(),
         shown_settings: config.shown_settings(),
         compared_settings: config.compared_settings(),
+        misconfigurations: config.misconfigurations().iter().map(Misconfiguration::to_message).collect(),
         data_dir: std::path::absolute(&config.files.data_dir).unwrap_or_else(|_| config.files.data_dir.clone()),
         corrupt_check_interval: nonzero(config.cluster.corrupt_check_time),
         compact_hash_check_interval: nonzero(config.cluster.compact_hash_check_time)

@@ -211,7 +211,7 @@ fn key_lines(file: &Path) -> Result<Vec<(String, String)>, KeyError> {
     }
 
     let lines: Vec<_> = (1..)
-        .zip(String::from_utf8_lossy(&content).lines().map(str::trim))
+        .zip(kvorum_base::secret_files::without_mark(&String::from_utf8_lossy(&content)).lines().map(str::trim))
         .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
         .map(|(number, line)| (format!("line {number} of {name}"), line.to_owned()))
         .collect();

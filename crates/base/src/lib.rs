@@ -3,7 +3,7 @@
 //! identifiers ([`ids`]), URLs ([`urls`]),
 //! flags of command lines ([`flags`]), quoting for a [`shell`], manual pages ([`manual`]), sizes and times for people
 //! ([`units`]), metrics ([`instruments`]), thread priorities ([`scheduling`]), rate limits for repeated log lines
-//! ([`repeats`]), and a seeded random number generator ([`random`]).
+//! ([`repeats`]), the text of [`secret_files`], and a seeded random number generator ([`random`]).
 //!
 //! Nothing here opens a file or a socket, or depends on how a member works.
 
@@ -17,6 +17,7 @@ pub mod manual;
 pub mod random;
 pub mod repeats;
 pub mod scheduling;
+pub mod secret_files;
 pub mod shell;
 pub mod units;
 pub mod urls;

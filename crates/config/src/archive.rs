@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use super::arguments::Values;
 use super::flags;
-use super::{ConfigError, Notice, error};
-use kvorum_telemetry::log::Level;
+use super::{ConfigError, error};
 
 /// The shortest `--archive-retention`. Numbers in a configuration file are nanoseconds, so a shorter value most likely
 /// was meant as hours or days.
@@ -48,16 +47,4 @@ pub(super) fn config(values: &Values) -> Result<Option<ArchiveConfig>, ConfigErr
     let instance_credentials = values.get(&flags::ARCHIVE_INSTANCE_CREDENTIALS);
     let abandoned_timeline = u32::try_from(values.get(&flags::ABANDON_TIMELINE)).unwrap_or(u32::MAX);
     Ok(Some(ArchiveConfig { location, retention, recipients, instance_credentials, abandoned_timeline }))
-}
-
-pub(super) fn notice(values: &Values) -> Option<Notice> {
-    let archive_flags = [
-        flags::ARCHIVE.flag,
-        flags::ARCHIVE_RETENTION.flag,
-        flags::ARCHIVE_RECIPIENT.flag,
-        flags::ARCHIVE_INSTANCE_CREDENTIALS.flag,
-    ];
-    let is_meant = archive_flags.iter().any(|flag| values.is_given(flag));
-    let message = "nothing is archived: --archive is missing or empty";
-    (is_meant && values.get(&flags::ARCHIVE).is_empty()).then(|| Notice::new(Level::Warn, message, Vec::new()))
 }

@@ -3,9 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::flags::{self, FLAGS, Flag, FromValue, Group, Kind, TypedFlag, Value};
+use super::flags::{self, FLAGS, Flag, FromValue, Kind, TypedFlag, Value};
+use super::guards::meant_bool;
+use super::misconfiguration::{Misconfiguration, Reason};
 use super::old_names::{self, OldName};
 use super::packages::names_package;
+use super::setting::{Setting, Unused};
+use super::spelling::flag_of_variable;
 use super::value_error::ValueError;
 use super::variable_names::{BORROWING_FLAGS, etcd_name, is_flag_of_etcd, kvorum_name, variable_of};
 use super::{ArchiveConfig, ConfigError, Failure, Mistake, Notice};
@@ -51,6 +55,9 @@ fn hide_secrets(arguments: &[String], is_public: impl Fn(&str) -> bool) -> Vec<S
 
 const HIDDEN: &str = "***";
 
+/// etcd accepts and ignores this flag, which looks like `--config-file`.
+const IGNORED_CONFIG: &str = "config";
+
 /// One value per flag, and the set of flags that were given explicitly.
 #[derive(Clone)]
 pub(super) struct Values {
@@ -61,11 +68,12 @@ pub(super) struct Values {
     /// Environment variables and settings of a file that have a name from an older etcd, with their values.
     /// [`leftovers`](super::leftovers) applies them later.
     pub leftovers: Vec<(OldName, String)>,
-    /// The values of `ETCD_*` variables of flags that etcd lacks, by the name of the flag.
-    /// [`tentative`](super::tentative) applies them later.
-    pub borrowed: BTreeMap<&'static str, String>,
-    /// Kvorum's own flags that name a file or a location, and were given twice with different values.
-    pub overridden: BTreeSet<&'static str>,
+    /// The settings of the command line, in their order.
+    pub arguments: Vec<Setting>,
+    /// The settings that [`tentative`](super::tentative) applies later. Of several for one flag, the first has
+    /// precedence.
+    pub tentative: Vec<Setting>,
+    pub unused: Vec<Unused>,
     /// The first argument that is not a flag, if any.
     pub stray: Option<String>,
 }
@@ -79,8 +87,9 @@ impl Values {
             given: BTreeSet::new(),
             old_names: Vec::new(),
             leftovers: Vec::new(),
-            borrowed: BTreeMap::new(),
-            overridden: BTreeSet::new(),
+            arguments: Vec::new(),
+            tentative: Vec::new(),
+            unused: Vec::new(),
             stray: None,
         }
     }
@@ -135,8 +144,24 @@ impl Values {
                     format!("invalid value {} for flag -{name}: {reason}", quote(value))
                 })
             })?;
+
+            // A value swallows the next flag in `--name $EMPTY --require-auth`, and in `"--name=a --require-auth"`.
+            if let Some(flag) = flag {
+                let swallowed = value.split_whitespace().filter_map(as_flag);
+                self.unused.extend(swallowed.map(|lost| lost.unused(Reason::TakenAsValueOf(flag.name), None)));
+            }
+            if name == IGNORED_CONFIG && inline.is_some() {
+                self.unused.push(Setting::argument(flags::CONFIG_FILE.flag, value).unused(Reason::WrongName, None));
+            }
         }
         Ok(())
+    }
+
+    /// Explains the stray argument in `--require-auth true`.
+    pub fn separate_value(&self) -> Option<Notice> {
+        let switch = self.arguments.last().filter(|last| last.flag.kind == Kind::Bool)?;
+        meant_bool(self.stray.as_ref()?)?;
+        Some(Misconfiguration::of(switch.flag.name, Reason::SeparateValue).to_notice())
     }
 
     /// Reads the environment variables for flags. Messages that etcd would log about them are added to `notices`.
@@ -177,7 +202,7 @@ impl Values {
         for flag in BORROWING_FLAGS {
             let variable = etcd_name(flag.name);
             let Some(value) = value_of(&variable) else { continue };
-            self.borrowed.insert(flag.name, value.clone());
+            self.tentative.push(Setting::variable(flag, &variable, value));
             used.insert(variable);
         }
         for old in old_names::all() {
@@ -187,7 +212,7 @@ impl Values {
             used.insert(variable);
         }
 
-        for (name, _) in environment.iter().filter(|(name, _)| !used.contains(name)) {
+        for (name, value) in environment.iter().filter(|(name, _)| !used.contains(name)) {
             if shadowed.contains(name) {
                 return Err(Failure::Fatal {
                     message: CONFLICT.to_owned(),
@@ -195,12 +220,11 @@ impl Values {
                     notices: std::mem::take(notices),
                 });
             }
-            if name.starts_with("ETCD_") {
-                // Only the name is logged, because the value may be a secret of another program.
-                let fields = vec![("environment-variable", LogValue::text(name))];
-                notices.push(Notice::new(Level::Warn, "unrecognized environment variable", fields));
-            } else if let Some(flag) = FLAGS.iter().find(|flag| kvorum_name(flag.name) == *name) {
-                notices.extend(value_of(name).map(|value| unused_variable(name, flag, value)));
+            let notice = unused_variable(name, value);
+            notices.extend(notice.clone());
+            if let Some(flag) = flag_of_variable(name) {
+                let reason = if *name == variable_of(flag.name) { Reason::OverriddenByFlag } else { Reason::WrongName };
+                self.unused.push(Setting::variable(flag, name, value).unused(reason, notice));
             }
         }
         match invalid {
@@ -239,7 +263,7 @@ impl Values {
         self.value(flag) == &Value::default_of(flag)
     }
 
-    fn value(&self, flag: &Flag) -> &Value {
+    pub fn value(&self, flag: &Flag) -> &Value {
         self.values.get(flag.name).expect("the macro that declares a flag also adds it to the table")
     }
 
@@ -257,11 +281,19 @@ impl Values {
     /// Sets a flag by its name, or by its name in an older etcd. The caller must have checked that the name exists.
     fn set_by_name(&mut self, name: &str, text: &str) -> Result<(), ValueError> {
         if let Some(flag) = flags::find(name) {
-            return self.set(flag, text);
+            return self.set_argument(*flag, text);
         }
         let old = old_names::find(name).expect("the caller has found the flag");
         self.old_names.push(old);
-        old.translate(text)?.map_or(Ok(()), |(flag, text)| self.set(&flag, &text))
+        old.translate(text)?.map_or(Ok(()), |(flag, text)| self.set_argument(flag, &text))
+    }
+
+    fn set_argument(&mut self, flag: Flag, text: &str) -> Result<(), ValueError> {
+        // Programs that start a member append their own URLs to replace those before.
+        let earlier = self.arguments.iter().rfind(|earlier| earlier.flag.is(&flag) && flag.kind != Kind::Urls);
+        self.unused.extend(earlier.map(|earlier| earlier.clone().unused(Reason::Repeated, None)));
+        self.arguments.push(Setting::argument(flag, text));
+        self.set(&flag, text)
     }
 
     /// Sets a list whose items may contain commas.
@@ -274,14 +306,17 @@ impl Values {
 
     pub fn set(&mut self, flag: &Flag, text: &str) -> Result<(), ValueError> {
         let value = Value::parse(flag, text, self.value(flag))?;
-        let names_a_place = flag.group == Group::Own && flag.kind == Kind::Text && flag.default.is_empty();
-        if names_a_place && self.is_given(flag) && value != *self.value(flag) {
-            self.overridden.insert(flag.name);
-        }
         self.values.insert(flag.name, value);
         self.given.insert(flag.name);
         Ok(())
     }
+}
+
+/// The setting that a word in a flag's value would have been as an argument of its own.
+fn as_flag(value: &str) -> Option<Setting> {
+    let body = value.strip_prefix('-')?.trim_start_matches('-');
+    let (name, text) = body.split_once('=').unwrap_or((body, "true"));
+    flags::find(name).map(|flag| Setting::argument(*flag, text))
 }
 
 /// etcd's log line about a variable that has set a flag.
@@ -296,8 +331,15 @@ fn quoted_variable(variable: &str) -> Notice {
     Notice::new(Level::Warn, KEPT_QUOTES, vec![("environment-variable", LogValue::text(variable))])
 }
 
-/// The warning about a `KVORUM_*` variable that is named after a flag but was not used to set the flag.
-fn unused_variable(variable: &str, flag: &Flag, value: &str) -> Notice {
+/// The warning about a variable that has set no flag, if it begins with `ETCD_` or is named after a flag.
+fn unused_variable(variable: &str, value: &str) -> Option<Notice> {
+    if variable.starts_with("ETCD_") {
+        // Only the name is logged, because the value may be a secret of another program.
+        let fields = vec![("environment-variable", LogValue::text(variable))];
+        return Some(Notice::new(Level::Warn, "unrecognized environment variable", fields));
+    }
+
+    let flag = FLAGS.iter().find(|flag| kvorum_name(flag.name) == variable && !value.is_empty())?;
     let reason = if is_flag_of_etcd(flag.name) {
         format!("the variable for --{} is {}", flag.name, etcd_name(flag.name))
     } else if names_package(flag, value) {
@@ -306,7 +348,7 @@ fn unused_variable(variable: &str, flag: &Flag, value: &str) -> Notice {
         format!("--{} has precedence", flag.name)
     };
     let fields = vec![("environment-variable", LogValue::text(variable)), ("ignored-because", LogValue::Text(reason))];
-    Notice::new(Level::Warn, "ignored an environment variable", fields)
+    Some(Notice::new(Level::Warn, "ignored an environment variable", fields))
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! Reads a configuration file, which replaces command line and environment variables. The names are etcd's, in any
+//! Reads a configuration file, which replaces etcd's flags and their variables. The names are etcd's, in any
 //! letter case: the names of the flags, and sections for TLS, sockets and discovery. Where etcd silently ignores a part
 //! of the file, Kvorum warns: about an unknown name, the first of two equal names, and a second YAML document.
 
 mod misplaced;
+mod unread;
 
 use std::collections::HashMap;
 
@@ -11,6 +12,7 @@ use super::arguments::Values;
 use super::discovery::FileOnlyDiscovery;
 use super::file_names::{DISCOVERY_AUTH, DISCOVERY_CLIENT, DISCOVERY_SECURE, NOT_IN_FILES, SECURITY};
 use super::flags::{self, Flag, Kind};
+use super::misconfiguration::Reason;
 use super::old_names::{self, OldName};
 use super::value_error::ValueError;
 use super::yaml::{self, Entries, Node, Type, Value, YamlError};
@@ -18,6 +20,7 @@ use kvorum_base::golang::{self, quote};
 use kvorum_net::tls::TlsOptions;
 use kvorum_telemetry::log::{Level, Value as LogValue};
 use misplaced::{Misplaced, is_off};
+use unread::Unread;
 
 /// The settings that a configuration file can have but that have no flag.
 #[derive(Clone, Default)]
@@ -63,9 +66,15 @@ pub(super) fn read(
     notices: &mut Vec<Notice>,
 ) -> Result<FileOnlySettings, FileError> {
     let document = yaml::parse(bytes)?;
-    let mut reader = Reader { values, notices, extras: FileOnlySettings::default() };
+    let mut reader = Reader {
+        values,
+        notices,
+        extras: FileOnlySettings::default(),
+        section: String::new(),
+        unread: Unread::default(),
+    };
     for repeat in &document.repeats {
-        reader.warn_of_repeat(&repeat.name, repeat.ignored_line, repeat.used_line);
+        reader.warn_of_repeat(&repeat.section, &repeat.name, &repeat.ignored, repeat.used_line);
     }
     if document.entries.is_empty() {
         reader.notices.push(Notice::new(
@@ -76,10 +85,15 @@ pub(super) fn read(
     }
     if let Some(line) = document.ignored_from {
         let message = "ignored the rest of the configuration file: only its first YAML document is read";
-        reader.notices.push(Notice::new(Level::Warn, message, vec![line_field("line", line)]));
+        let notice = Notice::new(Level::Warn, message, vec![line_field("line", line)]);
+        for node in &document.ignored {
+            reader.unread.add("", "", node, &Reason::InLaterDocument, &notice);
+        }
+        reader.notices.push(notice);
     }
     reader.each(&document.entries, Reader::setting)?;
-    let extras = reader.extras;
+    let Reader { extras, unread, .. } = reader;
+    values.unused.extend(unread.found);
     values.apply_rules_of_files();
     Ok(extras)
 }
@@ -88,6 +102,9 @@ struct Reader<'a> {
     values: &'a mut Values,
     notices: &'a mut Vec<Notice>,
     extras: FileOnlySettings,
+    /// The top-level section that is being read; empty outside of sections.
+    section: String,
+    unread: Unread,
 }
 
 impl Reader<'_> {
@@ -202,6 +219,10 @@ impl Reader<'_> {
     ) -> Result<(), FileError> {
         match &node.value {
             Value::Null => Ok(()),
+            Value::Map(entries) if self.section.is_empty() => {
+                name.clone_into(&mut self.section);
+                self.each(entries, read).map(|()| self.section.clear())
+            }
             Value::Map(entries) => self.each(entries, read),
             _ => Err(wrong(name, node, "a section with settings of its own")),
         }
@@ -214,13 +235,13 @@ impl Reader<'_> {
         entries: &Entries,
         mut read: impl FnMut(&mut Self, &str, &Node) -> Result<(), FileError>,
     ) -> Result<(), FileError> {
-        let mut lines = HashMap::new();
+        let mut earlier = HashMap::new();
         for (name, node) in entries {
             let name = name.to_lowercase();
             if matches!(node.value, Value::Scalar(..) | Value::List(_))
-                && let Some(ignored_line) = lines.insert(name.clone(), node.line)
+                && let Some(ignored) = earlier.insert(name.clone(), node)
             {
-                self.warn_of_repeat(&name, ignored_line, node.line);
+                self.warn_of_repeat(&self.section.clone(), &name, ignored, node.line);
             }
             read(self, &name, node)?;
         }
@@ -260,14 +281,18 @@ impl Reader<'_> {
     fn ignore(&mut self, name: &str, node: &Node, advice: &str) -> Result<(), FileError> {
         let fields =
             vec![("name", LogValue::text(name)), line_field("line", node.line), ("advice", LogValue::text(advice))];
-        self.notices.push(Notice::new(Level::Warn, "ignored an unknown setting in the configuration file", fields));
+        let notice = Notice::new(Level::Warn, "ignored an unknown setting in the configuration file", fields);
+        self.unread.add(&self.section, name, node, &Reason::WrongName, &notice);
+        self.notices.push(notice);
         Ok(())
     }
 
-    fn warn_of_repeat(&mut self, name: &str, ignored_line: usize, used_line: usize) {
-        let lines = [line_field("ignored-line", ignored_line), line_field("used-line", used_line)];
+    fn warn_of_repeat(&mut self, section: &str, name: &str, ignored: &Node, used_line: usize) {
+        let lines = [line_field("ignored-line", ignored.line), line_field("used-line", used_line)];
         let fields = std::iter::once(("name", LogValue::text(name))).chain(lines).collect();
-        self.notices.push(Notice::new(Level::Warn, "a setting is in the configuration file twice", fields));
+        let notice = Notice::new(Level::Warn, "a setting is in the configuration file twice", fields);
+        self.unread.add(section, name, ignored, &Reason::Repeated, &notice);
+        self.notices.push(notice);
     }
 }
 

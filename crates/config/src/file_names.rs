@@ -59,3 +59,23 @@ pub(super) const DISCOVERY_SECURE: &[(&str, Flag)] = &[
 ];
 pub(super) const DISCOVERY_AUTH: &[(&str, Flag)] =
     &[("username", flags::DISCOVERY_USER.flag), ("password", flags::DISCOVERY_PASSWORD.flag)];
+
+/// Says how a file sets a flag, such as "auto-tls in the section peer-transport-security". `None` if no file can.
+pub(super) fn place_of(flag_name: &str) -> Option<String> {
+    let clients = SECURITY.iter().filter_map(|(name, clients, _)| Some((*name, (*clients)?)));
+    let sections: [(&str, Vec<(&str, Flag)>); 7] = [
+        ("client-transport-security", clients.collect()),
+        ("peer-transport-security", SECURITY.iter().map(|(name, _, peers)| (*name, *peers)).collect()),
+        ("ClientTLSInfo", vec![("CRLFile", flags::CLIENT_CRL_FILE.flag)]),
+        ("PeerTLSInfo", vec![("CRLFile", flags::PEER_CRL_FILE.flag)]),
+        ("discovery-config.client", DISCOVERY_CLIENT.to_vec()),
+        ("discovery-config.client.secure", DISCOVERY_SECURE.to_vec()),
+        ("discovery-config.client.auth", DISCOVERY_AUTH.to_vec()),
+    ];
+    for (section, settings) in sections {
+        if let Some((name, _)) = settings.iter().find(|(_, flag)| flag.name == flag_name) {
+            return Some(format!("{name} in the section {section}"));
+        }
+    }
+    NOT_IN_FILES.iter().all(|flag| flag.name != flag_name).then(|| format!("{flag_name} at the top level"))
+}

@@ -34,6 +34,7 @@ running.
 Each flag can also be set by an environment variable (ETCD_DATA_DIR for --data-dir), or all of them in a file \
 (--config-file).
 The variables of the flags that etcd lacks begin with KVORUM_ (KVORUM_CERTS_DIR for --certs-dir).
+Only those flags and variables also apply beside a file.
 ";
 
 /// The sections of the help, in order.

@@ -2,14 +2,16 @@
 //! defaults, checks and messages are those of etcd 3.7.1.
 //!
 //! `flags` declares the flags, `types` has the settings, `parsing` fills the settings from the flags, and `validation`
-//! checks them.
+//! checks them. `review` lists each setting that guards access or data and is not in effect, as a [`Misconfiguration`].
 //!
 //! This crate starts nothing and changes nothing. It reads only the file of `--config-file`, the folder of
 //! `--certs-dir`, and the machine's address and memory if a default depends on them. Before it applies a setting with
-//! the name of an older etcd, it also checks that the machine permits the setting.
+//! the name of an older etcd, it also checks that the machine permits the setting. If a path looks like a mistake, it
+//! checks whether the path exists.
 
 mod archive;
 mod arguments;
+mod beside_file;
 mod certs_dir;
 mod default_host;
 mod describe;
@@ -17,7 +19,9 @@ mod discovery;
 mod file;
 mod file_names;
 mod flags;
+mod flaws;
 mod gates;
+mod guards;
 mod help;
 mod leftovers;
 pub mod limits;
@@ -25,10 +29,14 @@ mod logging;
 #[doc(hidden)]
 pub mod machine;
 pub mod memory;
+mod misconfiguration;
 mod notices;
 mod old_names;
 mod packages;
 mod parsing;
+mod review;
+mod setting;
+mod spelling;
 mod tentative;
 mod tls;
 mod types;
@@ -50,7 +58,9 @@ pub use help::{USAGE, flags_text, manual_page, version_text};
 pub use kvorum_cluster::bootstrap::ClusterState;
 pub use kvorum_replica::auto_compaction::AutoCompaction;
 pub use kvorum_telemetry::traces::TracesConfig;
+pub use misconfiguration::Misconfiguration;
 pub use parsing::{Command, config_file, parse, parse_text, parse_with_mistake};
+pub use spelling::similar_flag;
 pub use tentative::StartCheck;
 pub use tls::is_secure;
 pub use types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig, RequestsConfig, StoreConfig};

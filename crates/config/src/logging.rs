@@ -156,16 +156,10 @@ fn kind_of(value: &Json) -> String {
 /// Warnings about settings of the log that have no effect. etcd gives none.
 pub(super) fn notices(values: &Values, log: &LogConfig) -> Option<Notice> {
     let has_file = log.outputs.iter().any(|output| matches!(output, LogOutput::File(_)));
-    let has_audit_setting = [flags::AUDIT_LOG_FAILURE.flag, flags::AUDIT_LOG_ROTATION_CONFIG_JSON.flag]
-        .iter()
-        .any(|flag| values.is_given(flag));
-    let has_unused_audit_setting = has_audit_setting && values.get(&flags::AUDIT_LOG).is_empty();
     let message = if values.is_given(&flags::LOG_ROTATION_CONFIG_JSON) && log.rotation.is_none() {
         "--log-rotation-config-json has no effect without --enable-log-rotation"
     } else if log.rotation.is_some() && !has_file {
         "--enable-log-rotation has no effect: none of the --log-outputs is a file"
-    } else if has_unused_audit_setting {
-        "--audit-log-failure and --audit-log-rotation-config-json have no effect without --audit-log"
     } else {
         return None;
     };

@@ -4,7 +4,9 @@ use super::WATCH_PROGRESS_INTERVAL_MIN;
 use super::arguments::Values;
 use super::flags::{self, FLAGS, Support};
 use super::old_names::OldName;
-use super::{Config, DEFAULT_CATCHUP_ENTRIES, DEFAULT_NAME, DEFAULT_SNAPSHOT_COUNT, FeatureGates, Notice};
+use super::{
+    Config, DEFAULT_CATCHUP_ENTRIES, DEFAULT_NAME, DEFAULT_SNAPSHOT_COUNT, FeatureGates, Misconfiguration, Notice,
+};
 use kvorum_base::golang;
 use kvorum_peer::{READ_TIMEOUT_MIN, WRITE_TIMEOUT_MIN};
 use kvorum_telemetry::log::{Level, Value as LogValue};
@@ -45,6 +47,11 @@ pub(super) fn old_name(old: OldName, ignored: Option<&str>) -> Notice {
 }
 
 impl Config {
+    /// The settings that guard access or data, and are not in effect as they were meant.
+    pub fn misconfigurations(&self) -> Vec<Misconfiguration> {
+        self.misconfigured_input.iter().cloned().chain(self.tls_misconfigurations()).collect()
+    }
+
     pub(super) fn notices(&self, values: &Values) -> Vec<Notice> {
         let mut notices = Vec::new();
         if self.feature_gates.lease_checkpoint && !self.feature_gates.lease_checkpoint_persist {
@@ -58,15 +65,6 @@ impl Config {
         if self.name == DEFAULT_NAME {
             notices.push(Notice::new(Level::Warn, NAME_IS_DEFAULT, vec![("name", LogValue::text(&self.name))]));
         }
-        for flag in
-            [flags::CLIENT_CERT_ALLOWED_HOSTNAME, flags::PEER_CERT_ALLOWED_CN, flags::PEER_CERT_ALLOWED_HOSTNAME]
-        {
-            if values.is_given(&flag) && values.get(&flag).is_empty() {
-                let message =
-                    format!("--{} is empty, so every name is allowed: list the names, or remove the flag", flag.name);
-                notices.push(Notice::new(Level::Warn, &message, Vec::new()));
-            }
-        }
         if values.get(&flags::DATA_DIR).is_empty() {
             let folder = self.files.data_dir.display().to_string();
             notices.push(Notice::new(Level::Warn, DATA_DIR_IS_DEFAULT, vec![("data-dir", LogValue::Text(folder))]));
@@ -79,7 +77,7 @@ impl Config {
                 notices.push(Notice::new(Level::Info, &message, Vec::new()));
             }
         }
-        notices.extend(doubtful_values(values));
+        notices.extend(unknown_metrics(values));
         notices.extend(adjustments(values));
         if self.requests.enable_pprof {
             notices.push(Notice::new(Level::Info, "pprof is enabled", vec![("path", LogValue::text("/debug/pprof"))]));
@@ -103,28 +101,11 @@ impl Config {
     }
 }
 
-/// Warnings about values that do not do what they seem to say. They stop no start, because etcd or an earlier release
-/// starts with them.
-fn doubtful_values(values: &Values) -> Vec<Notice> {
-    let repeated = |name| format!("--{name} is given twice, but takes one value: only the last one counts");
-    let mut messages: Vec<String> = values.overridden.iter().map(repeated).collect();
-
-    for flag in [flags::ARCHIVE, flags::AUDIT_LOG] {
-        let path = values.get(&flag);
-        let doubt = match &*path {
-            "-" | "stdout" | "stderr" => "is a name in the working directory, not a stream",
-            _ if path.starts_with(['~', '$']) => "is below the working directory, because no shell has expanded it",
-            _ if path.contains(',') => "is one location: the flag takes no list",
-            _ => continue,
-        };
-        messages.push(format!("the value of --{} {doubt}", flag.name));
-    }
-
+/// The warning about a level of detail that etcd accepts, but does not know.
+fn unknown_metrics(values: &Values) -> Option<Notice> {
     let metrics = values.get(&flags::METRICS);
-    if !["", "basic", "extensive"].contains(&&*metrics) {
-        messages.push(format!("--metrics {} counts as basic: write basic or extensive", golang::quote(&metrics)));
-    }
-    messages.iter().map(|message| Notice::new(Level::Warn, message, Vec::new())).collect()
+    let message = format!("--metrics {} counts as basic: write basic or extensive", golang::quote(&metrics));
+    (!["", "basic", "extensive"].contains(&&*metrics)).then(|| Notice::new(Level::Warn, &message, Vec::new()))
 }
 
 /// The lines that etcd logs when it replaces a flag's value, or when a flag overrides a default of its backend.

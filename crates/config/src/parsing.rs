@@ -18,8 +18,9 @@ use super::types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig,
 use super::{
     AutoCompaction, ClusterState, ConfigError, ConnectionLimits, CopyLimits, DEFAULT_CATCHUP_ENTRIES,
     DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, DEFAULT_QUOTA_BYTES, DEFAULT_SNAPSHOT_COUNT, DiscoveryConfig, Failure,
-    Mistake, Notice, ProposalLimits, Rejection, StartCheck, TracesConfig, WATCH_PROGRESS_INTERVAL_MIN, archive,
-    certs_dir, default_host, error, file, leftovers, limits, logging, nonzero_or, notices, tentative, tls,
+    Misconfiguration, Mistake, Notice, ProposalLimits, Rejection, StartCheck, TracesConfig,
+    WATCH_PROGRESS_INTERVAL_MIN, archive, beside_file, certs_dir, default_host, error, file, leftovers, limits,
+    logging, nonzero_or, notices, review, tentative, tls,
 };
 
 /// The largest size of a configuration file. A larger file was named by mistake, and may be a snapshot.
@@ -42,7 +43,7 @@ pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<C
 }
 
 /// Like [`parse`], but a rejection also names the [`Mistake`], so that the caller can give advice. `start_check` is
-/// used to try out the `ETCD_*` variables of Kvorum's own flags: a variable that would stop the start is ignored.
+/// used to try out the settings that must not stop a start, such as the flags beside a configuration file.
 pub fn parse_with_mistake(
     arguments: &[String],
     environment: &[(String, String)],
@@ -57,8 +58,8 @@ pub fn parse_with_mistake(
         }
     }
 
-    let mut notices = Vec::new();
     if let Some(stray) = &values.stray {
+        let notices = Vec::from_iter(values.separate_value());
         let failure = Failure::refused(format!("{} is not a valid flag", quote(stray)), notices);
         return Err(Rejection { failure, mistake: Some(Mistake::StrayArgument) });
     }
@@ -67,9 +68,14 @@ pub fn parse_with_mistake(
     }
 
     if let Some(path) = file_named_by(&values, environment) {
-        return parse_file(&path, notices);
+        let mut notices = Vec::new();
+        let (mut of_file, extras) = read_content(&path, &read_file(&path)?, &mut notices)?;
+        beside_file::record(&mut of_file, &path, values, environment);
+        notices.extend(tentative::apply(&mut of_file, Some(&extras), start_check));
+        return finish(of_file, &extras, notices);
     }
 
+    let mut notices = Vec::new();
     let mut environment = environment.to_vec();
     environment.retain(|(name, value)| {
         let special = name == "ETCD_VERSION";
@@ -80,11 +86,11 @@ pub fn parse_with_mistake(
         !special
     });
     values.read_environment(&environment, &mut notices)?;
-    notices.extend(tentative::apply(&mut values, start_check));
+    notices.extend(tentative::apply(&mut values, None, start_check));
     finish(values, &file::FileOnlySettings::default(), notices)
 }
 
-/// The path from `--config-file` or `ETCD_CONFIG_FILE`. If one is given, all other flags and variables are ignored.
+/// The path from `--config-file` or `ETCD_CONFIG_FILE`.
 pub fn config_file(arguments: &[String], environment: &[(String, String)]) -> Option<String> {
     let mut values = Values::defaults();
     values.read_arguments(arguments).ok()?;
@@ -96,57 +102,62 @@ fn file_named_by(values: &Values, environment: &[(String, String)]) -> Option<St
     [Some(values.get(&flags::CONFIG_FILE)), variable].into_iter().flatten().find(|path| !path.is_empty())
 }
 
-/// Reads all settings from a configuration file.
-fn parse_file(path: &str, notices: Vec<Notice>) -> Result<Command, Rejection> {
+fn read_file(path: &str) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     match std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
         Ok(length) if length as u64 > FILE_BYTES_MAX => {
             let message = format!("{path}: larger than {FILE_BYTES_MAX} bytes, so it is no configuration file");
-            Err(Failure::refused(message, notices).into())
+            Err(Failure::refused(message, Vec::new()))
         }
-        Ok(_) => parse_content(path, &bytes, notices),
-        Err(error) => Err(Failure::refused(format!("{path}: {error}"), notices).into()),
+        Ok(_) => Ok(bytes),
+        Err(error) => Err(Failure::refused(format!("{path}: {error}"), Vec::new())),
     }
 }
 
 /// Parses the content of a configuration file; `path` is only used in messages.
-pub fn parse_text(path: &str, text: impl AsRef<[u8]>, notices: Vec<Notice>) -> Result<Command, Failure> {
-    parse_content(path, text.as_ref(), notices).map_err(|rejection| rejection.failure)
+pub fn parse_text(path: &str, text: impl AsRef<[u8]>, mut notices: Vec<Notice>) -> Result<Command, Failure> {
+    let (values, extras) = read_content(path, text.as_ref(), &mut notices)?;
+    finish(values, &extras, notices).map_err(|rejection| rejection.failure)
 }
 
-fn parse_content(path: &str, text: &[u8], mut notices: Vec<Notice>) -> Result<Command, Rejection> {
+fn read_content(
+    path: &str,
+    text: &[u8],
+    notices: &mut Vec<Notice>,
+) -> Result<(Values, file::FileOnlySettings), Failure> {
     let mut values = Values::defaults();
-    let extras = match file::read(text, &mut values, &mut notices) {
-        Ok(extras) => extras,
-        Err(reason) => return Err(Failure::refused(format!("{path}: {reason}"), notices).into()),
-    };
+    let extras = file::read(text, &mut values, notices)
+        .map_err(|reason| Failure::refused(format!("{path}: {reason}"), std::mem::take(notices)))?;
     notices.push(Notice::new(
         Level::Info,
         "loaded server configuration, other configuration command line flags and environment variables will be ignored \
          if provided",
-        vec![("path", LogValue::text(path))],
+        vec![("path", LogValue::text(path)), ("except", LogValue::text("those that etcd lacks"))],
     ));
-    finish(values, &extras, notices)
+    Ok((values, extras))
 }
 
 fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<Notice>) -> Result<Command, Rejection> {
     notices.extend(notices::deprecations(&values));
     notices.extend(leftovers::apply(&mut values, extras));
     let mut log = LogConfig::default();
-    let checked = logging::config(&values).and_then(|configured| {
+    let prepared = logging::config(&values).and_then(|configured| {
         log = configured;
-        certs_dir::apply(&mut values)?;
-        Config::from_values(&values, extras, log.clone())
+        certs_dir::apply(&mut values)
     });
-    match checked {
+    // A misconfiguration may also explain why the start is refused.
+    let misconfigurations = review::misconfigurations(&mut values, &mut notices);
+    match prepared.and_then(|()| Config::from_values(&values, extras, log.clone())) {
         Ok(mut config) => {
+            config.misconfigured_input = misconfigurations;
             notices.extend(config.advertise_default_host(&values.get(&flags::INITIAL_CLUSTER), default_host::find));
             notices.extend(config.notices(&values));
             notices.extend(logging::notices(&values, &config.log));
-            notices.extend(archive::notice(&values));
+            notices.extend(config.misconfigurations().iter().map(Misconfiguration::to_notice));
             Ok(Command::Serve { config: Box::new(config), notices })
         }
         Err(ConfigError { message, mistake }) => {
+            notices.extend(misconfigurations.iter().map(Misconfiguration::to_notice));
             Err(Rejection { failure: Failure::Refused { message, notices, log }, mistake })
         }
     }
@@ -390,6 +401,7 @@ impl Config {
             log,
             audit: logging::audit(values)?,
             archive: archive::config(values)?,
+            misconfigured_input: Vec::new(),
         };
 
         refuse_unsupported(values)?;

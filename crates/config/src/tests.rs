@@ -15,6 +15,7 @@ use kvorum_telemetry::rotating_file::Rotation;
 
 mod archive;
 mod files;
+mod guards;
 mod reference;
 mod typing;
 mod variables;

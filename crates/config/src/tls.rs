@@ -1,10 +1,12 @@
 //! The TLS flags: converts them into options, refuses invalid combinations, and warns about questionable ones. Texts
 //! are etcd's where etcd has one. A combination that etcd accepts but does not enforce on a port with TLS is refused.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use super::arguments::Values;
 use super::flags::{self, TypedFlag};
+use super::misconfiguration::{Misconfiguration, Reason};
 use super::{Config, ConfigError, Mistake, Notice, error};
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_net::tls::{TlsOptions, TlsVersion, Versions};
@@ -89,7 +91,8 @@ struct Side<'a> {
     options: &'a TlsOptions,
     auto: bool,
     prefix: &'static str,
-    crl_flag: &'static str,
+    flags: TlsFlags,
+    listen_flag: &'static str,
     urls: Vec<&'a Url>,
 }
 
@@ -101,14 +104,16 @@ impl Config {
                 options: &self.listen.peer_tls,
                 auto: self.listen.peer_auto_tls,
                 prefix: "peer-",
-                crl_flag: flags::PEER_CRL_FILE.name,
+                flags: PEER_FLAGS,
+                listen_flag: flags::LISTEN_PEER_URLS.name,
                 urls: self.listen.listen_peer_urls.iter().collect(),
             },
             Side {
                 options: &self.listen.client_tls,
                 auto: self.listen.client_auto_tls,
                 prefix: "",
-                crl_flag: flags::CLIENT_CRL_FILE.name,
+                flags: CLIENT_FLAGS,
+                listen_flag: flags::LISTEN_CLIENT_URLS.name,
                 urls: self
                     .listen
                     .listen_client_urls
@@ -154,6 +159,11 @@ impl Config {
         Ok(())
     }
 
+    /// Found in the settings rather than in the flags, because a program that embeds a member may set the fields.
+    pub(super) fn tls_misconfigurations(&self) -> impl Iterator<Item = Misconfiguration> {
+        self.tls_sides().map(|side| side.misconfiguration()).into_iter().flatten()
+    }
+
     pub(super) fn tls_notices(&self) -> Vec<Notice> {
         let mut notices = Vec::new();
         for side in self.tls_sides() {
@@ -179,10 +189,6 @@ impl Config {
                     );
                 }
             }
-            if let Some(flag) = side.certificate_rule().filter(|_| !side.is_used()) {
-                let message = format!("{flag} has no effect on incoming connections: no port has TLS");
-                notices.push(Notice::new(Level::Warn, &message, Vec::new()));
-            }
             if side.auto && !side.options.is_empty() {
                 let whose = if of_peers { "peer" } else { "client" };
                 let message = format!("ignoring {whose} auto TLS since certs given");
@@ -207,16 +213,30 @@ impl Side<'_> {
 
     /// The first given flag that restricts which certificates are accepted: a revocation list, or allowed names. Such a
     /// flag has an effect only if the port asks for certificates.
-    fn certificate_rule(&self) -> Option<String> {
-        let Side { options, prefix, crl_flag, .. } = self;
+    fn certificate_rule(&self) -> Option<&'static str> {
+        let Side { options, prefix, flags: side, .. } = self;
         if options.crl_file.is_some() {
-            return Some(format!("--{crl_flag}"));
+            return Some(side.crl_file.name);
         }
-        let who = if prefix.is_empty() { "client-" } else { prefix };
         if !options.allowed_cns.is_empty() {
-            return Some(format!("--{who}cert-allowed-cn"));
+            return Some(if prefix.is_empty() { "client-cert-allowed-cn" } else { flags::PEER_CERT_ALLOWED_CN.name });
         }
-        (!options.allowed_hostnames.is_empty()).then(|| format!("--{who}cert-allowed-hostname"))
+        (!options.allowed_hostnames.is_empty()).then_some(side.allowed_hostnames.name)
+    }
+
+    /// Reports TLS settings without a port that uses them, or a port that lets other machines bypass the certificates.
+    fn misconfiguration(&self) -> Option<Misconfiguration> {
+        let Side { options, flags: side, .. } = self;
+        let demand = (options.client_cert_auth.then_some(side.client_cert_auth.name))
+            .or(options.trusted_ca_file.as_ref().map(|_| side.trusted_ca_file.name));
+        if self.is_used() {
+            let open = self.urls.iter().find(|url| !is_secure(url) && !is_local(url))?;
+            return Some(Misconfiguration::of(demand?, Reason::OpenPort(open.host_port())));
+        }
+
+        let certificate = (!options.is_empty()).then_some(side.cert_file.name);
+        let flag = self.certificate_rule().or(demand).or(certificate).or(self.auto.then_some(side.auto_tls.name))?;
+        Some(Misconfiguration::of(flag, Reason::NoTls(self.listen_flag)))
     }
 
     /// Refuses options that etcd accepts but does not enforce.
@@ -232,7 +252,7 @@ impl Side<'_> {
             && !options.demands_certificates()
         {
             return error(format!(
-                "{flag} needs --{prefix}trusted-ca-file or --{prefix}client-cert-auth: \
+                "--{flag} needs --{prefix}trusted-ca-file or --{prefix}client-cert-auth: \
                  without them no certificate is asked for"
             ));
         }
@@ -270,6 +290,12 @@ fn file_missing(message: impl Into<String>) -> Result<(), ConfigError> {
 pub(super) fn is_used(config: &Config, is_for_peers: bool) -> bool {
     let [peers, clients] = config.tls_sides();
     if is_for_peers { peers.is_used() } else { clients.is_used() }
+}
+
+/// Whether only programs on this machine can connect to a listen URL.
+fn is_local(url: &Url) -> bool {
+    let address = url.host().trim_matches(['[', ']']).parse::<IpAddr>();
+    url.socket_path().is_some() || url.host() == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
 pub fn is_secure(url: &Url) -> bool {

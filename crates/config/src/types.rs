@@ -16,7 +16,7 @@ use kvorum_telemetry::log::LogConfig;
 
 use super::{
     ArchiveConfig, AutoCompaction, ClusterState, ConnectionLimits, CopyLimits, DiscoveryConfig, FeatureGates,
-    ProposalLimits, TracesConfig,
+    Misconfiguration, ProposalLimits, TracesConfig,
 };
 
 /// All settings of a member. The values are effective ones: "0 means the default" is already resolved.
@@ -38,6 +38,8 @@ pub struct Config {
     pub log: LogConfig,
     pub audit: Option<AuditConfig>,
     pub archive: Option<ArchiveConfig>,
+    /// The part of [`Config::misconfigurations`] that only the flags, variables and file have shown.
+    pub misconfigured_input: Vec<Misconfiguration>,
 }
 
 /// Where a member keeps its data, and how many files it keeps.

@@ -29,9 +29,6 @@ pub(super) fn kvorum_name(flag_name: &str) -> String {
 }
 
 /// The flags that etcd lacks, but that earlier releases of Kvorum read from `ETCD_*` variables. Never add to this list.
-///
-/// `tentative` tries them in this order. A flag that turns a feature on follows those that adjust the feature, so that
-/// the feature is tried with all its settings.
 pub(super) const BORROWING_FLAGS: [Flag; 12] = [
     flags::CERTS_DIR.flag,
     flags::CONNECTION_THREADS.flag,

@@ -27,13 +27,17 @@ pub struct Document {
     pub repeats: Vec<Repeat>,
     /// The line at which a further document with content begins.
     pub ignored_from: Option<usize>,
+    /// The content of the further documents, as far as it can be parsed.
+    pub ignored: Vec<Node>,
 }
 
 /// A name that a mapping has twice.
 #[derive(Debug)]
 pub struct Repeat {
     pub name: Rc<str>,
-    pub ignored_line: usize,
+    /// The top-level name above the mapping; empty for the top level itself.
+    pub section: Rc<str>,
+    pub ignored: Node,
     pub used_line: usize,
 }
 
@@ -95,7 +99,8 @@ pub enum YamlError {
 
 /// Parses a file that contains a mapping or nothing.
 pub fn parse(bytes: &[u8]) -> Result<Document, YamlError> {
-    let mut tree = Tree { events: Events::new(bytes), anchors: HashMap::new(), repeats: Vec::new(), merged: 0 };
+    let events = Events::new(bytes);
+    let mut tree = Tree { events, anchors: HashMap::new(), section: Rc::default(), repeats: Vec::new(), merged: 0 };
     let mut content = None;
     loop {
         match tree.events.next()? {
@@ -109,12 +114,16 @@ pub fn parse(bytes: &[u8]) -> Result<Document, YamlError> {
         Some(Node { value: Value::Map(entries), .. }) => entries,
         Some(Node { line, .. }) => return Err(YamlError::NoMapping(line)),
     };
-    Ok(Document { entries, ignored_from: tree.further_content(), repeats: tree.repeats })
+    let mut document = Document { entries, repeats: std::mem::take(&mut tree.repeats), ..Document::default() };
+    tree.read_further_documents(&mut document);
+    Ok(document)
 }
 
 struct Tree<'a> {
     events: Events<'a>,
     anchors: HashMap<String, Node>,
+    /// The top-level name whose value is being read.
+    section: Rc<str>,
     repeats: Vec<Repeat>,
     merged: usize,
 }
@@ -164,7 +173,7 @@ impl Tree<'_> {
 
     fn entries(&mut self, depth: usize) -> Result<Entries, YamlError> {
         let mut entries = Entries::new();
-        let mut lines = HashMap::new();
+        let mut written = HashMap::new();
         loop {
             let (first, line) = self.events.next()?;
             let is_merge = match &first {
@@ -175,14 +184,18 @@ impl Tree<'_> {
             let Value::Scalar(name, _) = self.node(first, line, depth + 1)?.value else {
                 return Err(YamlError::NameIsNoText(line));
             };
+            if depth == 0 {
+                self.section = Rc::clone(&name);
+            }
             let (first, first_line) = self.events.next()?;
             let node = Node { line, ..self.node(first, first_line, depth + 1)? };
             if is_merge {
                 self.merge(&node, &mut entries)?;
                 continue;
             }
-            if let Some(ignored_line) = lines.insert(Rc::clone(&name), line) {
-                self.repeats.push(Repeat { name: Rc::clone(&name), ignored_line, used_line: line });
+            if let Some(ignored) = written.insert(Rc::clone(&name), node.clone()) {
+                let section = if depth == 0 { Rc::default() } else { Rc::clone(&self.section) };
+                self.repeats.push(Repeat { name: Rc::clone(&name), section, ignored, used_line: line });
             }
             entries.insert(name, node);
         }
@@ -207,16 +220,23 @@ impl Tree<'_> {
         Ok(())
     }
 
-    /// The first line after the first document that has content. etcd does not read that far, so errors do not count.
-    fn further_content(&mut self) -> Option<usize> {
+    /// Reads what follows the first document. etcd does not read that far, so errors do not count.
+    fn read_further_documents(&mut self, document: &mut Document) {
         let mut last = 1;
         loop {
             match self.events.next() {
-                Ok((Event::StreamEnd, _)) => return None,
+                Ok((Event::StreamEnd, _)) => return,
                 Ok((Event::DocumentStart | Event::DocumentEnd, line)) => last = line,
                 Ok((Event::Scalar { text, .. }, _)) if text.is_empty() => {}
-                Ok((_, line)) => return Some(line),
-                Err(_) => return Some(last),
+                Ok((first, line)) => {
+                    document.ignored_from.get_or_insert(line);
+                    let Ok(node) = self.node(first, line, 0) else { return };
+                    document.ignored.push(node);
+                }
+                Err(_) => {
+                    document.ignored_from.get_or_insert(last);
+                    return;
+                }
             }
         }
     }

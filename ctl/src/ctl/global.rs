@@ -16,6 +16,7 @@ use kvorum_net::certs_dir::CertsDir;
 use super::certs_dir;
 use super::discovery::Discovery;
 use super::output::{Format, Printer, Style};
+use super::password_file::PasswordFile;
 use super::terminal;
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure, Flag, Parsed};
 use kvorum_base::{golang, shell};
@@ -196,7 +197,8 @@ impl Settings {
         let style = Style { is_hex: parsed.is_set(&HEX), value_only: false };
         let endpoints = if discovered.is_empty() { given } else { discovered };
         let [certificate, key, authorities] = tls_paths(&parsed, &endpoints)?;
-        Ok(Self {
+        let password_file = password_file(&parsed)?;
+        let mut settings = Self {
             endpoints,
             command_timeout: parsed.duration(&COMMAND_TIMEOUT),
             dial_timeout: match parsed.duration(&DIAL_TIMEOUT) {
@@ -205,7 +207,7 @@ impl Settings {
             },
             credentials: credentials(
                 parsed.value(&USER),
-                &password(&parsed)?,
+                password_file.as_ref().map_or(parsed.value(&PASSWORD), |file| &file.password),
                 parsed.value(&AUTH_JWT_TOKEN),
                 "Password: ",
             )?,
@@ -220,7 +222,14 @@ impl Settings {
             },
             printer: Printer { format: Format::parse(parsed.value(&WRITE_OUT))?, style },
             parsed,
-        })
+        };
+
+        if let (Some(file), Credentials::Password { user, .. }) = (password_file, &settings.credentials)
+            && let Some(password) = file.needed_with_mark(user, || settings.config(), settings.dial_timeout)
+        {
+            settings.credentials = Credentials::Password { user: user.clone(), password };
+        }
+        Ok(settings)
     }
 
     /// For a command whose time grows with the store: no limit, unless `--command-timeout` was set.
@@ -403,23 +412,16 @@ fn tls_paths(parsed: &Parsed, endpoints: &[String]) -> Result<[String; 3], Failu
     Ok([text(folder.certificate(&holder)), text(folder.key(&holder)), authorities])
 }
 
-/// The value of `--password`, or else the text of `--password-file` without the line breaks at its end. The file is not
-/// read if `--user` has the password.
-fn password(parsed: &Parsed) -> Result<String, Failure> {
+/// Reads `--password-file`, unless `--password` or `--user` has the password.
+fn password_file(parsed: &Parsed) -> Result<Option<PasswordFile>, Failure> {
     let [user, password, file] = [&USER, &PASSWORD, &PASSWORD_FILE].map(|flag| parsed.value(flag));
     if file.is_empty() || !password.is_empty() || user.contains(':') {
-        return Ok(password.to_owned());
+        return Ok(None);
     }
     if user.is_empty() {
         return Err(Failure::usage("--password-file needs --user"));
     }
-
-    let refusal = |reason: &str| Failure::usage(format!("--password-file {file}: {reason}"));
-    let text = std::fs::read_to_string(file).map_err(|error| refusal(&golang::io_error_text(&error)))?;
-    match text.trim_end_matches(['\r', '\n']) {
-        "" => Err(refusal("the file has no password")),
-        password => Ok(password.to_owned()),
-    }
+    PasswordFile::read(file).map(Some)
 }
 
 /// Credentials from `--user`, `--password` and `--auth-jwt-token`. Asks for a missing password.

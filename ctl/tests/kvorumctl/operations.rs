@@ -33,6 +33,7 @@ macro_rules! with_each_server {
 mod backup;
 mod bundle;
 mod guards;
+mod misconfigurations;
 mod names;
 mod replace;
 mod required_auth;

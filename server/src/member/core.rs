@@ -114,6 +114,7 @@ pub struct CoreConfig {
     pub shown_settings: Vec<String>,
     /// Settings that `kvorumctl why` compares between the members.
     pub compared_settings: Vec<String>,
+    pub misconfigurations: Vec<kvorum_api::kvorumpb::Misconfiguration>,
     pub data_dir: std::path::PathBuf,
     /// The interval of the corruption check that hashes all data; `None` if the check is off.
     pub corrupt_check_interval: Option<Duration>,

@@ -21,6 +21,7 @@ use kvorum_peer::metrics::PeerMetrics;
 use kvorum_replica::stalls::Stuck;
 use kvorum_store::Member;
 use kvorum_telemetry::diagnosis::{SLOW_REQUESTS_AGE_SECONDS_MAX, SLOW_REQUESTS_MAX};
+use kvorum_telemetry::limits::MISCONFIGURATIONS_MAX;
 use prost::Message as _;
 
 use crate::member::core::Core;
@@ -120,6 +121,7 @@ pub async fn own(core: &Core) -> MemberReport {
         interventions: core.records.activity.interventions.report(core.now()),
         lock_queues: lock_queues(core),
         further_settings: core.config.compared_settings.clone(),
+        misconfigurations: core.config.misconfigurations.iter().take(MISCONFIGURATIONS_MAX).cloned().collect(),
         most_connected_client: most_connected.map(|(client, _)| client.to_string()).unwrap_or_default(),
         most_connections: most_connected.map_or(0, |(_, count)| count),
         machine_network_bytes,

@@ -18,6 +18,8 @@ use kvorum_api::etcdserverpb::{
 use kvorum_auth::passwords::{self, PASSWORD_BYTES_MAX};
 use kvorum_base::golang::io_error_text;
 use kvorum_base::repeats::RepeatLimit;
+use kvorum_base::secret_files;
+use kvorum_config::Config;
 
 use crate::member::core::Core;
 
@@ -32,13 +34,23 @@ pub struct RequiredAuth {
 }
 
 impl RequiredAuth {
-    pub const WITHOUT_PASSWORD: Self = Self { root_password: None };
+    /// `None` without `--require-auth`. Refuses settings with which nobody could log in as root.
+    pub fn of(config: &Config) -> Result<Option<Self>, String> {
+        match (config.auth.is_required, &config.auth.root_password_file) {
+            (false, None) => Ok(None),
+            (false, Some(_)) => Err("--root-password-file needs --require-auth".to_owned()),
+            (true, Some(file)) => Self::with_password_of(file).map(Some),
+            (true, None) if config.listen.client_tls.client_cert_auth => Ok(Some(Self { root_password: None })),
+            (true, None) => Err("--require-auth needs --root-password-file, --certs-dir or --client-cert-auth: \
+                otherwise root could not log in"
+                .to_owned()),
+        }
+    }
 
-    /// Reads root's password. Line breaks at the end of the file do not belong to it.
-    pub fn with_password_of(file: &Path) -> Result<Self, String> {
+    fn with_password_of(file: &Path) -> Result<Self, String> {
         let refusal = |reason: &str| format!("--root-password-file {}: {reason}", file.display());
         let text = std::fs::read_to_string(file).map_err(|error| refusal(&io_error_text(&error)))?;
-        match text.trim_end_matches(['\r', '\n']) {
+        match secret_files::password(&text) {
             "" => Err(refusal("the file has no password")),
             password if password.len() > PASSWORD_BYTES_MAX => {
                 Err(refusal(&format!("a password may have at most {PASSWORD_BYTES_MAX} bytes")))

@@ -37,7 +37,7 @@ pub struct Report {
 pub fn run(arguments: &[String], environment: &[(String, String)]) -> Report {
     let mut report = Report::default();
     let mut about_settings = report.about("settings");
-    let config = match crate::config::parse_for_start(arguments, environment).map_err(|rejection| rejection.failure) {
+    let config = match crate::config::parse_for_start(arguments, environment).map_err(settings::with_similar_flag) {
         Ok(Command::Serve { config, notices }) => {
             settings::report_notices(&notices, &mut about_settings);
             config

@@ -244,7 +244,6 @@ impl Member {
         let mut command = Command::new(&self.command[0]);
         command.args(&self.command[1..]).args([
             format!("--name={name}"),
-            format!("--data-dir={}", self.folder.file("data")),
             format!("--listen-client-urls={client_url}"),
             format!("--advertise-client-urls={client_url}"),
             format!("--listen-peer-urls={}", self.listen_peer_url.as_ref().unwrap_or(peer_url)),
@@ -252,6 +251,10 @@ impl Member {
             format!("--initial-cluster={initial_cluster}"),
             format!("--initial-cluster-state={}", if exists { "existing" } else { "new" }),
         ]);
+        // `why` reports a member with two data directories as misconfigured.
+        if !self.flags.iter().any(|flag| flag.starts_with("--data-dir=")) {
+            command.arg(format!("--data-dir={}", self.folder.file("data")));
+        }
         command.args(&self.flags).env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
         command.env("RUST_BACKTRACE", "1").envs(self.environment.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());

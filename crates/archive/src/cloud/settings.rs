@@ -109,5 +109,5 @@ fn read(path: &Path) -> io::Result<String> {
     if content.len() as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other("it is too long"));
     }
-    Ok(String::from_utf8_lossy(&content).into_owned())
+    Ok(kvorum_base::secret_files::without_mark(&String::from_utf8_lossy(&content)).to_owned())
 }

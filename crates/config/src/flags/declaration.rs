@@ -21,6 +21,10 @@ impl Flag {
     pub fn is(&self, other: &Flag) -> bool {
         self.name == other.name
     }
+
+    pub fn is_in(&self, flags: &[Flag]) -> bool {
+        flags.iter().any(|flag| flag.is(self))
+    }
 }
 
 /// A flag whose value is read as a `T`. The table of flags derives `T` from the flag's [`Kind`].

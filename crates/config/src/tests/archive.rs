@@ -44,7 +44,7 @@ fn settings_that_would_lose_or_expose_the_archive_are_refused() {
     assert!(days.contains("such as 12h or 7d"), "{days}");
     for file in ["archive-retention: 0", "archive: ''"] {
         let (_, notices) = from_file(file).expect("a valid file");
-        assert!(notices.iter().any(|notice| notice.message.starts_with("nothing is archived")), "{notices:?}");
+        assert!(notices.iter().any(Notice::is_misconfiguration), "{notices:?}");
     }
     let logged = without_secrets(&words("--archive s3://id:secret@a --archive-recipient=AGE-SECRET-KEY-1"));
     assert_eq!(logged, ["--archive", "***", "--archive-recipient=***"]);

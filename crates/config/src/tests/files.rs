@@ -7,9 +7,9 @@ pub(super) fn from_file(text: &str) -> Result<(Config, Vec<Notice>), String> {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), text).expect("the file can be written");
     let path = file.path().display().to_string();
-    // Other flags and variables are ignored.
+    // etcd's other flags and variables are ignored.
     let arguments = words(&format!("--name ignored --config-file {path}"));
-    match parse(&arguments, &pairs(&[("ETCD_DATA_DIR", "ignored")])) {
+    match parse(&arguments, &pairs(&[("ETCD_MAX_WALS", "77")])) {
         Ok(Command::Serve { config, notices }) => Ok((*config, notices)),
         Err(Failure::Refused { message, .. }) => Err(message.replace(&path, "FILE")),
         other => panic!("{text}: {other:?}"),
@@ -135,7 +135,7 @@ fn what_does_not_count_in_a_file_causes_a_warning() {
         ("max-wals: 1\n---\nmax-wals: 2", "only its first YAML document is read line=3"),
         ("# nothing", "has no settings; using the defaults"),
         ("max_wals: 1", "line=1 advice=\"write max-wals\""),
-        ("cert-file: a", "TLS settings belong in client-transport-security or peer-transport-security\""),
+        ("auto-tls: false", "TLS settings belong in client-transport-security or peer-transport-security\""),
         (
             "discovery-config: {client: {auth: {user: a}}}",
             "name=\"user\" line=1 advice=\"correct its name, or remove it\"",

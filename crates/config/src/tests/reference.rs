@@ -10,7 +10,9 @@ const INTRODUCTION: &str = "\
 Flags have etcd's names and, apart from [some differences](../differences.md), its defaults and effects. Each can \
 also be set by an
 environment variable, such as `ETCD_DATA_DIR` for `--data-dir`, or in a YAML file, under its name without the `--`:
-`kvorum --config-file kvorum.yaml`. With a file, other flags and variables are ignored.
+`kvorum --config-file kvorum.yaml`. Beside a file, etcd's flags and their variables are ignored, as in etcd. The flags \
+under
+[Kvorum](#kvorum) and their variables apply, unless the file sets them or the member could not start with them.
 
 A file is read as etcd reads it. Names may be in any letter case, durations are nanoseconds, and TLS settings are in \
 the sections
@@ -28,6 +30,32 @@ For etcd's flags they are part of the value, as they are for etcd, and cause a w
 last value counts, but `--archive-recipient` and `--feature-gates` add to their lists.
 
 `kvorum --help` prints this list, `kvorumctl --help` that of the command-line tool.
+
+## Settings that are not in effect
+
+If a setting that guards access or data is not in effect, the member starts and says so. Its log and `kvorum --check` \
+have a warning with
+the right form, and `kvorumctl why` reports a [`misconfiguration`](causes.md) until you correct it and restart the \
+member. These settings
+are the flags under Security, Auth and Kvorum, except those for tuning; the data directories and the listen URLs for \
+clients and peers; and
+switches such as `--enable-pprof=false`.
+
+| mistake | examples |
+|---|---|
+| a wrong name or place | `ETCD_REQUIRE_AUTH`; `require_auth`; `client-cert-auth` outside of its section |
+| overridden | `--client-cert-auth` beside a file that lacks it; a flag or a name in the file twice, with different \
+values |
+| unusable beside a file | `--require-auth` without `--root-password-file` or client certificates |
+| an empty value | `--certs-dir=$UNSET`; `--name $UNSET --require-auth`, where the second flag becomes the name |
+| no effect | certificates although no port has TLS; `--client-cert-auth` with an `http://` URL that other machines \
+can reach |
+| a path that nobody meant | `host:/path`, `${NAME}`, `~/path` or quotes in `--data-dir`, `--wal-dir`, `--audit-log` \
+or `--archive` |
+
+A member uses such a path as it is written, but **it runs without an archive** rather than create one with such a name \
+in its working
+directory. `kvorum --check` then fails. If you mean the name, begin the path with `./`, or an absolute path with `/./`.
 ";
 
 #[test]

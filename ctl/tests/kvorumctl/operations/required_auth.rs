@@ -72,6 +72,25 @@ fn an_open_cluster_is_closed_before_a_waiting_client_is_served() {
 }
 
 #[test]
+fn a_byte_order_mark_is_no_part_of_a_password_and_locks_nobody_out() {
+    run(async {
+        let mut site = Site::start(&Program::new("m", &tools::kvorum()), 1, &[]).await;
+        let folder = Folder::new();
+        site.cluster.members[0].kill();
+        site.cluster.members[0].set_flags(flags(&folder).into());
+        write(folder.path(), "password", "\u{feff}secret\r\n");
+        site.cluster.members[0].restart().expect("it starts");
+        let from_file = format!("get key --user=root --password-file={}", folder.file("password"));
+        assert_eq!(site.run(&from_file).check(0, &[]).errors, "");
+
+        // Kvorum 0.2.0 gave root this password.
+        let change = site.command("user passwd root --user=root:secret --interactive=false");
+        finish(change, "\u{feff}secret\n").check(0, &[]);
+        site.run(&from_file).check(0, &["Set it again"]);
+    });
+}
+
+#[test]
 fn settings_that_would_shut_root_out_are_refused() {
     let folder = Folder::new();
     let file = |name, text: &str| format!("--root-password-file={}", write(folder.path(), name, text).display());

@@ -11,16 +11,30 @@ use kvorum_cluster::bootstrap::{self, BootstrapError};
 
 use super::{Findings, Severity};
 use crate::archive_settings;
+use crate::member::required_auth::RequiredAuth;
 use crate::start::{descriptors, is_first_start};
 use kvorum_auth::Authenticator;
 use kvorum_config::machine::{check_log_output, check_writable, folder_of};
-use kvorum_config::{Config, Notice};
+use kvorum_config::{Config, Failure, Misconfiguration, Mistake, Notice, Rejection, similar_flag};
 use kvorum_telemetry::log::{Level, LogOutput, Value};
+
+/// Adds the right spelling to the refusal of an unknown flag.
+pub(super) fn with_similar_flag(Rejection { mut failure, mistake }: Rejection) -> Failure {
+    if let (Failure::Usage { message }, Some(Mistake::UnknownFlag(typed))) = (&mut failure, mistake)
+        && let Some(flag) = similar_flag(&typed)
+    {
+        *message = format!("{message}; did you mean --{flag}?");
+    }
+    failure
+}
 
 /// Reports what the start would log as warnings.
 pub(super) fn report_notices(notices: &[Notice], findings: &mut Findings<'_>) {
     for notice in notices.iter().filter(|notice| notice.level >= Level::Warn) {
-        findings.warn(with_fields(&notice.message, &notice.fields));
+        // The message of a misconfiguration names the setting.
+        let is_shown = |(name, _): &&(&str, Value)| !notice.is_misconfiguration() || *name == "hint";
+        let fields: Vec<_> = notice.fields.iter().filter(is_shown).cloned().collect();
+        findings.warn(with_fields(&notice.message, &fields));
     }
 }
 
@@ -45,7 +59,7 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
     if let Err(error) = Authenticator::new(&auth.auth_token, auth.auth_token_ttl_seconds, auth.bcrypt_cost) {
         findings.refuse(error);
     }
-    if let Err(error) = crate::start::required_auth(config) {
+    if let Err(error) = RequiredAuth::of(config) {
         findings.refuse(error);
     }
     if let Err(error) = check_initial_cluster(config) {
@@ -66,6 +80,9 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
 pub(super) fn check_archive(config: &Config, findings: &mut Findings<'_>) {
     let location = match archive_settings::destination(config) {
         Ok(Some(destination)) => destination.location,
+        Ok(None) if config.misconfigurations().iter().any(Misconfiguration::turns_archive_off) => {
+            return findings.refuse("the member would start, but back up nothing: correct --archive");
+        }
         Ok(None) => return,
         Err(error) => return findings.refuse(format_args!("{error:#}")),
     };

@@ -1,0 +1,137 @@
+//! Compares the settings that were given with the values in effect, and lists the misconfigurations.
+//!
+//! The readers of flags, variables and files only record what they did not apply. One rule here judges all of that: a
+//! setting is a misconfiguration if it asks for a protection, and its flag ends up with another value.
+
+use std::path::Path;
+
+use kvorum_base::shell::unquoted;
+
+use super::arguments::Values;
+use super::flags::{self, Flag, Group, Kind, Value};
+use super::flaws::Flaw;
+use super::guards::meant_bool;
+use super::misconfiguration::{Misconfiguration, Reason, Source};
+use super::packages::names_package;
+use super::setting::{Setting, Unused};
+use super::variable_names::variable_of;
+use super::{Notice, certs_dir};
+
+/// What our systemd unit, our chart and `kvorumctl member start` set. Operators are meant to override these values.
+const PRESETS: [(Flag, &str); 3] = [
+    (flags::AUTO_REPAIR.flag, "true"),
+    (flags::WAIT_FOR_FOUNDERS.flag, "true"),
+    (flags::DATA_DIR.flag, "/var/lib/kvorum"),
+];
+
+/// Flags that have no effect without another one.
+const DEPENDENTS: [(Flag, Flag); 5] = [
+    (flags::ARCHIVE_RETENTION.flag, flags::ARCHIVE.flag),
+    (flags::ARCHIVE_RECIPIENT.flag, flags::ARCHIVE.flag),
+    (flags::ARCHIVE_INSTANCE_CREDENTIALS.flag, flags::ARCHIVE.flag),
+    (flags::AUDIT_LOG_FAILURE.flag, flags::AUDIT_LOG.flag),
+    (flags::AUDIT_LOG_ROTATION_CONFIG_JSON.flag, flags::AUDIT_LOG.flag),
+];
+
+const ALLOWED_NAMES: &[Flag] = &[
+    flags::CLIENT_CERT_ALLOWED_HOSTNAME.flag,
+    flags::PEER_CERT_ALLOWED_CN.flag,
+    flags::PEER_CERT_ALLOWED_HOSTNAME.flag,
+];
+const ALLOWED_PAGES: &[Flag] = &[flags::CORS.flag, flags::HOST_WHITELIST.flag];
+const CERTIFICATE_CHECKS: &[Flag] = &[
+    flags::TRUSTED_CA_FILE.flag,
+    flags::PEER_TRUSTED_CA_FILE.flag,
+    flags::CLIENT_CRL_FILE.flag,
+    flags::PEER_CRL_FILE.flag,
+];
+
+/// Lists the misconfigurations, and removes the ordinary warnings that they replace from `notices`. Turns the archive
+/// off if it would be created in the wrong place.
+pub(super) fn misconfigurations(values: &mut Values, notices: &mut Vec<Notice>) -> Vec<Misconfiguration> {
+    let mut found = Vec::new();
+    for Unused { setting, reason, notice } in std::mem::take(&mut values.unused) {
+        if is_missed(&setting, &reason, values) {
+            notices.retain(|other| Some(other) != notice.as_ref());
+            found.push(Misconfiguration { flag: setting.flag.name, source: setting.source, reason });
+        }
+    }
+
+    for flag in flags::FLAGS.iter().filter(|flag| flag.is_guard() && values.is_given(flag)) {
+        found.extend(doubt(flag, values).map(|reason| Misconfiguration::of(flag.name, reason)));
+    }
+    if found.iter().any(Misconfiguration::turns_archive_off) {
+        values.replace_default(&flags::ARCHIVE, "");
+    }
+    found.dedup();
+    found
+}
+
+/// Whether a protection is missing because a setting was not applied.
+fn is_missed(setting: &Setting, reason: &Reason, values: &Values) -> bool {
+    let Setting { flag, text, .. } = setting;
+    flag.asks_for_protection(text)
+        && !is_in_effect(flag, text, values)
+        && !is_replaced_preset(setting, reason, values)
+        && !belongs_to_script(setting, values)
+}
+
+fn is_in_effect(flag: &Flag, text: &str, values: &Values) -> bool {
+    let text = unquoted(text.trim());
+    match values.value(flag) {
+        // As in etcd, a peer port with trusted authorities always demands certificates.
+        _ if flag.is(&flags::PEER_CLIENT_CERT_AUTH) && !values.get(&flags::PEER_TRUSTED_CA_FILE).is_empty() => true,
+        Value::Bool(is_on) => meant_bool(text) == Some(*is_on),
+        Value::Gates(gates) => gates.resolve().initial_corrupt_check,
+        Value::Text(actual) => Path::new(actual) == Path::new(text),
+        actual => Value::parse(flag, text, actual).is_ok_and(|asked| asked == *actual),
+    }
+}
+
+fn is_replaced_preset(Setting { flag, text, source }: &Setting, reason: &Reason, values: &Values) -> bool {
+    let is_replaced = match reason {
+        Reason::Repeated => *source == Source::Flag,
+        Reason::BesideFile | Reason::OverriddenByFile | Reason::OverriddenByFlag => values.is_given(flag),
+        _ => false,
+    };
+    let is_preset = PRESETS.iter().any(|(preset, value)| preset.is(flag) && *value == text);
+    let leaves_data_behind = || flag.is(&flags::DATA_DIR) && Path::new(text).join("member").exists();
+    is_preset && is_replaced && !leaves_data_behind()
+}
+
+/// Whether a variable only resembles a setting. Scripts keep the name of a download in `ETCD_ARCHIVE`, and the paths of
+/// certificates in names such as `ETCD_CERTS_DIR` and `ETCD_CA_FILE`, beside the flags that give the member its TLS.
+fn belongs_to_script(setting: &Setting, values: &Values) -> bool {
+    let Setting { flag, text, source: Source::Variable(name) } = setting else { return false };
+    let has_own_files = match flag.is(&flags::CERTS_DIR) {
+        true => certs_dir::has_other_tls(values) || values.is_given(flag),
+        false => flag.group == Group::Security && flag.kind == Kind::Text && !values.is_default(flag),
+    };
+    names_package(flag, text) || (has_own_files && name.starts_with("ETCD_") && *name != variable_of(flag.name))
+}
+
+/// Why the value of a flag that was given is plainly not what was meant.
+fn doubt(flag: &Flag, values: &Values) -> Option<Reason> {
+    if let Some((_, needed)) = DEPENDENTS.iter().find(|(dependent, _)| dependent.is(flag)) {
+        // Generated files spell out every default.
+        return (!values.is_default(flag) && values.is_default(needed)).then_some(Reason::Needs(needed.name));
+    }
+
+    match values.value(flag) {
+        Value::Text(text) if text.is_empty() => is_meant_to_have_value(flag, values).then_some(Reason::Empty),
+        Value::Texts(texts) if texts.is_empty() => is_meant_to_have_value(flag, values).then_some(Reason::Empty),
+        Value::Text(location) if flag.is(&flags::ARCHIVE) => Flaw::of_location(location)
+            .map(|flaw| if flaw.misplaces_archive(location) { Reason::ArchiveOff(flaw) } else { Reason::Flawed(flaw) }),
+        Value::Text(path) if flag.is_in(flags::CREATED_PATHS) => Flaw::of_path(path).map(Reason::Flawed),
+        Value::Texts(names) => names.iter().find_map(|name| Flaw::of_name(name)).map(Reason::Flawed),
+        _ => None,
+    }
+}
+
+/// An empty value usually comes from a variable that was not set. But files for etcd often list all its settings, with
+/// empty values for those that are not used.
+fn is_meant_to_have_value(flag: &Flag, values: &Values) -> bool {
+    let is_argument = values.arguments.iter().any(|argument| argument.flag.is(flag));
+    let restricts = flag.is_in(ALLOWED_PAGES) || (flag.is_in(CERTIFICATE_CHECKS) && certs_dir::has_other_tls(values));
+    flag.group == Group::Own || flag.is_in(ALLOWED_NAMES) || (is_argument && restricts)
+}

@@ -1,0 +1,286 @@
+//! Every setting that guards access or data, in every way of giving it, is in effect or reported with its right form.
+
+use kvorum_testkit::Folder;
+use kvorum_testkit::certificates::write;
+
+use super::*;
+use crate::file_names::place_of;
+use crate::flags::{self, Flag, Group};
+use crate::variable_names::{BORROWING_FLAGS, etcd_name, kvorum_name, variable_of};
+
+/// Stands for the server's check.
+fn start_check(config: &Config) -> Result<(), String> {
+    match config.auth.is_required == config.auth.root_password_file.is_some() {
+        true => Ok(()),
+        false => Err("--require-auth and --root-password-file need each other".to_owned()),
+    }
+}
+
+/// The settings, unless the start is refused, and a line for each misconfiguration. An empty `file` is no file.
+fn outcome(line: &str, environment: &[(&str, &str)], file: &str) -> (Option<Config>, Vec<String>) {
+    let folder = Folder::new();
+    let mut arguments = words(line);
+    if !file.is_empty() {
+        arguments.push(format!("--config-file={}", write(folder.path(), "etcd.yml", file).display()));
+    }
+    let (config, notices) = match parse_with_mistake(&arguments, &pairs(environment), start_check) {
+        Ok(Command::Serve { config, notices }) => (Some(*config), notices),
+        Err(Rejection { failure: Failure::Refused { notices, .. }, .. }) => (None, notices),
+        other => panic!("{line}, {environment:?}, {file}: {other:?}"),
+    };
+    let text = |notice: Notice| {
+        let hint = notice.fields.iter().find(|(name, _)| *name == "hint").expect("it has a remedy");
+        format!("{}: {}", notice.message, hint.1.to_json())
+    };
+    (config, notices.into_iter().filter(Notice::is_misconfiguration).map(text).collect())
+}
+
+#[track_caller]
+fn assert_reported(line: &str, environment: &[(&str, &str)], file: &str, parts: &[&str]) {
+    let (_, found) = outcome(line, environment, file);
+    let has_parts = |text: &String| parts.iter().all(|part| text.contains(part));
+    assert!(found.iter().any(has_parts), "{line}, {environment:?}, {file:?}: {parts:?} is not in {found:?}");
+}
+
+/// A value that asks for the flag's protection, and another one.
+fn samples(flag: &Flag) -> [&'static str; 2] {
+    match flag.kind {
+        Kind::Bool if flag.asks_for_protection("true") => ["true", "false"],
+        Kind::Bool => ["false", "true"],
+        Kind::Unsigned => ["17", "18"],
+        Kind::Duration => ["17s", "18s"],
+        Kind::Urls => ["http://127.0.0.1:17", "http://127.0.0.1:18"],
+        Kind::OneOf(allowed) => [allowed[1], allowed[0]],
+        Kind::Gates => ["InitialCorruptCheck=true", "InitialCorruptCheck=false"],
+        _ => ["/one", "/other"],
+    }
+}
+
+fn yaml_value(flag: &Flag, text: &str) -> String {
+    match flag.kind {
+        Kind::Duration => text.replace('s', "000000000"),
+        Kind::TextSet if !flag.is(&flags::CORS) && !flag.is(&flags::HOST_WHITELIST) => format!("[{text}]"),
+        _ => text.to_owned(),
+    }
+}
+
+/// The line of a file that sets a flag, in the place that the remedies name.
+fn yaml(flag: &Flag, text: &str) -> String {
+    let place = place_of(flag.name).expect("a file can set it");
+    let (name, sections) = place.split_once(" in the section ").unwrap_or((flag.name, ""));
+    let sections = sections.rsplit('.').filter(|section| !section.is_empty());
+    sections.fold(format!("{name}: {}", yaml_value(flag, text)), |inner, section| format!("{section}: {{{inner}}}"))
+}
+
+fn guards() -> impl Iterator<Item = &'static Flag> {
+    FLAGS.iter().filter(|flag| flag.is_guard() && !flag.is(&flags::CONFIG_FILE))
+}
+
+#[test]
+fn every_guard_that_is_misspelled_or_overridden_is_reported() {
+    for flag in guards() {
+        let (name, [asked, other]) = (flag.name, samples(flag));
+        let is_own = flag.group == Group::Own;
+        let variable = variable_of(name);
+        let place = place_of(name).expect("a file can set it");
+        // A switch may protect by default, so something must turn it off.
+        let opposite = if flag.kind == Kind::Bool { format!("--{name}={other}") } else { String::new() };
+        let opposite_file = if flag.kind == Kind::Bool { yaml(flag, other) } else { "name: m".to_owned() };
+
+        let mut wrong_variables = vec![variable.to_lowercase(), format!("\u{feff}{variable}"), format!("{variable} ")];
+        wrong_variables.extend((name.len() > 7).then(|| format!("{variable}X")));
+        wrong_variables.extend((!flag.is_in(&BORROWING_FLAGS)).then(|| match is_own {
+            true => etcd_name(name),
+            false => kvorum_name(name),
+        }));
+        for wrong in &wrong_variables {
+            assert_reported(&opposite, &[(wrong, asked)], "", &["is ignored", &format!("rename it to {variable}")]);
+            assert_reported("", &[(wrong, asked)], &opposite_file, &[if is_own { &variable } else { &place }]);
+        }
+
+        let value = yaml_value(flag, asked);
+        let right = yaml(flag, asked);
+        for (wrong, part) in [
+            (format!("{}_: {value}", name.replace('-', "_")), &*place),
+            (format!("--{name}: {value}"), &place),
+            (format!("{variable}: {value}"), &place),
+            (format!("kvorum: {{{name}: {value}}}"), &place),
+            (format!("socket-options: {{{name}: {value}}}"), &place),
+            (format!("---\n{name}: {value}"), "first YAML document"),
+        ] {
+            assert_reported("", &[], &format!("{opposite_file}\n{wrong}"), &["is ignored", part]);
+        }
+        assert_reported("", &[], &format!("{right}\n{}", yaml(flag, other)), &["line 1", "twice"]);
+
+        let argument = format!("--{name}={asked}");
+        let beside = if is_own { "overridden by" } else { &place };
+        assert_reported(&format!("--name {argument} {opposite}"), &[], "", &[name, "taken as the value of --name"]);
+        if !flag.is(&flags::AUTO_REPAIR) && !flag.is(&flags::WAIT_FOR_FOUNDERS) {
+            assert_reported(&argument, &[], &yaml(flag, other), &[name, beside]);
+            assert_reported("", &[(&variable, asked)], &yaml(flag, other), &[&variable, beside]);
+        }
+        let (_, found) = outcome(&argument, &[(&variable, asked)], &right);
+        assert!(found.iter().all(|text| text.contains("has no effect")), "{name} is the same everywhere: {found:?}");
+    }
+}
+
+#[test]
+fn every_guard_that_a_later_value_replaces_is_reported() {
+    let presets = [flags::AUTO_REPAIR.flag, flags::WAIT_FOR_FOUNDERS.flag];
+    let adds_up = |flag: &Flag| flag.is(&flags::ARCHIVE_RECIPIENT);
+    for flag in guards().filter(|flag| !flag.is_in(&presets) && flag.kind != Kind::Urls && !adds_up(flag)) {
+        let (name, [asked, other]) = (flag.name, samples(flag));
+        assert_reported(&format!("--{name}={asked} --{name}={other}"), &[], "", &[name, "is given twice"]);
+        if flag.group == Group::Own {
+            let variable = variable_of(name);
+            assert_reported(&format!("--{name}={other}"), &[(&variable, asked)], "", &[&variable, "overridden by"]);
+        }
+    }
+}
+
+#[test]
+fn every_flag_that_etcd_lacks_applies_beside_a_file() {
+    let certificates = Folder::new();
+    for name in ["ca.crt", "member-default.crt", "member-default.key"] {
+        write(certificates.path(), name, "");
+    }
+    let value = |flag: &Flag| match flag.kind {
+        _ if flag.is(&flags::CERTS_DIR) => certificates.path().display().to_string(),
+        _ if flag.is(&flags::AUDIT_LOG_ROTATION_CONFIG_JSON) => r#"{"maxsize":7}"#.to_owned(),
+        Kind::Bool => (flag.default == "false").to_string(),
+        Kind::Unsigned => "7777777".to_owned(),
+        _ => samples(flag)[0].to_owned(),
+    };
+    let own = || FLAGS.iter().filter(|flag| flag.group == Group::Own);
+    let line = own().map(|flag| format!("--{}={}", flag.name, value(flag))).collect::<Vec<_>>().join(" ");
+    let variables: Vec<_> = own().map(|flag| (variable_of(flag.name), value(flag))).collect();
+    let variables: Vec<_> = variables.iter().map(|(name, value)| (&**name, &**value)).collect();
+
+    let expected = (Some(config(&format!("--max-wals=3 {line}"))), Vec::new());
+    assert_eq!(outcome(&line, &[], "max-wals: 3"), expected);
+    assert_eq!(outcome("", &variables, "max-wals: 3"), expected);
+
+    let (config, _) = outcome("--root-password-file=p", &[("ETCD_ARCHIVE", "/a")], "require-auth: true");
+    assert!(config.is_some_and(|config| config.auth.root_password_file.is_some() && config.archive.is_some()));
+}
+
+#[test]
+fn nothing_beside_a_file_stops_its_start() {
+    let file = "listen-client-urls: http://127.0.0.1:1";
+    for (line, variable) in [
+        ("--require-auth", ("A", "")),
+        ("--root-password-file=p", ("A", "")),
+        ("--certs-dir=/no/folder", ("A", "")),
+        ("--archive=/a --archive-recipient=", ("A", "")),
+        ("", ("KVORUM_REQUIRE_AUTH", "true\r")),
+        ("", ("KVORUM_AUDIT_LOG_FAILURE", "stop")),
+        ("", ("ETCD_CERTS_DIR", "/no/folder")),
+    ] {
+        let (config, found) = outcome(line, &[variable], file);
+        assert!(config.is_some_and(|config| config.archive.is_none()), "{line} {variable:?}");
+        assert!(found[0].contains("because it would stop the start"), "{line} {variable:?}: {found:?}");
+    }
+}
+
+#[test]
+fn what_is_plainly_not_meant_is_reported() {
+    let tls = "--cert-file=c --key-file=k --advertise-client-urls=https://a:1 --listen-client-urls=https://0.0.0.0:1";
+    for (line, file, part) in [
+        ("--require-auth true", "", "write --require-auth=true or --require-auth=false"),
+        ("--config=etcd.yml", "", "write --config-file"),
+        ("--certs-dir=", "", "--certs-dir is empty"),
+        ("--host-whitelist=", "", "--host-whitelist is empty"),
+        (&format!("{tls} --trusted-ca-file="), "", "--trusted-ca-file is empty"),
+        ("--archive-recipient=age1", "", "no effect without --archive"),
+        ("--audit-log-failure=refuse-writes", "", "no effect without --audit-log"),
+        ("--client-cert-auth", "", "write https:// in --listen-client-urls"),
+        ("--peer-auto-tls", "", "write https:// in --listen-peer-urls"),
+        (&format!("{tls},http://0.0.0.0:2 --client-cert-auth"), "", "does not protect 0.0.0.0:2"),
+        ("", "cors: '\"http://a\"'", "remove the quotes"),
+        ("", "peer-transport-security: {allowed-cn: ['a', ' b']}", "white space"),
+        ("", "client-cert-auth: true", "write client-cert-auth in the section client-transport-security"),
+        ("", "peer_transport_security: {cert-file: a}", "write cert-file in the section peer-transport-security"),
+        ("", "client-transport-security: {require-auth: true}", "write require-auth at the top level"),
+        ("", "peer-transport-security: {crl-file: a}", "write CRLFile in the section PeerTLSInfo"),
+        ("", "reqiure-auth: 'yes'", "write require-auth at the top level"),
+        ("", "require-auth: false\nRequire-Auth: true", "twice"),
+    ] {
+        assert_reported(line, &[], file, &[part]);
+    }
+    assert_reported("", &[("ETCD_CONFIG_FILE", "other.yml")], "name: m", &["overridden by --config-file"]);
+    assert_reported("", &[("KVORUM_CONFIG_FILE", "etcd.yml")], "", &["rename it to ETCD_CONFIG_FILE"]);
+    assert_reported("", &[("ETCD_CERTS_DIR", "/no/folder")], "", &["rename it to KVORUM_CERTS_DIR"]);
+    assert_reported("", &[("ETCD_AUTO_REPAIR", "no"), ("KVORUM_AUTO_REPAIR", "true")], "", &["KVORUM_AUTO_REPAIR"]);
+    assert_reported("", &[("ETCD_DATA_DIR", "/var/lib/kvorum")], "name: m", &["write data-dir at the top level"]);
+}
+
+#[test]
+fn a_path_that_nobody_meant_is_reported_and_gets_no_archive() {
+    let paths = [
+        "10.0.0.1:/SECRET",
+        "backup@host:SECRET",
+        "[::1]:/SECRET",
+        r"\\host\SECRET",
+        "s3//SECRET",
+        "${SECRET}",
+        "$SECRET/a",
+        "$(SECRET)",
+        "%SECRET%",
+        "{{ SECRET }}",
+        "~/SECRET",
+        "\"s3://SECRET",
+        "“s3://SECRET”",
+        "\u{feff}s3://SECRET",
+    ];
+    for (flag, path) in flags::CREATED_PATHS.iter().flat_map(|flag| paths.map(|path| (flag, path))) {
+        let (config, found) = outcome("", &[(&variable_of(flag.name), path)], "");
+        assert!(config.is_some_and(|config| config.archive.is_none()), "{path}");
+        assert!(matches!(&found[..], [one] if one.contains(flag.name) && !one.contains("SECRET")), "{path}: {found:?}");
+
+        if !path.starts_with('\u{feff}') {
+            assert_eq!(outcome("", &[(&variable_of(flag.name), &format!("./{path}"))], "").1, [""; 0], "{path}");
+        }
+    }
+    assert_reported("", &[("ETCD_DATA_DIR", "./data\r")], "", &["Unix line ends", "move what it has written"]);
+
+    // These do not end up in the working directory, so they keep their archive.
+    for location in ["/backups/${HOSTNAME}", "s3://bucket/$CLUSTER"] {
+        let (config, found) = outcome(&format!("--archive={location}"), &[], "");
+        assert!(config.is_some_and(|config| config.archive.is_some()) && found.len() == 1, "{location}: {found:?}");
+    }
+}
+
+#[test]
+fn what_is_unrelated_or_harmless_is_not_reported() {
+    let service = [("ETCD_NAME", "host"), ("ETCD_DATA_DIR", "/var/lib/kvorum"), ("KVORUM_AUTO_REPAIR", "true")];
+    let others = [
+        ("ETCD_PORT", "tcp://10.0.0.1:2379"),
+        ("ETCD_ARCHIVE_PORT", "tcp://10.0.0.1:2379"),
+        ("KVORUM_SERVICE_HOST", "10.0.0.1"),
+        ("ETCD_VERSION", "3.7.1"),
+        ("ETCD_CONF_FILE", "/etc/etcd.yml"),
+        ("ETCD_ROOT_PASSWORD", "secret"),
+        ("ETCD_ARCHIVE", "etcd-v3.7.1-linux-amd64.tar.gz"),
+        ("ETCD_CONSOLE", "/dev/ttyS0"),
+        ("ETCD_CONNECTION_THREADS", "many"),
+        ("ETCD_REQUIRE_AUTH", "false"),
+        ("ETCDCTL_CERTS_DIR", "/certs"),
+        ("KVORUMCTL_CERTS_DIR", "/certs"),
+        ("DATA_DIR", "/data"),
+    ];
+    let scripts = [("ETCD_CERTS_DIR", "/certs"), ("ETCD_CERTFILE", "/certs/client.crt")];
+    let tls = "--cert-file=c --key-file=k --advertise-client-urls=https://a:1 --listen-client-urls=https://0.0.0.0:1";
+    for (line, environment, file) in [
+        ("", &others[..], ""),
+        ("--name=a --log-level=debug --enable-pprof", &others, "max_wals: 1"),
+        ("--auto-repair --auto-repair=false", &service, ""),
+        ("--data-dir=/data/", &service, "data-dir: /data\nauto-repair: false"),
+        (tls, &scripts, ""),
+        (&format!("{tls},http://127.0.0.1:2 --client-cert-auth"), &[], ""),
+        ("--archive=s3://bucket/a%20b%2F?endpoint=https://host:1", &[], ""),
+        ("", &[], include_str!("every-setting.yml")),
+    ] {
+        let (config, found) = outcome(line, environment, file);
+        assert!(config.is_some() && found.is_empty(), "{line}, {file}: {found:?}");
+    }
+}
