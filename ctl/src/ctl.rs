@@ -125,7 +125,8 @@ pub static PROGRAM: Program = Program {
         "wait-safe-to-stop",
         "wait-ready",
     ],
-    abbreviated_own_commands: &[],
+    later_commands: &[],
+    lenient_commands: &["why", "top"],
     own_flags: &[],
     explain: session::explain_login,
 };

@@ -152,7 +152,8 @@ pub static PROGRAM: Program = Program {
     common_flags: &[],
     footer: "",
     own_commands: &["archive", "certs"],
-    abbreviated_own_commands: &["export", "verify"],
+    later_commands: &["verify", "revoke"],
+    lenient_commands: &["export"],
     own_flags: &["archive", "at", "timeline", "to-snapshot"],
     explain: |_, failure| failure,
 };

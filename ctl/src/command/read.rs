@@ -24,9 +24,9 @@ pub fn execute(program: &'static Program, arguments: &[Word]) -> Result<String, 
     }
 
     let outcome = match command.action {
-        Action::Run(action) => refuse_unused(program, &path, &parsed).and_then(|()| action(&parsed)),
+        Action::Run(action) => check_unused(program, &path, &parsed).and_then(|()| action(&parsed)),
         Action::Perform(action) => {
-            refuse_unused(program, &path, &parsed).and_then(|()| action(&parsed)).map(|()| String::new())
+            check_unused(program, &path, &parsed).and_then(|()| action(&parsed)).map(|()| String::new())
         }
         Action::Group(_) => match parsed.operands.first() {
             Some(word) => Err(unknown_command(&path, word)),
@@ -36,10 +36,11 @@ pub fn execute(program: &'static Program, arguments: &[Word]) -> Result<String, 
     outcome.map_err(|failure| (program.explain)(&parsed, failure))
 }
 
-/// Refuses arguments that a command would ignore, unless etcd's tool accepts and ignores them too.
-fn refuse_unused(program: &'static Program, path: &[&'static Command], parsed: &Parsed) -> Result<(), Failure> {
-    let is_own = |name| program.own_commands.contains(name) || program.abbreviated_own_commands.contains(name);
-    let is_own_command = path.iter().any(|command| is_own(&command.name));
+/// Names the arguments that a command ignores, unless etcd's tool ignores them too.
+fn check_unused(program: &'static Program, path: &[&'static Command], parsed: &Parsed) -> Result<(), Failure> {
+    let is_among = |names: &[&str]| path.iter().any(|command| names.contains(&command.name));
+    let is_lenient = is_among(program.lenient_commands);
+    let is_own_command = is_lenient || is_among(program.own_commands) || is_among(program.later_commands);
 
     let command = path.last().expect("the path begins with the root");
     if let Some(word) =
@@ -48,17 +49,22 @@ fn refuse_unused(program: &'static Program, path: &[&'static Command], parsed: &
         // After a command such as `why` or `console`, an argument is most likely meant as the cluster's address.
         let has_endpoints = path.len() == 2 && program.root.flags.iter().any(|flag| flag.name == "endpoints");
         let hint = if has_endpoints { ". Name the cluster with --endpoints" } else { "" };
-        let text = format!("unexpected argument {}: {} takes only flags{hint}", quote(word.bytes()), command.name);
-        return Err(Failure::usage(text).with_detail(usage(program, path).trim()));
+        let word = quote(kvorum_client::without_password(word).as_bytes());
+        let reason = format!("{} takes only flags{hint}", command.name);
+        if !is_lenient {
+            let failure = Failure::usage(format!("unexpected argument {word}: {reason}"));
+            return Err(failure.with_detail(usage(program, path).trim()));
+        }
+        eprintln!("Warning: ignored the argument {word}: {reason}");
     }
 
     // A flag with a default is a setting, which a later flag may override. A flag without one says what to work on.
     let flags = path[1..].iter().flat_map(|command| command.flags);
-    let mut subjects = flags.filter(|flag| is_own_command || program.own_flags.contains(&flag.name));
-    match subjects.find(|flag| flag.value.is_some() && flag.default.is_empty() && parsed.is_overridden(flag)) {
-        Some(flag) => Err(Failure::usage(format!("--{} is given twice, but takes one value", flag.name))),
-        None => Ok(()),
+    let subjects = flags.filter(|flag| is_own_command || program.own_flags.contains(&flag.name));
+    for flag in subjects.filter(|flag| flag.value.is_some() && flag.default.is_empty() && parsed.is_overridden(flag)) {
+        eprintln!("Warning: --{} is given twice, but takes one value: only the last one counts", flag.name);
     }
+    Ok(())
 }
 
 /// The path from the root to the command that the words name, and the remaining words.
@@ -76,7 +82,7 @@ pub(super) fn find_command(
         if path.len() == 1 && &*rest[position] == HELP_COMMAND {
             break;
         }
-        let Some(next) = by_name(commands, &rest[position], path.len() == 1, program.own_commands) else {
+        let Some(next) = by_name(program, commands, &rest[position], path.len() == 1) else {
             return Err(unknown_command(&path, &rest[position]));
         };
         rest.remove(position);
@@ -94,11 +100,15 @@ fn unknown_command(path: &[&'static Command], word: &str) -> Failure {
     Failure::new(EXIT_ERROR, text).with_detail(if path.len() > 1 { group.long } else { "" })
 }
 
-fn by_name(commands: &'static [Command], name: &str, is_root: bool, own: &[&str]) -> Option<&'static Command> {
+fn by_name(program: &Program, commands: &'static [Command], name: &str, is_root: bool) -> Option<&'static Command> {
     if let Some(command) = commands.iter().find(|command| command.name == name) {
         return Some(command);
     }
-    let mut matches = commands.iter().filter(|command| command.name.starts_with(name) && !own.contains(&command.name));
+
+    let fits = |command: &&Command| command.name.starts_with(name) && !program.own_commands.contains(&command.name);
+    let (later, older): (Vec<_>, Vec<_>) =
+        commands.iter().filter(fits).partition(|command| program.later_commands.contains(&command.name));
+    let mut matches = if older.is_empty() { later } else { older }.into_iter();
     match (matches.next(), matches.next()) {
         // `help` is a command too, so its prefixes are ambiguous.
         (Some(command), None) if !(is_root && HELP_COMMAND.starts_with(name)) => Some(command),

@@ -44,7 +44,8 @@ static PROGRAM: Program = Program {
     common_flags: &[],
     footer: "",
     own_commands: &["doubt"],
-    abbreviated_own_commands: &[],
+    later_commands: &[],
+    lenient_commands: &[],
     own_flags: &[],
     explain: |_, failure| failure,
 };
@@ -136,23 +137,14 @@ fn every_command_and_flag_is_described_in_one_line() {
     }
 }
 
-/// None of these lines gets as far as a file or a socket.
+/// No release has accepted these lines. None of them gets as far as a file or a socket.
 #[test]
-fn commands_that_etcd_lacks_ignore_no_argument() {
+fn commands_that_etcd_lacks_refuse_a_further_argument() {
     for (line, reason) in [
-        ("kvorumctl why m1", "unexpected argument \"m1\""),
-        ("kvorumctl top --once false", "unexpected argument \"false\""),
         ("kvorumctl console 8080", "unexpected argument"),
-        ("kvorumctl archive diff --from 1 --from 2", "--from is given twice"),
-        ("kvorumctl auth enable --no-password", "--no-password needs --add-root"),
         ("kvorumctl member replace m1 m2", "takes one member"),
-        ("kvorumctl member wait-ready m1 --timeout=-5s", "--timeout is negative"),
         ("kvorumutl verify --data-dir a b", "unexpected argument \"b\""),
-        ("kvorumutl export --data-dir a --to b --to c", "--to is given twice"),
-        ("kvorumutl archive prune --timeline 1 --timeline 2 --whole-timeline", "--timeline is given twice"),
-        ("kvorumutl snapshot restore --archive a --at 5 --at 6", "--at is given twice"),
-        ("kvorumctl member start m1 --data-dir a --data-dir b -- true", "--data-dir is given twice"),
-        ("kvorumutl archive verify --archive a --archive b", "--archive is given twice"),
+        ("kvorumutl archive prune --before -7d 2", "unexpected argument \"2\""),
     ] {
         let (program, words) = words_for_tool(line).expect("the line calls a tool");
         let failure = execute(program, &words).expect_err(line);

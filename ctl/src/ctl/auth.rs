@@ -62,7 +62,7 @@ fn refuse_operands(parsed: &Parsed, name: &str) -> Result<(), Failure> {
 fn enable(parsed: &Parsed) -> Result<(), Failure> {
     refuse_operands(parsed, "enable")?;
     if parsed.is_set(&NO_PASSWORD) && !parsed.is_set(&ADD_ROOT) {
-        return Err(Failure::usage("--no-password needs --add-root"));
+        eprintln!("Warning: ignored --no-password, which needs --add-root");
     }
     session::run(parsed, async |session| {
         if parsed.is_set(&ADD_ROOT) {
