@@ -92,7 +92,7 @@ fn create(parsed: &Parsed) -> Result<(), Failure> {
     let files = certs_dir(parsed)?;
     std::fs::create_dir_all(files.path()).map_err(|error| file_failure(files.path(), &error))?;
     let folder = LockedFolder::open(files)?;
-    wanted::refuse_other_case(wanted.keys(), &folder::holders(&folder.files)?)?;
+    wanted::warn_of_other_case(wanted.keys(), &folder::holders(&folder.files)?);
     let authority = authority::current_or_first(&folder)?;
     let revoked = Revoked::read(&folder.files)?;
 
@@ -141,7 +141,8 @@ fn renew(parsed: &Parsed) -> Result<(), Failure> {
         _ => wanted::named_holders(parsed, &folder.files)?,
     };
     if holders.is_empty() {
-        return Err(Failure::new(EXIT_ERROR, format!("{} has no certificate to renew", folder.files.path().display())));
+        eprintln!("Warning: {} has no certificate to renew", folder.files.path().display());
+        return Ok(());
     }
 
     let keys = if parsed.is_set(&NEW_KEYS) { Keys::New } else { Keys::Same };

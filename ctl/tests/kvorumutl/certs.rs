@@ -121,6 +121,14 @@ fn a_renamed_certificate_keeps_its_user() {
 }
 
 #[test]
+fn a_renewal_without_certificates_only_warns() {
+    let folder = Folder::new();
+    certs(&folder, "create --users ann").check(0, &[]);
+    fs::remove_file(folder.join("certs/user-ann.crt")).expect("removed");
+    certs(&folder, "renew").check(0, &["has no certificate to renew"]);
+}
+
+#[test]
 fn the_hint_for_a_missing_certificate_is_quoted_and_makes_no_second_authority() {
     let folder = Folder::new();
     certs(&folder, THREE).check(0, &[]);
@@ -238,10 +246,8 @@ fn mistakes_change_nothing() {
     refused("create --members m4=10.0.0.4,m4.example.com", 128, "Write the name before each host");
     refused("create --members https://10.0.0.4:2380", 128, "has no member's name");
     refused("create --members 10.0.0.4:2380", 128, "without a port");
-    refused("create --members M1=10.0.0.1", 128, "differ only in letter case");
+    refused("create --members 10.0.0.400", 128, "is no host name");
     refused("create --users root:secret", 128, "no password");
-    refused("create --users eve,Eve", 128, "differ only in letter case");
-    refused("create --users CN=eve", 128, "is no name");
     refused("revoke", 128, "name one of the certificates");
     refused("revoke user-ann user-eve", 128, "has no user-eve.crt");
     refused("revoke --replaced user-ann", 1, "has no earlier key");

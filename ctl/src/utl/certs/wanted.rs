@@ -1,4 +1,4 @@
-//! Reads from a command line for whom certificates are wanted. What could mean two things is refused.
+//! Reads from a command line for whom certificates are wanted. What would give a wrong certificate is refused.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -42,21 +42,19 @@ pub fn subjects(parsed: &Parsed) -> Result<BTreeMap<Holder, Subject>, Failure> {
     if wanted.is_empty() {
         return Err(Failure::usage("name --members, --users or --clients, as in --members m1=10.0.0.1 --users root"));
     }
-    refuse_other_case(wanted.keys(), &[])?;
     Ok(wanted)
 }
 
-/// Refuses a new holder whose name differs from another one only in letter case. That is more likely a slip than a
+/// Warns of a new holder whose name differs from another one only in letter case. That is more likely a slip than a
 /// second holder, and on some file systems both would have the same files.
-pub fn refuse_other_case<'a>(wanted: impl Iterator<Item = &'a Holder>, existing: &'a [Holder]) -> Result<(), Failure> {
+pub fn warn_of_other_case<'a>(wanted: impl Iterator<Item = &'a Holder>, existing: &'a [Holder]) {
     let mut known: Vec<&Holder> = existing.iter().collect();
     for holder in wanted.filter(|holder| !existing.contains(holder)) {
         if let Some(other) = known.iter().find(|other| other.to_string().eq_ignore_ascii_case(&holder.to_string())) {
-            return Err(Failure::usage(format!("{holder} and {other} differ only in letter case: write them alike")));
+            eprintln!("Warning: {holder} and {other} differ only in letter case, but count as two names");
         }
         known.push(holder);
     }
-    Ok(())
 }
 
 /// The holders that the operands name, as `member-m1`, or by one of their files.
@@ -99,7 +97,9 @@ fn bare_member(item: &str, has_names: bool) -> Result<(Holder, Subject), Failure
         return Err(Failure::usage(format!("--members: {} has no member's name", quote(item)))
             .with_detail("Write the name before each host, as in m1=10.0.0.1,m1=m1.example.com."));
     }
-    if item.contains(char::is_whitespace) || (item.contains(':') && item.parse::<IpAddr>().is_err()) {
+    let has_several_hosts = is_host && item.contains(char::is_whitespace);
+    let is_address = item.contains(':') || (is_host && !item.contains(char::is_alphabetic));
+    if has_several_hosts || (is_address && item.parse::<IpAddr>().is_err()) {
         return Err(no_host(item));
     }
     if has_names {
@@ -107,8 +107,11 @@ fn bare_member(item: &str, has_names: bool) -> Result<(Holder, Subject), Failure
     }
 
     // A name need not be a valid host name.
-    let subject = Subject::member(item).or_else(|| Subject::member("localhost").filter(|_| !is_host));
-    Ok((Holder::Member(item.to_owned()), subject.ok_or_else(|| no_host(item))?))
+    let subject = Subject::member(item).unwrap_or_else(|| {
+        eprintln!("Warning: {} is no host name, so it is not among the hosts of its certificate", quote(item));
+        Subject::member("localhost").expect("that is a host name")
+    });
+    Ok((Holder::Member(item.to_owned()), subject))
 }
 
 fn no_host(text: &str) -> Failure {
@@ -117,10 +120,13 @@ fn no_host(text: &str) -> Failure {
 }
 
 fn check_name(name: &str) -> Result<(), Failure> {
-    let is_forbidden = |letter: char| "/=\"".contains(letter) || letter.is_control();
+    let is_forbidden = |letter: char| letter == '/' || letter.is_control();
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(is_forbidden) {
-        let text = format!("{} is no name: use 1 to {NAME_BYTES_MAX} bytes, without /, = or quotes", quote(name));
+        let text = format!("{} is no name: use 1 to {NAME_BYTES_MAX} bytes, without a slash", quote(name));
         return Err(Failure::usage(text));
+    }
+    if name.contains(['=', '"']) {
+        eprintln!("Warning: all of {} counts as the name, including any = or quotes", quote(name));
     }
 
     // Names such as `Ann Lee` and `system:masters` are valid, but a first word `root` begins a list or a password.
