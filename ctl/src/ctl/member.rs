@@ -165,7 +165,11 @@ fn assignments(variables: &[(&str, String)], quote: fn(&str) -> String) -> Strin
 }
 
 fn peer_urls(parsed: &Parsed) -> Result<Vec<String>, Failure> {
-    match parsed.value(&PEER_URLS) {
+    split_peer_urls(parsed.value(&PEER_URLS))
+}
+
+fn split_peer_urls(list: &str) -> Result<Vec<String>, Failure> {
+    match list {
         "" => Err(Failure::usage("member peer urls not provided")),
         urls => {
             urls.split(',').try_for_each(check_url).map_err(|text| Failure::new(EXIT_ERROR, text))?;

@@ -8,16 +8,19 @@ mod plan;
 use std::net::IpAddr;
 use std::time::{Instant, SystemTime};
 
+use futures_util::future::join_all;
 use kvorum_base::golang::printable;
 use kvorum_base::shell;
 use kvorum_base::urls::Url;
 use kvorum_client::MemberId;
 use kvorum_client::response::Member;
+use kvorum_client::transport::open_socket;
+use tokio::time::timeout;
 
 use self::plan::Plan;
 use super::changes::{add_learner, check_removal, new_member, normal_urls, promote, refusal, remove, require_healthy};
-use super::waiting::{Hold, TIMEOUT, Waiting, require_disconnected, require_quorum, time_limit};
-use super::{PEER_URLS, assignments, names, operand, peer_urls, start_settings};
+use super::waiting::{Hold, MayRun, TIMEOUT, Waiting, require_disconnected, require_quorum, time_limit, warn_once};
+use super::{PEER_URLS, assignments, names, operand, split_peer_urls, start_settings};
 use crate::command::{Action, Command, Failure, Flag, Parsed};
 use crate::ctl::global::Settings;
 use crate::ctl::output::print_bytes;
@@ -54,10 +57,8 @@ pub const COMMAND: Command = Command {
 
 fn run(parsed: &Parsed) -> Result<(), Failure> {
     let operand = operand(parsed)?;
-    let wanted_urls = parsed.is_given(&PEER_URLS).then(|| peer_urls(parsed)).transpose()?;
-    let wanted_urls: Option<Vec<_>> = wanted_urls.map(|urls| urls.iter().map(|url| url.trim().to_owned()).collect());
-    wanted_urls.iter().flatten().try_for_each(|url| check_callable(url))?;
-    let limit = time_limit(parsed, &LIMIT)?;
+    let wanted_urls = parsed.is_given(&ALL_PEER_URLS).then(|| wanted_urls(parsed)).transpose()?;
+    let limit = time_limit(parsed, &LIMIT);
     let settings = Settings::read(parsed)?;
     session::block_on(async {
         let mut waiting = Waiting::begin(&settings, limit)?;
@@ -81,6 +82,20 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
         waiting.until(async |roster| require_healthy(roster, id).map(drop)).await?;
         print_bytes(format!("Member {} is replaced: {id} votes and has caught up\n", printable(&plan.name)).as_bytes())
     })
+}
+
+/// The URLs of all `--peer-urls`, each once.
+fn wanted_urls(parsed: &Parsed) -> Result<Vec<String>, Failure> {
+    let mut urls = Vec::new();
+    for url in parsed.items(&ALL_PEER_URLS) {
+        if !urls.contains(&url) {
+            urls.push(url);
+        }
+    }
+
+    let urls = split_peer_urls(&urls.join(","))?;
+    urls.iter().try_for_each(|url| check_callable(url))?;
+    Ok(urls)
 }
 
 /// Refuses a peer URL at which no member can be called, although etcd would list it.
@@ -171,11 +186,29 @@ async fn choose(
         None if member.is_learner && (seen.is_some() || member.name.is_empty()) => Ok(Plan { old_id: None, ..begun }),
         None if is_corrupt => Ok(begun),
         None if seen.is_some() => Err(refusal(format!("{name} is running"), by_id)),
-        None => match require_disconnected(settings, roster, id).await {
+        None => match require_down(settings, roster, member).await {
             Ok(()) => Ok(begun),
             Err(reason) => Err(Hold::Wait(format!("{reason}; {by_id}"))),
         },
     }
+}
+
+/// Requires that a member that does not answer here shows no other sign of life. If the voters do not tell their
+/// connections, an open peer port is such a sign.
+async fn require_down(settings: &Settings, roster: &Roster, member: &Member) -> Result<(), String> {
+    let id = MemberId(member.id);
+    let unknown = match require_disconnected(settings, roster, id).await {
+        Err(unknown @ MayRun::Unknown { .. }) => unknown,
+        known => return known.map_err(|connected| connected.to_string()),
+    };
+
+    let time_max = settings.dial_timeout.min(settings.command_timeout);
+    let attempts = join_all(member.peer_urls.iter().map(|url| timeout(time_max, open_socket(url, false)))).await;
+    if attempts.iter().flatten().any(Result::is_ok) {
+        return Err(format!("{} does not answer here, but its peer port is open", roster.name(id)));
+    }
+    warn_once(format!("{unknown}. Its peer port does not answer, so it counts as down"));
+    Ok(())
 }
 
 fn unknown(roster: &Roster, operand: &str) -> Failure {

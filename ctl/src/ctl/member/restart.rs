@@ -50,7 +50,7 @@ pub const WAIT_READY: Command = Command {
 
 fn wait_safe_to_stop(parsed: &Parsed) -> Result<(), Failure> {
     let operand = operand(parsed)?;
-    let limit = time_limit(parsed, &LIMIT)?;
+    let limit = time_limit(parsed, &LIMIT);
     let settings = Settings::read(parsed)?;
     let step = async |roster: &Roster| {
         let member = find(roster, operand)?;
@@ -65,7 +65,7 @@ fn wait_safe_to_stop(parsed: &Parsed) -> Result<(), Failure> {
         }
         let started = match roster.seen(id) {
             Some(seen) => start_time(&settings, seen).await,
-            None => require_disconnected(&settings, roster, id).await.map(|()| 0.0),
+            None => require_disconnected(&settings, roster, id).await.map(|()| 0.0).map_err(|why| why.to_string()),
         };
         let started = started.map(|seconds| seconds.to_string()).unwrap_or_else(|reason| {
             eprintln!("Warning: {reason}, so `member wait-ready` cannot tell an old process from a new one");
@@ -91,12 +91,12 @@ fn accept_downtime(roster: &Roster, id: MemberId, is_allowed: bool) -> Result<()
 
 fn wait_ready(parsed: &Parsed) -> Result<(), Failure> {
     let operand = operand(parsed)?;
-    let limit = time_limit(parsed, &LIMIT)?;
+    let limit = time_limit(parsed, &LIMIT);
     // An empty value is what a script has after a failure.
-    let after = if parsed.is_given(&STARTED_AFTER) { parsed.value(&STARTED_AFTER).trim() } else { "0" };
+    let mut after = if parsed.is_given(&STARTED_AFTER) { parsed.value(&STARTED_AFTER).trim() } else { "0" };
     if after == UNKNOWN {
-        let failure = Failure::new(EXIT_REFUSED, "the start time of the old process is unknown");
-        return Err(failure.with_detail("make sure that the old process has ended, and leave out --started-after"));
+        eprintln!("Warning: the start time of the old process is unknown, so that process may count as the new one");
+        after = "0";
     }
     let after = after.parse::<f64>().ok().filter(|seconds| seconds.is_finite());
     let after =

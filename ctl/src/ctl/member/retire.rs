@@ -23,7 +23,7 @@ pub const COMMAND: Command = Command {
     about: "Remove members, each as soon as the others keep a quorum",
     long: "Remove members one after another, each as soon as the others keep a quorum. A leader first hands over. \
         Unlike for\n`member remove`, one that is no member any more is no error, unless the operand resembles a \
-        member, as its host\ndoes, or may be the name of a member that has not started.",
+        member, as its host\ndoes. A member that has not started has no name: give its id or its peer URL.",
     examples: &[("Shrink from five members to three", "kvorumctl member retire m5 m4")],
     flags: &[LIMIT],
     action: Action::Perform(run),
@@ -33,11 +33,14 @@ pub const COMMAND: Command = Command {
 const WHOLE_ID_DIGITS_MIN: usize = 12;
 
 fn run(parsed: &Parsed) -> Result<(), Failure> {
-    let operands: Vec<&str> = parsed.operands.iter().flat_map(|operand| list_items(operand)).collect();
-    if operands.is_empty() {
+    if parsed.operands.is_empty() {
         return Err(Failure::usage("member retire needs the members to remove"));
     }
-    let limit = time_limit(parsed, &LIMIT)?;
+    let operands: Vec<&str> = parsed.operands.iter().flat_map(|operand| list_items(operand)).collect();
+    if operands.is_empty() {
+        eprintln!("Warning: the arguments are empty, so no member is removed");
+    }
+    let limit = time_limit(parsed, &LIMIT);
     let settings = Settings::read(parsed)?;
 
     session::block_on(async {
@@ -59,7 +62,7 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     })
 }
 
-/// `None` only if the operand means no member, as after an earlier run.
+/// `None` if the operand neither names nor resembles a member, as after an earlier run.
 fn find(members: &[Member], operand: &str) -> Result<Option<MemberId>, Failure> {
     let url = normal_urls(&[operand.to_owned()]).remove(0);
     let is_at_url = |member: &&Member| normal_urls(&member.peer_urls).contains(&url);
@@ -67,22 +70,23 @@ fn find(members: &[Member], operand: &str) -> Result<Option<MemberId>, Failure> 
         return Ok(Some(MemberId(member.id)));
     }
 
-    // A member has no name until it has started, so any name may be its name.
-    let is_id = operand.len() >= WHOLE_ID_DIGITS_MIN && parse_uint(operand, 16).is_ok();
-    let may_be_unstarted =
-        !is_id && Url::parse(operand).is_err() && members.iter().any(|member| member.name.is_empty());
     let has_several = operand.split_whitespace().nth(1).is_some();
     let is_punctuation = |letter: char| letter.is_ascii_punctuation() && !"-_.:/".contains(letter);
     let mut words = operand.split(is_punctuation).chain([operand]);
     let is_at_address =
         |member: &Member| names::leads_to(operand, &member.peer_urls) || names::leads_to(operand, &member.client_urls);
-    if may_be_unstarted
-        || has_several
+    if has_several
         || words.any(|word| !names::resembling(members, word).is_empty())
         || members.iter().any(is_at_address)
     {
         return Err(names::unknown(members, operand));
     }
+
     eprintln!("Nothing to remove for {}; {}", printable(operand), names::listing(members));
+    // A member has no name until it has started, so any name may be its name.
+    let is_id = operand.len() >= WHOLE_ID_DIGITS_MIN && parse_uint(operand, 16).is_ok();
+    if !is_id && Url::parse(operand).is_err() && members.iter().any(|member| member.name.is_empty()) {
+        eprintln!("Warning: if {} is a member that has not started, it stays: give its id", printable(operand));
+    }
     Ok(None)
 }

@@ -20,6 +20,12 @@ impl ServerFlags {
         value.filter(|value| !value.is_empty())
     }
 
+    /// The path of the configuration file, which has no variable with the prefix `KVORUM_`.
+    pub fn config_file(&self) -> Option<String> {
+        let paths = [self.last_given("config-file"), std::env::var("ETCD_CONFIG_FILE").ok()];
+        paths.into_iter().flatten().find(|path| !path.is_empty())
+    }
+
     /// Whether a switch is on. Of variables, only those of Kvorum's own switches count.
     pub fn is_on(&self, flag: &str) -> bool {
         let variable = format!("KVORUM_{}", flag.to_uppercase().replace('-', "_"));

@@ -8,12 +8,13 @@
 //!
 //! It never changes or deletes data, and removes only a member at its own peer URLs that runs nowhere.
 
+mod config_file;
 mod peer_ports;
 mod restore;
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use kvorum_api::LogIndex;
@@ -31,13 +32,14 @@ use rustix::process::{WaitOptions, wait};
 
 use super::changes::{add_learner, at_urls, normal_urls, promote, remove};
 use super::server_flags::ServerFlags;
-use super::waiting::{Hold, Waiting, require_disconnected, require_quorum};
+use super::waiting::{Hold, MayRun, Waiting, require_disconnected, require_quorum, warn_once};
 use super::{PEER_URLS, initial_cluster, peer_urls};
 use crate::command::{Action, Command, EXIT_ERROR, EXIT_INTERRUPTED, EXIT_IO, Failure, Flag, Parsed};
 use crate::ctl::child::ChildError;
 use crate::ctl::global::Settings;
 use crate::ctl::probe::Roster;
 use crate::ctl::session;
+use config_file::ConfigFile;
 use peer_ports::PeerPorts;
 use restore::Restore;
 
@@ -58,9 +60,9 @@ pub const COMMAND: Command = Command {
     long: "Start a member. If it has no data, first ask the cluster at --endpoints: remove the member that had these \
         peer URLs,\nas soon as that costs no quorum, and add a learner. A second process promotes the learner once it \
         has caught up.\n\nThe server replaces this process. It gets --name, --data-dir and the --initial- flags after \
-        its own, so it cannot\nuse --config-file.\n\nWith --restore-snapshot or --restore-at, the first of the \
-        --founders restores a backup once all others have\nanswered that they have no data, and they join it. If the \
-        cluster exists, nothing is restored.",
+        its own. A server with\n--config-file ignores them, so its file must have these settings.\n\nWith \
+        --restore-snapshot or --restore-at, the first of the --founders restores a backup once all others have\n\
+        answered that they have no data, and they join it. If the cluster exists, nothing is restored.",
     examples: &[(
         "Join a cluster, or continue in it",
         "kvorumctl member start d --endpoints=10.0.0.1:2379 --peer-urls=http://10.0.0.4:2380 --data-dir=d.etcd -- \
@@ -84,12 +86,13 @@ pub const COMMAND: Command = Command {
 struct Local<'a> {
     name: &'a str,
     peer_urls: Vec<String>,
-    data_dir: &'a Path,
+    data_dir: PathBuf,
     places: MemberPaths,
     founders: &'a str,
     /// The server has `--auto-repair`.
     repairs_itself: bool,
     peer_ports: PeerPorts,
+    config_file: Option<ConfigFile>,
 }
 
 impl Local<'_> {
@@ -125,14 +128,26 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     let repairs_itself = given.is_on("auto-repair");
     let peer_ports = PeerPorts::new(name, &given);
     let peer_urls = peer_urls(parsed)?;
-    let local = Local { name, peer_urls, data_dir: Path::new(data_dir), places, founders, repairs_itself, peer_ports };
+    let mut local = Local {
+        name,
+        peer_urls,
+        data_dir: data_dir.into(),
+        places,
+        founders,
+        repairs_itself,
+        peer_ports,
+        config_file: None,
+    };
     let is_first_founder = local.founders().next().is_some_and(|(first, _)| first == local.name);
     let restore = Restore::read(parsed, &given)?.filter(|_| is_first_founder);
-    if given.value("config-file").is_some() && !matches!(disk(&local)?, Disk::Unread) {
-        let failure = Failure::usage("member start cannot start a server that has a configuration file");
-        return Err(
-            failure.with_detail("the server would ignore its flags, and use other data; give its settings as flags")
-        );
+    if let Some(path) = given.config_file()
+        && !matches!(disk(&local)?, Disk::Unread)
+    {
+        if restore.is_some() {
+            let failure = Failure::usage("member start cannot restore for a server that has a configuration file");
+            return Err(failure.with_detail("give the server's settings as flags"));
+        }
+        local.config_file = Some(ConfigFile::apply(path, &mut local));
     }
 
     let settings = Settings::read(parsed)?;
@@ -145,6 +160,7 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     }
     start_promoter()?;
 
+    let has_no_data = !matches!(start, Start::Continue);
     let peer_urls = local.peer_urls.join(",");
     let mut command = std::process::Command::new(server.os_text());
     command.args(server_flags.iter().map(|flag| flag.os_text()));
@@ -163,6 +179,9 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
         }
         Start::Join(members) => (members, "existing"),
     };
+    if let Some(file) = local.config_file.as_ref().filter(|_| has_no_data) {
+        file.warn_of_ignored_flags(&members, state);
+    }
     command.args([format!("--initial-cluster={members}"), format!("--initial-cluster-state={state}")]);
     Err(Failure::new(EXIT_ERROR, ChildError::Start(server.to_string(), command.exec()).to_string()))
 }
@@ -184,7 +203,9 @@ async fn prepare<'a>(
         let has_served = roster.members.iter().any(|member| !member.client_urls.is_empty());
         if local.founders.is_empty() || has_served {
             let start = make_place(settings, roster, local).await?;
+            // The certificate with which to ask is known only from flags.
             if matches!(start, Start::Join(_))
+                && local.config_file.is_none()
                 && added_at.get_or_insert_with(Instant::now).elapsed() < ACCEPTANCE_TIME_MAX
             {
                 require_acceptance(roster, local).await?;
@@ -244,8 +265,14 @@ async fn make_place(settings: &Settings, roster: &Roster, local: &Local<'_>) -> 
             if roster.seen(id).is_some() {
                 return Err(Hold::Wait(format!("{name} has no data here, but still runs")));
             }
-            let held = |reason| Hold::Wait(format!("{reason}. If it is lost, run `member remove {id}`"));
-            require_disconnected(settings, roster, id).await.map_err(held)?;
+            let held = |reason: String| Hold::Wait(format!("{reason}. If it is lost, run `member remove {id}`"));
+            local.config_file.iter().try_for_each(ConfigFile::require_readable).map_err(held)?;
+            match require_disconnected(settings, roster, id).await {
+                Ok(()) => {}
+                Err(connected @ MayRun::Connected(_)) => return Err(held(connected.to_string())),
+                // The member's peer URLs are this machine's, where it has no data.
+                Err(unknown @ MayRun::Unknown { .. }) => warn_once(format!("{unknown}. It counts as down")),
+            }
             remove(settings, roster, id).await?;
             Err(Hold::Wait(format!("{name} had lost its data, and is added again")))
         }
@@ -258,7 +285,7 @@ async fn make_place(settings: &Settings, roster: &Roster, local: &Local<'_>) -> 
 fn evidence(local: &Local<'_>, roster: Option<&Roster>) -> Result<Evidence, Failure> {
     let flags = Flags {
         name: local.name.to_owned(),
-        data_dir: local.data_dir.to_owned(),
+        data_dir: local.data_dir.clone(),
         peer_urls: normal_urls(&local.peer_urls),
         ..Flags::default()
     };

@@ -1,6 +1,8 @@
 //! Waits for a state of the cluster: probes it in rounds, says on standard error what is missing, and keeps the time
 //! limit.
 
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -72,12 +74,12 @@ impl<'a> Waiting<'a> {
     }
 }
 
-/// The value of `--timeout`. A negative one would count as 0, and so as no limit.
-pub fn time_limit(parsed: &Parsed, flag: &Flag) -> Result<Duration, Failure> {
+/// The value of `--timeout`. A negative one counts as 0, and so as no limit.
+pub fn time_limit(parsed: &Parsed, flag: &Flag) -> Duration {
     if parse_duration(parsed.value(flag)).is_ok_and(|nanoseconds| nanoseconds < 0) {
-        return Err(Failure::usage("--timeout is negative: give a time such as 5m, or 0 for no limit"));
+        eprintln!("Warning: --timeout is negative, so there is no limit");
     }
-    Ok(parsed.duration(flag))
+    parsed.duration(flag)
 }
 
 /// Without a quorum, the member list may be old, so nothing is decided by it.
@@ -86,7 +88,7 @@ pub fn require_quorum(roster: &Roster) -> Result<(), Hold> {
 }
 
 /// Requires so many healthy voters besides this member, and that one of them reaches that many: until now, they may all
-/// have followed the member that leaves.
+/// have followed the member that leaves. If their connections cannot be found out, it only warns.
 pub async fn require_others(settings: &Settings, roster: &Roster, id: MemberId, needed: usize) -> Result<(), Hold> {
     let others: Vec<&Seen> = roster.healthy_voters().filter(|seen| seen.id() != Some(id)).collect();
     let name = roster.name(id);
@@ -104,32 +106,49 @@ pub async fn require_others(settings: &Settings, roster: &Roster, id: MemberId, 
         return Ok(());
     }
 
-    let reached = |peers: &Vec<MemberId>| {
-        others.iter().filter_map(|seen| seen.id()).filter(|other| peers.contains(other)).count()
-    };
+    let ids = others.iter().filter_map(|seen| seen.id());
     let peers = join_all(others.iter().map(|seen| seen.peers(settings))).await;
+    let reached = |peers: &Vec<MemberId>| ids.clone().filter(|other| peers.contains(other)).count();
     if peers.iter().flatten().any(|peers| 1 + reached(peers) >= needed) {
         return Ok(());
     }
-    Err(Hold::Wait(match peers.into_iter().find_map(Result::err) {
-        Some(reason) => format!(
-            "cannot find out whether the voters besides {name} are connected to each other: {reason}. Make one of them \
-             the leader with `move-leader`"
-        ),
-        None => format!("without {name} there is no quorum: the other voters are not connected to each other"),
-    }))
+
+    // A voter whose metrics cannot be read may reach itself, and every voter whose metrics do not deny that.
+    let denials = |voter| peers.iter().flatten().filter(|peers| !peers.contains(&voter)).count();
+    let mut unread = ids.clone().zip(&peers).filter_map(|(voter, peers)| Some((voter, peers.as_ref().err()?)));
+    let Some((_, reason)) = unread.find(|(voter, _)| others.len() - denials(*voter) >= needed) else {
+        let reason = format!("without {name} there is no quorum: the other voters are not connected to each other");
+        return Err(Hold::Wait(reason));
+    };
+    warn_once(format!("cannot find out whether the voters besides {name} are connected to each other: {reason}"));
+    Ok(())
+}
+
+/// Why a member that does not answer here may still be running.
+#[derive(Debug, thiserror::Error)]
+pub enum MayRun {
+    #[error("{0} does not answer here, but is connected to other members")]
+    Connected(String),
+    #[error("cannot find out whether {name} is connected to other members: {reason}")]
+    Unknown { name: String, reason: String },
 }
 
 /// Requires that a member that does not answer here has no connection to a healthy voter either. The voters notice a
 /// lost machine only after some seconds.
-pub async fn require_disconnected(settings: &Settings, roster: &Roster, id: MemberId) -> Result<(), String> {
+pub async fn require_disconnected(settings: &Settings, roster: &Roster, id: MemberId) -> Result<(), MayRun> {
     let name = roster.name(id);
     let peers = join_all(roster.healthy_voters().map(|seen| seen.peers(settings))).await;
     if peers.iter().flatten().any(|peers| peers.contains(&id)) {
-        return Err(format!("{name} does not answer here, but is connected to other members"));
+        return Err(MayRun::Connected(name));
     }
-    match peers.into_iter().find_map(Result::err) {
-        Some(reason) => Err(format!("cannot find out whether {name} still runs: {reason}")),
-        None => Ok(()),
+    peers.into_iter().find_map(Result::err).map_or(Ok(()), |reason| Err(MayRun::Unknown { name, reason }))
+}
+
+/// Prints a warning of a step, which may be repeated in many rounds.
+pub fn warn_once(warning: String) {
+    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let line = format!("Warning: {warning}");
+    if PRINTED.lock().unwrap_or_else(PoisonError::into_inner).insert(warning) {
+        eprintln!("{line}");
     }
 }

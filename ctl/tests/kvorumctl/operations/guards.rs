@@ -46,16 +46,28 @@ async fn kvorum_tells_its_connections_and_its_start_over_grpc() {
 
 #[tokio::test]
 #[ignore = "needs etcd"]
-async fn what_etcd_does_not_tell_is_not_guessed() {
+async fn what_etcd_does_not_tell_causes_warnings() {
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     let mut site = site_without_pages(&Program::new("m", &etcd)).await;
-    assert_replace_waits(&mut site, "cannot find out whether m-3 still runs");
-    drop(site.spawn_until("member wait-safe-to-stop m-1", "Make one of them the leader"));
+    assert_replace_waits(&mut site, "m-3 does not answer here, but its peer port is open");
+    site.run("member wait-safe-to-stop m-1").check(0, &["cannot find out whether the voters besides m-1"]);
 
     // The leader's own commits show that it reaches the other follower.
     let started = site.run("member wait-safe-to-stop m-2").check(0, &["m-2 may be stopped"]).output;
-    site.run(&format!("member wait-ready m-2 --started-after {started}")).check(11, &["is unknown"]);
+    site.run(&format!("member wait-ready m-2 --started-after {started}")).check(0, &["is unknown", "m-2 is ready"]);
 
     site.cluster.members[2].kill();
-    site.run(&format!("member replace {:x} --no-wait", site.cluster.members[2].id)).check(0, &["Removed m-3"]);
+    site.run("member replace m-3 --no-wait").check(0, &["so it counts as down", "Removed m-3"]);
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn a_member_without_data_is_added_again_although_etcd_tells_no_connections() {
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+    let mut site = site_without_pages(&Program::new("m", &etcd)).await;
+    site.cluster.members[2].kill();
+
+    let url = site.cluster.members[2].peer_url();
+    site.run(&format!("member start m-3 --peer-urls={url} --data-dir=empty -- echo"))
+        .check(0, &["It counts as down", "Removed m-3", "--initial-cluster-state=existing"]);
 }

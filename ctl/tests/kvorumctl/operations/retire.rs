@@ -23,7 +23,7 @@ async fn success_means_that_the_member_is_gone(program: Program) {
 
     let unused = free_url();
     site.run(&format!("member add new --learner --peer-urls={unused}")).check(0, &[]);
-    site.run("member retire new").check(128, &["it has no name until it has started"]);
+    site.run("member retire new").check(0, &["it has no name until it has started", "it stays: give its id"]);
     for _ in 0..2 {
         site.run(&format!("member retire {unused},m-3")).check(0, &["m-3 is not a member"]);
         assert_eq!(count(), 2);

@@ -71,7 +71,11 @@ async fn nothing_starts_or_changes_in_doubt(program: Program) {
     site.run(&moved).check(128, &["m-3 is a member at other peer URLs"]);
 
     site.cluster.members[2].kill();
-    site.run(&format!("{empty} -- false --config-file member.yml")).check(128, &["configuration file"]);
+    let with_file = format!("{empty} -- echo --config-file member.yml");
+    drop(site.spawn_until(&with_file, "cannot find out where the member's data are"));
+    let settings = format!("data-dir: {}", site.cluster.members[2].folder().file("data"));
+    std::fs::write(site.home.join("member.yml"), settings).expect("the folder is writable");
+    site.run(&with_file).check(0, &["--initial-cluster-state=existing"]);
     let log = site.cluster.members[2].folder().file("data/member/wal");
     site.run(&format!("{empty} -- echo -wal-dir {log}")).check(0, &["--initial-cluster-state=existing"]);
     std::fs::remove_dir_all(site.cluster.members[2].folder().join("data/member/wal")).expect("the member has a log");
