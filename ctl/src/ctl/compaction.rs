@@ -37,8 +37,8 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     })
 }
 
-/// Its time grows with the store. Without `--command-timeout` it fails when it makes no progress, or when the cluster
-/// has had no quorum for the time of a short command.
+/// Its time grows with the store. Without `--command-timeout` it fails only when the cluster has had no quorum for the
+/// time of a short command.
 pub async fn compact_physically(settings: &Settings, client: &Client, revision: i64) -> Result<(), Error> {
     let failure = loss_of_quorum(client.with_timeout(settings.command_timeout));
     let compact = async |client: Client| client.compact(revision).physical().await;

@@ -1,26 +1,24 @@
-//! Calls whose time grows with the store, such as a defragmentation. No fixed timeout suits them, so they are given up
-//! when the member reports no progress. etcd and earlier releases of Kvorum report none: they get a time that grows
-//! with the size of their database. `--command-timeout` replaces both rules.
+//! Calls whose time grows with the store, such as a defragmentation. No fixed timeout suits them, and a member that
+//! has stalled may still finish. So they have no time limit unless `--command-timeout` gives one, and warn while the
+//! member reports no progress.
 
+use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use kvorum_api::kvorumpb::{MemberReport, TaskKind};
+use kvorum_base::golang::printable;
 use kvorum_base::units;
-use kvorum_client::transport::{Failure, Sent};
-use kvorum_client::{Client, Code, Error, ErrorKind};
+use kvorum_client::{Client, Error, ErrorKind, without_passwords};
 
-use super::global::Settings;
+use super::global::{Settings, UNLIMITED};
 
-/// How long a call may go without progress, and a member without any answer.
+/// How long a call may go without progress before a warning, and the time between two warnings.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// How often members are asked for their progress, and how long an answer may take.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const POLL_TIME_MAX: Duration = Duration::from_secs(5);
-
-/// The slowest speed that is expected of a member which reports no progress.
-const BYTES_PER_SECOND_MIN: u64 = 1024 * 1024;
 
 /// What a call makes a member do.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +51,7 @@ pub async fn long_call<T>(
     long_call_until(settings, client, work, unreachable_for(client, settings.command_timeout), call).await
 }
 
-/// Like [`long_call`], but `failure` says when to give up although the call has not stalled.
+/// Like [`long_call`], but `failure` says when to give up.
 pub async fn long_call_until<T>(
     settings: &Settings,
     client: &Client,
@@ -61,14 +59,9 @@ pub async fn long_call_until<T>(
     failure: impl Future<Output = Error>,
     call: impl AsyncFnOnce(Client) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let guarded = async {
-        let mut watchdog = Watchdog::new(settings, client, work);
-        // etcd does not tell the size while it defragments.
-        watchdog.ask_for_size().await;
-        watchdog.guard(call(client.with_timeout(settings.long_command_timeout()))).await
-    };
+    let watchdog = Watchdog::new(settings, client, work);
     tokio::select! {
-        answer = guarded => answer,
+        answer = watchdog.guard(call(client.with_timeout(settings.long_command_timeout()))) => answer,
         error = failure, if !settings.has_command_timeout() => Err(error),
     }
 }
@@ -86,57 +79,49 @@ async fn unreachable_for(client: &Client, time: Duration) -> Error {
     }
 }
 
-/// Ends waits for work that has stalled.
+/// Warns of work that has stalled.
 pub struct Watchdog {
     client: Client,
     work: Work,
     is_enabled: bool,
-    database_bytes: Option<u64>,
 }
 
 impl Watchdog {
     pub fn new(settings: &Settings, client: &Client, work: Work) -> Self {
-        let is_enabled = !settings.has_command_timeout();
-        Self { client: client.with_timeout(POLL_TIME_MAX), work, is_enabled, database_bytes: None }
+        // The polls have a timeout of their own. After one of the client's, it would ping the member, and close the
+        // connection of the long call although `--keepalive-time` has turned pings off.
+        Self { client: client.with_timeout(UNLIMITED), work, is_enabled: !settings.has_command_timeout() }
     }
 
     /// Waits for the answer to a call, or for the next piece of a stream.
-    pub async fn guard<T>(&mut self, answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        let is_enabled = self.is_enabled;
+    pub async fn guard<T>(&self, answer: impl Future<Output = T>) -> T {
         tokio::select! {
             biased;
             answer = answer => answer,
-            stall = self.wait_for_stall(), if is_enabled => {
-                Err(Failure::new(Code::DeadlineExceeded, stall.to_string(), Sent::Maybe).into())
-            }
+            never = self.warn_of_stalls(), if self.is_enabled => match never {},
         }
     }
 
-    async fn ask_for_size(&mut self) {
-        if self.is_enabled && self.database_bytes.is_none() {
-            let status = self.client.maintenance().status().await;
-            self.database_bytes = status.ok().map(|status| status.db_size.unsigned_abs());
-        }
-    }
-
-    async fn wait_for_stall(&mut self) -> Stall {
+    async fn warn_of_stalls(&self) -> Infallible {
         let mut signs = Signs::new(Instant::now());
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             // Any of the endpoints may be the one that serves the call.
+            let endpoints = self.client.connection().endpoints();
             let diagnostics = self.client.diagnostics();
-            let ask = async |endpoint: String| {
-                Answer::of(self.work, diagnostics.at(&endpoint).report().await.map(|mut answer| answer.reports.pop()))
-            };
-            let answers = join_all(self.client.connection().endpoints().into_iter().map(ask)).await;
-            if answers.contains(&Answer::CannotTell) {
-                self.ask_for_size().await;
-            }
+            let ask =
+                async |endpoint: &String| match tokio::time::timeout(POLL_TIME_MAX, diagnostics.at(endpoint).report())
+                    .await
+                {
+                    Ok(answer) => Answer::of(self.work, answer.map(|mut answer| answer.reports.pop())),
+                    Err(_) => Answer::Silent,
+                };
+            let answers = join_all(endpoints.iter().map(ask)).await;
 
-            // A member that cannot even tell its size is blocked already, as etcd is by a hung disk.
-            let database_bytes = self.database_bytes.unwrap_or(0);
-            if let Some(stall) = signs.judge(Instant::now(), &answers, database_bytes) {
-                return stall;
+            if let Some(stall) = signs.judge(Instant::now(), &answers) {
+                let member = without_passwords(&endpoints).join(",");
+                eprintln!("Warning: {} {stall}. Still waiting; --command-timeout sets a limit", printable(&member));
+                signs = Signs::new(Instant::now());
             }
         }
     }
@@ -168,27 +153,15 @@ impl Answer {
     }
 }
 
-/// Why a call is given up.
+/// Why a call may never end.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Stall {
-    #[error(
-        "the member has made no progress for {}; its disk may hang. It may still finish the work. See `kvorumctl why`, \
-         or give --command-timeout to wait longer",
-        units::time(IDLE_TIME_MAX)
-    )]
+    #[error("has made no progress for {}; its disk may hang, see `kvorumctl why`", units::time(IDLE_TIME_MAX))]
     NoProgress,
-    #[error(
-        "the member has not answered for {}; its process may be frozen, or its machine gone. It may still finish the \
-         work",
-        units::time(IDLE_TIME_MAX)
-    )]
+    #[error("has not answered for {}; its process may be frozen, or its machine gone", units::time(IDLE_TIME_MAX))]
     Silent,
-    #[error(
-        "the member reports no progress, and has not finished in the {} that the size of its database allows; its disk \
-         may hang. It may still finish the work. Give --command-timeout to wait longer",
-        units::time(*.0)
-    )]
-    Overdue(Duration),
+    #[error("has not finished, and reports no progress; its database may be large, or its disk may hang")]
+    Unreported,
 }
 
 /// When the members last gave each sign of life.
@@ -204,7 +177,7 @@ impl Signs {
         Self { answered: now, advanced: now, is_blind: false }
     }
 
-    fn judge(&mut self, now: Instant, answers: &[Answer], database_bytes: u64) -> Option<Stall> {
+    fn judge(&mut self, now: Instant, answers: &[Answer]) -> Option<Stall> {
         for answer in answers.iter().filter(|answer| **answer != Answer::Silent) {
             self.answered = now;
             self.is_blind |= *answer == Answer::CannotTell;
@@ -216,8 +189,7 @@ impl Signs {
         if now - self.answered >= IDLE_TIME_MAX {
             Some(Stall::Silent)
         } else if self.is_blind {
-            let allowed = IDLE_TIME_MAX + Duration::from_secs(database_bytes / BYTES_PER_SECOND_MIN);
-            (now - self.advanced >= allowed).then_some(Stall::Overdue(allowed))
+            (now - self.advanced >= IDLE_TIME_MAX).then_some(Stall::Unreported)
         } else {
             // A member that is silent just now may have advanced since its last answer.
             (self.answered - self.advanced >= IDLE_TIME_MAX).then_some(Stall::NoProgress)
@@ -229,13 +201,12 @@ impl Signs {
 mod tests {
     use super::*;
 
-    /// The second at which a call is given up within a day, if the members give these answers in each second.
-    fn given_up(database_megabytes: u64, answers: impl Fn(u64) -> Vec<Answer>) -> Option<(u64, Stall)> {
+    /// The second of the first warning within a day, if the members give these answers in each second.
+    fn first_warning(answers: impl Fn(u64) -> Vec<Answer>) -> Option<(u64, Stall)> {
         let began = Instant::now();
         let mut signs = Signs::new(began);
         (1..86_400).find_map(|second| {
-            let stall = signs.judge(began + Duration::from_secs(second), &answers(second), database_megabytes << 20);
-            stall.map(|stall| (second, stall))
+            signs.judge(began + Duration::from_secs(second), &answers(second)).map(|stall| (second, stall))
         })
     }
 
@@ -244,25 +215,23 @@ mod tests {
     }
 
     #[test]
-    fn work_may_take_any_time_while_it_advances() {
+    fn work_causes_no_warning_while_it_advances() {
         assert_eq!(
-            given_up(1, |second| vec![Answer::Silent, Answer::NotWorking, advancing_until(u64::MAX, second)]),
+            first_warning(|second| vec![Answer::Silent, Answer::NotWorking, advancing_until(u64::MAX, second)]),
             None
         );
-        assert_eq!(given_up(1, |second| vec![advancing_until(1000, second)]), Some((1030, Stall::NoProgress)));
-        assert_eq!(given_up(8000, |_| vec![Answer::NotWorking]), Some((30, Stall::NoProgress)));
+        assert_eq!(first_warning(|second| vec![advancing_until(1000, second)]), Some((1030, Stall::NoProgress)));
+        assert_eq!(first_warning(|_| vec![Answer::NotWorking]), Some((30, Stall::NoProgress)));
     }
 
     #[test]
-    fn a_member_that_reports_no_progress_gets_time_for_its_size() {
-        assert_eq!(given_up(600, |_| vec![Answer::CannotTell]), Some((630, Stall::Overdue(Duration::from_secs(630)))));
+    fn a_member_that_reports_no_progress_is_not_called_stalled() {
+        assert_eq!(first_warning(|_| vec![Answer::CannotTell]), Some((30, Stall::Unreported)));
     }
 
     #[test]
-    fn silence_ends_the_wait_whatever_the_size() {
-        for before in [Answer::CannotTell, Answer::Advanced(Duration::ZERO)] {
-            let answers = |second| vec![if second <= 100 { before } else { Answer::Silent }];
-            assert_eq!(given_up(8000, answers), Some((130, Stall::Silent)));
-        }
+    fn silence_is_named() {
+        let answers = |second| vec![if second <= 100 { Answer::Advanced(Duration::ZERO) } else { Answer::Silent }];
+        assert_eq!(first_warning(answers), Some((130, Stall::Silent)));
     }
 }

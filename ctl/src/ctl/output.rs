@@ -1,12 +1,33 @@
 //! Output formats. Each type of response implements [`Answer`], which has a method for each format. [`Printer`] calls
 //! the method for the format that `--write-out` selects.
 
+use std::path::Path;
+
 use kvorum_client::response::ResponseHeader;
 use kvorum_client::{KeyValue, MemberId};
+use rustix::fs::{Stat, fstat, stat};
 
 use crate::command::{EXIT_BAD_FEATURE, Failure};
 pub use crate::print::print_bytes;
 use kvorum_base::golang;
+
+/// The file name that means standard output.
+pub const STANDARD_STREAM: &str = "-";
+
+/// Whether a file name means standard output. To etcdctl and to releases before 0.2, `-` is a file like any other, so
+/// this warns if the caller seems to expect that file.
+pub fn is_standard_output(name: &str) -> bool {
+    if name != STANDARD_STREAM {
+        return false;
+    }
+
+    let identity = |file: Stat| (file.st_dev, file.st_ino);
+    let is_discarded = fstat(std::io::stdout()).map(identity) == stat("/dev/null").map(identity);
+    if is_discarded || Path::new(STANDARD_STREAM).exists() {
+        eprintln!("Warning: - means standard output, so no file is written. For a file with this name, write ./-");
+    }
+    true
+}
 
 /// `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use tokio::io::AsyncWriteExt as _;
 use super::endpoint::client_at;
 use super::global::Settings;
 use super::long_call::{Watchdog, Work};
-use super::output::print_bytes;
+use super::output::{is_standard_output, print_bytes};
 use super::probe::{self, Prober};
 use super::session;
 use super::session::{error_text, failure, failure_saying, status_text};
@@ -27,9 +27,6 @@ use kvorum_base::{golang, units};
 
 /// A snapshot contains every key and the password hashes, so only its owner may read it.
 const FILE_MODE: u32 = 0o600;
-
-/// The file name that means standard output.
-const STANDARD_STREAM: &str = "-";
 
 /// The time for choosing a member, unless `--dial-timeout` is longer. `--command-timeout` must suffice for the
 /// download, and is too long for this.
@@ -73,7 +70,7 @@ fn save(parsed: &Parsed) -> Result<(), Failure> {
     let [path] = &parsed.operands[..] else {
         return Err(Failure::usage("snapshot save expects one argument <filename>"));
     };
-    let target = if &**path == STANDARD_STREAM { Target::Output } else { Target::File(Path::new(path.os_text())) };
+    let target = if is_standard_output(path) { Target::Output } else { Target::File(Path::new(path.os_text())) };
     if target == Target::Output && std::io::stdout().is_terminal() {
         let hint = "redirect it to a file, and do not give `kubectl exec` or `docker exec` the flag -t";
         return Err(Failure::usage("standard output is a terminal").with_detail(hint));
@@ -205,7 +202,7 @@ async fn download(
     }
     let to_failure =
         |error: Error| DownloadError::of_stream(&error, failure_saying(EXIT_INTERRUPTED, &error, stream_text(&error)));
-    let mut watchdog = Watchdog::new(settings, client, Work::Snapshot);
+    let watchdog = Watchdog::new(settings, client, Work::Snapshot);
     let client = client.with_timeout(limit);
     let mut snapshot = watchdog.guard(client.maintenance().snapshot()).await.map_err(to_failure)?;
     let mut progress = Progress::new(units::size);

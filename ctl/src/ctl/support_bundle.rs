@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::advertised::is_worth_asking;
 use super::global::Settings;
 use super::line::{Line, Voters};
-use super::output::print_bytes;
+use super::output::{is_standard_output, print_bytes};
 use super::why::asking;
 use super::{page, session};
 use crate::command::{Action, Command, EXIT_ERROR, EXIT_IO, Failure, Parsed, Word};
@@ -67,7 +67,7 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
 }
 
 fn save(path: &Word, bundle: &[u8]) -> Result<(), Failure> {
-    if &**path == "-" {
+    if is_standard_output(path) {
         return print_bytes(bundle);
     }
     write_private_file(Path::new(path.os_text()), bundle)

@@ -9,9 +9,9 @@ use kvorum_disk::RealFileSystem;
 use kvorum_disk::bolt::BoltError;
 use kvorum_disk::bolt::snapshot::verify_digest;
 
-use super::{PartFile, STANDARD_STREAM, failed};
+use super::{PartFile, failed};
 use crate::command::{Action, Command, EXIT_INVALID_INPUT, Failure, Parsed};
-use crate::ctl::output::print_bytes;
+use crate::ctl::output::{STANDARD_STREAM, print_bytes};
 
 pub const COMMAND: Command = Command {
     name: "receive",

@@ -1,13 +1,16 @@
-//! Work that takes long in a large store, which a stalled disk stands for: it shows its progress, and only a lack of
-//! progress ends the wait for it.
+//! Work that takes long in a large store, which a stalled disk stands for: it shows its progress, and a lack of
+//! progress causes a warning.
 
+use std::fs::File;
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
+use std::process::{Child, Command, Stdio};
 
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{Member, Signal};
 use kvorum_testkit::slow_disk::ALL_FILES;
-use kvorum_testkit::{command, http};
+use kvorum_testkit::wait::until_value;
+use kvorum_testkit::{Folder, command, http};
 
 use super::recovery::{SHORT_LOG, write_through_purges};
 use super::*;
@@ -116,42 +119,75 @@ async fn a_defragmentation_may_outlast_the_timeout_of_short_commands() {
     tokio::join!(command::finish_in_background(defragment), resume).0.check(0, &["Finished defragmenting"]);
 }
 
-fn long_command(url: &str, arguments: &[&str]) -> impl Future<Output = command::Outcome> {
+fn long_command(url: &str, arguments: &[&str]) -> Command {
     let mut command = command::kvorumctl_with_default_timeouts();
     command.args(["--endpoints", url, "--dial-timeout=1m"]).args(arguments);
-    in_time("the command ends", command::finish_in_background(command))
+    command
+}
+
+/// A long command that runs, and writes its standard error to a file.
+struct LongCommand {
+    child: Child,
+    folder: Folder,
+}
+
+impl LongCommand {
+    fn start(url: &str, arguments: &[&str]) -> Self {
+        let folder = Folder::new();
+        let errors = File::create(folder.join("errors")).expect("the folder is writable");
+        let child = long_command(url, arguments).current_dir(&folder).stdout(Stdio::null()).stderr(errors).spawn();
+        Self { child: child.expect("the tool starts"), folder }
+    }
+
+    fn errors(&self) -> String {
+        std::fs::read_to_string(self.folder.join("errors")).expect("the file exists")
+    }
+
+    async fn until_warning(&self, text: &str) {
+        until_value(&format!("the command says {text:?}"), || self.errors(), |errors| errors.contains(text)).await;
+    }
+
+    async fn until_success(mut self) {
+        let ended = async || self.child.try_wait().expect("a child can be awaited").ok_or("it runs");
+        let status = until("the command ends", ended).await;
+        assert!(status.success(), "{status}: {}", self.errors());
+    }
 }
 
 #[tokio::test]
-async fn long_commands_give_up_on_a_hung_disk() {
+async fn long_commands_warn_of_a_hung_disk_and_outlast_it() {
     let Some(Stage { cluster, disks, .. }) = &Stage::start(1, &[]).await else { return };
-    let member = &cluster.members[LEADER];
     // The first database, and the one that a defragmentation builds.
     disks[LEADER].stall(BACKEND_FOLDER);
     cluster.client(LEADER).put("key", "1").await;
-    let file = member.folder().join("saved.db").display().to_string();
-    let lines: [&[&str]; 3] = [&["defrag"], &["compaction", "--physical", "2"], &["snapshot", "save", &file]];
-    for outcome in futures_util::future::join_all(lines.map(|line| long_command(member.url(), line))).await {
-        assert!(outcome.code != 0 && outcome.errors.contains("has made no progress for 30 s"), "{outcome:?}");
+    let lines: [&[&str]; 3] = [&["defrag"], &["compaction", "--physical", "2"], &["snapshot", "save", "saved.db"]];
+    let commands = lines.map(|line| LongCommand::start(cluster.members[LEADER].url(), line));
+    for command in &commands {
+        command.until_warning("has made no progress for 30 s").await;
     }
+
     disks[LEADER].resume();
+    for command in commands {
+        command.until_success().await;
+    }
 }
 
 #[tokio::test]
-async fn a_long_command_gives_up_on_a_frozen_member_even_without_pings() {
+async fn a_long_command_without_pings_warns_of_a_frozen_member_and_outlasts_it() {
     let Some(Stage { cluster, disks, .. }) = &mut Stage::start(1, &[]).await else { return };
-    let url = cluster.members[LEADER].url().to_owned();
     disks[LEADER].stall(NEW_DATABASES);
-    let freeze = async {
-        eventually(|| disks[LEADER].has_stalled_sync()).await;
-        cluster.members[LEADER].signal(Signal::STOP);
-    };
-    let (outcome, ()) = tokio::join!(long_command(&url, &["defrag", "--keepalive-time=0"]), freeze);
-    outcome.check(1, &["Failed to defragment"]);
+    let command = LongCommand::start(cluster.members[LEADER].url(), &["defrag", "--keepalive-time=0"]);
+    eventually(|| disks[LEADER].has_stalled_sync()).await;
+    cluster.members[LEADER].signal(Signal::STOP);
+    command.until_warning("has not answered for 30 s").await;
+
+    cluster.members[LEADER].signal(Signal::CONT);
+    disks[LEADER].resume();
+    command.until_success().await;
 }
 
 #[tokio::test]
-async fn a_compaction_that_advances_may_outlast_the_limit_for_one_that_stalls() {
+async fn a_compaction_that_advances_causes_no_warning() {
     // Each step removes one revision, and is followed by a pause of a second.
     let flags = ["--compaction-batch-limit=8", "--compaction-sleep-interval=8s"];
     let Some(Stage { cluster, .. }) = &Stage::start(1, &flags).await else { return };
@@ -159,6 +195,8 @@ async fn a_compaction_that_advances_may_outlast_the_limit_for_one_that_stalls() 
         cluster.client(LEADER).put("key", "1").await;
     }
     let began = std::time::Instant::now();
-    long_command(cluster.members[LEADER].url(), &["compaction", "--physical", "41"]).await.check(0, &["compacted"]);
+    let compaction = long_command(cluster.members[LEADER].url(), &["compaction", "--physical", "41"]);
+    let outcome = in_time("the command ends", command::finish_in_background(compaction)).await;
+    assert_eq!(outcome.check(0, &["compacted"]).errors, "");
     assert!(began.elapsed() > Duration::from_secs(35), "the compaction was too fast to test the limit");
 }
