@@ -414,7 +414,7 @@ fn resources(
 /// the start.
 fn start_traces(config: &Config, core: &Core) -> Option<Traces> {
     let member = MemberNames { id: core.config.member_id.0, name: config.name.clone() };
-    let report = |error: &_| tracing::error!(%error, "cannot send traces; check --distributed-tracing-address");
+    let report = |error: &_| tracing::warn!(%error, "cannot send traces; check --distributed-tracing-address");
     Traces::start(config.traces.as_ref()?, &member, &core.metrics).inspect_err(report).ok()
 }
 

@@ -8,13 +8,9 @@ use super::cluster::{Cluster, Member};
 use crate::findings::words::lasted;
 use crate::findings::{Cause, Finding, Subject, warning_if};
 
-/// A logged error is a warning of the diagnosis for this long, and then a notice.
+/// A logged error is a warning of the diagnosis for this long, and then a notice. A logged warning is always a notice:
+/// it may be about something outside a healthy cluster, and scripts take the exit code of `why` for its health.
 const ERROR_AGE_MILLISECONDS_MAX: u64 = 300_000;
-
-/// A logged warning is a notice, unless it keeps coming: this often, for this long, and again within the last minute.
-const LINES_MIN: u64 = 3;
-const LASTED_MILLISECONDS_MIN: u64 = 10_000;
-const AGE_MILLISECONDS_MAX: u64 = 60_000;
 
 /// Tells these topics from those of reserves and incidents, whose kinds are positive.
 const TOPIC_KIND: i32 = -1;
@@ -25,11 +21,8 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
 }
 
 fn finding(member: &Member, warning: &LoggedWarning) -> Finding {
-    let LoggedWarning { message, details, hint, is_error, lines, lasted_milliseconds, age_milliseconds } = warning;
-    let keeps_coming = *lines >= LINES_MIN
-        && *lasted_milliseconds >= LASTED_MILLISECONDS_MIN
-        && *age_milliseconds <= AGE_MILLISECONDS_MAX;
-    let severity = warning_if(keeps_coming || (*is_error && *age_milliseconds <= ERROR_AGE_MILLISECONDS_MAX));
+    let LoggedWarning { message, details, hint, is_error, lines, age_milliseconds, .. } = warning;
+    let severity = warning_if(*is_error && *age_milliseconds <= ERROR_AGE_MILLISECONDS_MAX);
 
     let times = if *lines > 1 { format!(" {} times, most recently", count(*lines)) } else { String::new() };
     let details = if details.is_empty() { String::new() } else { format!(": {details}") };

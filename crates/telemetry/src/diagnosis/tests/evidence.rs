@@ -12,7 +12,7 @@ fn causes(found: &[Finding]) -> Vec<&str> {
 }
 
 #[test]
-fn a_logged_warning_is_a_notice_until_it_keeps_coming() {
+fn a_logged_line_is_a_notice_unless_it_is_a_recent_error() {
     let once = LoggedWarning {
         message: "failed to purge files".into(),
         details: "error=\"denied\"".into(),
@@ -22,8 +22,7 @@ fn a_logged_warning_is_a_notice_until_it_keeps_coming() {
     let repeated = LoggedWarning { lines: 3, lasted_milliseconds: 10_000, ..once.clone() };
     for (warning, severity) in [
         (once.clone(), Severity::Notice),
-        (repeated.clone(), Severity::Warning),
-        (LoggedWarning { age_milliseconds: 61_000, ..repeated }, Severity::Notice),
+        (repeated, Severity::Notice),
         (LoggedWarning { is_error: true, ..once.clone() }, Severity::Warning),
         (LoggedWarning { is_error: true, age_milliseconds: 301_000, ..once }, Severity::Notice),
     ] {
