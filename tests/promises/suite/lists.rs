@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kvorum_api::descriptors::{Fields, Kind, METHODS};
@@ -39,14 +39,9 @@ fn everything_that_a_release_offered_is_still_offered() {
         add_fields(&mut offers, &format!("{} response", method.path), method.response);
     }
 
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("lists");
-    let mut promised = Offers::new();
-    for file in fs::read_dir(&folder).expect("the lists are committed") {
-        for line in fs::read_to_string(file.expect("a list").path()).expect("a list is text").lines() {
-            let (subject, items) = line.split_once(": ").expect("a subject and its items");
-            promised.extend(items.split(' ').map(|item| (subject.to_owned(), item.to_owned())));
-        }
-    }
+    let folder = folder();
+    let files = fs::read_dir(&folder).expect("the lists are committed");
+    let promised: Offers = files.flat_map(|file| read(&file.expect("a list").path())).collect();
     if let Ok(release) = std::env::var(RECORD) {
         let file = folder.join(format!("{release}.txt"));
         assert!(!file.exists(), "{} exists, and the list of a release is never changed", file.display());
@@ -55,6 +50,24 @@ fn everything_that_a_release_offered_is_still_offered() {
     assert!(!promised.is_empty(), "there are no lists");
     let missing = list(&(&promised - &offers));
     assert!(missing.is_empty(), "a release offered this, so it must stay (see VERSIONS.md):\n{missing}");
+}
+
+/// What a release added.
+pub fn of_release(commit: &str) -> Offers {
+    read(&folder().join(format!("{commit}.txt")))
+}
+
+fn folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("lists")
+}
+
+fn read(file: &Path) -> Offers {
+    let mut offers = Offers::new();
+    for line in fs::read_to_string(file).expect("a list is text").lines() {
+        let (subject, items) = line.split_once(": ").expect("a subject and its items");
+        items.split(' ').for_each(|item| add(&mut offers, subject, item));
+    }
+    offers
 }
 
 fn list(offers: &Offers) -> String {

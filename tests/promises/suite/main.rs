@@ -1,20 +1,23 @@
 //! Checks the promise of VERSIONS.md that programs keep working. Each release has a program that uses what it added to
-//! the Rust interfaces, and a file in `lists` with what it added to flags, routes, metrics and `kvorumpb`. Neither is
-//! ever changed to make a test pass. The programs use no crate of this workspace but `kvorum-client` and
-//! `kvorum-server`.
+//! the Rust interfaces, a file in `lists` with what it added to flags, routes, metrics and `kvorumpb`, and a file in
+//! `commands` with command lines and their effects. None of them is ever changed to make a test pass. The programs use
+//! no crate of this workspace but `kvorum-client` and `kvorum-server`.
 //!
 //! To add a release, at its commit:
 //!
 //! 1. Run `KVORUM_RECORD_RELEASE=NAME cargo test -p kvorum-promises`, which writes `lists/NAME.txt`. Add new pages to
 //!    `lists::PAGES` first.
 //! 2. Write `release_NAME.rs` with every public item that no earlier program uses, and run it below.
-//! 3. Name the release in VERSIONS.md.
+//! 3. Write `commands/NAME.txt`, as `commands/README.md` describes: a line for each new command, and for each form of
+//!    input that the release accepts first. The tests read it once the release's data are stored.
+//! 4. Name the release in VERSIONS.md.
 
 // Programs deny warnings, so a deprecation breaks them.
 #![deny(deprecated)]
 
 #[macro_use]
 mod forms;
+mod command_lines;
 mod edges;
 mod lists;
 mod release_49e52aa5;
