@@ -132,7 +132,7 @@ resources:
   requests:
     cpu: 200m
     memory: 512Mi
-# Of the job that removes members. Empty: `resources` if those have limits, and otherwise small requests.
+# Of the jobs. Empty: `resources` if those have limits, and otherwise small requests.
 jobResources: {}
 
 # Times and thresholds that replace those of the members' probes, such as `periodSeconds`.
@@ -159,7 +159,7 @@ serviceAccount:
 # The same as `serviceAccount.name`.
 serviceAccountName: ""
 
-# Of the members and the job. OpenShift chooses the ids itself: set them to null there.
+# Of the members and the jobs. OpenShift chooses the ids itself: set them to null there.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532

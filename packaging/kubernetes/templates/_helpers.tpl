@@ -9,7 +9,8 @@
 {{ if and .Values.tls.enabled (ne (toJson .Values.tls.requireClientCertificates) "false") }}true{{ end }}
 {{- end }}
 
-{{- define "kvorum.image" -}}
+{{/* The image without regard to `global`. */}}
+{{- define "kvorum.givenImage" -}}
 {{- $image := .Values.image }}
 {{- if kindIs "map" $image }}
   {{- $tag := $image.tag | default (ternary "" .Chart.Version (not (empty $image.digest))) }}
@@ -17,8 +18,36 @@
   {{- $parts = append $parts (and $tag (print ":" (toJson $tag | trimAll "\""))) }}
   {{- $image = append $parts (and $image.digest (print "@" $image.digest)) | compact | join "" }}
 {{- end }}
-{{- $image = required "set image to the image of Kvorum that you use, such as kvorum:0.3.0" $image }}
-{{- with (.Values.global).imageRegistry }}
+{{- required "set image to the image of Kvorum that you use, such as kvorum:0.3.0" $image }}
+{{- end }}
+
+{{/* The values of `global` that apply, as JSON. Chart 0.1.0 ignored them all, so they may have a type that suits only
+     other charts, and they do not apply to the image of that release. */}}
+{{- define "kvorum.global" -}}
+{{- $used := dict }}
+{{- if not (include "kvorum.hasFirstImage" .) }}
+  {{- range $name, $kind := dict "imageRegistry" "string" "imagePullSecrets" "slice" "storageClass" "string" "defaultStorageClass" "string" }}
+    {{- $value := get ($.Values.global | default dict) $name }}
+    {{- if kindIs $kind $value }}{{ $_ := set $used $name $value }}{{ end }}
+  {{- end }}
+{{- end }}
+{{- if include "kvorum.ignoredRegistry" . }}{{ $_ := unset $used "imageRegistry" }}{{ end }}
+{{- toJson $used }}
+{{- end }}
+
+{{/* `global.imageRegistry`, if the members have run without it since chart 0.1.0: that registry may lack their image.
+     It applies once either value changes. */}}
+{{- define "kvorum.ignoredRegistry" -}}
+{{- $installed := include "kvorum.installed" . | fromJson }}
+{{- $registry := (.Values.global).imageRegistry | default "" | toString }}
+{{- $wasIgnored := or (not $installed.domain) (eq $registry ($installed.ignoredRegistry | default "")) }}
+{{- $image := (include "kvorum.installedContainer" . | fromJson).image | toString }}
+{{- if and $wasIgnored (eq $image (include "kvorum.givenImage" .)) }}{{ $registry }}{{ end }}
+{{- end }}
+
+{{- define "kvorum.image" -}}
+{{- $image := include "kvorum.givenImage" . }}
+{{- with (include "kvorum.global" . | fromJson).imageRegistry }}
   {{- /* The first part of an image's name is a registry if it has a dot or a port, or is localhost. */}}
   {{- $image = printf "%s/%s" (trimSuffix "/" .) (regexReplaceAll "^([^/]*[.:][^/]*|localhost)/" $image "") }}
 {{- end }}
@@ -29,7 +58,8 @@
      cannot change, so the global values apply only to a new one. */}}
 {{- define "kvorum.storageClass" -}}
 {{- $installed := ((include "kvorum.installedSet" . | fromJson).spec).volumeClaimTemplates }}
-{{- $class := coalesce .Values.volume.storageClass (.Values.global).storageClass (.Values.global).defaultStorageClass }}
+{{- $global := include "kvorum.global" . | fromJson }}
+{{- $class := coalesce .Values.volume.storageClass $global.storageClass $global.defaultStorageClass }}
 {{- if and $installed (not .Values.volume.storageClass) }}
   {{- toJson (first $installed).spec.storageClassName }}
 {{- else }}

@@ -11,6 +11,11 @@
 {{ lookup "apps/v1" "StatefulSet" (include "kvorum.namespace" .) (include "kvorum.fullname" .) | toJson }}
 {{- end }}
 
+{{/* The container of the installed members. */}}
+{{- define "kvorum.installedContainer" -}}
+{{ include "kvorum.installedSet" . | fromJson | dig "spec" "template" "spec" "containers" (list dict) | first | toJson }}
+{{- end }}
+
 {{/* The claims of members, by their names. */}}
 {{- define "kvorum.claims" -}}
 {{- $claims := dict }}
@@ -27,6 +32,14 @@
 {{ (include "kvorum.installed" . | fromJson).members | default .Values.previousMembers | default .Values.members }}
 {{- end }}
 
+{{/* Whether an installation finds the claims of only some members, and the image may be older than 0.2. Such founders do
+     not ask each other for data, so those without a claim would form an empty cluster beside the others. */}}
+{{- define "kvorum.hasSomeClaims" -}}
+{{- $claims := include "kvorum.claims" . | fromJson | len }}
+{{- $isInstalled := include "kvorum.installed" . | fromJson }}
+{{- if and (not $isInstalled) $claims (lt $claims (int .Values.members)) (not (include "kvorum.takesNewFlags" .)) }}true{{ end }}
+{{- end }}
+
 {{/* The members that may form a new cluster, which they do only if all of them have no data. Once a cluster is known to
      exist, there are none: if all its volumes are lost, clients must not get an empty store. A ready member and a
      change of size show that it exists. Pods without volumes are meant to begin anew. */}}
@@ -34,7 +47,7 @@
 {{- $installed := include "kvorum.installed" . | fromJson }}
 {{- $isReady := (include "kvorum.installedSet" . | fromJson).status | default dict | dig "readyReplicas" 0 }}
 {{- $isResized := ne (include "kvorum.previousMembers" . | int) (int .Values.members) }}
-{{- $exists := or (and $installed (not $installed.founders)) $isReady $isResized .Values.previousMembers }}
+{{- $exists := or (and $installed (not $installed.founders)) $isReady $isResized .Values.previousMembers (include "kvorum.hasSomeClaims" .) }}
 {{- $founders := list }}
 {{- if or (not $exists) (not (include "kvorum.hasVolume" .)) }}
   {{- range until (int .Values.members) }}

@@ -1,4 +1,4 @@
-{{/* What the pods of the members and of the job have in common. */}}
+{{/* What the pods of the members and of the jobs have in common. */}}
 
 {{/* The `metadata` of a pod. It takes `chart`, and the `labels` that identify the pod. */}}
 {{- define "kvorum.podMetadata" -}}
@@ -11,7 +11,7 @@ annotations: {{ toJson . }}
 
 {{- define "kvorum.pod" -}}
 {{- $pullSecrets := list }}
-{{- range concat (.Values.imagePullSecrets | default list) ((.Values.global).imagePullSecrets | default list) }}
+{{- range concat (.Values.imagePullSecrets | default list) ((include "kvorum.global" . | fromJson).imagePullSecrets | default list) }}
   {{- $pullSecrets = append $pullSecrets (ternary (dict "name" .) . (kindIs "string" .)) }}
 {{- end }}
 {{- /* Such variables would be taken for settings, if a service is named kvorum or etcd. */ -}}
@@ -41,63 +41,34 @@ imagePullPolicy: {{ . }}
 securityContext: {{ mergeOverwrite $security (.Values.securityContext | default dict) | toJson }}
 {{- end }}
 
-{{- define "kvorum.rootPasswordKey" -}}
-{{ .Values.auth.rootPasswordKey | default "password" }}
-{{- end }}
-
-{{/* Whether a line break at the end of the secret is part of root's password. Chart 0.1.0 made it so, because it gave
-     the password to its pods in a variable. Such a release keeps the variable until the secret is corrected. */}}
-{{- define "kvorum.passwordHasLineBreak" -}}
-{{- range (((include "kvorum.installedSet" . | fromJson).spec).template).spec | default dict | dig "containers" list }}
-  {{- range .env }}
-    {{- if and (eq .name "KVORUMCTL_PASSWORD") (eq (toString ((.valueFrom).secretKeyRef).name) $.Values.auth.rootPasswordSecret) }}
-      {{- $data := (lookup "v1" "Secret" (include "kvorum.namespace" $) $.Values.auth.rootPasswordSecret).data | default dict }}
-      {{- if get $data (include "kvorum.rootPasswordKey" $) | b64dec | hasSuffix "\n" }}true{{ end }}
-    {{- end }}
+{{/* The `template` of a job that runs kvorumctl as root until it succeeds. It takes `chart`, `arguments` and the
+     service's `port`, and may take further `variables`. */}}
+{{- define "kvorum.jobTemplate" -}}
+{{- $job := . }}
+{{- with .chart }}
+{{- /* The pod has another name than the members, so that no service leads to it. */}}
+{{- $labels := dict "app.kubernetes.io/name" "kvorumctl" "app.kubernetes.io/instance" .Release.Name }}
+{{- /* A namespace with a quota on limits admits only pods that have limits, and it admits those of the members. */}}
+{{- $small := dict "requests" (dict "cpu" "10m" "memory" "32Mi") }}
+{{- $resources := coalesce .Values.jobResources (and (.Values.resources).limits .Values.resources) $small -}}
+metadata: {{- include "kvorum.podMetadata" (dict "chart" . "labels" $labels) | nindent 2 }}
+spec:
+  {{- include "kvorum.pod" . | nindent 2 }}
+  automountServiceAccountToken: false
+  {{- with (.Values.affinity).nodeAffinity }}
+  affinity: {nodeAffinity: {{ toJson . }}}
   {{- end }}
-{{- end }}
-{{- end }}
-
-{{/* The variables with which kvorumctl is root. */}}
-{{- define "kvorum.rootEnvironment" -}}
-{{- if .Values.tls.enabled }}
-- {name: KVORUMCTL_CACERT, value: /etc/kvorum/root/ca.crt}
-{{- end }}
-{{- if include "kvorum.hasClientCertificates" . }}
-- {name: KVORUMCTL_CERT, value: /etc/kvorum/root/tls.crt}
-- {name: KVORUMCTL_KEY, value: /etc/kvorum/root/tls.key}
-{{- else if .Values.auth.rootPasswordSecret }}
-- {name: KVORUMCTL_USER, value: root}
-{{- if include "kvorum.passwordHasLineBreak" . }}
-- name: KVORUMCTL_PASSWORD
-  valueFrom:
-    secretKeyRef: {name: {{ quote .Values.auth.rootPasswordSecret }}, key: {{ include "kvorum.rootPasswordKey" . | quote }}}
-{{- else }}
-- {name: KVORUMCTL_PASSWORD_FILE, value: /etc/kvorum/password/root}
-{{- end }}
-{{- end }}
-{{- end }}
-
-{{/* The mounts and the volumes with root's certificate and password. */}}
-{{- define "kvorum.rootMounts" -}}
-{{- if .Values.tls.enabled }}
-- {name: root, mountPath: /etc/kvorum/root, readOnly: true}
-{{- end }}
-{{- if .Values.auth.rootPasswordSecret }}
-- {name: root-password, mountPath: /etc/kvorum/password, readOnly: true}
-{{- end }}
-{{- end }}
-
-{{- define "kvorum.rootVolumes" -}}
-{{- if .Values.tls.enabled }}
-- name: root
-  secret: {secretName: {{ include "kvorum.fullname" . }}-user-root, defaultMode: 0440}
-{{- end }}
-{{- with .Values.auth.rootPasswordSecret }}
-- name: root-password
-  secret:
-    secretName: {{ quote . }}
-    items: [{key: {{ include "kvorum.rootPasswordKey" $ | quote }}, path: root}]
-    defaultMode: 0440
+  restartPolicy: OnFailure
+  containers:
+    - name: kvorumctl
+      {{- include "kvorum.container" . | nindent 6 }}
+      command: {{ prepend $job.arguments "kvorumctl" | toJson }}
+      resources: {{ toJson $resources }}
+      env:
+        - name: KVORUMCTL_ENDPOINTS
+          value: {{ include "kvorum.scheme" . }}://{{ include "kvorum.service" . }}:{{ $job.port }}
+        {{- print (include "kvorum.rootEnvironment" .) ($job.variables | default "") | indent 8 }}
+      volumeMounts: {{- include "kvorum.rootMounts" . | default "[]" | indent 8 }}
+  volumes: {{- include "kvorum.rootVolumes" . | default "[]" | indent 4 }}
 {{- end }}
 {{- end }}

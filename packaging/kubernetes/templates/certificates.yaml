@@ -1,7 +1,7 @@
 {{- if .Values.tls.enabled }}
 {{- $name := include "kvorum.fullname" . }}
 {{- $namespace := include "kvorum.namespace" . }}
-{{- $source := .Values.tls.source }}
+{{- $source := .Values.tls.source | default "existing" }}
 {{- $certificates := include "kvorum.certificates" . | fromJson }}
 {{- $keep := dict "helm.sh/resource-policy" "keep" }}
 

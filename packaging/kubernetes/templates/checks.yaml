@@ -1,5 +1,6 @@
 {{- /* Refuses values that contradict each other or the installed release, before Helm changes anything. It renders no
-       object. values.schema.json checks each value by itself, and certificates.yaml protects the authority. */}}
+       object. values.schema.json checks each value by itself, and certificates.yaml protects the authority. Values that
+       an earlier chart accepted get a line in _warnings.tpl instead. */}}
 {{- $name := include "kvorum.fullname" . }}
 {{- $namespace := include "kvorum.namespace" . }}
 {{- $selector := include "kvorum.selectorLabels" . | fromYaml }}
@@ -13,8 +14,8 @@
 {{- if eq (toJson .Values.enabled) "false" }}
   {{- fail (printf "enabled is false, but no parent chart has this dependency with `condition: %s.enabled`" .Chart.Name) }}
 {{- end }}
-{{- if not (regexMatch "^[a-z]([-a-z0-9]{0,50}[a-z0-9])?$" $name) }}
-  {{- fail (printf "the name %q must begin with a letter, and have at most 52 small letters, digits and dashes: set fullnameOverride" $name) }}
+{{- if not (regexMatch "^[a-z0-9]([-a-z0-9]{0,50}[a-z0-9])?$" $name) }}
+  {{- fail (printf "the name %q must begin with a letter or digit, and have at most 52 small letters, digits and dashes: set fullnameOverride" $name) }}
 {{- end }}
 {{- range $label, $_ := $selector }}
   {{- if or (hasKey ($.Values.podLabels | default dict) $label) (hasKey ($.Values.commonLabels | default dict) $label) }}
@@ -38,24 +39,20 @@
 {{- if and .Values.volume.storageClass (not $hasVolume) }}
   {{- fail "volume.storageClass needs volume.enabled" }}
 {{- end }}
-{{- if and (or .Values.tls.users .Values.tls.clients) (not $hasClientCertificates) }}
+{{- if and (or (and .Values.tls.users .Values.tls.enabled) .Values.tls.clients) (not $hasClientCertificates) }}
   {{- fail "tls.users and tls.clients need tls.enabled and tls.requireClientCertificates" }}
 {{- end }}
-{{- if and (not .Values.tls.enabled) (or .Values.tls.extraHosts (eq .Values.tls.source "cert-manager")) }}
-  {{- fail "tls.extraHosts and tls.source=cert-manager need tls.enabled" }}
+{{- if and (not .Values.tls.enabled) .Values.tls.extraHosts }}
+  {{- fail "tls.extraHosts needs tls.enabled" }}
 {{- end }}
 {{- if and .Values.auth.enabled (not $hasClientCertificates) (not .Values.auth.rootPasswordSecret) }}
   {{- fail "without client certificates, auth.enabled needs auth.rootPasswordSecret: a secret with the key password" }}
 {{- end }}
-{{- /* A release may keep the secret that it has. Chart 0.1.0 has not recorded it. */}}
-{{- $installed := include "kvorum.installed" . | fromJson }}
-{{- $secret := .Values.auth.rootPasswordSecret | default "" }}
-{{- $isSecretKept := ternary (eq $secret (dig "passwordSecret" $secret $installed)) .Values.previousMembers (not (empty $installed)) }}
-{{- if and $secret (not .Values.auth.enabled) (not $isSecretKept) }}
-  {{- fail "auth.rootPasswordSecret needs auth.enabled: without it, the cluster would be open to everybody" }}
-{{- end }}
 {{- /* No pod could restart, so the running ones would stay open. A parent chart may create the secret in this upgrade. */}}
-{{- if and $installed $secret .Values.auth.enabled .Chart.IsRoot (not (lookup "v1" "Secret" $namespace $secret)) }}
+{{- $installed := include "kvorum.installed" . | fromJson }}
+{{- $secret := .Values.auth.rootPasswordSecret }}
+{{- $isMissing := and (include "kvorum.mountsPassword" .) (not (include "kvorum.passwordSecret" . | fromJson)) }}
+{{- if and $installed $isMissing .Values.auth.enabled .Chart.IsRoot }}
   {{- fail (printf "auth.rootPasswordSecret: create the secret %s first" $secret) }}
 {{- end }}
 {{- if and $archive.url $archive.claim }}

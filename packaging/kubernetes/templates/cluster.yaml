@@ -1,4 +1,5 @@
-{{- $service := .Values.service | default dict -}}
+{{- $service := .Values.service | default dict }}
+{{- include "kvorum.warnings" . | replace "\n" "\n# " }}
 # All that depends on the size is here and not in the pods, so that a change of size restarts no member. The next
 # upgrade compares its values with the other keys.
 apiVersion: v1
@@ -9,7 +10,10 @@ data:
   founders: {{ include "kvorum.founders" . | quote }}
   scheme: {{ include "kvorum.scheme" . }}
   domain: {{ include "kvorum.domain" . }}
-  passwordSecret: {{ .Values.auth.rootPasswordSecret | default "" | quote }}
+  passwordSecret: {{ and .Values.auth.enabled .Values.auth.rootPasswordSecret | default "" | quote }}
+  {{- with include "kvorum.ignoredRegistry" . }}
+  ignoredRegistry: {{ quote . }}
+  {{- end }}
   restore: {{ with include "kvorum.restoreFlags" . }}{{ sha256sum . | quote }}{{ else }}""{{ end }}
 ---
 # The members' own names. They need them before they are ready: only together can they become ready.

@@ -5,11 +5,6 @@
 
 {{- if $leaving }}
 {{- $hook := dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
-{{- /* The pod has another name than the members, so that no service leads to it. */}}
-{{- $labels := dict "app.kubernetes.io/name" "kvorumctl" "app.kubernetes.io/instance" .Release.Name }}
-{{- /* A namespace with a quota on limits admits only pods that have limits, and it admits those of the members. */}}
-{{- $small := dict "requests" (dict "cpu" "10m" "memory" "32Mi") }}
-{{- $resources := coalesce .Values.jobResources (and (.Values.resources).limits .Values.resources) $small }}
 {{- /* The job runs before the upgrade, when the service still has its earlier port. */}}
 {{- $installed := (lookup "v1" "Service" (include "kvorum.namespace" .) (include "kvorum.fullname" .)).spec }}
 {{- $port := include "kvorum.servicePort" . }}
@@ -22,24 +17,24 @@ spec:
   # It must not remove members long after Helm has given up.
   activeDeadlineSeconds: 240
   backoffLimit: 1000
-  template:
-    metadata: {{- include "kvorum.podMetadata" (dict "chart" . "labels" $labels) | nindent 6 }}
-    spec:
-      {{- include "kvorum.pod" . | nindent 6 }}
-      automountServiceAccountToken: false
-      {{- with (.Values.affinity).nodeAffinity }}
-      affinity: {nodeAffinity: {{ toJson . }}}
-      {{- end }}
-      restartPolicy: OnFailure
-      containers:
-        - name: kvorumctl
-          {{- include "kvorum.container" . | nindent 10 }}
-          command: {{ concat (list "kvorumctl" "member" "retire") $leaving | toJson }}
-          resources: {{ toJson $resources }}
-          env:
-            - name: KVORUMCTL_ENDPOINTS
-              value: {{ include "kvorum.scheme" . }}://{{ include "kvorum.service" . }}:{{ $port }}
-            {{- include "kvorum.rootEnvironment" . | indent 12 }}
-          volumeMounts: {{- include "kvorum.rootMounts" . | default "[]" | indent 12 }}
-      volumes: {{- include "kvorum.rootVolumes" . | default "[]" | indent 8 }}
+  {{- $arguments := concat (list "member" "retire") $leaving }}
+  template: {{- include "kvorum.jobTemplate" (dict "chart" . "arguments" $arguments "port" $port) | nindent 4 }}
+{{- end }}
+
+{{- if and .Values.auth.enabled (not (include "kvorum.takesNewFlags" .)) }}
+{{- $arguments := list "auth" "enable" "--add-root" (printf "--no-password=%t" (empty .Values.auth.rootPasswordSecret)) }}
+{{- /* Root gets the password with which the job logs in. */}}
+{{- $password := and (include "kvorum.hasClientCertificates" .) (include "kvorum.rootPassword" .) }}
+{{- $job := dict "chart" . "arguments" $arguments "port" (include "kvorum.servicePort" .) "variables" $password }}
+{{- $template := include "kvorum.jobTemplate" $job }}
+{{- /* A job cannot be changed, so another one gets another name, of at most 63 characters. */}}
+{{- $name := printf "%s-auth-%s" (include "kvorum.fullname" . | trunc 49) (sha256sum $template | trunc 8) }}
+---
+# Members before 0.2 do not enable authentication themselves.
+apiVersion: batch/v1
+kind: Job
+metadata: {{- set (include "kvorum.metadata" (dict "chart" .) | fromYaml) "name" $name | toYaml | nindent 2 }}
+spec:
+  backoffLimit: 1000
+  template: {{- $template | nindent 4 }}
 {{- end }}

@@ -73,7 +73,9 @@ spec:
             - --advertise-client-urls={{ $own }}:2379
             - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
             - --listen-metrics-urls=http://0.0.0.0:2381
+            {{- if include "kvorum.takesNewFlags" . }}
             - --auto-repair
+            {{- end }}
             - --auto-compaction-mode=periodic
             - --auto-compaction-retention=1h
             {{- if .Values.tls.enabled }}
@@ -90,10 +92,10 @@ spec:
             # No user's certificate has this name, so no client can pose as a member.
             - --peer-cert-allowed-hostname={{ include "kvorum.service" . }}
             {{- end }}
-            {{- if .Values.auth.enabled }}
+            {{- if and .Values.auth.enabled (include "kvorum.takesNewFlags" .) }}
             - --require-auth
-            {{- if .Values.auth.rootPasswordSecret }}
-            - --root-password-file=/etc/kvorum/password/root
+            {{- if include "kvorum.mountsPassword" . }}
+            - --root-password-file={{ include "kvorum.passwordFile" . }}
             {{- end }}
             {{- end }}
             {{- with $archive.url | default (and $archive.claim "/var/lib/archive") }}
@@ -113,8 +115,14 @@ spec:
             - name: KVORUMCTL_ENDPOINTS
               value: {{ $own }}:2379
             {{- include "kvorum.rootEnvironment" . | indent 12 }}
+            {{- $variables := include "kvorum.newVariables" . | fromJson }}
+            {{- range $variable, $value := $variables }}
+            - {name: {{ $variable }}, value: {{ quote $value }}}
+            {{- end }}
             {{- range .Values.extraEnv }}
+            {{- if not (hasKey $variables (toString .name)) }}
             - {{ toJson . }}
+            {{- end }}
             {{- end }}
           {{- if or $archive.credentialsSecret .Values.extraEnvFrom }}
           envFrom:

@@ -103,6 +103,41 @@ async fn a_password_that_the_first_chart_set_with_a_line_break_still_works() {
     }
 }
 
+/// The tag `kvorum` does not tell whether the programs are older than 0.2.
+#[tokio::test]
+async fn unchanged_values_give_an_old_image_nothing_that_it_lacks() {
+    let _alone = crate::ONE_AT_A_TIME.lock().await;
+    let Some(mut release) = Release::prepare().await else { return };
+    let Some(chart) = first_chart(&release) else { return };
+    let pod = |release: &Release| release.get("statefulset/db")["spec"]["template"]["spec"].take();
+    let has_flags = |release: &Release| pod(release).to_string().contains("--require-auth");
+
+    // The secret was deleted once root had its password.
+    release.chart = chart;
+    release.apply("auth.enabled=true,auth.rootPasswordSecret=gone,global.imageRegistry=example.org").expect("it runs");
+    release.report_ready(3);
+    release.chart = manifests::folder();
+    for _ in 0..2 {
+        let notes = release.apply("members=3").expect("it is upgraded");
+        assert!(notes.contains("global.imageRegistry is ignored") && notes.contains("secret gone"), "{notes}");
+        assert_eq!(pod(&release)["containers"][0]["image"], "kvorum");
+        assert!(!has_flags(&release) && !pod(&release).to_string().contains("gone"));
+    }
+
+    // Members that run with the flags keep them under any tag.
+    release.apply("image=kvorum:0.2.0").expect("it is upgraded");
+    assert_eq!(pod(&release)["containers"][0]["image"], "example.org/kvorum:0.2.0");
+    release.apply("members=3").expect("it is upgraded");
+    assert!(has_flags(&release));
+
+    // Old founders would not ask the restored member for its data.
+    release.uninstall();
+    release.create_claim("data-db-0");
+    let notes = release.apply("members=3").expect("it is installed");
+    assert!(notes.contains("only some members have a claim"), "{notes}");
+    assert_eq!(release.get("configmap/db")["data"]["founders"], "");
+}
+
 #[tokio::test]
 async fn nothing_replaces_or_deletes_the_authority() {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
@@ -175,7 +210,6 @@ async fn what_would_lose_the_members_is_refused_and_a_volume_grows() {
         ("volume.enabled=false", "volume.enabled cannot be changed"),
         ("volume.storageClass=fast", "volume.storageClass cannot be changed"),
         ("volume.size=20Gi", "--cascade=orphan"),
-        ("auth.rootPasswordSecret=root", "open to everybody"),
         ("auth.enabled=true,auth.rootPasswordSecret=root", "create the secret root"),
     ] {
         release.check_refused(values, refusal);

@@ -1,0 +1,43 @@
+{{/* Doubtful values that the chart accepts, because an earlier chart did. Each warning is one line. NOTES.txt prints
+     them, and cluster.yaml has them as comments, because `helm template` prints no notes. */}}
+{{- define "kvorum.warnings" -}}
+{{- $name := include "kvorum.fullname" . }}
+{{- if and .Values.auth.rootPasswordSecret (not .Values.auth.enabled) }}
+WARNING: auth.rootPasswordSecret does not enable authentication. Unless you have enabled it yourself, the cluster is open to everybody: set auth.enabled.
+{{- end }}
+{{- if and .Values.tls.users (not .Values.tls.enabled) }}
+WARNING: tls.users has no effect without tls.enabled: these users get no certificates.
+{{- end }}
+{{- if and (eq (toString .Values.tls.source) "cert-manager") (not .Values.tls.enabled) }}
+WARNING: tls.source=cert-manager has no effect without tls.enabled: no connection is encrypted.
+{{- end }}
+{{- if regexMatch "^[0-9]" $name }}
+WARNING: the name {{ $name }} begins with a digit, which older versions of Kubernetes refuse for a service.
+{{- end }}
+
+{{- if include "kvorum.hasFirstImage" . }}
+WARNING: the image is older than 0.2, so members do not repair damaged data. Use the image of {{ .Chart.Version }}.
+{{- end }}
+{{- if and .Values.auth.enabled (not (include "kvorum.takesNewFlags" .)) }}
+WARNING: if the image is older than 0.2, authentication is enabled only once the job {{ trunc 49 $name }}-auth-* has completed. With a newer image that has its release as its tag, no job is needed.
+{{- end }}
+{{- if and .Values.auth.enabled (include "kvorum.isSecretDeleted" .) }}
+WARNING: the secret {{ .Values.auth.rootPasswordSecret }} of auth.rootPasswordSecret does not exist, so the members do not use it. Create it, or empty the value.
+{{- end }}
+{{- if include "kvorum.hasSomeClaims" . }}
+WARNING: only some members have a claim, so no new cluster is founded. If the claims are empty, uninstall, delete them, and install again.
+{{- end }}
+{{- $variables := include "kvorum.newVariables" . | fromJson }}
+{{- range .Values.extraEnv }}
+  {{- if hasKey $variables (toString .name) }}
+WARNING: {{ .name }} in extraEnv is ignored, because the chart has this setting. Only extraFlags overrides it.
+  {{- end }}
+{{- end }}
+
+{{- $used := include "kvorum.global" . | fromJson }}
+{{- range list "imageRegistry" "imagePullSecrets" "storageClass" "defaultStorageClass" }}
+  {{- if and (get ($.Values.global | default dict) .) (not (hasKey $used .)) }}
+WARNING: global.{{ . }} is ignored, as by chart 0.1.0. docs/kubernetes.md says when it applies.
+  {{- end }}
+{{- end }}
+{{- end }}
