@@ -17,6 +17,7 @@
 
 #[macro_use]
 mod forms;
+mod chart;
 mod command_lines;
 mod edges;
 mod lists;
