@@ -105,6 +105,7 @@ causes! {
     LongTask = "long-task",
     PromotableLearner = "promotable-learner",
     DifferentVersions = "different-versions",
+    RoleAtRisk = "role-at-risk",
     DifferentSettings = "different-settings",
     Misconfiguration = "misconfiguration",
     IncompatibleTimeouts = "incompatible-timeouts",

@@ -22,6 +22,10 @@ impl MemberReport {
         self.furthest_ahead.iter_mut().for_each(|watcher| watcher.key = HIDDEN.into());
         self.largest_prefixes.iter_mut().for_each(|share| share.prefix = HIDDEN.into());
         self.lock_queues.iter_mut().for_each(|queue| queue.name = HIDDEN.into());
+        for role in &mut self.roles_at_risk {
+            role.key = HIDDEN.into();
+            role.range_end.clear();
+        }
         // Any field of a log line may quote a key.
         self.warnings.iter_mut().for_each(|warning| warning.details = HIDDEN.into());
         self.outlook.iter_mut().flat_map(|outlook| &mut outlook.incidents).for_each(hide_prefixes);

@@ -858,6 +858,12 @@ pub struct MemberReport {
     pub network_bytes: u64,
     #[prost(message, repeated, tag = "67")]
     pub misconfigurations: ::prost::alloc::vec::Vec<Misconfiguration>,
+    /// Empty if all other members are known to run Kvorum 0.2 or later.
+    #[prost(message, repeated, tag = "68")]
+    pub roles_at_risk: ::prost::alloc::vec::Vec<RoleAtRisk>,
+    /// Another member is known to run etcd, or Kvorum before 0.2.
+    #[prost(bool, tag = "69")]
+    pub has_older_peer: bool,
 }
 /// A setting of a member that guards access or data, and is not in effect as it was meant. Both texts are parts of a
 /// sentence.
@@ -867,6 +873,20 @@ pub struct Misconfiguration {
     pub problem: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub remedy: ::prost::alloc::string::String,
+}
+/// A role for which a grant can have another effect in etcd, and in Kvorum before 0.2, than in this member.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RoleAtRisk {
+    #[prost(string, tag = "1")]
+    pub role: ::prost::alloc::string::String,
+    /// One of the ranges for which that holds.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub range_end: ::prost::bytes::Bytes,
+    /// This member has applied such a grant for the range since its start.
+    #[prost(bool, tag = "4")]
+    pub was_narrowed: bool,
 }
 /// The lines that one place in the code has logged with one message.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
