@@ -68,6 +68,7 @@ pub mod repair;
 pub mod replay_check;
 pub mod reports;
 pub mod required_auth;
+pub mod role_risks;
 pub mod shared_job;
 pub mod snapshot_transfer;
 pub mod task_waits;

@@ -37,6 +37,7 @@ mod outbox;
 mod pace;
 mod probe;
 pub mod questions;
+mod release;
 mod remote;
 mod reply;
 mod serve;
@@ -67,6 +68,7 @@ pub use contract::{Answer, Arrival, HashKvQuestion, LeaseRefusal, PeerAnswers, P
 pub use database::{DatabaseFormat, IncomingSnapshot, SnapshotSource};
 pub use dialer::Dialer;
 pub use identity::Dialect;
+pub use release::PeerRelease;
 pub use startup::{StartupDisk, StartupPort};
 pub use status::Reachability;
 
@@ -383,6 +385,11 @@ impl PeerTransport {
     /// Such a peer expects a hash of every compaction.
     pub fn has_etcd_peer(&self) -> bool {
         self.shared.members.read().peers.values().any(|peer| peer.status.dialect() == Some(Dialect::Etcd))
+    }
+
+    /// The peer whose release calls for the most caution; `None` without peers.
+    pub fn oldest_peer(&self) -> Option<(PeerRelease, MemberId)> {
+        self.shared.members.read().peers.iter().map(|(id, peer)| (peer.status.release(), *id)).max()
     }
 
     /// The time since which the connection with a peer has been working, or `None` if the connection does not work.

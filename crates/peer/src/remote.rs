@@ -25,7 +25,7 @@ use super::identity::{self, CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, OTHER_REC
 use super::outbox::{Outbox, Queue, SendOutcome};
 use super::status::{PeerStatus, Reachability};
 use super::{Arrival, DIAL_INTERVAL, SharedTransport, SnapshotSource, snapshot};
-use super::{Dialect, origin};
+use super::{Dialect, PeerRelease, origin};
 use crate::limits::{PEER_PIPELINE_CONNECTIONS, PEER_PIPELINE_MESSAGES_MAX, PEER_READ_BYTES, PEER_REQUEST_BYTES_MAX};
 use crate::pace::CatchUpPace;
 use kvorum_api::{ETCD_VERSION, MemberId};
@@ -323,6 +323,7 @@ impl Remote {
             StatusCode::OK => {
                 let dialect = Dialect::of(&head.headers);
                 self.status.record_dialect(dialect);
+                self.status.record_release(PeerRelease::of(&head.headers));
                 return Ok((body, dialect, connection));
             }
             StatusCode::GONE => {

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use super::PeerAnswers;
 use crate::identity::Dialect;
 use crate::metrics::PeerMetrics;
+use crate::release::PeerRelease;
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::NEVER_OMITTED;
 
@@ -44,6 +45,7 @@ pub(crate) struct PeerStatus {
     other_cluster: Mutex<Option<(u64, Instant)>>,
     /// Whether the peer announced Kvorum's protocol extensions in its most recent stream or posted message.
     dialect: Mutex<Option<Dialect>>,
+    release: Mutex<PeerRelease>,
     pub metrics: Arc<PeerMetrics>,
 }
 
@@ -56,6 +58,7 @@ impl PeerStatus {
             inactive_since: Mutex::new(None),
             other_cluster: Mutex::new(None),
             dialect: Mutex::new(None),
+            release: Mutex::new(PeerRelease::Unknown),
             metrics: Arc::new(PeerMetrics::new(member_id)),
         }
     }
@@ -76,6 +79,14 @@ impl PeerStatus {
 
     pub fn record_dialect(&self, dialect: Dialect) {
         *self.dialect.lock() = Some(dialect);
+    }
+
+    pub fn release(&self) -> PeerRelease {
+        *self.release.lock()
+    }
+
+    pub fn record_release(&self, release: PeerRelease) {
+        *self.release.lock() = release;
     }
 
     pub fn active_since(&self) -> Option<Instant> {

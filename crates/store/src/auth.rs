@@ -5,7 +5,9 @@
 //! a clock, and are slow.
 
 mod change;
+mod grants;
 mod permissions;
+pub mod risks;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,6 +20,7 @@ use kvorum_api::{EtcdError, LeaseId};
 
 use crate::lease::Leases;
 use permissions::{Intervals, Keys, Permissions};
+use risks::Risks;
 
 /// The user and the role that may do everything.
 pub const ROOT: &str = "root";
@@ -80,6 +83,8 @@ pub struct AuthState {
     revision: u64,
     users: BTreeMap<Arc<str>, User>,
     roles: BTreeMap<Arc<str>, Arc<Role>>,
+    /// Has only the roles that are at risk. It is not replicated state.
+    risks: BTreeMap<Arc<str>, Arc<Risks>>,
 }
 
 #[derive(Clone)]
@@ -106,12 +111,10 @@ impl User {
 impl AuthState {
     pub(crate) fn restored(enabled: bool, revision: u64, users: Vec<authpb::User>, roles: Vec<Role>) -> Self {
         let name = |bytes: &[u8]| -> Arc<str> { String::from_utf8_lossy(bytes).into() };
-        Self {
-            enabled,
-            revision,
-            users: users.into_iter().map(|user| (name(&user.name), User::new(user))).collect(),
-            roles: roles.into_iter().map(|role| (name(&role.name), Arc::new(role))).collect(),
-        }
+        let users = users.into_iter().map(|user| (name(&user.name), User::new(user))).collect();
+        let mut state = Self { enabled, revision, ..Self::default() };
+        roles.into_iter().for_each(|role| state.put_role(role, Risks::default()));
+        Self { users, ..state }
     }
 
     /// Sets the first auth revision, for a new cluster.

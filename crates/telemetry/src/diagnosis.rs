@@ -25,6 +25,7 @@ mod overview;
 mod processors;
 mod recovery;
 mod refusals;
+mod roles;
 mod settings;
 mod space;
 mod strangers;
@@ -53,6 +54,7 @@ const RULES: &[fn(&Cluster) -> Vec<Finding>] = &[
     contacts::findings,
     recovery::findings,
     differences::findings,
+    roles::findings,
     disks::findings,
     space::findings,
     network::findings,
@@ -84,6 +86,7 @@ fn list_lengths(report: &MemberReport) -> [usize; 18] {
         report.activity.as_ref().map_or(0, |own| own.links.len()),
         report.activity.as_ref().map_or(0, |own| own.alarms.len() / 2),
         report.members.len(),
+        report.roles_at_risk.len(),
         report.contacts.len(),
         report
             .contact_failures

@@ -52,6 +52,7 @@ use crate::member::task_waits;
 use crate::member::unreachable::unreachable_members;
 use kvorum_auth::{Authenticator, Identity};
 use kvorum_base::ids::to_hex;
+use kvorum_peer::PeerRelease;
 use kvorum_peer::metrics::PeerMetrics;
 use kvorum_telemetry::activity::Activity;
 use kvorum_telemetry::activity::failures;
@@ -457,6 +458,11 @@ impl Core {
     /// to compute a hash of every compaction.
     pub fn has_etcd_peer(&self) -> bool {
         self.outgoing.peers().is_some_and(|peers| peers.has_etcd_peer())
+    }
+
+    /// The peer whose release calls for the most caution; `None` without peers.
+    pub fn oldest_peer(&self) -> Option<(PeerRelease, MemberId)> {
+        self.outgoing.peers()?.oldest_peer()
     }
 
     /// The error for a proposal that has timed out and may still be applied. As in etcd, the error says whether the

@@ -9,6 +9,7 @@ use kvorum_api::MemberId;
 use kvorum_api::raftpb::{self, Message};
 use kvorum_disk::Wal;
 use kvorum_node::WantedEntries;
+use kvorum_peer::PeerRelease;
 use kvorum_peer::metrics::PeerMetrics;
 use kvorum_replica::durable::{Append, Install};
 use parking_lot::Mutex;
@@ -42,6 +43,9 @@ pub trait Peers: Send + Sync {
 
     /// Whether another member expects a hash of every compaction, as etcd does.
     fn has_etcd_peer(&self) -> bool;
+
+    /// The peer whose release calls for the most caution; `None` without peers.
+    fn oldest_peer(&self) -> Option<(PeerRelease, MemberId)>;
 
     /// Metrics of the connections to each peer.
     fn metrics(&self) -> Vec<Arc<PeerMetrics>>;

@@ -39,7 +39,8 @@ use kvorum_cluster::versions::Versions;
 use kvorum_peer::contract::HashRefusal;
 use kvorum_peer::metrics::PeerMetrics;
 use kvorum_peer::{
-    Answer, Arrival, HashKvQuestion, IncomingSnapshot, LeaseRefusal, PeerAnswers, PeerEvents, PeerTransport,
+    Answer, Arrival, HashKvQuestion, IncomingSnapshot, LeaseRefusal, PeerAnswers, PeerEvents, PeerRelease,
+    PeerTransport,
 };
 
 /// How long a removed member keeps running, so that the other members learn that its removal is committed; as in etcd.
@@ -378,6 +379,10 @@ impl Peers for PeerBridge {
 
     fn has_etcd_peer(&self) -> bool {
         self.transport().is_some_and(|transport| transport.has_etcd_peer())
+    }
+
+    fn oldest_peer(&self) -> Option<(PeerRelease, MemberId)> {
+        self.transport()?.oldest_peer()
     }
 
     fn metrics(&self) -> Vec<Arc<PeerMetrics>> {

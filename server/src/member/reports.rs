@@ -26,6 +26,7 @@ use prost::Message as _;
 
 use crate::member::core::Core;
 use crate::member::diagnostics::{self, ANSWER_TIME_MAX, NoAnswer};
+use crate::member::role_risks;
 
 /// How long a member may take to send its report before the other members are asked to relay the request.
 const RELAY_DELAY: Duration = Duration::from_millis(300);
@@ -136,6 +137,7 @@ pub async fn own(core: &Core) -> MemberReport {
     core.peer_metrics().iter().for_each(|peer| add_contact(&mut report, peer));
     join_all(report.contact_failures.iter_mut().map(|failure| add_resolved(core, failure))).await;
     core.records.activity.fill_watchers(&mut report);
+    role_risks::fill(core, &mut report);
     core.records.outlook.others.lock().fill(core.now(), &mut report);
     report
 }

@@ -15,7 +15,8 @@ use kvorum_api::etcdserverpb::{
 };
 
 use super::permissions::is_valid;
-use super::{AUTH_NAME_BYTES_MAX, AuthState, Caller, ROOT, Token, TokenChange, User, has_no_password};
+use super::risks::Risks;
+use super::{AUTH_NAME_BYTES_MAX, AuthState, Caller, ROOT, Token, TokenChange, User, grants, has_no_password};
 use crate::Position;
 use crate::apply::{Effects, EntryError, Writer};
 use crate::backend::Bucket;
@@ -24,10 +25,6 @@ use crate::reply::Reply;
 
 /// The bcrypt cost for passwords that an entry contains in plain text, as written by etcd before 3.5.
 const OLD_ENTRY_BCRYPT_COST: u32 = 10;
-
-/// etcd sorts a role's permissions by start key. In a role with at most this many permissions, those with the same
-/// start key stay in the order in which they were granted. In a larger role, etcd's sort may reorder them.
-const ORDERED_PERMISSIONS_MAX: usize = 12;
 
 impl Writer {
     /// Applies a request of the Auth service; `None` if the entry contains none.
@@ -276,36 +273,20 @@ impl Writer {
         if self.shared.auth().roles.contains_key(add.name.as_str()) {
             return Err(EtcdError::RoleAlreadyExist.into());
         }
-        self.set_role(Role { name: add.name.clone().into(), key_permission: Vec::new() });
+        self.set_role(Role { name: add.name.clone().into(), key_permission: Vec::new() }, Risks::default());
         Ok(())
     }
 
-    /// Changes the type (read, write or both) of the role's permission for the same range, or adds a permission. As in
-    /// etcd, a small role also gets an added permission if the one for the same range is not the first with its start
-    /// key ([`replaceable`]).
     fn role_grant_permission(&mut self, grant: &AuthRoleGrantPermissionRequest) -> Result<(), EtcdError> {
         let new = grant.perm.as_ref().ok_or(EtcdError::PermissionNotGiven)?;
         if !is_valid(&new.key, &new.range_end) {
             return Err(EtcdError::InvalidAuthMgmt);
         }
         let mut role = self.role(&grant.name)?;
-        let permissions = &mut role.key_permission;
-
-        let mut replaced = false;
-        for old in replaceable(permissions, &new.key).filter(|old| old.range_end == new.range_end) {
-            old.perm_type = new.perm_type;
-            replaced = true;
-        }
-        if !replaced {
-            // Copy the keys: the request shares its buffer with other log entries, and the role would keep that buffer
-            // alive.
-            let key = new.key.to_vec().into();
-            let range_end = new.range_end.to_vec().into();
-            permissions.push(Permission { perm_type: new.perm_type, key, range_end });
-            permissions.sort_by(|left, right| left.key.cmp(&right.key));
-        }
-
-        self.set_role(role);
+        let mut risks = self.risks(&grant.name);
+        risks.record_grant(&role.key_permission, new);
+        grants::apply(&mut role.key_permission, new);
+        self.set_role(role, risks);
         Ok(())
     }
 
@@ -317,7 +298,7 @@ impl Writer {
         if role.key_permission.len() == before {
             return Err(EtcdError::PermissionNotGranted);
         }
-        self.set_role(role);
+        self.set_role(role, self.risks(&revoke.role));
         Ok(())
     }
 
@@ -344,6 +325,7 @@ impl Writer {
         }
         self.change(|state| {
             state.roles.remove(&name);
+            state.risks.remove(&name);
             users.into_iter().for_each(|user| state.put_user(user));
         });
         Ok(())
@@ -358,14 +340,18 @@ impl Writer {
         self.shared.auth().roles.get(name).map(|role| (**role).clone()).ok_or(EtcdError::RoleNotFound)
     }
 
+    fn risks(&self, role: &str) -> Risks {
+        self.shared.auth().risks.get(role).map(|risks| (**risks).clone()).unwrap_or_default()
+    }
+
     fn set_user(&mut self, user: authpb::User) {
         self.set(Bucket::AuthUsers, user.name[..].into(), Some(auth::user(&user)));
         self.change(|state| state.put_user(user));
     }
 
-    fn set_role(&mut self, role: Role) {
+    fn set_role(&mut self, role: Role, risks: Risks) {
         self.set(Bucket::AuthRoles, role.name[..].into(), Some(auth::role(&role)));
-        self.change(|state| state.put_role(role));
+        self.change(|state| state.put_role(role, risks));
     }
 
     /// Changes users, roles or permissions, and increments the auth revision.
@@ -386,43 +372,21 @@ impl AuthState {
     }
 
     /// Adds or replaces a role, and discards the merged permissions of its users, so that they are merged again on next
-    /// use.
-    fn put_role(&mut self, role: Role) {
+    /// use. `risks` are those of the role before the change.
+    pub(super) fn put_role(&mut self, role: Role, mut risks: Risks) {
         let name: Arc<str> = String::from_utf8_lossy(&role.name).into();
         for user in self.users.values_mut().filter(|user| user.record.roles.iter().any(|other| **other == *name)) {
             user.permissions.take();
         }
+
+        risks.update(&role.key_permission);
+        if risks.is_empty() {
+            self.risks.remove(&name);
+        } else {
+            self.risks.insert(Arc::clone(&name), Arc::new(risks));
+        }
         self.roles.insert(name, Arc::new(role));
     }
-}
-
-impl AuthState {
-    /// Whether a member of etcd could have other rights than this member after the grant. The grant takes a right from
-    /// a permission of a large role, which etcd replaces only if its sort happens to have put that permission first
-    /// among those with its start key. All members agree if the permission is revoked before the grant.
-    ///
-    /// It does not matter whether this member has another permission with that start key: etcd may have a duplicate.
-    pub fn is_ambiguous(&self, grant: &AuthRoleGrantPermissionRequest) -> bool {
-        let (Some(role), Some(new)) = (self.roles.get(grant.name.as_str()), &grant.perm) else { return false };
-        let loses_right = |old: &Permission| {
-            let is_same_range = old.key == new.key && old.range_end == new.range_end;
-            is_same_range && old.perm_type != new.perm_type && new.perm_type() != Type::Readwrite
-        };
-        role.key_permission.len() > ORDERED_PERMISSIONS_MAX && role.key_permission.iter().any(loses_right)
-    }
-}
-
-/// The permissions of a role that a grant with the start key `key` replaces if their range ends match the grant's.
-///
-/// etcd considers only the first permission with that start key. If a role may write the key `a` and the prefix `a`,
-/// granted in this order, then a grant of `read` for the prefix adds a third permission, and the prefix stays writable.
-/// Up to [`ORDERED_PERMISSIONS_MAX`] permissions, Kvorum does the same, so that a mixed cluster agrees on the rights.
-///
-/// In a larger role, members may have stored these permissions in different orders, so all of them are considered. The
-/// range then has exactly the rights of the latest grant, which are never more than etcd gives it.
-fn replaceable<'a>(permissions: &'a mut [Permission], key: &[u8]) -> impl Iterator<Item = &'a mut Permission> {
-    let count = if permissions.len() <= ORDERED_PERMISSIONS_MAX { 1 } else { permissions.len() };
-    permissions.iter_mut().filter(move |permission| permission.key == key).take(count)
 }
 
 fn remove_role(user: &mut authpb::User, role: &str) -> bool {

@@ -299,6 +299,28 @@ fn members_that_lag_differ_or_learn() {
 }
 
 #[test]
+fn roles_at_risk() {
+    let check = |has_older_peer, was_narrowed, words: &[&str]| {
+        let found = findings_after(|reports| {
+            let role = kvorum_api::kvorumpb::RoleAtRisk {
+                role: "app".into(),
+                key: "a".into(),
+                range_end: "b".into(),
+                was_narrowed,
+            };
+            reports[0].roles_at_risk.push(role.clone());
+            reports[0].has_older_peer = has_older_peer;
+            reports[1].roles_at_risk.push(kvorum_api::kvorumpb::RoleAtRisk { was_narrowed: false, ..role });
+        });
+        expect(&found, "role-at-risk", words);
+        assert_eq!(found[0].severity(), crate::findings::warning_if(has_older_peer));
+    };
+    check(true, false, &["A member runs etcd", r#"app (at the key "a")"#, "role revoke-permission"]);
+    check(true, true, &[r#"already disagree about the range from "a" to "b" in app"#]);
+    check(false, true, &["may run etcd", "role revoke-permission"]);
+}
+
+#[test]
 fn failing_requests() {
     let failing = |error: EtcdError, calls: u64, age_milliseconds: u64| {
         let failed = FailedCalls {

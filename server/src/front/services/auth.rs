@@ -17,6 +17,7 @@ use crate::front::thread::linearize;
 use crate::front::transport::{Call, Status, decode, frame_of_reply};
 use crate::limits::{LOGGED_NAME_CHARACTERS_MAX, LOGIN_ATTEMPTS_MAX};
 use crate::member::core::Core;
+use crate::member::role_risks;
 
 /// etcd's error for a password login of a user without a password; it is not in its error table.
 const NO_PASSWORD: &str = "auth: authentication failed, password was given for no password user";
@@ -57,21 +58,27 @@ pub async fn answer(core: &Core, method: AuthMethod, call: &Call, message: Bytes
         hash_password(core, call, &mut request).await?;
     }
     if let Some(grant) = &request.auth_role_grant_permission {
-        check_unambiguous(core, grant)?;
+        check_unambiguous(core, call, grant).await?;
     }
     let applied = core.propose_for(call.identity.as_ref(), request).await?;
     Ok(frame(core, &applied))
 }
 
-/// Refuses a grant after which a member of etcd might keep a right that this member removes. Members that disagree
-/// about a right to write would apply different writes.
-fn check_unambiguous(core: &Core, grant: &AuthRoleGrantPermissionRequest) -> Result<(), Status> {
-    const REFUSAL: &str = "the members of etcd in this cluster might keep the former rights for this range, because \
-        the role has more than 12 permissions; revoke the permission first, and then grant it again";
-    if core.has_etcd_peer() && core.reader.auth().is_ambiguous(grant) {
-        return Err(Status::new(Code::FailedPrecondition, REFUSAL));
+/// Refuses a grant after which another member might keep a right that this member removes. Members that disagree about
+/// a right to write would apply different writes.
+async fn check_unambiguous(core: &Core, call: &Call, grant: &AuthRoleGrantPermissionRequest) -> Result<(), Status> {
+    if !role_risks::may_be_mixed(core) {
+        return Ok(());
     }
-    Ok(())
+
+    // The role may just have changed through another member. A caller who may not grant learns nothing about the role:
+    // applying the entry refuses that caller.
+    linearize(core).await?;
+    let is_admin = core.reader.auth().check_admin(call.caller()).is_ok();
+    match role_risks::refusal(core, grant) {
+        Some(refusal) if is_admin => Err(Status::new(Code::FailedPrecondition, refusal)),
+        _ => Ok(()),
+    }
 }
 
 /// Refuses names that are too long. Names become keys, and an etcd member stops if one is too long for its database.
