@@ -7,6 +7,7 @@
 mod certificates;
 mod data;
 mod resources;
+mod roles;
 mod settings;
 
 use std::fmt;

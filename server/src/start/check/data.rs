@@ -10,6 +10,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kvorum_api::kvorumpb::RoleAtRisk;
 use kvorum_base::units;
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::verdict::{self, Disk, Evidence, Verdict};
@@ -22,10 +23,10 @@ use kvorum_store::keyspace::{alarm, cluster, members};
 use kvorum_store::{Member, Version};
 
 use super::resources::Sizes;
-use super::{Findings, Severity, check_writable};
+use super::{Findings, Severity, check_writable, roles};
 use crate::start::stored_log::{self, JudgedLog, Refusal, Warning};
 use crate::start::take_over::{check_entry, check_store};
-use crate::start::{StartError, folders, inquiry, is_first_start, stored_data};
+use crate::start::{StartError, folders, inquiry, is_first_start, replay, stored_data};
 use kvorum_config::{ClusterState, Config};
 
 /// How many times a read of etcd's files is tried. A running etcd may change them during a read.
@@ -37,12 +38,13 @@ pub(super) struct Stored {
     pub sizes: Option<Sizes>,
 }
 
-/// What the buckets for the cluster, its members and its alarms hold in a database of etcd.
+/// What the buckets for the cluster, its members, alarms and roles hold in a database of etcd.
 #[derive(Default)]
 struct Facts {
     cluster_version: Option<Version>,
     members: Vec<Member>,
     alarms: Vec<&'static str>,
+    roles_at_risk: Vec<RoleAtRisk>,
 }
 
 /// Why etcd's files could not be read. The cause may be that etcd is writing them.
@@ -131,14 +133,21 @@ fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>)
         check_first_start(config, findings);
         return Ok(());
     };
+    let members = log.data.members.len();
     match backend.read_only().map_err(StartError::of)? {
-        Some(database) => check_store(config, &database).map_err(StartError::of)?,
+        Some(database) => {
+            check_store(config, &database).map_err(StartError::of)?;
+            // Every start of 0.2 or later writes this file. Without it, the other members may be older too.
+            if !replay::path(config).exists() {
+                let auth = kvorum_store::read_auth(&database).map_err(StartError::of)?;
+                roles::report(auth.roles_at_risk(), members, findings);
+            }
+        }
         None => {
             findings.warn(format!("{} holds a log, but {data_dir} no database: check --data-dir", places.wal.display()))
         }
     }
 
-    let members = log.data.members.len();
     report(config, Disk::Data(log.data), log.warnings, findings);
     if backend.live.is_some() {
         findings.confirm(format!("{data_dir} holds data of Kvorum (members: {members})"));
@@ -208,6 +217,7 @@ fn check_etcd(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>
     for alarm in &facts.alarms {
         findings.warn(format!("the alarm {alarm} is active; resolve it before the migration"));
     }
+    roles::report(facts.roles_at_risk, facts.members.len(), findings);
 
     if let Some((release, log)) = examined {
         report(config, log.evidence_of_etcd(), log.warnings, findings);
@@ -283,6 +293,9 @@ fn read_facts(file: &BoltFile) -> Result<Facts, ReadError> {
     })?;
     each_record(file, Bucket::Alarm, |key, _| {
         alarm::parse(key).map(|alarm| facts.alarms.push(alarm.alarm().as_str_name()))
+    })?;
+    each_record(file, Bucket::AuthRoles, |key, value| {
+        roles::judge(key, value).map(|role| facts.roles_at_risk.extend(role))
     })?;
     Ok(facts)
 }
