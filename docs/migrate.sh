@@ -86,8 +86,60 @@ await() {
     done
 }
 
+# The permissions of the role $2 at the member with the client URLs $1, one a line: type, key and range end, with tabs between.
+permissions() {
+    ask "${1%%,*}" role get -w fields -- "$2" | sed -nE 's/^"(PermType|Key|RangeEnd)" : +//p' | paste - - -
+}
+
+# Names the roles that have more than 12 permissions, several with the same start key. A grant for such a role can have another
+# effect in etcd than in Kvorum; crates/store/src/auth/risks.rs has the same rule. Fails if the members already have different
+# rights for a role that is that large, or that shares a start key.
+compare_roles() {
+    local list names name role urls own count shared key rights first
+    list=$("$ctl" member list) && names=$("$ctl" role list -w fields) || return 1
+    while read -r name; do
+        printf -v role %b "$(sed -E 's/^"|"$//g; s/\\"/"/g' <<<"$name")"
+        first='' key=''
+        while read -r urls; do
+            own=$(permissions "$urls" "$role") || return 1
+            count=$(wc -l <<<"$own")
+            shared=$(cut -f2 <<<"$own" | LC_ALL=C sort | LC_ALL=C uniq -d | sed -n 1p)
+            [[ -n $first$shared ]] || ((count > 12)) || break
+            ((count <= 12)) || key=${key:-$shared}
+            rights=$(awk -F'\t' '$1 ~ /READ/ { print "read", $2, $3 } $1 ~ /WRITE/ { print "write", $2, $3 }' <<<"$own" | LC_ALL=C sort -u)
+            if [[ ${first:=$rights} != "$rights" ]]; then
+                echo "the members disagree about these rights of the role $name. Revoke each permission, and grant it again:"
+                printf '%s\n' "$first" "$rights" | LC_ALL=C sort | LC_ALL=C uniq -u
+                return 1
+            fi
+        done < <(awk -F', ' '$5 != "" && $6 != "true" { print $5 }' <<<"$list")
+        [[ -z $key ]] || echo "at risk: the role $name has more than 12 permissions, and several start at the key $key"
+    done < <(sed -n 's/^"Roles" ://p' <<<"$names" | grep -oE '"([^"\\]|\\.)*"')
+}
+
+# Warns of the roles at risk if the command $1 says that the cluster may have members of both programs.
+check_roles() {
+    local risks
+    await compare_roles
+    risks=$(grep '^at risk: ' <<<"$answer") && "$1" || return 0
+    echo "$risks" >&2
+    echo "migrate.sh: while etcd and Kvorum form one cluster, a grant that reduces the rights of such a role can make the data diverge." \
+        "Run \`role revoke-permission\` before each such grant, or move permissions with the same start key to separate roles" >&2
+}
+
+has_etcd() {
+    local now
+    ! now=$(programs 2>&1) || [[ $now == *" now runs etcd "* ]]
+}
+
+has_peers() {
+    (($(members | wc -l) > 1))
+}
+
+# $1 is as for check_roles.
 check() {
     await whole
+    check_roles "${1:-has_etcd}"
     echo "the cluster is whole"
 }
 
@@ -171,7 +223,7 @@ lost() {
 
 in_place() {
     local ran before after field old new revision old_hash new_hash
-    check
+    check has_peers
     check_member "$3"
     await programs
     ran=$(grep ' now runs ' <<<"$answer")
@@ -233,6 +285,7 @@ add() {
         END { n = split(url, urls, ","); for (i = 1; i <= n; i++) printf "%s=%s%s", name, urls[i], i < n ? "," : "" }')
     export NAME=$name INITIAL_CLUSTER
     if ! runs "$peer_url"; then
+        check_roles true
         check_member "$4"
         await add_learner "$peer_url" "$name"
         operate "starting $name" "$3"

@@ -22,6 +22,7 @@ mod histories;
 mod hostile;
 mod mixed;
 mod repair;
+mod roles;
 mod snapshot;
 mod tls;
 
