@@ -35,7 +35,10 @@ const EFFECTS: &[(&str, &str)] = &[
     ("clusterDomain=example.org,tls.source=cert-manager", "db-0.db-members.default.svc.example.org"),
     ("bitnamiAddresses=true", "db-0.db-headless.default.svc.cluster.local:2380"),
     ("tls.enabled=false", "http://0.0.0.0:2379"),
-    ("tls.requireClientCertificates=false,auth.enabled=true,auth.rootPasswordSecret=r", "KVORUMCTL_PASSWORD_FILE"),
+    (
+        "tls.requireClientCertificates=false,auth.enabled=true,auth.rootPasswordSecret=r,image=kvorum:0.2.0",
+        "KVORUMCTL_PASSWORD_FILE",
+    ),
     ("tls.source=cert-manager", "encoding: PKCS8"),
     ("tls.users={app}", "name: db-user-app"),
     ("tls.clients={web}", "name: db-client-web"),
