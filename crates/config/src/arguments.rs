@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::flags::{self, FLAGS, Flag, FromValue, Kind, TypedFlag, Value};
 use super::guards::meant_bool;
 use super::misconfiguration::{Misconfiguration, Reason};
+use super::notices::unknown_variable;
 use super::old_names::{self, OldName};
 use super::packages::names_package;
 use super::setting::{Setting, Unused};
@@ -220,7 +221,7 @@ impl Values {
                     notices: std::mem::take(notices),
                 });
             }
-            let notice = unused_variable(name, value);
+            let notice = unused_variable(name, value).or_else(|| unknown_variable(name, value));
             notices.extend(notice.clone());
             if let Some(flag) = flag_of_variable(name) {
                 let reason = if *name == variable_of(flag.name) { Reason::OverriddenByFlag } else { Reason::WrongName };
@@ -230,6 +231,15 @@ impl Values {
         match invalid {
             Some(message) => Err(Failure::refused(message, std::mem::take(notices))),
             None => Ok(()),
+        }
+    }
+
+    /// Records the variables of flags that are empty. As in etcd, an empty variable sets nothing.
+    pub fn record_empty_variables(&mut self, environment: &[(String, String)]) {
+        for (name, _) in environment.iter().filter(|(_, value)| value.is_empty()) {
+            let borrower = || BORROWING_FLAGS.into_iter().find(|flag| etcd_name(flag.name) == *name);
+            let flag = FLAGS.iter().copied().find(|flag| variable_of(flag.name) == *name).or_else(borrower);
+            self.unused.extend(flag.map(|flag| Setting::variable(flag, name, "").unused(Reason::Empty, None)));
         }
     }
 

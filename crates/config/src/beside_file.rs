@@ -1,16 +1,24 @@
 //! The flags and variables that are given beside a configuration file. etcd ignores them all, so its flags stay ignored
 //! here. The flags that etcd lacks apply, unless the file sets them.
 
+use super::Notice;
 use super::arguments::Values;
 use super::flags::{self, Flag, Group, Kind};
 use super::misconfiguration::Reason;
+use super::notices::unknown_variable;
+use super::old_names;
 use super::setting::Setting;
 use super::spelling::flag_of_variable;
 use super::variable_names::{BORROWING_FLAGS, etcd_name, variable_of};
 
 /// Records the settings of `command_line` and `environment` in `values`, which has those of the file at `path`.
-/// [`tentative`](super::tentative) applies them later.
-pub(super) fn record(values: &mut Values, path: &str, command_line: Values, environment: &[(String, String)]) {
+/// [`tentative`](super::tentative) applies them later. Returns the warnings about unknown variables.
+pub(super) fn record(
+    values: &mut Values,
+    path: &str,
+    command_line: Values,
+    environment: &[(String, String)],
+) -> Vec<Notice> {
     values.replace_default(&flags::CONFIG_FILE, path);
     let is_own = |flag: &Flag| flag.group == Group::Own;
 
@@ -32,19 +40,29 @@ pub(super) fn record(values: &mut Values, path: &str, command_line: Values, envi
 
     let mut borrowed = Vec::new();
     for (name, text) in environment.iter().filter(|(_, text)| !text.is_empty()) {
-        let Some(flag) = flag_of_variable(name) else { continue };
-        let setting = Setting::variable(flag, name, text);
+        let Some(setting) = setting_of(name, text) else { continue };
+        let (flag, notice) = (setting.flag, unknown_variable(name, text));
         if flag.is(&flags::CONFIG_FILE) {
-            values.unused.push(setting.unused(Reason::OverriddenByFlag, None));
+            values.unused.push(setting.unused(Reason::OverriddenByFlag, notice));
         } else if !is_own(&flag) {
-            values.unused.push(setting.unused(Reason::BesideFile, None));
+            values.unused.push(setting.unused(Reason::BesideFile, notice));
         } else if *name == variable_of(flag.name) {
             values.tentative.push(setting);
         } else if *name == etcd_name(flag.name) && flag.is_in(&BORROWING_FLAGS) {
             borrowed.push(setting);
         } else {
-            values.unused.push(setting.unused(Reason::WrongName, None));
+            values.unused.push(setting.unused(Reason::WrongName, notice));
         }
     }
     values.tentative.extend(borrowed);
+    environment.iter().filter_map(|(name, text)| unknown_variable(name, text)).collect()
+}
+
+/// What a variable was meant to set. Its name may be misspelled, or that of an older etcd.
+fn setting_of(name: &str, text: &str) -> Option<Setting> {
+    let (flag, text) = match old_names::all().find(|old| etcd_name(old.name) == name) {
+        Some(old) => old.translate(text).ok()??,
+        None => (flag_of_variable(name)?, text.to_owned()),
+    };
+    Some(Setting::variable(flag, name, &text))
 }

@@ -60,7 +60,7 @@ pub(super) fn apply(values: &mut Values) -> Result<(), ConfigError> {
 
 /// Whether etcd's TLS flags give the client port or the peer port a certificate, from a file or generated.
 pub(super) fn has_other_tls(values: &Values) -> bool {
-    [CLIENT_FLAGS, PEER_FLAGS].iter().any(|side| !values.get(&side.cert_file).is_empty() || values.get(&side.auto_tls))
+    [CLIENT_FLAGS, PEER_FLAGS].iter().any(|side| side.has_certificate(values))
 }
 
 /// Checks that the certificate, key and CA files that [`apply`] has chosen can be opened.

@@ -12,8 +12,9 @@ use super::arguments::Values;
 use super::discovery::FileOnlyDiscovery;
 use super::file_names::{DISCOVERY_AUTH, DISCOVERY_CLIENT, DISCOVERY_SECURE, NOT_IN_FILES, SECURITY};
 use super::flags::{self, Flag, Kind};
-use super::misconfiguration::Reason;
+use super::misconfiguration::{Reason, Source};
 use super::old_names::{self, OldName};
+use super::setting::Setting;
 use super::value_error::ValueError;
 use super::yaml::{self, Entries, Node, Type, Value, YamlError};
 use kvorum_base::golang::{self, quote};
@@ -252,7 +253,12 @@ impl Reader<'_> {
     fn set(&mut self, flag: &Flag, node: &Node) -> Result<(), FileError> {
         let name = flag.name;
         let text = match flag.kind {
-            _ if matches!(node.value, Value::Null) => return Ok(()),
+            _ if matches!(node.value, Value::Null) => {
+                let source = Source::File { name: name.to_owned(), line: node.line };
+                let setting = Setting { flag: *flag, text: String::new(), source };
+                self.values.unused.push(setting.unused(Reason::Empty, None));
+                return Ok(());
+            }
             Kind::Bool => bool(name, node)?.to_string(),
             Kind::Unsigned | Kind::Unsigned32 | Kind::Signed => integer(name, node)?.to_string(),
             Kind::Duration if flag.group == flags::Group::Own && integer(name, node).is_err() => text(name, node)?,

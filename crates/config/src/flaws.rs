@@ -3,6 +3,8 @@
 
 use std::path::Path;
 
+const SWITCH_VALUES: &[&str] = &["true", "false", "yes", "no", "on", "off", "1", "0", "enabled", "disabled", "none"];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Flaw {
     /// White space at an end, or a control character such as the carriage return of a Windows line end.
@@ -17,6 +19,10 @@ pub(super) enum Flaw {
     Remote,
     /// `-`, `stdout` or `stderr`.
     Stream,
+    /// `true`, `off` or the like.
+    Switch,
+    /// `path # remark`: systemd and Docker know no comments at the end of a line.
+    Comment,
     List,
 }
 
@@ -45,6 +51,8 @@ impl Flaw {
             None if text.starts_with('~') => Some(Self::Home),
             None if is_remote(text) => Some(Self::Remote),
             None if matches!(text, "-" | "stdout" | "stderr") => Some(Self::Stream),
+            None if SWITCH_VALUES.iter().any(|word| word.eq_ignore_ascii_case(text)) => Some(Self::Switch),
+            None if has_comment(text) => Some(Self::Comment),
             None => text.contains(',').then_some(Self::List),
         }
     }
@@ -54,7 +62,9 @@ impl Flaw {
         if !has_scheme(text) {
             return Self::of_path(text);
         }
-        Self::of_name(text).or_else(|| (text.contains(',') && !text.contains('?')).then_some(Self::List))
+        Self::of_name(text)
+            .or_else(|| has_comment(text).then_some(Self::Comment))
+            .or_else(|| (text.contains(',') && !text.contains('?')).then_some(Self::List))
     }
 
     /// Whether an operator cannot see the flaw, and so cannot mean it.
@@ -64,10 +74,14 @@ impl Flaw {
 
     /// Whether the archive at `location` would be a new directory below the working directory, which nobody meant.
     pub fn misplaces_archive(self, location: &str) -> bool {
-        let is_certain = !matches!(self, Self::WhiteSpace | Self::Stream | Self::List);
+        let is_certain = !matches!(self, Self::WhiteSpace | Self::Stream | Self::Switch | Self::Comment | Self::List);
         let path = Path::new(location);
         is_certain && !has_scheme(location) && path.is_relative() && !path.exists()
     }
+}
+
+fn has_comment(text: &str) -> bool {
+    text.starts_with('#') || text.contains(" #")
 }
 
 fn has_variable(text: &str) -> bool {

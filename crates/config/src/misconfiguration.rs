@@ -129,6 +129,9 @@ impl Misconfiguration {
         if has_data || (has_path && matches!(self.reason, Reason::Flawed(_))) {
             remedy += ". If the path changes, stop the member first, and move what it has written to the new place";
         }
+        if self.flag == flags::ROOT_PASSWORD_FILE.name && self.reason == Reason::WrongName {
+            remedy += ". That setting names a file with the password, and needs --require-auth";
+        }
         if let Reason::Flawed(flaw) | Reason::ArchiveOff(flaw) = self.reason
             && has_path
             && !flaw.is_invisible()
@@ -193,6 +196,8 @@ fn flaw_wording(flaw: Flaw) -> (&'static str, &'static str) {
         Flaw::Home => ("begins with ~, and no shell has expanded it", "write the absolute path"),
         Flaw::Remote => ("looks like a place on another machine, but is a local path", "give a mounted path"),
         Flaw::Stream => ("is a name in the working directory, not a stream", "give a path"),
+        Flaw::Switch => ("is a name in the working directory, not a switch", "give a path, or remove the setting"),
+        Flaw::Comment => ("has a comment, which is part of the name", "put the comment on a line of its own"),
         Flaw::List => ("is one location: the flag takes no list", "give one location"),
     }
 }

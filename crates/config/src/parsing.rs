@@ -67,10 +67,11 @@ pub fn parse_with_mistake(
         return Ok(Command::Version);
     }
 
+    values.record_empty_variables(environment);
     if let Some(path) = file_named_by(&values, environment) {
         let mut notices = Vec::new();
         let (mut of_file, extras) = read_content(&path, &read_file(&path)?, &mut notices)?;
-        beside_file::record(&mut of_file, &path, values, environment);
+        notices.extend(beside_file::record(&mut of_file, &path, values, environment));
         notices.extend(tentative::apply(&mut of_file, Some(&extras), start_check));
         return finish(of_file, &extras, notices);
     }
@@ -163,6 +164,13 @@ fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<
     }
 }
 
+pub(super) fn data_dir(values: &Values) -> String {
+    match values.get(&flags::DATA_DIR) {
+        given if given.is_empty() => format!("{}.etcd", values.get(&flags::NAME)),
+        given => given,
+    }
+}
+
 /// A delay as etcd reads it: 0 stands for `zero_means`, and a negative value for no delay.
 fn delay(value: Nanoseconds, zero_means: Duration) -> Duration {
     if value.0 == 0 { zero_means } else { value.or_zero() }
@@ -236,10 +244,6 @@ impl Config {
         let seconds = Duration::from_secs;
         let milliseconds = Duration::from_millis;
         let name = values.get(&flags::NAME);
-        let data_dir = match values.get(&flags::DATA_DIR) {
-            given if given.is_empty() => format!("{name}.etcd"),
-            given => given,
-        };
         let wal_dir = values.get(&flags::WAL_DIR);
 
         let initial_advertise_peer_urls = values.get(&flags::INITIAL_ADVERTISE_PEER_URLS);
@@ -273,7 +277,7 @@ impl Config {
 
         let mut config = Config {
             files: FilesConfig {
-                data_dir: PathBuf::from(data_dir),
+                data_dir: PathBuf::from(data_dir(values)),
                 wal_dir: (!wal_dir.is_empty()).then(|| PathBuf::from(wal_dir)),
                 snapshot_count: nonzero_or(values.get(&flags::SNAPSHOT_COUNT), DEFAULT_SNAPSHOT_COUNT),
                 snapshot_catchup_entries: nonzero_or(

@@ -3,7 +3,7 @@
 //! The readers of flags, variables and files only record what they did not apply. One rule here judges all of that: a
 //! setting is a misconfiguration if it asks for a protection, and its flag ends up with another value.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kvorum_base::shell::unquoted;
 
@@ -13,7 +13,9 @@ use super::flaws::Flaw;
 use super::guards::meant_bool;
 use super::misconfiguration::{Misconfiguration, Reason, Source};
 use super::packages::names_package;
+use super::parsing::data_dir;
 use super::setting::{Setting, Unused};
+use super::tls::{CLIENT_FLAGS, PEER_FLAGS};
 use super::variable_names::variable_of;
 use super::{Notice, certs_dir};
 
@@ -70,10 +72,22 @@ pub(super) fn misconfigurations(values: &mut Values, notices: &mut Vec<Notice>) 
 /// Whether a protection is missing because a setting was not applied.
 fn is_missed(setting: &Setting, reason: &Reason, values: &Values) -> bool {
     let Setting { flag, text, .. } = setting;
-    flag.asks_for_protection(text)
-        && !is_in_effect(flag, text, values)
-        && !is_replaced_preset(setting, reason, values)
-        && !belongs_to_script(setting, values)
+    let is_lost = match reason {
+        // Files for etcd often list all its settings without values, but none of ours.
+        Reason::Empty => {
+            flag.group == Group::Own && flag.is_guard() && !values.is_given(flag) && lacking(flag, values).is_none()
+        }
+        _ => flag.asks_for_protection(text) && !is_in_effect(flag, text, values),
+    };
+    is_lost && !is_replaced_preset(setting, reason, values) && !belongs_to_script(setting, values)
+}
+
+/// The missing flag without which `flag` has no effect.
+fn lacking(flag: &Flag, values: &Values) -> Option<Flag> {
+    DEPENDENTS
+        .into_iter()
+        .find(|(dependent, needed)| dependent.is(flag) && values.is_default(needed))
+        .map(|pair| pair.1)
 }
 
 fn is_in_effect(flag: &Flag, text: &str, values: &Values) -> bool {
@@ -83,9 +97,16 @@ fn is_in_effect(flag: &Flag, text: &str, values: &Values) -> bool {
         _ if flag.is(&flags::PEER_CLIENT_CERT_AUTH) && !values.get(&flags::PEER_TRUSTED_CA_FILE).is_empty() => true,
         Value::Bool(is_on) => meant_bool(text) == Some(*is_on),
         Value::Gates(gates) => gates.resolve().initial_corrupt_check,
-        Value::Text(actual) => Path::new(actual) == Path::new(text),
+        _ if flag.is(&flags::DATA_DIR) => resolved(&data_dir(values)) == resolved(text),
+        Value::Text(actual) => resolved(actual) == resolved(text),
         actual => Value::parse(flag, text, actual).is_ok_and(|asked| asked == *actual),
     }
+}
+
+/// The absolute form of a path, without links in the part that exists.
+fn resolved(path: &str) -> Option<PathBuf> {
+    let path = std::path::absolute(path).ok()?;
+    path.ancestors().find_map(|start| Some(start.canonicalize().ok()?.join(path.strip_prefix(start).ok()?)))
 }
 
 fn is_replaced_preset(Setting { flag, text, source }: &Setting, reason: &Reason, values: &Values) -> bool {
@@ -101,20 +122,24 @@ fn is_replaced_preset(Setting { flag, text, source }: &Setting, reason: &Reason,
 
 /// Whether a variable only resembles a setting. Scripts keep the name of a download in `ETCD_ARCHIVE`, and the paths of
 /// certificates in names such as `ETCD_CERTS_DIR` and `ETCD_CA_FILE`, beside the flags that give the member its TLS.
+/// They keep root's password in `ETCD_ROOT_PASSWORD` for their clients, beside the member's password file.
 fn belongs_to_script(setting: &Setting, values: &Values) -> bool {
     let Setting { flag, text, source: Source::Variable(name) } = setting else { return false };
     let has_own_files = match flag.is(&flags::CERTS_DIR) {
         true => certs_dir::has_other_tls(values) || values.is_given(flag),
         false => flag.group == Group::Security && flag.kind == Kind::Text && !values.is_default(flag),
     };
-    names_package(flag, text) || (has_own_files && name.starts_with("ETCD_") && *name != variable_of(flag.name))
+    let is_for_clients = name.ends_with("_ROOT_PASSWORD") && values.is_given(flag);
+    names_package(flag, text)
+        || is_for_clients
+        || (has_own_files && name.starts_with("ETCD_") && *name != variable_of(flag.name))
 }
 
 /// Why the value of a flag that was given is plainly not what was meant.
 fn doubt(flag: &Flag, values: &Values) -> Option<Reason> {
-    if let Some((_, needed)) = DEPENDENTS.iter().find(|(dependent, _)| dependent.is(flag)) {
+    if DEPENDENTS.iter().any(|(dependent, _)| dependent.is(flag)) {
         // Generated files spell out every default.
-        return (!values.is_default(flag) && values.is_default(needed)).then_some(Reason::Needs(needed.name));
+        return lacking(flag, values).filter(|_| !values.is_default(flag)).map(|needed| Reason::Needs(needed.name));
     }
 
     match values.value(flag) {
@@ -122,6 +147,8 @@ fn doubt(flag: &Flag, values: &Values) -> Option<Reason> {
         Value::Texts(texts) if texts.is_empty() => is_meant_to_have_value(flag, values).then_some(Reason::Empty),
         Value::Text(location) if flag.is(&flags::ARCHIVE) => Flaw::of_location(location)
             .map(|flaw| if flaw.misplaces_archive(location) { Reason::ArchiveOff(flaw) } else { Reason::Flawed(flaw) }),
+        // The data directories of several members may be numbered.
+        Value::Text(path) if flag.group != Group::Own && path.parse::<u8>().is_ok() => None,
         Value::Text(path) if flag.is_in(flags::CREATED_PATHS) => Flaw::of_path(path).map(Reason::Flawed),
         Value::Texts(names) => names.iter().find_map(|name| Flaw::of_name(name)).map(Reason::Flawed),
         _ => None,
@@ -133,5 +160,15 @@ fn doubt(flag: &Flag, values: &Values) -> Option<Reason> {
 fn is_meant_to_have_value(flag: &Flag, values: &Values) -> bool {
     let is_argument = values.arguments.iter().any(|argument| argument.flag.is(flag));
     let restricts = flag.is_in(ALLOWED_PAGES) || (flag.is_in(CERTIFICATE_CHECKS) && certs_dir::has_other_tls(values));
-    flag.group == Group::Own || flag.is_in(ALLOWED_NAMES) || (is_argument && restricts)
+    flag.group == Group::Own
+        || (flag.is_in(ALLOWED_NAMES) && (is_argument || allows_every_name(flag, values)))
+        || (is_argument && restricts)
+}
+
+/// Whether the port that a list of allowed names belongs to has TLS, and no other such list.
+fn allows_every_name(list: &Flag, values: &Values) -> bool {
+    let is_for_peers = !list.is(&flags::CLIENT_CERT_ALLOWED_HOSTNAME);
+    let side = if is_for_peers { PEER_FLAGS } else { CLIENT_FLAGS };
+    let has_common_names = is_for_peers && !values.get(&flags::PEER_CERT_ALLOWED_CN).is_empty();
+    side.has_certificate(values) && values.get(&side.allowed_hostnames).is_empty() && !has_common_names
 }

@@ -4,7 +4,8 @@ use std::sync::LazyLock;
 
 use super::flags::{self, FLAGS, Flag, Kind};
 
-/// Names that are no typing errors: those of etcd 2, of a file's TLS sections, and plausible guesses.
+/// Names that are no typing errors: those of etcd 2, of a file's TLS sections, of Bitnami's image, and
+/// plausible guesses.
 const OTHER_NAMES: &[(&str, Flag)] = &[
     ("ca-file", flags::TRUSTED_CA_FILE.flag),
     ("peer-ca-file", flags::PEER_TRUSTED_CA_FILE.flag),
@@ -15,6 +16,12 @@ const OTHER_NAMES: &[(&str, Flag)] = &[
     ("peer-cert-auth", flags::PEER_CLIENT_CERT_AUTH.flag),
     ("auth-required", flags::REQUIRE_AUTH.flag),
     ("require-authentication", flags::REQUIRE_AUTH.flag),
+    ("enable-auth", flags::REQUIRE_AUTH.flag),
+    ("auth-enabled", flags::REQUIRE_AUTH.flag),
+    ("root-password", flags::ROOT_PASSWORD_FILE.flag),
+    ("archive-url", flags::ARCHIVE.flag),
+    ("archive-dir", flags::ARCHIVE.flag),
+    ("archive-path", flags::ARCHIVE.flag),
     ("audit-log-file", flags::AUDIT_LOG.flag),
     ("audit-log-path", flags::AUDIT_LOG.flag),
 ];

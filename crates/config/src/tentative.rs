@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 
+use kvorum_base::golang::io_error_text;
 use kvorum_base::shell::unquoted;
 use kvorum_net::certs_dir::CertsDir;
 use kvorum_telemetry::log::{Level, Value as LogValue};
@@ -134,7 +135,14 @@ impl Trial<'_> {
         certs_dir::check_files(&values)?;
         let extras = self.file.cloned().unwrap_or_default();
         let config = Config::from_values(&values, &extras, logging::config(&values)?)?;
-        (self.start_check)(&config).map_err(ConfigError::new)
+        (self.start_check)(&config).map_err(|reason| {
+            // The server's reason quotes the path. A password file that does not exist may be the password itself.
+            let password_file = config.auth.root_password_file.as_ref().filter(|_| config.auth.is_required);
+            ConfigError::new(match password_file.and_then(|file| file.metadata().err()) {
+                Some(error) => format!("--root-password-file: {}", io_error_text(&error)),
+                None => reason,
+            })
+        })
     }
 }
 

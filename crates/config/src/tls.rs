@@ -25,6 +25,13 @@ pub(super) struct TlsFlags {
     pub allowed_hostnames: TypedFlag<Vec<String>>,
 }
 
+impl TlsFlags {
+    /// Whether the port has a certificate, from a file or generated.
+    pub fn has_certificate(&self, values: &Values) -> bool {
+        !values.get(&self.cert_file).is_empty() || values.get(&self.auto_tls)
+    }
+}
+
 pub(super) const CLIENT_FLAGS: TlsFlags = TlsFlags {
     cert_file: flags::CERT_FILE,
     key_file: flags::KEY_FILE,

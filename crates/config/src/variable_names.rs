@@ -16,6 +16,22 @@ pub fn is_variable(name: &str) -> bool {
     FLAGS.iter().any(|flag| variable_of(flag.name) == name)
 }
 
+/// Whether a variable begins with `KVORUM_`, sets no flag, and has no other known purpose.
+pub(super) fn is_unknown(name: &str, value: &str) -> bool {
+    // Kubernetes describes each service, such as `kvorum-peers`, in variables that begin with the service's name.
+    let is_of_service = name.ends_with("_SERVICE_HOST")
+        || name.contains("_SERVICE_PORT")
+        || (name.ends_with("_PORT") && value.contains("://"))
+        || name.split("_PORT_").skip(1).any(|rest| rest.starts_with(|first: char| first.is_ascii_digit()));
+    name.strip_prefix("KVORUM_").is_some_and(|rest| {
+        !is_variable(name) && !is_of_service && !OF_DEVELOPMENT.iter().any(|start| rest.starts_with(start))
+    })
+}
+
+/// How the variables that our builds and tests set continue after `KVORUM_`.
+const OF_DEVELOPMENT: &[&str] =
+    &["TEST_", "SHIM_", "MIXED_", "FULL_SPEED_", "REQUIRE_TOOLS", "WRITE_REFERENCE", "GIT_SHA", "RUSTC_", "VERSION"];
+
 pub(super) fn is_flag_of_etcd(flag_name: &str) -> bool {
     FLAGS_OF_ETCD.contains(&flag_name)
 }

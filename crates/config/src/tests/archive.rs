@@ -74,9 +74,9 @@ fn the_name_of_a_download_in_the_variable_is_no_archive() {
 
 #[test]
 fn an_unknown_variable_is_named_without_its_value() {
-    let environment = pairs(&[("ETCD_ROOT_PASSWORD", "secret")]);
+    let environment = pairs(&[("ETCD_BACKUP_PASSWORD", "secret")]);
     let Ok(Command::Serve { notices, .. }) = parse(&[], &environment) else { panic!("no start") };
-    assert_eq!(notices[0].fields, [("environment-variable", LogValue::text("ETCD_ROOT_PASSWORD"))]);
+    assert_eq!(notices[0].fields, [("environment-variable", LogValue::text("ETCD_BACKUP_PASSWORD"))]);
 }
 
 #[test]

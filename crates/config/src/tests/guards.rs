@@ -8,11 +8,12 @@ use crate::file_names::place_of;
 use crate::flags::{self, Flag, Group};
 use crate::variable_names::{BORROWING_FLAGS, etcd_name, kvorum_name, variable_of};
 
-/// Stands for the server's check.
+/// Stands for the server's check. The password file `SECRET` is missing.
 fn start_check(config: &Config) -> Result<(), String> {
-    match config.auth.is_required == config.auth.root_password_file.is_some() {
-        true => Ok(()),
-        false => Err("--require-auth and --root-password-file need each other".to_owned()),
+    match (config.auth.is_required, &config.auth.root_password_file) {
+        (true, Some(file)) if file.ends_with("SECRET") => Err(format!("cannot read {}", file.display())),
+        (true, Some(_)) | (false, None) => Ok(()),
+        _ => Err("--require-auth and --root-password-file need each other".to_owned()),
     }
 }
 
@@ -139,6 +140,44 @@ fn every_guard_that_a_later_value_replaces_is_reported() {
 }
 
 #[test]
+fn every_guard_of_our_own_without_a_value_is_reported() {
+    for flag in guards().filter(|flag| flag.group == Group::Own) {
+        let (name, variable) = (flag.name, variable_of(flag.name));
+        let line =
+            if flag.is(&flags::ARCHIVE) || flag.is(&flags::AUDIT_LOG) { "" } else { "--archive=a --audit-log=b" };
+        assert_reported(line, &[], &format!("{name}:"), &[name, "line 1", "is empty"]);
+        for file in ["", "name: m"] {
+            assert_reported(line, &[(&variable, "")], file, &[&variable, "is empty"]);
+        }
+    }
+    assert_reported("", &[("ETCD_AUDIT_LOG", "")], "", &["ETCD_AUDIT_LOG is empty"]);
+}
+
+#[test]
+fn guessed_and_old_names_are_reported() {
+    for (variable, part) in [
+        (("KVORUM_ENABLE_AUTH", "true"), "rename it to KVORUM_REQUIRE_AUTH"),
+        (("KVORUM_AUTH_ENABLED", "true"), "rename it to KVORUM_REQUIRE_AUTH"),
+        (("KVORUM_ROOT_PASSWORD", "x"), "names a file with the password"),
+        (("ETCD_ROOT_PASSWORD", "x"), "names a file with the password"),
+        (("KVORUM_ARCHIVE_URL", "s3://a/b"), "rename it to KVORUM_ARCHIVE"),
+        (("KVORUM_ARCHIVE_DIR", "/a"), "rename it to KVORUM_ARCHIVE"),
+    ] {
+        assert_reported("", &[variable], "", &[variable.0, part]);
+        assert_reported("", &[variable], "name: m", &[variable.0, part]);
+    }
+    for old in [("ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK", "true"), ("ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME", "1h")] {
+        assert_reported("", &[old], "name: m", &[old.0, "beside a configuration file"]);
+    }
+}
+
+#[test]
+fn a_password_in_place_of_its_file_is_not_shown() {
+    let (_, found) = outcome("--require-auth --root-password-file=SECRET", &[], "name: m");
+    assert!(found[0].contains("--root-password-file") && !found.concat().contains("SECRET"), "{found:?}");
+}
+
+#[test]
 fn every_flag_that_etcd_lacks_applies_beside_a_file() {
     let certificates = Folder::new();
     for name in ["ca.crt", "member-default.crt", "member-default.key"] {
@@ -198,6 +237,8 @@ fn what_is_plainly_not_meant_is_reported() {
         (&format!("{tls},http://0.0.0.0:2 --client-cert-auth"), "", "does not protect 0.0.0.0:2"),
         ("", "cors: '\"http://a\"'", "remove the quotes"),
         ("", "peer-transport-security: {allowed-cn: ['a', ' b']}", "white space"),
+        ("", "peer-transport-security: {auto-tls: true, allowed-cn: []}", "--peer-cert-allowed-cn is empty"),
+        ("--peer-cert-allowed-cn=", "", "--peer-cert-allowed-cn is empty"),
         ("", "client-cert-auth: true", "write client-cert-auth in the section client-transport-security"),
         ("", "peer_transport_security: {cert-file: a}", "write cert-file in the section peer-transport-security"),
         ("", "client-transport-security: {require-auth: true}", "write require-auth at the top level"),
@@ -251,6 +292,39 @@ fn a_path_that_nobody_meant_is_reported_and_gets_no_archive() {
 }
 
 #[test]
+fn a_switch_or_a_comment_as_a_path_is_reported_and_stays_in_use() {
+    let paths =
+        [("true", "switch"), ("False", "switch"), ("off", "switch"), ("/a # b", "comment"), ("a #b", "comment")];
+    let cases = flags::CREATED_PATHS.iter().flat_map(|flag| paths.map(|case| (*flag, case)));
+    let further = [(flags::ARCHIVE.flag, ("s3://a/b # c", "comment")), (flags::AUDIT_LOG.flag, ("1", "switch"))];
+    for (flag, (path, part)) in cases.chain(further) {
+        let (config, found) = outcome("", &[(&variable_of(flag.name), path)], "");
+        assert!(matches!(&found[..], [one] if one.contains(flag.name) && one.contains(part)), "{path}: {found:?}");
+        assert_eq!(config.expect("it starts").archive.is_some(), flag.is(&flags::ARCHIVE), "{path}");
+    }
+}
+
+#[test]
+fn two_spellings_of_one_path_are_not_reported() {
+    let folder = Folder::new();
+    let here = std::env::current_dir().expect("a working directory");
+    std::os::unix::fs::symlink(&here, folder.join("link")).expect("a link");
+    for (path, file) in [
+        (here.join("d"), "data-dir: d"),
+        (here.join("../config/d"), "data-dir: ./d"),
+        (folder.join("link/d"), "data-dir: d"),
+        (here.join("m.etcd"), "name: m"),
+    ] {
+        assert_eq!(outcome("", &[("ETCD_DATA_DIR", &path.display().to_string())], file).1, [""; 0], "{path:?}");
+    }
+
+    let file = write(folder.path(), "etcd.yml", "name: m");
+    std::os::unix::fs::symlink(&file, folder.join("link.yml")).expect("a link");
+    let line = format!("--config-file={}", folder.join("link.yml").display());
+    assert_eq!(outcome(&line, &[("ETCD_CONFIG_FILE", &file.display().to_string())], "").1, [""; 0]);
+}
+
+#[test]
 fn what_is_unrelated_or_harmless_is_not_reported() {
     let service = [("ETCD_NAME", "host"), ("ETCD_DATA_DIR", "/var/lib/kvorum"), ("KVORUM_AUTO_REPAIR", "true")];
     let others = [
@@ -259,7 +333,11 @@ fn what_is_unrelated_or_harmless_is_not_reported() {
         ("KVORUM_SERVICE_HOST", "10.0.0.1"),
         ("ETCD_VERSION", "3.7.1"),
         ("ETCD_CONF_FILE", "/etc/etcd.yml"),
-        ("ETCD_ROOT_PASSWORD", "secret"),
+        ("ETCD_ARCHIVE_URL", "https://host/etcd-v3.7.1-linux-amd64.tar.gz"),
+        ("ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK", "false"),
+        ("ETCD_CERT_FILE", ""),
+        ("KVORUM_ARCHIVE_RETENTION", ""),
+        ("KVORUM_CONNECTION_THREADS", ""),
         ("ETCD_ARCHIVE", "etcd-v3.7.1-linux-amd64.tar.gz"),
         ("ETCD_CONSOLE", "/dev/ttyS0"),
         ("ETCD_CONNECTION_THREADS", "many"),
@@ -268,6 +346,7 @@ fn what_is_unrelated_or_harmless_is_not_reported() {
         ("KVORUMCTL_CERTS_DIR", "/certs"),
         ("DATA_DIR", "/data"),
     ];
+    let peer_tls = "{cert-file: c, key-file: k, trusted-ca-file: a, allowed-cn: [], allowed-hostname: [a]}";
     let scripts = [("ETCD_CERTS_DIR", "/certs"), ("ETCD_CERTFILE", "/certs/client.crt")];
     let tls = "--cert-file=c --key-file=k --advertise-client-urls=https://a:1 --listen-client-urls=https://0.0.0.0:1";
     for (line, environment, file) in [
@@ -276,6 +355,11 @@ fn what_is_unrelated_or_harmless_is_not_reported() {
         ("--auto-repair --auto-repair=false", &service, ""),
         ("--data-dir=/data/", &service, "data-dir: /data\nauto-repair: false"),
         (tls, &scripts, ""),
+        ("--require-auth --root-password-file=p", &[("ETCD_ROOT_PASSWORD", "for etcdctl")], ""),
+        ("--archive=/a#b --data-dir=1 --wal-dir=/on", &[("KVORUM_ARCHIVE", "")], ""),
+        ("--archive=/a", &[], "archive:"),
+        ("", &[], &format!("listen-peer-urls: https://[::1]:2\npeer-transport-security: {peer_tls}")),
+        ("", &[], "peer-transport-security: {allowed-cn: []}\nclient-transport-security: {allowed-hostname: []}"),
         (&format!("{tls},http://127.0.0.1:2 --client-cert-auth"), &[], ""),
         ("--archive=s3://bucket/a%20b%2F?endpoint=https://host:1", &[], ""),
         ("", &[], include_str!("every-setting.yml")),

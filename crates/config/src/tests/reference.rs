@@ -47,11 +47,12 @@ switches such as `--enable-pprof=false`.
 | overridden | `--client-cert-auth` beside a file that lacks it; a flag or a name in the file twice, with different \
 values |
 | unusable beside a file | `--require-auth` without `--root-password-file` or client certificates |
-| an empty value | `--certs-dir=$UNSET`; `--name $UNSET --require-auth`, where the second flag becomes the name |
+| an empty value | `--certs-dir=$UNSET`; `KVORUM_ARCHIVE=`; `require-auth:` in a file; \
+`--name $UNSET --require-auth`, where the second flag becomes the name |
 | no effect | certificates although no port has TLS; `--client-cert-auth` with an `http://` URL that other machines \
 can reach |
-| a path that nobody meant | `host:/path`, `${NAME}`, `~/path` or quotes in `--data-dir`, `--wal-dir`, `--audit-log` \
-or `--archive` |
+| a path that nobody meant | `host:/path`, `${NAME}`, `~/path`, `true`, `path # comment` or quotes in \
+`--data-dir`, `--wal-dir`, `--audit-log` or `--archive` |
 
 A member uses such a path as it is written, but **it runs without an archive** rather than create one with such a name \
 in its working

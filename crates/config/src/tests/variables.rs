@@ -114,3 +114,28 @@ fn kvorum_variables_are_as_strict_as_flags_and_set_no_flag_of_etcd() {
     let (config, ignored) = started("", &[("KVORUM_NAME", "a"), ("KVORUM_PORT", "tcp://10.0.0.1:2379")]);
     assert_eq!((config.name.as_str(), ignored), ("default", vec![LogValue::text("KVORUM_NAME")]));
 }
+
+#[test]
+fn an_unknown_kvorum_variable_is_only_logged_and_without_its_value() {
+    let folder = Folder::new();
+    let beside_file = format!("--config-file={}", write(folder.path(), "etcd.yml", "name: m").display());
+    let environment = pairs(&[
+        ("KVORUM_BACKUP", "SECRET"),
+        ("KVORUM_CONSOLE", "true"),
+        ("KVORUM_PORT", "tcp://10.0.0.1:2379"),
+        ("KVORUM_PEERS_PORT_2380_TCP_ADDR", "10.0.0.1"),
+        ("KVORUM_SERVICE_HOST", "10.0.0.1"),
+        ("KVORUM_SERVICE_PORT_CLIENT", "2379"),
+        ("KVORUM_TEST_QUICK", "1"),
+        ("KVORUM_SHIM_FOLDER", "/a"),
+        ("KVORUM_REQUIRE_TOOLS", "1"),
+        ("KVORUMCTL_USER", "root"),
+    ]);
+    for line in ["", &beside_file] {
+        let Ok(Command::Serve { mut notices, .. }) = parse(&words(line), &environment) else { panic!("{line}") };
+        notices.retain(|notice| notice.fields.iter().any(|(name, _)| *name == "environment-variable"));
+        let [notice] = &notices[..] else { panic!("{line}: {notices:?}") };
+        assert_eq!(notice.fields, [("environment-variable", LogValue::text("KVORUM_BACKUP"))]);
+        assert!(notice.level == Level::Warn && notice.is_about_default());
+    }
+}

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvorum_base::repeats::RepeatLimit;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::{CertificateError, CommonState, Error as TlsError};
 
@@ -36,6 +37,9 @@ pub struct RevocationList {
     path: PathBuf,
     /// Whether a file that has never existed revokes nothing.
     is_optional: bool,
+    /// Set if an unusable file is skipped with a warning. A list that is not beside the trusted `ca.crt` may be another
+    /// program's, and must not shut out every client.
+    skip_warnings: Option<RepeatLimit>,
     serials: LastGood<Serials>,
 }
 
@@ -45,8 +49,11 @@ impl Revocations {
         let given = options.crl_file.as_deref().map(RevocationList::new);
         let authorities = options.trusted_ca_file.iter();
         let folders = authorities.flat_map(|file| CertsDir::of_authorities(file, options.cert_file.as_deref()));
-        let of_folders = folders
-            .map(|folder| RevocationList { is_optional: true, ..RevocationList::new(&folder.revocation_list()) });
+        let of_folders = folders.map(|folder| {
+            let is_binding = options.trusted_ca_file == Some(folder.authorities());
+            let skip_warnings = (!is_binding).then(|| RepeatLimit::per_minute(1));
+            RevocationList { is_optional: true, skip_warnings, ..RevocationList::new(&folder.revocation_list()) }
+        });
         let lists: Vec<_> = given.into_iter().chain(of_folders).collect();
         (!lists.is_empty()).then(|| Arc::new(Self { lists, recent: (Instant::now(), Vec::new()).into() }))
     }
@@ -116,7 +123,7 @@ impl Revocations {
 
 impl RevocationList {
     pub fn new(path: &Path) -> Self {
-        let list = Self { path: path.to_owned(), is_optional: false, serials: LastGood::new() };
+        let list = Self { path: path.to_owned(), is_optional: false, skip_warnings: None, serials: LastGood::new() };
         // Read now, in case the file is gone at the first handshake. That reports an error, too.
         drop(list.serials());
         list
@@ -150,6 +157,14 @@ impl RevocationList {
 
     fn serials_if_any(&self) -> Result<Arc<Serials>, FileError> {
         let is_missing = || self.path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-        self.serials().or_else(|error| if self.is_optional && is_missing() { Ok(Arc::default()) } else { Err(error) })
+        self.serials().or_else(|error| {
+            if !(self.is_optional && is_missing()) {
+                let Some(warnings) = &self.skip_warnings else { return Err(error) };
+                warnings.report(|repeated| {
+                    tracing::warn!(%error, repeated, "skipped an unusable revocation list; repair it, or remove it");
+                });
+            }
+            Ok(Arc::default())
+        })
     }
 }

@@ -470,6 +470,25 @@ fn the_list_beside_our_authority_applies_under_every_name_of_the_authority() {
 }
 
 #[test]
+fn an_unusable_list_shuts_out_clients_only_beside_the_ca_crt() {
+    let [folder, elsewhere] = [Folder::new(), Folder::new()];
+    let authority = Authority::new("kvorum-ca-1234");
+    let revoked = |name: &str| {
+        let trusted_ca_file = Some(write(folder.path(), name, authority.pem()));
+        let options = TlsOptions { trusted_ca_file, cert_file: Some(elsewhere.join("a.crt")), ..TlsOptions::default() };
+        let lists = revocation::Revocations::of(&options).expect("lists apply").serials().ok()?;
+        Some(lists.iter().map(|serials| serials.len()).sum::<usize>())
+    };
+
+    write(elsewhere.path(), "ca.crl", "");
+    write(folder.path(), "ca.crl", authority.revoke(&[1]).1);
+    assert_eq!(revoked("ca.crt"), Some(1));
+
+    write(folder.path(), "ca.crl", "");
+    assert_eq!([revoked("ca.crt"), revoked("ca.pem")], [None, Some(0)]);
+}
+
+#[test]
 fn a_damaged_revocation_list_is_not_skipped() {
     let pki = TestPki::new();
     let first = pki.authority.revoke(&[1]).1;
