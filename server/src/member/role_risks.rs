@@ -19,16 +19,17 @@ pub fn may_be_mixed(core: &Core) -> bool {
 
 /// Why a grant is refused, if a peer might keep a right that this member would remove.
 pub fn refusal(core: &Core, grant: &AuthRoleGrantPermissionRequest) -> Option<String> {
-    let (release, peer) = core.oldest_peer().filter(|_| core.reader.auth().is_ambiguous(grant))?;
+    let (release, peer) = core.oldest_peer()?;
+    let auth = core.reader.auth();
     let runs = match release {
-        PeerRelease::Recent => return None,
-        PeerRelease::Unknown => "has not answered yet, and may run",
-        PeerRelease::Older => "runs",
+        PeerRelease::Older if auth.is_ambiguous(grant) || auth.narrows_large_role(grant) => "runs",
+        // Usually the peer is just down, so only a known risk is a reason to refuse.
+        PeerRelease::Unknown if auth.is_ambiguous(grant) => "has not answered yet, and may run",
+        _ => return None,
     };
     Some(format!(
         "member {} {runs} etcd or Kvorum before 0.2, and might keep the former rights for this range, because the role \
-         {} has or had more than 12 permissions, and several with this start key; revoke the permission first, and \
-         then grant it again",
+         {} has or had more than 12 permissions; revoke the permission first, and then grant it again",
         to_hex(peer),
         quote(&grant.name),
     ))

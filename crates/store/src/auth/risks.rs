@@ -45,6 +45,13 @@ impl AuthState {
         risks.is_ambiguous(&role.key_permission, new)
     }
 
+    /// Whether the grant takes a right from a large role. Such a grant may be ambiguous for a reason that this member has
+    /// forgotten in a start: a duplicate that only other members have.
+    pub fn narrows_large_role(&self, grant: &AuthRoleGrantPermissionRequest) -> bool {
+        let (Some(role), Some(new)) = (self.roles.get(grant.name.as_str()), &grant.perm) else { return false };
+        role.key_permission.len() > ORDERED_PERMISSIONS_MAX && takes_right(&role.key_permission, new)
+    }
+
     /// The roles for which an ambiguous grant exists, each with its most serious range.
     pub fn roles_at_risk(&self) -> impl Iterator<Item = RoleAtRisk> {
         self.risks.iter().filter_map(|(name, risks)| risks.most_serious(name))
@@ -91,9 +98,7 @@ impl Risks {
     }
 
     fn is_ambiguous(&self, permissions: &[Permission], new: &Permission) -> bool {
-        let range = range_of(new);
-        let loses_right = |old: &Permission| range_of(old) == range && old.perm_type != new.perm_type;
-        self.0.contains_key(&range) && new.perm_type() != Type::Readwrite && permissions.iter().any(loses_right)
+        self.0.contains_key(&range_of(new)) && takes_right(permissions, new)
     }
 
     fn most_serious(&self, role: &str) -> Option<RoleAtRisk> {
@@ -101,6 +106,12 @@ impl Risks {
         let was_narrowed = *risk == Risk::Narrowed;
         Some(RoleAtRisk { role: role.to_owned(), key: key.clone(), range_end: range_end.clone(), was_narrowed })
     }
+}
+
+/// Whether the grant leaves out a right that its range has.
+fn takes_right(permissions: &[Permission], new: &Permission) -> bool {
+    let differs = |old: &Permission| range_of(old) == range_of(new) && old.perm_type != new.perm_type;
+    new.perm_type() != Type::Readwrite && permissions.iter().any(differs)
 }
 
 fn range_of(permission: &Permission) -> (Bytes, Bytes) {

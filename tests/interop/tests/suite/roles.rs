@@ -72,8 +72,11 @@ fn upgrade(member: &mut Member) {
 /// Checks the refusal at a member that has `older` as a peer.
 fn check_refusal(own: &Member, older: &Member) {
     check_named(&ctl(own, "why"), true);
-    grant(own, RISKY, "read a --prefix").check(1, &[REFUSAL]);
-    for (role, permission) in [("plain", "read a"), (RISKY, "read b"), (RISKY, "readwrite a --prefix")] {
+    // The older member may have a duplicate for any range of a large role, from before this member's start.
+    for (role, permission) in [(RISKY, "read a --prefix"), ("plain", "read a")] {
+        grant(own, role, permission).check(1, &[REFUSAL]);
+    }
+    for (role, permission) in [("plain", "readwrite a"), (RISKY, "read z"), (RISKY, "readwrite a --prefix")] {
         grant(own, role, permission).check(0, &[]);
     }
 
@@ -142,6 +145,7 @@ async fn a_member_that_is_down_counts_with_its_last_known_release() {
 
     cluster.members[0].stop();
     cluster.members[0].restart().expect("the member starts");
+    grant(&cluster.members[0], "plain", "read a").check(0, &[]);
     grant(&cluster.members[0], RISKY, "read a").check(1, &["has not answered yet", REFUSAL]);
     check_named(&ctl(&cluster.members[0], "why"), true);
 }
