@@ -169,7 +169,8 @@ impl Config {
     }
 
     /// Pings the server after `time` (at least [`KEEPALIVE_TIME_MIN`]) without received data while calls are in flight,
-    /// and closes the connection if nothing arrives within `timeout`.
+    /// and closes the connection if nothing arrives within `timeout`. If data arrives but no answer to the ping, new
+    /// calls get another connection.
     ///
     /// A `time` of zero disables these pings. A watch then does not notice that the server's machine or network has
     /// failed, until a call times out on its connection: a timeout on a silent connection still causes a ping.

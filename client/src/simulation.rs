@@ -2,12 +2,15 @@
 //! the order of answers wherever etcd's source leaves it open. `KVORUM_CLIENT_SEEDS=FIRST..END` selects other seeds
 //! than the usual ones.
 //!
-//! The script is the [`crate::Transport`], so HTTP/2 and the pool are not part of these tests.
+//! The script is the [`crate::Transport`], so HTTP/2 and the pool are not part of these tests. Only `connections`
+//! runs them, over the links of `network`.
 
 #![allow(clippy::unwrap_used)]
 
 mod cluster;
+mod connections;
 mod isolation;
+pub(crate) mod network;
 mod overload;
 mod sessions;
 mod store;

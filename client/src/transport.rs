@@ -56,6 +56,7 @@ mod endpoint;
 mod framing;
 mod http2;
 mod io;
+mod keepalive;
 mod ping_allowance;
 mod pool;
 

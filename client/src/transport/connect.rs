@@ -43,6 +43,10 @@ pub async fn open_socket(endpoint: &str, is_secure: bool) -> io::Result<Socket> 
 
 /// Connects to an endpoint, with TLS if it requires that. The error says what failed, but does not name the endpoint.
 pub async fn dial(endpoint: &Endpoint, config: &Config) -> io::Result<Box<dyn Duplex>> {
+    #[cfg(test)]
+    if let Some(stream) = crate::simulation::network::dial() {
+        return Ok(Box::new(stream));
+    }
     let stream = open(endpoint, config.proxy_from_environment).await?;
     match endpoint.address() {
         Address::Unix(path) if config.has_tls() => secure_socket(stream, endpoint, path, config).await,

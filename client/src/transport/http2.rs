@@ -14,14 +14,14 @@ use h2::client::{Connection, ResponseFuture, SendRequest};
 use h2::{Ping, Reason, RecvStream, SendStream};
 use kvorum_net::failure::{ConnectionFailure, FailureKind, kind_of};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::connect::dial;
 use super::endpoint::Endpoint;
 use super::framing::{Frame, Messages, http_failure, request, status};
 use super::io::{Activity, Flusher, GatheringSocket, gather};
-use super::ping_allowance::PingAllowance;
+use super::keepalive::{Keepalive, Observation, PingReason, SILENCE_TIMEOUT, Step};
 use super::{CallHead, Failure, ReceiveHalf, SendHalf, Sent};
 use crate::config::Config;
 use crate::error::Code;
@@ -33,14 +33,8 @@ const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 /// large enough that hundreds of unread streams do not block the other streams.
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024 * 1024;
 
-/// The timeout of a ping if the configuration turns keepalive off and also sets its timeout to zero.
-const FALLBACK_PING_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// A stream accepts a message once it may send this many bytes; the rest of a longer message waits inside h2.
 const SEND_CAPACITY_BYTES: usize = 1024;
-
-/// A member counts as silent if nothing is received for this time while a ping is in flight.
-pub const SILENCE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// How long a member that has failed a call, for example without a leader, is used only as a last resort.
 const AVOID_DURATION: Duration = Duration::from_secs(1);
@@ -66,7 +60,10 @@ struct ConnectionState {
     task: AtomicWaker,
     /// When the ping in flight was sent.
     pinged: Mutex<Option<Instant>>,
-    ping_allowance: Mutex<PingAllowance>,
+    /// Whether the ping in flight is overdue, although the connection is still open.
+    stalled: watch::Sender<bool>,
+    /// Whether the headers of a response have arrived since the connection's task last looked.
+    has_response: AtomicBool,
     avoided_until: Mutex<Option<Instant>>,
     /// Why the connection ended, such as the TLS alert of a server that rejects our certificate.
     reason: OnceLock<ConnectionFailure>,
@@ -75,24 +72,19 @@ struct ConnectionState {
 /// The signal that makes the connection's task close the connection.
 const ABANDON: u8 = 1;
 
-/// The reason for a ping. Each variant is also the bit with which the connection's task is asked for that ping.
-#[derive(Clone, Copy)]
-#[repr(u8)]
-pub enum PingReason {
-    /// A call still waits, although its member has answered a ping since the call began. This ping is sent only once
-    /// the server's minimum interval between pings has passed.
-    Repeated = 2,
-    /// A call or stream has become overdue.
-    Overdue = 4,
-    /// A call has timed out on a silent connection. This ping is sent even if keepalive is off, since nothing else
-    /// would ever close a dead connection then.
-    TimedOut = 8,
-}
-
 impl ConnectionState {
     fn retire(&self) {
         self.retired.store(true, Ordering::Release);
         self.retirement.notify_waiters();
+        self.task.wake();
+    }
+
+    fn is_retired(&self) -> bool {
+        self.retired.load(Ordering::Acquire)
+    }
+
+    fn has_calls(&self) -> bool {
+        self.calls.load(Ordering::Relaxed) > 0
     }
 
     fn avoid(&self) {
@@ -144,7 +136,8 @@ impl HttpConnection {
             signals: AtomicU8::new(0),
             task: AtomicWaker::new(),
             pinged: Mutex::default(),
-            ping_allowance: Mutex::default(),
+            stalled: watch::Sender::new(false),
+            has_response: AtomicBool::new(false),
             avoided_until: Mutex::default(),
             reason: OnceLock::new(),
         });
@@ -158,7 +151,7 @@ impl HttpConnection {
         // If the caller is cancelled before the server answers, the connection's task ends, too.
         let mut unanswered = AbandonOnDrop(Some(Arc::clone(&shared)));
         #[expect(clippy::disallowed_methods, reason = "only tasks on the client's runtime open connections")]
-        tokio::spawn(drive(h2_connection, flusher, shared, config.clone()));
+        tokio::spawn(drive(h2_connection, flusher, shared, Keepalive::new(config, Instant::now())));
         tokio::select! {
             () = connection.shared.activity.first_received() => {}
             () = connection.retired() => return Err(lost_before_answer(endpoint, connection.shared.reason.get())),
@@ -169,7 +162,7 @@ impl HttpConnection {
 
     /// Whether new calls may start.
     pub fn is_usable(&self) -> bool {
-        !self.shared.retired.load(Ordering::Acquire)
+        !self.shared.is_retired()
     }
 
     /// Waits until no new calls may start.
@@ -197,8 +190,7 @@ impl HttpConnection {
         self.shared.activity.last_received()
     }
 
-    /// Pings the server, unless a ping is in flight or the server would treat another ping as abuse. The connection is
-    /// closed if nothing arrives within the keepalive timeout.
+    /// Asks for a ping; [`super::keepalive`] decides when it is sent, and what happens without a pong.
     pub fn request_ping(&self, reason: PingReason) {
         self.shared.signal(reason as u8);
     }
@@ -211,6 +203,17 @@ impl HttpConnection {
     /// Whether a ping is in flight, and nothing was received for [`SILENCE_TIMEOUT`] since it was sent.
     pub fn is_silent(&self, now: Instant) -> bool {
         self.pinged().is_some_and(|pinged| pinged.max(self.last_received()) + SILENCE_TIMEOUT <= now)
+    }
+
+    /// Whether a ping is overdue although bytes have moved: the link is very slow, or works in one direction only.
+    pub fn is_stalled(&self) -> bool {
+        *self.shared.stalled.borrow()
+    }
+
+    /// Waits until [`Self::is_stalled`] has this value.
+    pub async fn until_stalled_is(&self, value: bool) {
+        // The sender lives as long as `self`.
+        drop(self.shared.stalled.subscribe().wait_for(|stalled| *stalled == value).await);
     }
 
     /// Makes calls prefer other members for [`AVOID_DURATION`].
@@ -293,6 +296,13 @@ impl HttpConnection {
     }
 }
 
+impl Drop for HttpConnection {
+    /// Open streams continue, and the connection closes after the last of them.
+    fn drop(&mut self) {
+        self.shared.retire();
+    }
+}
+
 struct AbandonOnDrop(Option<Arc<ConnectionState>>);
 
 impl Drop for AbandonOnDrop {
@@ -323,14 +333,19 @@ struct CallCount(Arc<ConnectionState>);
 
 impl CallCount {
     fn new(shared: &Arc<ConnectionState>) -> Self {
-        shared.calls.fetch_add(1, Ordering::Relaxed);
+        // A ping may be waiting for an open call, and h2 does not wake the task while its writes are blocked.
+        if shared.calls.fetch_add(1, Ordering::Relaxed) == 0 {
+            shared.task.wake();
+        }
         Self(Arc::clone(shared))
     }
 }
 
 impl Drop for CallCount {
     fn drop(&mut self) {
-        self.0.calls.fetch_sub(1, Ordering::Relaxed);
+        if self.0.calls.fetch_sub(1, Ordering::Relaxed) == 1 && self.0.is_retired() {
+            self.0.task.wake();
+        }
     }
 }
 
@@ -406,7 +421,7 @@ impl Receiver {
             let response = ready!(Pin::new(response).poll(context));
             self.response = None;
             let (head, body) = response.map_err(|error| stream_failure(&error, &self.endpoint))?.into_parts();
-            self.call.0.ping_allowance.lock().record_response();
+            self.call.0.has_response.store(true, Ordering::Relaxed);
             if let Some(status) = status(&head.headers) {
                 return Poll::Ready(status.map(|()| None));
             }
@@ -442,6 +457,14 @@ impl Receiver {
             return Poll::Ready(Err(Failure::new(Code::Internal, text, Sent::Maybe)));
         }
         Poll::Ready(ended.map(|()| None))
+    }
+}
+
+impl Drop for Receiver {
+    fn drop(&mut self) {
+        if self.response.is_some() {
+            self.call.0.signal(PingReason::Unanswered as u8);
+        }
     }
 }
 
@@ -552,19 +575,12 @@ async fn drive(
     mut connection: Connection<GatheringSocket, Frame>,
     flusher: Flusher,
     shared: Arc<ConnectionState>,
-    config: Config,
+    keepalive: Keepalive,
 ) {
     // Retires the connection even if the runtime is dropped: otherwise calls would wait for answers that nobody reads.
     let _retired = RetireOnDrop(Arc::clone(&shared));
-    let has_no_timeout = config.keepalive_time.is_zero() && config.keepalive_timeout.is_zero();
-    let mut keepalive = Keepalive {
-        ping_pong: connection.ping_pong(),
-        timer: Box::pin(tokio::time::sleep(config.keepalive_time)),
-        pinged: None,
-        time: config.keepalive_time,
-        timeout: if has_no_timeout { FALLBACK_PING_TIMEOUT } else { config.keepalive_timeout },
-        when_idle: config.keepalive_when_idle,
-    };
+    let timer = Box::pin(tokio::time::sleep(Duration::ZERO));
+    let mut pinger = Pinger { keepalive, ping_pong: connection.ping_pong(), timer };
 
     poll_fn(|context| {
         shared.task.register(context.waker());
@@ -572,27 +588,34 @@ async fn drive(
         if signals & ABANDON != 0 {
             return Poll::Ready(());
         }
-        if signals != 0 {
-            keepalive.request_ping(signals, &shared);
-        }
-        if keepalive.poll_dead(&shared, context).is_ready() {
-            let _ = shared.reason.set(ConnectionFailure::new(FailureKind::TimedOut, "a ping was not answered"));
-            return Poll::Ready(());
-        }
+        pinger.keepalive.request_ping(signals);
+        // A call counts for a ping only if h2 has had a turn to send it, since a ping would overtake it.
+        let had_calls = shared.has_calls();
 
         let ended = Pin::new(&mut connection).poll(context);
         if let Poll::Ready(Err(error)) = &ended {
             // Only the first reason is kept.
             let _ = shared.reason.set(connection_failure(error));
         }
-        match flusher.poll_flush(context) {
-            Poll::Ready(Err(error)) => {
-                let _ = shared.reason.set(ConnectionFailure::from(&error));
-                Poll::Ready(())
-            }
-            _ if ended.is_ready() => Poll::Ready(()),
-            _ => Poll::Pending,
+        if let Poll::Ready(Err(error)) = flusher.poll_flush(context) {
+            let _ = shared.reason.set(ConnectionFailure::from(&error));
+            return Poll::Ready(());
         }
+        if ended.is_ready() {
+            return Poll::Ready(());
+        }
+
+        // Judge the connection only after reading what has arrived.
+        let last_received = shared.activity.last_received();
+        let seen = Observation {
+            now: Instant::now(),
+            last_moved: flusher.last_continued().map_or(last_received, |continued| continued.max(last_received)),
+            has_calls: had_calls && shared.has_calls(),
+            is_retired: shared.is_retired(),
+        };
+        ready!(pinger.poll_dead(seen, &shared, context));
+        let _ = shared.reason.set(ConnectionFailure::new(FailureKind::TimedOut, "a ping was not answered"));
+        Poll::Ready(())
     })
     .await;
 }
@@ -605,92 +628,46 @@ impl Drop for RetireOnDrop {
     }
 }
 
-/// Pings a silent server while calls are in flight, and closes the connection if nothing is received. Pings an
-/// idle connection only if configured: servers treat that as abuse (`--grpc-keepalive-min-time`).
-struct Keepalive {
+/// Carries out the steps of a [`Keepalive`].
+struct Pinger {
+    keepalive: Keepalive,
     ping_pong: Option<h2::PingPong>,
     timer: Pin<Box<tokio::time::Sleep>>,
-    /// When the ping in flight was sent.
-    pinged: Option<Instant>,
-    /// How long the server may be silent before it is pinged. Zero if keepalive is off.
-    time: Duration,
-    timeout: Duration,
-    /// Also ping while no call is in flight.
-    when_idle: bool,
 }
 
-impl Keepalive {
-    /// Sends a ping if none is in flight, and one of the [`PingReason`]s in `signals` allows it.
-    fn request_ping(&mut self, signals: u8, shared: &ConnectionState) {
-        let now = Instant::now();
-        let has = |reason: PingReason| signals & reason as u8 != 0;
-        let is_wanted = has(PingReason::TimedOut) || !self.time.is_zero();
-        let is_allowed = if has(PingReason::Overdue) || has(PingReason::TimedOut) {
-            shared.ping_allowance.lock().allows_early_ping(now)
-        } else {
-            shared.ping_allowance.lock().allows_regular_ping(now)
-        };
-
-        if self.pinged.is_none() && is_wanted && is_allowed {
-            self.ping(shared, now);
-            self.timer.as_mut().reset(now + self.timeout);
+impl Pinger {
+    /// Ready when the connection must be closed.
+    fn poll_dead(&mut self, seen: Observation, shared: &ConnectionState, context: &mut Context<'_>) -> Poll<()> {
+        let Some(ping_pong) = &mut self.ping_pong else { return Poll::Pending };
+        let pinged_before = self.keepalive.pinged();
+        if shared.has_response.swap(false, Ordering::Relaxed) {
+            self.keepalive.record_response();
         }
-    }
-
-    /// Sends a ping. Returns false if the connection is closed.
-    fn ping(&mut self, shared: &ConnectionState, now: Instant) -> bool {
-        let is_sent = self.ping_pong.as_mut().is_some_and(|ping_pong| ping_pong.send_ping(Ping::opaque()).is_ok());
-        if is_sent {
-            self.pinged = Some(now);
-            shared.ping_allowance.lock().record_ping(now);
-            *shared.pinged.lock() = self.pinged;
-        }
-        is_sent
-    }
-
-    fn poll_dead(&mut self, shared: &ConnectionState, context: &mut Context<'_>) -> Poll<()> {
-        // After a pong, as after any other received data, the next ping is due one keepalive interval later.
-        if self.pinged.is_some() && self.poll_pong(shared, context) {
-            self.timer.as_mut().reset(Instant::now() + self.time);
-        }
-        if self.time.is_zero() && self.pinged.is_none() {
-            return Poll::Pending;
+        if pinged_before.is_some() && ping_pong.poll_pong(context).is_ready() {
+            self.keepalive.record_pong(seen.now);
         }
 
-        loop {
-            ready!(self.timer.as_mut().poll(context));
-            let last_received = shared.activity.last_received();
-            let now = Instant::now();
-            let next = match self.pinged {
-                Some(pinged) if last_received < pinged => return Poll::Ready(()),
-                _ if self.time.is_zero() => return Poll::Pending,
-                // Something was received; the pong may still follow.
-                Some(_) => now + self.time,
-                None if !self.when_idle && shared.calls.load(Ordering::Relaxed) == 0 => now + self.time,
-                None if last_received + self.time > now => last_received + self.time,
-                None => {
-                    if !self.ping(shared, now) {
-                        return Poll::Ready(());
-                    }
-                    now + self.timeout
-                }
-            };
-            if self.pinged.is_some_and(|pinged| last_received >= pinged) {
-                self.poll_pong(shared, context);
+        let until = loop {
+            match self.keepalive.next_step(seen) {
+                Step::WaitUntil(until) => break until,
+                Step::Ping if ping_pong.send_ping(Ping::opaque()).is_ok() => context.waker().wake_by_ref(),
+                Step::Ping | Step::Close => return Poll::Ready(()),
             }
-            self.timer.as_mut().reset(next);
+        };
+        if pinged_before.is_some() || self.keepalive.pinged().is_some() {
+            *shared.pinged.lock() = self.keepalive.pinged();
+            let is_stalled = self.keepalive.is_stalled(seen.now);
+            shared.stalled.send_if_modified(|stalled| std::mem::replace(stalled, is_stalled) != is_stalled);
         }
-    }
 
-    /// Whether the ping in flight was answered.
-    fn poll_pong(&mut self, shared: &ConnectionState, context: &mut Context<'_>) -> bool {
-        let is_answered = self.ping_pong.as_mut().is_some_and(|ping_pong| ping_pong.poll_pong(context).is_ready());
-        if is_answered {
-            self.pinged = None;
-            *shared.pinged.lock() = None;
-            shared.ping_allowance.lock().record_pong(Instant::now());
+        // Each received byte puts the next step off, so let the timer fire early instead of resetting it each time.
+        if until < self.timer.deadline() || self.timer.is_elapsed() {
+            self.timer.as_mut().reset(until);
         }
-        is_answered
+        if self.timer.as_mut().poll(context).is_ready() {
+            context.waker().wake_by_ref();
+        }
+        Poll::Pending
     }
 }
 

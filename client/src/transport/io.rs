@@ -1,4 +1,4 @@
-//! A socket that records when it last received data, and batches the writes of h2 until the connection's task has
+//! A socket that records when data last moved, and batches the writes of h2 until the connection's task has
 //! nothing else to do ([`kvorum_net::gathering`]).
 
 use std::io;
@@ -75,12 +75,40 @@ pub struct GatheringSocket {
 pub struct Flusher(Arc<Mutex<SocketState>>);
 
 struct SocketState {
-    stream: Box<dyn Duplex>,
+    stream: TimedWrites,
     writes: GatheredWrites,
+}
+
+/// A stream that records when a blocked write last continued. That shows that the other end takes data, which a write
+/// into a buffer with room does not.
+struct TimedWrites {
+    inner: Box<dyn Duplex>,
+    is_blocked: bool,
+    continued_at: Option<Instant>,
+}
+
+impl AsyncWrite for TimedWrites {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.inner).poll_write(context, bytes);
+        if self.is_blocked && polled.is_ready() {
+            self.continued_at = Some(Instant::now());
+        }
+        self.is_blocked = polled.is_pending();
+        polled
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(context)
+    }
 }
 
 /// Wraps a stream and returns its two halves.
 pub fn gather(stream: Box<dyn Duplex>, activity: Arc<Activity>) -> (GatheringSocket, Flusher) {
+    let stream = TimedWrites { inner: stream, is_blocked: false, continued_at: None };
     let state = Arc::new(Mutex::new(SocketState { stream, writes: GatheredWrites::default() }));
     (GatheringSocket { state: Arc::clone(&state), activity }, Flusher(state))
 }
@@ -89,6 +117,11 @@ impl Flusher {
     /// Sends the batched writes. Pending while the socket's buffer is full; the rest is sent later.
     pub fn poll_flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.0.lock().poll_send(context)
+    }
+
+    /// When a blocked write last continued, if one ever did.
+    pub fn last_continued(&self) -> Option<Instant> {
+        self.0.lock().stream.continued_at
     }
 }
 
@@ -101,7 +134,7 @@ impl SocketState {
 impl AsyncRead for GatheringSocket {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let filled = buffer.filled().len();
-        let polled = Pin::new(&mut self.state.lock().stream).poll_read(context, buffer);
+        let polled = Pin::new(&mut self.state.lock().stream.inner).poll_read(context, buffer);
         if let received @ [_, ..] = &buffer.filled()[filled..] {
             self.activity.record(received);
         }

@@ -1,8 +1,8 @@
 //! Decides whether a connection may send a ping, without being closed for "too_many_pings".
 //!
-//! etcd and Kvorum follow grpc-go. A ping within [`KEEPALIVE_TIME_MIN`] of the previous ping is a *strike*, and the
-//! third strike closes the connection. If the server has sent a response between two pings, the second ping is no
-//! strike, and all earlier strikes are cleared.
+//! etcd and Kvorum follow grpc-go. A ping within [`KEEPALIVE_TIME_MIN`] of the previous ping is a *strike*, and so is a
+//! ping while no call is open. The third strike closes the connection. If the server has sent a response between two
+//! pings, the second ping is no strike, and all earlier strikes are cleared.
 
 use tokio::time::Instant;
 
@@ -23,22 +23,25 @@ pub struct PingAllowance {
 }
 
 impl PingAllowance {
-    /// Whether enough time has passed since the last ping that another ping is no strike.
-    pub fn allows_regular_ping(&self, now: Instant) -> bool {
-        self.last_pong.is_none_or(|last| last + KEEPALIVE_TIME_MIN <= now)
+    /// When enough time will have passed since the last ping that another ping is no strike, if a call is open.
+    pub fn next_regular_ping(&self, now: Instant) -> Instant {
+        self.last_pong.map_or(now, |last| last + KEEPALIVE_TIME_MIN)
     }
 
-    /// Whether the server tolerates a ping at this moment, even if the last ping was too recent.
-    pub fn allows_early_ping(&self, now: Instant) -> bool {
-        self.allows_regular_ping(now) || self.has_response || self.strikes < STRIKES_MAX
+    /// Whether the server tolerates a ping at this moment, even if it is a strike.
+    pub fn allows_early_ping(&self, now: Instant, has_calls: bool) -> bool {
+        !self.is_strike(now, has_calls) || self.strikes < STRIKES_MAX
     }
 
-    pub fn record_ping(&mut self, now: Instant) {
+    pub fn record_ping(&mut self, now: Instant, has_calls: bool) {
         if self.has_response {
             self.strikes = 0;
-        } else if !self.allows_regular_ping(now) {
-            self.strikes += 1;
         }
+        self.strikes += u32::from(self.is_strike(now, has_calls));
+    }
+
+    fn is_strike(&self, now: Instant, has_calls: bool) -> bool {
+        !self.has_response && self.last_pong.is_some() && (!has_calls || now < self.next_regular_ping(now))
     }
 
     pub fn record_pong(&mut self, now: Instant) {
@@ -60,9 +63,9 @@ mod tests {
     fn one_early_ping_is_allowed_until_a_response_arrives() {
         let mut allowance = PingAllowance::default();
         let ping = |allowance: &mut PingAllowance, now| {
-            let is_allowed = allowance.allows_early_ping(now);
+            let is_allowed = allowance.allows_early_ping(now, true);
             if is_allowed {
-                allowance.record_ping(now);
+                allowance.record_ping(now, true);
                 allowance.record_pong(now);
             }
             is_allowed

@@ -16,7 +16,8 @@ use tokio::time::{Instant, timeout};
 
 use super::clusters::{Choice, Membership, choose, cluster_of};
 use super::endpoint::Endpoint;
-use super::http2::{HttpConnection, PingReason, SILENCE_TIMEOUT};
+use super::http2::HttpConnection;
+use super::keepalive::{PingReason, SILENCE_TIMEOUT};
 use super::{BoxFuture, CallHead, Failure, ReceiveHalf, SendHalf, Sent, Transport};
 use crate::addresses::without_password;
 use crate::backoff::{Backoff, jittered_by, random};
@@ -201,7 +202,7 @@ impl Http2 {
 }
 
 impl Pool {
-    /// Picks the next healthy endpoint, round-robin. If none is healthy, prefers endpoints that are not silent, among
+    /// Picks the next healthy endpoint, round-robin. If none is healthy, prefers endpoints that answer pings, among
     /// these the ones that are not avoided or whose avoidance ends first, and then the fewest overdue calls. None if no
     /// endpoint is usable.
     fn pick(&self) -> Option<(Arc<Slot>, Arc<HttpConnection>)> {
@@ -213,7 +214,8 @@ impl Pool {
             let slot = &slots[first.wrapping_add(offset) % slots.len()];
             let state = slot.state.lock();
             let Some(connection) = state.usable.as_ref().filter(|connection| connection.is_usable()) else { continue };
-            let trouble = (connection.is_silent(now), connection.avoided_until(now), connection.overdue_calls());
+            let lacks_pong = connection.is_silent(now) || connection.is_stalled();
+            let trouble = (lacks_pong, connection.avoided_until(now), connection.overdue_calls());
             if best.as_ref().is_none_or(|(least, _)| trouble < *least) {
                 best = Some((trouble, (Arc::clone(slot), Arc::clone(connection))));
             }
@@ -417,7 +419,10 @@ impl Pool {
                     connection.request_ping(std::mem::replace(&mut reason, PingReason::Repeated));
                     now + SILENCE_TIMEOUT
                 }
-                None => last_received + PING_AFTER,
+                None => {
+                    connection.request_ping(PingReason::Unanswered);
+                    last_received + PING_AFTER
+                }
             };
             timer.as_mut().reset(by(next));
         }
@@ -496,12 +501,33 @@ async fn open(endpoint: &Arc<Endpoint>, config: &Config) -> Result<HttpConnectio
     opened.unwrap_or_else(|_| Err(ConnectionFailure::new(FailureKind::TimedOut, NO_ANSWER)))
 }
 
+/// Waits until a connection [is stalled](super::keepalive), and opens another one. The stalled connection stays in use
+/// until then, and for good if its pong arrives first.
+async fn open_replacement(stalled: &HttpConnection, endpoint: &Arc<Endpoint>, config: &Config) -> HttpConnection {
+    loop {
+        stalled.until_stalled_is(true).await;
+        tokio::select! {
+            biased;
+            () = stalled.until_stalled_is(false) => {}
+            opened = open(endpoint, config) => match opened {
+                Ok(replacement) => return replacement,
+                Err(_) => tokio::time::sleep(jittered_by(config.backoff_max, 0.1)).await,
+            },
+        }
+    }
+}
+
 /// Keeps one endpoint connected for as long as it is used.
 async fn keep_connected(connector: Connector, endpoint: Arc<Endpoint>, config: Config) {
     let mut backoff = Backoff::new(config.backoff_base, config.backoff_max);
+    let mut replacement = None;
     loop {
+        let opened = match replacement.take() {
+            Some(replacement) => Ok(replacement),
+            None => open(&endpoint, &config).await,
+        };
         let has_timed_out;
-        let trouble = match open(&endpoint, &config).await {
+        let trouble = match opened {
             Ok(connection) => {
                 let connection = Arc::new(connection);
                 let began = Instant::now();
@@ -514,7 +540,15 @@ async fn keep_connected(connector: Connector, endpoint: Arc<Endpoint>, config: C
                     tracing::debug!(endpoint = %endpoint.name(), "connected");
                     pool.choose_cluster();
                 }
-                connection.retired().await;
+                tokio::select! {
+                    biased;
+                    () = connection.retired() => {}
+                    opened = open_replacement(&connection, &endpoint, &config) => {
+                        tracing::debug!(endpoint = %endpoint.name(), "a ping is overdue; replacing the connection");
+                        replacement = Some(opened);
+                        continue;
+                    }
+                }
                 tracing::debug!(endpoint = %endpoint.name(), "connection lost");
                 backoff.reset_if_lasted(began.elapsed());
                 has_timed_out = connection.has_timed_out();
@@ -757,7 +791,7 @@ mod tests {
     #[tokio::test]
     async fn a_member_that_becomes_silent_right_after_a_ping_is_pinged_again() {
         let (transport, connection, mut server) = connect_to_manual_server(Duration::from_secs(3600)).await;
-        connection.request_ping(PingReason::Repeated);
+        connection.request_ping(PingReason::Overdue);
         while connection.pinged().is_none() {
             tokio::task::yield_now().await;
         }
