@@ -85,8 +85,12 @@ impl Store {
     }
 
     fn holds(&self, compare: &Compare) -> bool {
-        let Some(TargetUnion::CreateRevision(expected)) = compare.target_union else { panic!("{compare:?}") };
-        self.keys.get(&compare.key).map_or(0, |kv| kv.create_revision) == expected
+        let kv = self.keys.get(&compare.key);
+        match compare.target_union {
+            Some(TargetUnion::CreateRevision(expected)) => kv.map_or(0, |kv| kv.create_revision) == expected,
+            Some(TargetUnion::ModRevision(expected)) => kv.map_or(0, |kv| kv.mod_revision) == expected,
+            _ => panic!("{compare:?}"),
+        }
     }
 
     fn perform(&mut self, request: Request) -> Result<ResponseOp, EtcdError> {
