@@ -12,6 +12,7 @@ mod connections;
 mod isolation;
 pub(crate) mod network;
 mod overload;
+mod restarts;
 mod sessions;
 mod store;
 mod watches;

@@ -19,12 +19,10 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::entry::Entry;
 use super::keeper::Request;
 use super::session::{Session, SessionRef};
-use super::waiting::{next_deletion, next_put, until_deleted};
+use super::waiting::{is_outage, next_deletion, next_put, through_outages, until_deleted};
 use crate::client::Client;
 use crate::error::{Code, Error, ErrorKind, Result};
 use crate::kv::{Compare, Delete, Get, OpResponse, Put, SortBy};
@@ -116,9 +114,7 @@ impl<'a> DoubleBarrier<'a> {
 
         let client = self.session.client();
         let waiters = &self.waiters;
-        let request =
-            Request { prefix: waiters.clone(), is_shared: false, value: Bytes::new(), competitors: waiters.clone() };
-        let entry = Entry::join(self.session.clone(), client, request).await?;
+        let entry = Entry::join(self.session.clone(), client, Request::new(waiters)).await?;
         let own = entry.created.revision;
         // The count is exact only if this request created the key. A repeated request finds the key, and also counts
         // the participants that came after it.
@@ -148,9 +144,13 @@ impl<'a> DoubleBarrier<'a> {
                 return Ok(Participant { entry, waiters: waiters.clone(), ready: self.ready.clone(), opened });
             }
             if until_own.len() >= self.count {
-                client.txn().when(entry.exists()).then(Put::new(&self.ready, "")).await?;
+                // The second condition keeps a repeated request from opening the barrier twice.
+                let conditions = [entry.exists(), Compare::mod_revision(&self.ready).equals(opened)];
+                let open = client.txn().when(conditions).then(Put::new(&self.ready, ""));
+                entry.persist(|| open.clone().into_future()).await?;
             } else {
-                entry.wait(next_put(client.watch(&self.ready), read.header.revision), read.header.revision).await?;
+                let revision = read.header.revision;
+                entry.wait(|| next_put(client.watch(&self.ready), revision), revision).await?;
             }
         }
     }
@@ -172,18 +172,23 @@ impl Participant<'_> {
     /// Leaves, and waits without a time limit until all participants have left.
     ///
     /// # Errors
-    /// The errors of transactions, reads and watches. The participant leaves in any case.
+    /// The errors of transactions, reads and watches; an outage is an error only if the session is lost too. The
+    /// participant leaves in any case.
     pub async fn leave(self) -> Result<()> {
-        let Entry { client, claim, .. } = self.entry;
-        claim.end().await?;
-        loop {
-            // Keys that were created after the barrier opened belong to the next round.
-            let inside =
-                client.get(&self.waiters).last_by(SortBy::CreateRevision).max_create_revision(self.opened).await?;
-            let Some(last) = inside.kvs.first() else { break };
-            next_deletion(&client, &last.key, inside.revision()).await?;
-        }
-        let is_this_round = Compare::mod_revision(&self.ready).equals(self.opened);
-        client.txn().when(is_this_round).then(Delete::new(&self.ready)).await.map(drop)
+        let Self { entry: Entry { client, claim, session, .. }, waiters, ready, opened } = self;
+        // After an outage the keeper deletes the key, and this participant waits for it like for the others.
+        claim.end().await.or_else(|error| if is_outage(&error) { Ok(()) } else { Err(error) })?;
+
+        let wait_and_close = || async {
+            loop {
+                // Keys that were created after the barrier opened belong to the next round.
+                let inside = client.get(&waiters).last_by(SortBy::CreateRevision).max_create_revision(opened).await?;
+                let Some(last) = inside.kvs.first() else { break };
+                next_deletion(&client, &last.key, inside.revision()).await?;
+            }
+            let is_this_round = Compare::mod_revision(&ready).equals(opened);
+            client.txn().when(is_this_round).then(Delete::new(&ready)).await.map(drop)
+        };
+        through_outages(&client, session.guard().liveness(), wait_and_close).await
     }
 }

@@ -26,7 +26,7 @@ use super::session::{Session, SessionRef};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::keys::IntoBytes;
-use crate::kv::{Compare, Put, SortBy};
+use crate::kv::{Compare, Get, Put, SortBy};
 use crate::lease::LeaseEnd;
 use crate::response::KeyValue;
 
@@ -56,11 +56,11 @@ impl Election {
         Self { client: client.clone(), prefix: format!("{name}/"), is_shared: true }
     }
 
-    /// Runs for leadership and waits until elected, without a time limit. `value` is published as the leader's value.
-    /// An error or dropping the future withdraws the candidate.
+    /// Runs for leadership and waits until elected, for as long as the session lasts. `value` is published as the
+    /// leader's value. An error or dropping the future withdraws the candidate.
     ///
     /// # Errors
-    /// [`crate::ErrorKind::LeaseLost`] if the session is lost meanwhile, and the errors of reads and watches.
+    /// [`crate::ErrorKind::LeaseLost`] if the session is lost meanwhile, and the permanent errors of reads and watches.
     pub async fn campaign<'a>(&self, session: &'a Session, value: impl IntoBytes) -> Result<Leadership<'a>> {
         self.run(SessionRef::Borrowed(session), value.into_bytes()).await
     }
@@ -76,18 +76,18 @@ impl Election {
 
     async fn run<'a>(&self, session: SessionRef<'a>, value: Bytes) -> Result<Leadership<'a>> {
         let prefix = &self.prefix;
-        let request = Request {
-            prefix: prefix.clone(),
-            is_shared: self.is_shared,
-            value: value.clone(),
-            competitors: prefix.clone(),
-        };
-        let mut leadership = Leadership { entry: Entry::join(session, &self.client, request).await? };
-        if leadership.entry.created.existing.as_ref().is_some_and(|existing| existing.value != value) {
-            leadership.proclaim(value).await?;
+        let request = Request { is_shared: self.is_shared, value: value.clone(), ..Request::new(prefix) };
+        let mut entry = Entry::join(session, &self.client, request).await?;
+        if let Some(existing) = entry.created.existing.as_ref().filter(|existing| existing.value != value) {
+            // The condition keeps a delayed attempt from overwriting a value that is proclaimed later.
+            let is_unchanged = Compare::mod_revision(&entry.claim.key).equals(existing.mod_revision);
+            let put = Put::new(&entry.claim.key, value).with_lease(entry.session.lease());
+            entry.persist(|| self.client.txn().when(is_unchanged.clone()).then(put.clone()).into_future()).await?;
+            // This fails if the key is gone, which the failed condition alone does not show.
+            entry.read(vec![Get::new(&entry.claim.key).keys_only()]).await?;
         }
-        leadership.entry.wait_for_turn(prefix).await?;
-        Ok(leadership)
+        entry.wait_for_turn(prefix).await?;
+        Ok(Leadership { entry })
     }
 
     /// The key and value of the leader; None if there is no leader.

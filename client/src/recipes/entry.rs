@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::keeper::{Claim, Created, Ending, Request};
 use super::session::{Session, SessionRef};
-use super::waiting::{next_deletion, until_deleted};
+use super::waiting::{next_deletion, through_outages, until_deleted};
 use crate::client::Client;
 use crate::error::Result;
 use crate::kv::{Compare, Get, OpResponse, SortBy, TxnResponse};
@@ -55,7 +55,7 @@ impl<'a> Entry<'a> {
             self.created.header = read.header;
             let revision = read.header.revision;
             match read.responses.into_iter().filter_map(OpResponse::into_get).find_map(|mut older| older.kvs.pop()) {
-                Some(last) => self.wait(next_deletion(&self.client, &last.key, revision), revision).await?,
+                Some(last) => self.wait(|| next_deletion(&self.client, &last.key, revision), revision).await?,
                 None => self.created.is_first = true,
             }
         }
@@ -70,21 +70,26 @@ impl<'a> Entry<'a> {
 
     /// Makes the reads in one transaction, and fails if the entry's key is gone.
     pub async fn read(&self, gets: Vec<Get>) -> Result<TxnResponse> {
-        let read = while_alive(&self.session, self.client.txn().when(self.exists()).then(gets).into_future()).await?;
+        let read = self.persist(|| self.client.txn().when(self.exists()).then(gets.clone()).into_future()).await?;
         if read.succeeded { Ok(read) } else { Err(self.key().why_deleted().await.into()) }
     }
 
     /// Waits until `change` completes, or the entry's key is deleted. `revision` is the revision of the preceding
     /// [`Self::read`], at which the key still existed.
-    pub async fn wait(&self, change: impl Future<Output = Result<()>>, revision: i64) -> Result<()> {
-        let either = async {
+    pub async fn wait<F: Future<Output = Result<()>>>(&self, change: impl Fn() -> F, revision: i64) -> Result<()> {
+        let either = || async {
             tokio::select! {
                 biased;
-                changed = change => changed,
+                changed = change() => changed,
                 deleted = next_deletion(&self.client, self.claim.key.as_bytes(), revision) => deleted,
             }
         };
-        while_alive(&self.session, either).await
+        self.persist(either).await
+    }
+
+    /// Repeats `step` until no outage makes it fail, and fails as soon as the session is lost.
+    pub async fn persist<T, F: Future<Output = Result<T>>>(&self, step: impl Fn() -> F) -> Result<T> {
+        while_alive(&self.session, through_outages(&self.client, self.session.guard().liveness(), step)).await
     }
 
     pub fn exists(&self) -> Compare {

@@ -21,13 +21,14 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::waiting::next_put;
-use crate::backoff;
+use super::inheritance::{Inheritance, Leftovers};
+use super::key_names::{Reservation, next_number};
+use super::waiting::{is_outage, next_put};
 use crate::client::Client;
 use crate::connection::deadline_after;
-use crate::error::{Code, Error, Result};
+use crate::error::{Error, Result};
 use crate::kv::{Compare, Delete, Get, Put, SortBy, Txn, TxnResponse};
-use crate::lease::{LeaseEnd, Liveness, OwnKeys};
+use crate::lease::{LeaseEnd, LeaseGuard, Liveness, OwnKeys};
 use crate::response::{Header as _, KeyValue, LeaseId, ResponseHeader};
 use crate::runtime;
 use crate::transport::Sent;
@@ -47,9 +48,9 @@ pub struct Keepers {
     lease_owner: LeaseOwner,
     /// The suffix of a key that all calls of the session share, as in a `Mutex`.
     shared_name: String,
-    /// The number that begins the suffix of a key that belongs to a single call. It starts at a random value, so that
-    /// sessions on the same lease use different keys.
+    /// The number that begins the suffix of a key that belongs to a single call. No other session has it.
     number: AtomicU64,
+    inheritance: Inheritance,
     senders: Arc<Senders>,
     liveness: Liveness,
     keys: OwnKeys,
@@ -67,7 +68,8 @@ pub enum LeaseOwner {
 
 /// The command queues of the running keepers, by key including its namespace. Each claim sends two commands, so the
 /// number of claims bounds a queue.
-type Senders = Mutex<HashMap<Bytes, mpsc::UnboundedSender<Command>>>;
+type SenderMap = HashMap<Bytes, mpsc::UnboundedSender<Command>>;
+type Senders = Mutex<SenderMap>;
 
 /// The key that a call of a lock, election or double barrier wants to create.
 pub struct Request {
@@ -78,6 +80,18 @@ pub struct Request {
     pub value: Bytes,
     /// The prefix of the competing keys. A competing key that is older has its turn first.
     pub competitors: String,
+    /// The prefix of the recipe's other kind of key, if it has two: a read-write lock has readers and writers.
+    pub other_prefix: Option<String>,
+    /// Whether the call has no time limit, so that it outlasts an outage. Its caller stops it when the session is lost.
+    pub waits: bool,
+}
+
+impl Request {
+    /// A waiting call with a key of its own, which competes with all keys that have its prefix.
+    pub fn new(prefix: &str) -> Self {
+        let (prefix, competitors) = (prefix.to_owned(), prefix.to_owned());
+        Self { prefix, is_shared: false, value: Bytes::new(), competitors, other_prefix: None, waits: true }
+    }
 }
 
 /// The outcome of a [`Request`]: a key that was created, or that the session already had.
@@ -101,6 +115,8 @@ pub struct Claim {
     /// The queue of the key's keeper. None after the claim has ended.
     commands: Option<mpsc::UnboundedSender<Command>>,
     timeout: Duration,
+    /// If the key is inherited: the recipe's other inherited keys, which are deleted when the last such claim ends.
+    leftovers: Option<Arc<Leftovers>>,
 }
 
 /// What happens to a key when a claim on it ends.
@@ -115,22 +131,24 @@ pub enum Ending {
 }
 
 enum Command {
-    Create { client: Client, value: Bytes, competitors: String, reply: oneshot::Sender<Result<Created>> },
+    Create { client: Client, request: Request, reply: oneshot::Sender<Result<Created>> },
     End { ending: Ending, reply: oneshot::Sender<Result<()>> },
     Flush { reply: oneshot::Sender<Result<()>> },
 }
 
 impl Keepers {
-    pub fn new(lease: LeaseId, lease_owner: LeaseOwner, liveness: Liveness, keys: OwnKeys) -> Self {
-        let number = backoff::random();
+    pub fn new(guard: &LeaseGuard, lease_owner: LeaseOwner, inheritance: Inheritance) -> Self {
+        let lease = guard.id();
+        let number = next_number();
         let shared_name = match lease_owner {
             // The lease id, as in Go, so that a program that restarts with this lease finds its key.
             LeaseOwner::Session => lease.to_string(),
-            // A random name: an earlier session on this lease may still be deleting its key, so this session must use a
-            // different key.
+            // Other sessions may use this lease at the same time, so each needs a key of its own.
             LeaseOwner::Caller => format!("{number:020}"),
         };
-        Self { lease, lease_owner, shared_name, number: number.into(), senders: Arc::default(), liveness, keys }
+        let (liveness, keys) = (guard.liveness().clone(), guard.keys().clone());
+        let senders = Arc::default();
+        Self { lease, lease_owner, shared_name, number: number.into(), inheritance, senders, liveness, keys }
     }
 
     pub fn lease_owner(&self) -> LeaseOwner {
@@ -142,7 +160,7 @@ impl Keepers {
         // Change the names of later keys, or a later call would mistake the detached key for its own. Calls choose
         // their names under this lock.
         let _senders = self.senders.lock();
-        self.number.fetch_add(1, Ordering::Relaxed);
+        self.number.store(next_number(), Ordering::Relaxed);
         claim.ending = Ending::Detach(revision);
     }
 
@@ -157,67 +175,106 @@ impl Keepers {
         try_join_all(flushes).await.map(drop)
     }
 
-    /// Creates a key with the session's lease, or finds the one that the session already has.
+    /// Creates a key with the session's lease, or finds the one that the session already has or inherits.
     pub async fn claim(&self, client: &Client, request: Request) -> Result<(Claim, Created)> {
         runtime::check()?;
+        let found = self.inheritance.read(client, &request, &self.liveness).await?;
+
+        let waits = request.waits;
         let (reply, answer) = oneshot::channel();
-        let claim = self.send_create(client, request, reply);
-        let created = wait_for_keeper(answer, claim.timeout).await?;
-        Ok((claim, created))
+        let claim = self.send_create(client, request, &found, reply);
+        let created = if waits {
+            answer.await.map_err(|_| runtime::ended())?
+        } else {
+            wait_for_keeper(answer, claim.timeout).await
+        };
+        Ok((claim, created?))
     }
 
-    fn send_create(&self, client: &Client, request: Request, reply: oneshot::Sender<Result<Created>>) -> Claim {
-        let Request { prefix, is_shared, value, competitors } = request;
+    /// `found` is the result of [`Inheritance::read`].
+    fn send_create(
+        &self,
+        client: &Client,
+        request: Request,
+        found: &[KeyValue],
+        reply: oneshot::Sender<Result<Created>>,
+    ) -> Claim {
         let mut senders = self.senders.lock();
-
-        // Use the first key that no claim holds. A repeated call thus reuses its predecessor's key, and waits for that
-        // key's deletion.
-        let mut slot = 0;
-        let (key, full_key) = loop {
-            let key = if is_shared {
-                format!("{prefix}{}", self.shared_name)
-            } else {
-                format!("{prefix}{:020}{slot}", self.number.load(Ordering::Relaxed))
-            };
-            let full_key = client.kv().entered_key(key.as_bytes());
-            if is_shared || senders.get(&full_key).is_none_or(|sender| sender.strong_count() == 1) {
-                break (key, full_key);
+        let inherited = self.inheritance.take(client, &request, found, |key, revision, reservation| {
+            let keeper = self.keeper(client, &key, reservation);
+            let keeper = Keeper { is_inherited: true, claims: 1, revision: Some(revision), ..keeper };
+            Claim::new(client, key, keeper.start(&mut senders))
+        });
+        let key = match &inherited {
+            Some((leftover, _)) => leftover.key.clone(),
+            None if request.is_shared => {
+                let suffix = self.inheritance.shared_name(client, &request.prefix);
+                format!("{}{}", request.prefix, suffix.as_ref().unwrap_or(&self.shared_name))
             }
-            slot += 1;
+            None => self.unclaimed_key(client, &request.prefix, &senders),
         };
 
+        let full_key = client.kv().entered_key(key.as_bytes());
         let running = senders.get(&full_key).filter(|sender| !sender.is_closed()).cloned();
         let sender = running.unwrap_or_else(|| {
-            let (sender, commands) = mpsc::unbounded_channel();
-            senders.insert(full_key.clone(), sender.clone());
-            let keeper = Keeper {
-                client: client.clone(),
-                key: key.clone(),
-                full_key,
-                is_shared,
-                lease: self.lease,
-                lease_owner: self.lease_owner,
-                liveness: self.liveness.clone(),
-                keys: self.keys.clone(),
-                commands,
-                claims: 0,
-                revision: None,
-                detached: None,
-                in_doubt_until: None,
-            };
-            client.connection().spawn(keeper.run(Arc::downgrade(&self.senders)));
-            sender
+            let keeper = self.keeper(client, &key, Reservation::new(self.lease, full_key));
+            Keeper { is_shared: request.is_shared, ..keeper }.start(&mut senders)
         });
+        drop(sender.send(Command::Create { client: client.clone(), request, reply }));
 
-        drop(sender.send(Command::Create { client: client.clone(), value, competitors, reply }));
-        Claim { key, ending: Ending::Withdraw, commands: Some(sender), timeout: client.connection().timeout() }
+        // The claim that has kept an inherited key so far ends only here, after the keeper has got the new claim.
+        let mut claim = Claim::new(client, key, sender);
+        claim.leftovers = inherited.map(|(_, others)| others);
+        claim
+    }
+
+    /// The first key that no claim holds. A repeated call thus reuses its predecessor's key, and waits for that key's
+    /// deletion.
+    fn unclaimed_key(&self, client: &Client, prefix: &str, senders: &SenderMap) -> String {
+        let mut slot = 0;
+        loop {
+            let key = format!("{prefix}{:020}{slot}", self.number.load(Ordering::Relaxed));
+            if senders.get(&client.kv().entered_key(key.as_bytes())).is_none_or(|sender| sender.strong_count() == 1) {
+                return key;
+            }
+            slot += 1;
+        }
+    }
+
+    /// The keeper of a key that does not exist yet.
+    fn keeper(&self, client: &Client, key: &str, reservation: Reservation) -> Keeper {
+        Keeper {
+            client: client.clone(),
+            key: key.to_owned(),
+            reservation,
+            is_shared: false,
+            is_inherited: false,
+            lease: self.lease,
+            lease_owner: self.lease_owner,
+            liveness: self.liveness.clone(),
+            keys: self.keys.clone(),
+            senders: Arc::downgrade(&self.senders),
+            claims: 0,
+            revision: None,
+            detached: None,
+            in_doubt_until: None,
+        }
     }
 }
 
 impl Claim {
-    /// Ends the claim. If that deletes the key, waits for the first attempt of the deletion.
+    fn new(client: &Client, key: String, commands: mpsc::UnboundedSender<Command>) -> Self {
+        let timeout = client.connection().timeout();
+        Self { key, ending: Ending::Withdraw, commands: Some(commands), timeout, leftovers: None }
+    }
+
+    /// Ends the claim. If that deletes keys, waits for the first attempt of each deletion.
     pub async fn end(mut self) -> Result<()> {
-        wait_for_keeper(self.send_end(), self.timeout).await
+        let leftovers = self.leftovers.take().and_then(Arc::into_inner).map(Leftovers::into_claims);
+        let timeout = self.timeout;
+        let claims = leftovers.into_iter().flatten().chain([self]);
+        let ends: Vec<_> = claims.map(|mut claim| wait_for_keeper(claim.send_end(), timeout)).collect();
+        try_join_all(ends).await.map(drop)
     }
 
     fn send_end(&mut self) -> oneshot::Receiver<Result<()>> {
@@ -249,14 +306,15 @@ async fn wait_for_keeper<T>(answer: oneshot::Receiver<Result<T>>, timeout: Durat
 struct Keeper {
     client: Client,
     key: String,
-    /// The key with the prefix of its namespace.
-    full_key: Bytes,
+    reservation: Reservation,
     is_shared: bool,
+    is_inherited: bool,
     lease: LeaseId,
     lease_owner: LeaseOwner,
     liveness: Liveness,
     keys: OwnKeys,
-    commands: mpsc::UnboundedReceiver<Command>,
+    /// Dead once the session has ended.
+    senders: Weak<Senders>,
     claims: usize,
     /// The key's create revision, if the key is known to exist.
     revision: Option<i64>,
@@ -267,17 +325,24 @@ struct Keeper {
 }
 
 impl Keeper {
-    async fn run(mut self, senders: Weak<Senders>) {
+    fn start(self, senders: &mut SenderMap) -> mpsc::UnboundedSender<Command> {
+        let (sender, commands) = mpsc::unbounded_channel();
+        senders.insert(self.reservation.full_key().clone(), sender.clone());
+        self.client.connection().clone().spawn(self.run(commands));
+        sender
+    }
+
+    async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) {
         loop {
             let is_unused = self.claims == 0 && self.revision.is_none();
             if is_unused
                 && self.in_doubt_until.is_none()
-                && let Some(senders) = senders.upgrade()
+                && let Some(senders) = self.senders.upgrade()
             {
                 // Commands are sent to an unclaimed key only under this lock, so none is lost if the keeper ends here.
                 let mut senders = senders.lock();
-                if self.commands.is_empty() {
-                    senders.remove(&self.full_key);
+                if commands.is_empty() {
+                    senders.remove(self.reservation.full_key());
                     return;
                 }
             }
@@ -290,7 +355,7 @@ impl Keeper {
             };
             tokio::select! {
                 biased;
-                command = self.commands.recv() => match command {
+                command = commands.recv() => match command {
                     Some(command) => self.handle(command).await,
                     None => return self.delete_strays_after_session().await,
                 },
@@ -316,13 +381,21 @@ impl Keeper {
 
     async fn handle(&mut self, command: Command) {
         match command {
-            Command::Create { client, value, competitors, reply } => {
+            Command::Create { client, request, reply } => {
                 self.claims += 1;
                 if reply.is_closed() {
                     return;
                 }
                 self.client = client;
-                let created = self.create(value, competitors).await;
+                let mut backoff = self.client.connection().backoff();
+                let mut created = self.create(&request).await;
+                while request.waits && created.as_ref().is_err_and(is_outage) {
+                    sleep(backoff.pause()).await;
+                    if reply.is_closed() {
+                        return;
+                    }
+                    created = self.create(&request).await;
+                }
                 if let Ok(created) = &created {
                     self.revision = Some(created.revision);
                 }
@@ -333,9 +406,12 @@ impl Keeper {
                 self.claims -= 1;
                 if let Ending::Detach(revision) = ending {
                     self.detached = self.detached.max(Some(revision));
+                    if self.is_inherited {
+                        self.reservation.make_permanent();
+                    }
                     // No later call uses the name of a detached key, so the keeper may forget the key and end. While a
                     // creation is in doubt it must remember the key, or it would delete the key as a stray.
-                    if !self.is_shared && self.in_doubt_until.is_none() {
+                    if !self.is_shared && !self.is_inherited && self.in_doubt_until.is_none() {
                         self.revision = None;
                     }
                 }
@@ -351,11 +427,11 @@ impl Keeper {
         }
     }
 
-    async fn create(&mut self, value: Bytes, competitors: String) -> Result<Created> {
-        let oldest = Get::new(competitors).first_by(SortBy::CreateRevision).keys_only();
+    async fn create(&mut self, request: &Request) -> Result<Created> {
+        let oldest = Get::new(&request.competitors).first_by(SortBy::CreateRevision).keys_only();
         let txn = Txn::new()
             .when(Compare::create_revision(&self.key).equals(0))
-            .then((Put::new(&self.key, value).with_lease(self.lease), oldest.clone()))
+            .then((Put::new(&self.key, request.value.clone()).with_lease(self.lease), oldest.clone()))
             .otherwise((Get::new(&self.key), oldest));
         let on_doubt = || self.in_doubt_until = Some(deadline_after(LATE_REQUEST_WAIT));
         let outcome = send_repeatable(&self.client, &txn, on_doubt).await?;
@@ -365,12 +441,12 @@ impl Keeper {
         let oldest = reads.next().unwrap_or_default();
         let revision = existing.as_ref().map_or(outcome.header.revision, |existing| existing.create_revision);
 
-        if self.keys.released(&self.full_key).is_some_and(|released| revision <= released) {
+        if self.keys.released(self.reservation.full_key()).is_some_and(|released| revision <= released) {
             self.liveness.end(LeaseEnd::HistoryChanged);
             return Err(LeaseEnd::HistoryChanged.into());
         }
 
-        self.keys.record_creation(&self.full_key, revision);
+        self.keys.record_creation(self.reservation.full_key(), revision);
         let is_first = oldest.kvs.first().is_none_or(|oldest| oldest.create_revision >= revision);
         Ok(Created { revision, header: outcome.header, is_first, competitors: oldest.count, existing })
     }
@@ -387,9 +463,9 @@ impl Keeper {
                 drop(reply.send(outcome.clone()));
             }
 
-            let is_revoked = self.lease_owner == LeaseOwner::Session && self.commands.is_closed();
+            let is_revoked = self.lease_owner == LeaseOwner::Session && self.senders.strong_count() == 0;
             match outcome {
-                Ok(()) => break self.keys.record_release(&self.full_key, revision),
+                Ok(()) => break self.keys.record_release(self.reservation.full_key(), revision),
                 Err(error) if is_revoked || !may_pass(&error) => {
                     tracing::debug!(
                         %error,
@@ -419,8 +495,7 @@ async fn send_repeatable(client: &Client, txn: &Txn, mut on_doubt: impl FnMut())
         };
         on_doubt();
         let pause = backoff.pause();
-        // A member that stops may cancel its calls.
-        if !(error.is_transient() || error.code() == Code::Canceled) || Instant::now() + pause >= deadline {
+        if !is_outage(&error) || Instant::now() + pause >= deadline {
             return Err(error);
         }
         sleep(pause).await;

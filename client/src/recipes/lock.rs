@@ -24,8 +24,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::keeper::Request;
 use super::mutex::MutexGuard;
 use super::session::{Session, SessionRef};
@@ -60,7 +58,7 @@ impl<'a> Lock<'a> {
     /// # Errors
     /// As [`super::mutex::Mutex::lock`].
     pub async fn lock(&self) -> Result<MutexGuard<'a>> {
-        MutexGuard::acquire(self.session.clone(), self.request()).await
+        MutexGuard::acquire(self.session.clone(), Request::new(&self.prefix)).await
     }
 
     /// Takes the lock if no other call holds it or waits for it; otherwise returns None.
@@ -68,10 +66,6 @@ impl<'a> Lock<'a> {
     /// # Errors
     /// The errors of a transaction.
     pub async fn try_lock(&self) -> Result<Option<MutexGuard<'a>>> {
-        MutexGuard::try_acquire(self.session.clone(), self.request()).await
-    }
-
-    fn request(&self) -> Request {
-        Request { prefix: self.prefix.clone(), is_shared: false, value: Bytes::new(), competitors: self.prefix.clone() }
+        MutexGuard::try_acquire(self.session.clone(), Request::new(&self.prefix)).await
     }
 }

@@ -16,8 +16,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::entry::Entry;
 use super::keeper::Request;
 use super::session::{Session, SessionRef};
@@ -62,18 +60,19 @@ impl<'a> Mutex<'a> {
         Self { session: SessionRef::Owned(session), prefix: format!("{name}/") }
     }
 
-    /// Waits for the lock without a time limit. An error or dropping the future leaves the queue: a background task
-    /// deletes the key, also if its creation got no answer, and retries as long as that can help. If a member fails,
-    /// the request is repeated at another member, for up to three times the timeout of a call.
+    /// Waits for the lock for as long as the session lasts, also while the cluster is unavailable. An error or dropping
+    /// the future leaves the queue: a background task deletes the key, also if its creation got no answer, and retries
+    /// as long as that can help.
     ///
     /// # Errors
-    /// [`crate::ErrorKind::LeaseLost`] if the session is lost or its key is deleted meanwhile, and the errors of
-    /// transactions and watches.
+    /// [`crate::ErrorKind::LeaseLost`] if the session is lost or its key is deleted meanwhile, and the permanent errors
+    /// of transactions and watches.
     pub async fn lock(&self) -> Result<MutexGuard<'a>> {
         MutexGuard::acquire(self.session.clone(), self.request()).await
     }
 
-    /// Takes the lock if nobody else holds it or waits for it; otherwise returns None (Go's `ErrLocked`).
+    /// Takes the lock if nobody else holds it or waits for it; otherwise returns None (Go's `ErrLocked`). If a member
+    /// fails, the request is repeated at another member, for up to three times the timeout of a call.
     ///
     /// # Errors
     /// The errors of a transaction.
@@ -82,7 +81,7 @@ impl<'a> Mutex<'a> {
     }
 
     fn request(&self) -> Request {
-        Request { prefix: self.prefix.clone(), is_shared: true, value: Bytes::new(), competitors: self.prefix.clone() }
+        Request { is_shared: true, ..Request::new(&self.prefix) }
     }
 }
 
@@ -102,7 +101,7 @@ impl<'a> MutexGuard<'a> {
     }
 
     pub(super) async fn try_acquire(session: SessionRef<'a>, request: Request) -> Result<Option<Self>> {
-        let mut entry = Entry::join(session.clone(), session.client(), request).await?;
+        let mut entry = Entry::join(session.clone(), session.client(), Request { waits: false, ..request }).await?;
         if !entry.created.is_first {
             return entry.leave().await.map(|()| None);
         }

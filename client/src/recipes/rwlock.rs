@@ -20,8 +20,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::keeper::Request;
 use super::mutex::MutexGuard;
 use super::session::{Session, SessionRef};
@@ -54,7 +52,7 @@ impl<'a> RwLock<'a> {
     /// # Errors
     /// As [`super::mutex::Mutex::lock`].
     pub async fn read(&self) -> Result<MutexGuard<'a>> {
-        self.lock("read", format!("{}write/", self.prefix)).await
+        self.lock("read", "write", format!("{}write/", self.prefix)).await
     }
 
     /// Waits for all earlier readers and writers, without a time limit. An error or dropping the future leaves the
@@ -63,12 +61,12 @@ impl<'a> RwLock<'a> {
     /// # Errors
     /// As [`super::mutex::Mutex::lock`].
     pub async fn write(&self) -> Result<MutexGuard<'a>> {
-        self.lock("write", self.prefix.clone()).await
+        self.lock("write", "read", self.prefix.clone()).await
     }
 
-    async fn lock(&self, kind: &str, competitors: String) -> Result<MutexGuard<'a>> {
-        let prefix = format!("{}{kind}/", self.prefix);
-        let request = Request { prefix, is_shared: false, value: Bytes::new(), competitors };
+    async fn lock(&self, kind: &str, other_kind: &str, competitors: String) -> Result<MutexGuard<'a>> {
+        let other_prefix = Some(format!("{}{other_kind}/", self.prefix));
+        let request = Request { competitors, other_prefix, ..Request::new(&format!("{}{kind}/", self.prefix)) };
         MutexGuard::acquire(self.session.clone(), request).await
     }
 }

@@ -1,7 +1,7 @@
 //! A session: a lease that is kept alive, for locks, elections and service registration (Go's `concurrency.Session`).
 //! When the lease is lost, its locks, leaderships and keys are lost with it; [`Session::lost`] reports that. A session
 //! also ends when the cluster is [restored from a snapshot](crate::lease#another-history).
-//! [`super::recovery`] has a session that replaces itself after each loss.
+//! Start with [`Session::new`]; the [overview](super#when-to-take-another) says when to take another kind.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -17,6 +17,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use super::inheritance::Inheritance;
 use super::keeper::{Keepers, LeaseOwner};
 use crate::client::Client;
 use crate::debug::debug_fields;
@@ -62,25 +63,32 @@ impl Session {
     /// # Errors
     /// The errors of granting a lease.
     pub async fn new(client: &Client, ttl_seconds: i64) -> Result<Self> {
-        Self::start(client, client.lease().hold(ttl_seconds), LeaseOwner::Session).await
+        Self::start(client, client.lease().hold(ttl_seconds), LeaseOwner::Session, Inheritance::default()).await
     }
 
-    /// Takes over an existing lease, for example from [`Self::orphan`] before a restart (Go's `WithLease`). Like any
-    /// session, this session revokes the lease when closed or dropped.
-    ///
-    /// If the lease already has a key in a [`Mutex`](super::mutex::Mutex) or an
-    /// [`Election::new`](super::election::Election::new), locking or campaigning continues with that key. The lease's
-    /// keys in other recipes stay until the lease ends, and this session waits for them like any competitor.
+    /// Like [`Self::on_lease`], but the session takes the lease over: it revokes the lease when closed or dropped.
     ///
     /// # Errors
     /// [`crate::EtcdError::LeaseNotFound`] if the lease has ended, and the errors common to all calls.
     pub async fn from_lease(client: &Client, lease: impl Into<LeaseId>) -> Result<Self> {
-        Self::start(client, client.lease().hold_existing(lease), LeaseOwner::Session).await
+        Self::resume(client, lease.into(), LeaseOwner::Session).await
     }
 
-    /// Starts a session on a lease that the caller owns. The session renews the lease while it exists, and never
-    /// revokes it. Any number of sessions may use one lease, and their locks and elections exclude each other.
+    /// Starts a session on a lease that the caller owns (Go's `WithLease`). The session renews the lease while it
+    /// exists, and never revokes it.
     ///
+    /// # After a restart
+    /// A program that has saved its lease's id regains its locks, leaderships and places in queues by making the same
+    /// calls again. A call continues with the oldest key that an earlier process has left on the lease under that name,
+    /// so the fencing token stays the same, and a campaign publishes its new value. Further keys under that name serve
+    /// further calls, and are deleted when they are in the way or when those calls have ended. Keys under names that
+    /// the program does not use again stay until the lease ends.
+    ///
+    /// As in Go, **only one process at a time may use a lease for locks**: the session cannot tell whether the process
+    /// that left a key is still running. Within one process, any number of sessions may use one lease, and their locks
+    /// and elections exclude each other.
+    ///
+    /// # Keeping a lock
     /// A lock or leadership ends with its guard. To keep it after the guard and the session, detach it:
     ///
     /// ```no_run
@@ -102,15 +110,20 @@ impl Session {
     /// # Errors
     /// [`crate::EtcdError::LeaseNotFound`] if the lease has ended, and the errors common to all calls.
     pub async fn on_lease(client: &Client, lease: impl Into<LeaseId>) -> Result<Self> {
-        Self::start(client, client.lease().hold_existing(lease), LeaseOwner::Caller).await
+        Self::resume(client, lease.into(), LeaseOwner::Caller).await
     }
 
-    async fn start(client: &Client, hold: Hold, lease_owner: LeaseOwner) -> Result<Self> {
+    async fn resume(client: &Client, lease: LeaseId, lease_owner: LeaseOwner) -> Result<Self> {
+        let inheritance = Inheritance::of(client, lease).await?;
+        Self::start(client, client.lease().hold_existing(lease), lease_owner, inheritance).await
+    }
+
+    async fn start(client: &Client, hold: Hold, lease_owner: LeaseOwner, inheritance: Inheritance) -> Result<Self> {
         let guard = match lease_owner {
             LeaseOwner::Session => hold.revoke_on_drop().await?,
             LeaseOwner::Caller => hold.await?,
         };
-        let keepers = Keepers::new(guard.id(), lease_owner, guard.liveness().clone(), guard.keys().clone());
+        let keepers = Keepers::new(&guard, lease_owner, inheritance);
         Ok(Self { client: client.clone(), guard, keepers })
     }
 

@@ -1,8 +1,9 @@
 //! Waits for a change after a read. A wait also ends without a change if the revisions that it needs are compacted, so
-//! the caller must always read again.
+//! the caller must always read again. Also waits for the end of an outage.
 
 use crate::client::Client;
-use crate::error::Result;
+use crate::error::{Code, Error, Result};
+use crate::lease::Liveness;
 use crate::response::Header as _;
 use crate::watcher::{WatchError, WatchRequest};
 
@@ -26,6 +27,25 @@ pub async fn until_deleted(client: &Client, key: &[u8], created: i64) -> Result<
             return Ok(());
         }
         next_deletion(client, key, found.revision()).await?;
+    }
+}
+
+/// Whether a request has failed only because the cluster is unavailable. A member that stops may cancel its calls.
+pub fn is_outage(error: &Error) -> bool {
+    error.is_transient() || error.code() == Code::Canceled
+}
+
+/// Repeats `step` while it fails because of an outage, for as long as the lease is alive.
+pub async fn through_outages<T, F>(client: &Client, liveness: &Liveness, step: impl Fn() -> F) -> Result<T>
+where
+    F: Future<Output = Result<T>>,
+{
+    let mut backoff = client.connection().backoff();
+    loop {
+        match step().await {
+            Err(error) if is_outage(&error) && !liveness.has_ended() => tokio::time::sleep(backoff.pause()).await,
+            outcome => return outcome,
+        }
     }
 }
 

@@ -330,6 +330,17 @@ const UNLIMITED: [&str; 9] = [
     "election::lost",
 ];
 
+/// Futures that outlast an outage, and end with their session at the latest. The client's simulation tests that.
+const UNTIL_SESSION_ENDS: [&str; 7] = [
+    "lock::lock",
+    "mutex::lock",
+    "rwlock::read",
+    "rwlock::write",
+    "barrier::enter",
+    "barrier::leave",
+    "election::campaign",
+];
+
 /// Functions that only call a future in the tables, or one that they are given.
 const SHORTCUTS: [&str; 6] = [
     "client::connect",
@@ -344,7 +355,7 @@ const SHORTCUTS: [&str; 6] = [
 const WITHOUT_ANSWER: [&str; 3] = ["connection::ready", "connect::open_socket", "forward::forward_stream"];
 
 /// Files, and single futures, that users of the library cannot reach although they say `pub`.
-const INTERNAL: [&str; 20] = [
+const INTERNAL: [&str; 21] = [
     "budget.rs",
     "cache/source.rs",
     "cache/task.rs",
@@ -356,6 +367,7 @@ const INTERNAL: [&str; 20] = [
     "login/waiters.rs",
     "own_requests.rs",
     "recipes/entry.rs",
+    "recipes/inheritance.rs",
     "recipes/keeper.rs",
     "recipes/waiting.rs",
     "runtime::sleep_independently",
@@ -417,7 +429,8 @@ async fn every_future_ends_when_nothing_answers(world: World) {
     let url = world.proxy.url();
     for mode in [Mode::SwallowAnswers, Mode::Swallow] {
         let held = Resources::acquire(&client, &lasting).await;
-        let calls = calls(&client, &lasting, held, &config, &url);
+        let mut calls = calls(&client, &lasting, held, &config, &url);
+        calls.retain(|(name, _)| !UNTIL_SESSION_ENDS.contains(name));
         world.proxy.set(mode);
         let timed = calls.into_iter().map(async |(name, call)| {
             let began = Instant::now();

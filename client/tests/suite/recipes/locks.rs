@@ -179,10 +179,9 @@ async fn no_key_stays_after_a_lost_or_late_call(world: World) {
                 let name = format!("{recipe:?}{fault:?}{calls_before}");
                 tamperer.plan(calls_before, fault);
                 let outcome = behind_a_holder(&world.client, &name, recipe.pass(&session, &name)).await;
-                // A double barrier does not repeat the writes that open and close it.
-                assert!(outcome.is_ok() || matches!(recipe, Recipe::DoubleBarrier), "{name}: {outcome:?}");
+                assert!(outcome.is_ok(), "{name}: {outcome:?}");
                 if !tamperer.has_struck() {
-                    assert!(outcome.is_ok() && calls_before > 1, "{name}: {outcome:?}");
+                    assert!(calls_before > 1, "{name}");
                     break;
                 }
                 until_no_keys(&world.client, &session).await;

@@ -1,0 +1,151 @@
+//! The keys that an earlier process has left on a session's lease, and which of them a call continues with.
+//!
+//! Example: a leader crashes while a second task of it waits in the same election. The program restarts with its saved
+//! lease, which has both keys. A new key would wait behind them forever, since the session keeps them alive. So the
+//! first campaign continues with the older key, and leads at once. The other key is a *leftover*: a second campaign may
+//! continue with it, and otherwise it is deleted when the first campaign ends.
+//!
+//! A session never inherits a key of its own process ([`super::key_names`]), or a key that is newer than the session.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::keeper::{Claim, Request};
+use super::key_names::{Reservation, may_be_of_other_process, next_number};
+use super::waiting::{is_outage, through_outages};
+use crate::client::Client;
+use crate::error::Result;
+use crate::lease::Liveness;
+use crate::response::{KeyValue, LeaseId};
+
+/// What a session has found on its lease. The default is a new lease, which has no keys.
+#[derive(Default)]
+pub struct Inheritance {
+    lease: LeaseId,
+    state: Mutex<State>,
+}
+
+/// The keys of these maps are key prefixes that end with a slash, and include their namespace.
+#[derive(Default)]
+struct State {
+    /// The names of the lease's keys, for each prefix that no call has used yet.
+    unread: HashMap<Bytes, HashSet<String>>,
+    /// The leftovers of each lock, election or barrier, by the smallest of its [`prefixes`].
+    leftovers: HashMap<Bytes, Weak<Leftovers>>,
+    /// The name of the key that the session's calls share, where inheriting has changed it.
+    shared_names: HashMap<Bytes, String>,
+}
+
+/// The inherited keys of one lock, election or barrier that no call uses, oldest first, each with its create revision.
+/// Dropping a claim deletes its key.
+#[derive(Default)]
+pub struct Leftovers(Mutex<Vec<(i64, Claim)>>);
+
+impl Leftovers {
+    pub fn into_claims(self) -> Vec<Claim> {
+        self.0.into_inner().into_iter().map(|(_, claim)| claim).collect()
+    }
+}
+
+impl Inheritance {
+    /// Lists the keys of an existing lease.
+    pub async fn of(client: &Client, lease: LeaseId) -> Result<Self> {
+        let keys = match client.lease().time_to_live(lease).with_keys().await {
+            Ok(listed) => listed.keys,
+            Err(error) if is_outage(&error) => return Err(error),
+            Err(error) => {
+                tracing::warn!(%lease, %error, "cannot list the keys of a lease; its session regains no earlier locks");
+                Vec::new()
+            }
+        };
+
+        let mut state = State::default();
+        for key in keys {
+            let Some(slash) = key.iter().rposition(|byte| *byte == b'/') else { continue };
+            let name = String::from_utf8_lossy(&key[slash + 1..]);
+            if may_be_of_other_process(&name, lease) {
+                state.unread.entry(Bytes::copy_from_slice(&key[..=slash])).or_default().insert(name.into_owned());
+            }
+        }
+        Ok(Self { lease, state: Mutex::new(state) })
+    }
+
+    /// Reads the keys of the request's recipe, if some may be inherited and no call has taken them yet.
+    pub async fn read(&self, client: &Client, request: &Request, liveness: &Liveness) -> Result<Vec<KeyValue>> {
+        let mut found = Vec::new();
+        for prefix in prefixes(request) {
+            if self.state.lock().unread.contains_key(&full(client, prefix)) {
+                let read = || client.get(prefix).prefix().keys_only().into_future();
+                let read = if request.waits { through_outages(client, liveness, read).await } else { read().await };
+                found.extend(read?.kvs);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the claim on the key that a call continues with, if there is one, and the remaining leftovers. Deletes
+    /// the leftovers that the call would wait for. `found` is the result of [`Self::read`], and `claim` claims an
+    /// existing key with its create revision.
+    pub fn take(
+        &self,
+        client: &Client,
+        request: &Request,
+        found: &[KeyValue],
+        mut claim: impl FnMut(String, i64, Reservation) -> Claim,
+    ) -> Option<(Claim, Arc<Leftovers>)> {
+        let mut state = self.state.lock();
+        let recipe = full(client, prefixes(request).min()?);
+        let leftovers = state.leftovers.get(&recipe).and_then(Weak::upgrade).unwrap_or_default();
+        let mut keys = leftovers.0.lock();
+
+        for prefix in prefixes(request) {
+            let Some(names) = state.unread.remove(&full(client, prefix)) else { continue };
+            for kv in found {
+                let key = String::from_utf8_lossy(&kv.key);
+                if key.strip_prefix(prefix).is_some_and(|name| names.contains(name))
+                    && let Some(reservation) = Reservation::first(self.lease, full(client, &key))
+                {
+                    keys.push((kv.create_revision, claim(key.into_owned(), kv.create_revision, reservation)));
+                }
+            }
+        }
+        keys.sort_by_key(|(revision, _)| *revision);
+
+        let full_prefix = full(client, &request.prefix);
+        let has_key = request.is_shared && state.shared_names.contains_key(&full_prefix);
+        let oldest = keys.iter().position(|(_, claim)| !has_key && claim.key.starts_with(&request.prefix));
+        let own = oldest.map(|position| keys.remove(position));
+        let own_revision = own.as_ref().map_or(i64::MAX, |(revision, _)| *revision);
+        keys.retain(|(revision, claim)| *revision > own_revision || !claim.key.starts_with(&request.competitors));
+        drop(keys);
+
+        let (_, own) = own?;
+        let name = &own.key[request.prefix.len()..];
+        if request.is_shared {
+            state.shared_names.insert(full_prefix, name.to_owned());
+        } else if name == self.lease.to_string() {
+            // A `Mutex` of this session would use the same name, and so share the key with this call.
+            state.shared_names.insert(full_prefix, format!("{:020}", next_number()));
+        }
+        state.leftovers.insert(recipe, Arc::downgrade(&leftovers));
+        Some((own, leftovers))
+    }
+
+    /// The name of the key with this prefix that the session's calls share. None if it is the session's usual name.
+    pub fn shared_name(&self, client: &Client, prefix: &str) -> Option<String> {
+        self.state.lock().shared_names.get(&full(client, prefix)).cloned()
+    }
+}
+
+/// The prefixes of all keys of the request's recipe.
+fn prefixes(request: &Request) -> impl Iterator<Item = &String> {
+    std::iter::once(&request.prefix).chain(&request.other_prefix)
+}
+
+/// A key or prefix with the client's namespace.
+fn full(client: &Client, key: &str) -> Bytes {
+    client.kv().entered_key(key.as_bytes())
+}

@@ -1,0 +1,279 @@
+//! Tests that a program regains its locks on a saved lease, and that waiting calls last as long as their session.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use kvorum_api::etcdserverpb::PutRequest;
+use tokio::time::{sleep, timeout};
+
+use super::cluster::Cluster;
+use super::{below, for_each_seed, pause_below};
+use crate::backoff::random;
+use crate::recipes::barrier::DoubleBarrier;
+use crate::recipes::election::Election;
+use crate::recipes::lock::Lock;
+use crate::recipes::mutex::Mutex;
+use crate::recipes::rwlock::RwLock;
+use crate::recipes::session::Session;
+use crate::{ErrorKind, LeaseId, Result};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A cluster with a lease whose process has died.
+struct Crash {
+    cluster: Cluster,
+    lease: LeaseId,
+}
+
+impl Crash {
+    fn new() -> Self {
+        // Reservations of keys are global, so tests that run in one process need different leases.
+        static NEXT_LEASE: AtomicI64 = AtomicI64::new(0x7000_0000);
+        let crash = Self { cluster: Cluster::start(), lease: LeaseId(NEXT_LEASE.fetch_add(1, Ordering::Relaxed)) };
+        crash.cluster.state().store.grant(crash.lease.0, 60);
+        crash
+    }
+
+    /// Writes a key as the dead process did, and returns its revision.
+    fn leave_key(&self, key: String) -> i64 {
+        let put = PutRequest { key: key.into(), value: "dead".into(), lease: self.lease.0, ..PutRequest::default() };
+        self.cluster.change(|state| state.store.put(put)).unwrap();
+        self.cluster.state().store.revision
+    }
+
+    /// Leaves a key that is named as by this library, by Go's `recipe`, or by Go's `concurrency` and the services.
+    fn leave(&self, prefix: &str) -> i64 {
+        let is_first = self.keys() == 0;
+        self.leave_key(match below(if is_first { 4 } else { 3 }) {
+            0 => format!("{prefix}{:020}0", random()),
+            1 => format!("{prefix}{:020}", random()),
+            2 => format!("{prefix}17{:017}", random() >> 8),
+            _ => format!("{prefix}{}", self.lease),
+        })
+    }
+
+    fn keys(&self) -> usize {
+        self.cluster.state().store.keys_of(self.lease.0).len()
+    }
+
+    async fn on_lease(&self) -> Session {
+        Session::on_lease(&self.cluster.client(), self.lease).await.unwrap()
+    }
+
+    async fn restart(&self) -> Session {
+        match below(2) {
+            0 => self.on_lease().await,
+            _ => Session::from_lease(&self.cluster.client(), self.lease).await.unwrap(),
+        }
+    }
+}
+
+async fn soon<T>(call: impl Future<Output = Result<T>>) -> T {
+    timeout(10 * SECOND, call).await.expect("the call waits").unwrap()
+}
+
+async fn assert_waits<T>(call: impl Future<Output = T>) {
+    assert!(timeout(10 * SECOND, call).await.is_err(), "the call did not wait");
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Recipe {
+    Lock,
+    Mutex,
+    Exclusive,
+    Election,
+    Read,
+    Write,
+}
+
+impl Recipe {
+    fn any() -> Self {
+        [Self::Lock, Self::Mutex, Self::Exclusive, Self::Election, Self::Read, Self::Write][below(6)]
+    }
+
+    fn prefix(self) -> &'static str {
+        match self {
+            Self::Read => "name/read/",
+            Self::Write => "name/write/",
+            _ => "name/",
+        }
+    }
+
+    /// Acquires and releases, and returns the fencing token.
+    async fn pass(self, session: &Session) -> Result<i64> {
+        let guard = match self {
+            Self::Lock => Lock::new(session, "name").lock().await?,
+            Self::Mutex => Mutex::new(session, "name").lock().await?,
+            Self::Read => RwLock::new(session, "name").read().await?,
+            Self::Write => RwLock::new(session, "name").write().await?,
+            Self::Exclusive => return lead(Election::exclusive(session.client(), "name"), session).await,
+            Self::Election => return lead(Election::new(session.client(), "name"), session).await,
+        };
+        let token = guard.revision();
+        guard.unlock().await.map(|()| token)
+    }
+}
+
+async fn lead(election: Election, session: &Session) -> Result<i64> {
+    let leadership = election.campaign(session, "alive").await?;
+    assert_eq!(election.leader().await?.unwrap().value, "alive");
+    let token = leadership.revision();
+    leadership.resign().await.map(|()| token)
+}
+
+#[test]
+fn a_restarted_program_keeps_its_place_and_token_and_leaves_no_key() {
+    for_each_seed(async || {
+        for _ in 0..4 {
+            let (crash, recipe) = (Crash::new(), Recipe::any());
+            let was_waiting = below(2) == 0;
+            if was_waiting {
+                crash.cluster.put("name/write/holder");
+            }
+            let token = crash.leave(recipe.prefix());
+            crash.cluster.put("name/write/rival");
+            (0..below(3)).for_each(|_| _ = crash.leave(recipe.prefix()));
+
+            let session = crash.restart().await;
+            let mut pass = pin!(recipe.pass(&session));
+            if was_waiting {
+                assert_waits(&mut pass).await;
+                crash.cluster.change(|state| state.store.delete("name/write/holder".into()));
+            }
+            assert_eq!((soon(pass).await, crash.keys()), (token, 0), "{recipe:?}");
+
+            crash.cluster.change(|state| state.store.delete("name/write/rival".into()));
+            assert!(soon(recipe.pass(&session)).await > token);
+        }
+    });
+}
+
+#[test]
+fn an_inherited_lock_has_one_holder_among_tasks_and_sessions() {
+    for_each_seed(async || {
+        let crash = Crash::new();
+        let tokens = [crash.leave("name/"), crash.leave("name/")];
+        let (session, other) = (crash.restart().await, crash.on_lease().await);
+        let lock = Lock::new(&session, "name");
+        let first = soon(lock.lock()).await;
+        let mut second = pin!(lock.lock());
+        assert_waits(&mut second).await;
+        for session in [&session, &other, &crash.on_lease().await] {
+            assert!(Mutex::new(session, "name").try_lock().await.unwrap().is_none());
+            assert!(Lock::new(session, "name").try_lock().await.unwrap().is_none());
+        }
+
+        let first_token = first.revision();
+        drop(first);
+        let second = soon(second).await;
+        assert_eq!([first_token, second.revision()], tokens);
+        second.detach();
+        sleep(SECOND).await;
+        assert!(lock.try_lock().await.unwrap().is_none());
+        assert!(Lock::new(&crash.on_lease().await, "name").try_lock().await.unwrap().is_none());
+    });
+}
+
+#[test]
+fn the_locks_of_this_process_and_keys_of_other_names_are_not_inherited() {
+    for_each_seed(async || {
+        let crash = Crash::new();
+        let first = crash.restart().await;
+        let _held = soon(Mutex::new(&first, "held").lock()).await;
+        let closed = crash.on_lease().await;
+        soon(Lock::new(&closed, "detached").lock()).await.detach();
+        closed.close().await.unwrap();
+        crash.leave("nested/name/");
+        crash.leave_key("data/1".to_owned());
+
+        let session = crash.on_lease().await;
+        crash.leave("later/");
+        for name in ["held", "detached", "nested", "data", "later"] {
+            assert!(Lock::new(&session, name).try_lock().await.unwrap().is_none(), "{name}");
+        }
+        assert_eq!(crash.keys(), 5);
+    });
+}
+
+#[test]
+fn readers_and_writers_do_not_wait_for_their_dead_process() {
+    for_each_seed(async || {
+        let crash = Crash::new();
+        let kinds = [Recipe::Read, Recipe::Write];
+        (0..=below(3)).for_each(|_| _ = crash.leave(kinds[below(2)].prefix()));
+        let session = crash.restart().await;
+        soon(kinds[below(2)].pass(&session)).await;
+        sleep(SECOND).await;
+        assert_eq!(crash.keys(), 0);
+
+        let tokens = [crash.leave("both/read/"), crash.leave("both/read/")];
+        crash.cluster.put("both/write/rival");
+        let session = crash.on_lease().await;
+        let lock = RwLock::new(&session, "both");
+        let readers = [soon(lock.read()).await, soon(lock.read()).await];
+        assert_eq!(readers.map(|reader| reader.revision()), tokens);
+    });
+}
+
+#[test]
+fn restarted_participants_are_still_in_their_double_barrier() {
+    for_each_seed(async || {
+        let crash = Crash::new();
+        (0..2).for_each(|_| _ = crash.leave("name/waiters/"));
+        if below(2) == 0 {
+            crash.cluster.put("name/ready");
+        }
+        let session = crash.restart().await;
+        let barrier = DoubleBarrier::new(&session, "name", 2);
+        let (one, two) = soon(async { tokio::try_join!(biased; barrier.enter(), barrier.enter()) }).await;
+        soon(async { tokio::try_join!(biased; one.leave(), two.leave()) }).await;
+        assert_eq!(crash.keys(), 0);
+    });
+}
+
+/// Freezes all members at any step of a call, and then makes its watches start anew.
+async fn suffer_outage(cluster: &Cluster) {
+    pause_below(30).await;
+    cluster.set_frozen(true);
+    cluster.compact();
+    sleep(50 * SECOND).await;
+    cluster.break_connections();
+    cluster.set_frozen(false);
+}
+
+#[test]
+fn a_waiting_call_outlasts_an_outage_that_its_session_outlasts() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let session = Session::new(&cluster.client(), 120).await.unwrap();
+        cluster.put("name/write/holder");
+        let outage = async {
+            suffer_outage(&cluster).await;
+            cluster.change(|state| state.store.delete("name/write/holder".into()));
+        };
+        let recipe = Recipe::any();
+        tokio::join!(biased; recipe.pass(&session), outage).0.unwrap();
+
+        let barrier = DoubleBarrier::new(&session, "barrier", 2);
+        let participant = async || barrier.enter().await?.leave().await;
+        let (one, two, ()) = tokio::join!(biased; participant(), participant(), suffer_outage(&cluster));
+        one.and(two).unwrap();
+    });
+}
+
+#[test]
+fn a_waiting_call_ends_with_its_session() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        let session = Session::new(&cluster.client(), 30).await.unwrap();
+        let participant = DoubleBarrier::new(&session, "entered", 1).enter().await.unwrap();
+        cluster.set_frozen(true);
+
+        let barrier = DoubleBarrier::new(&session, "barrier", 2);
+        let calls = async { tokio::join!(biased; Recipe::any().pass(&session), barrier.enter(), participant.leave()) };
+        let (passed, entered, left) = timeout(36 * SECOND, calls).await.unwrap();
+        assert_eq!([passed.unwrap_err().kind(), entered.unwrap_err().kind()], [ErrorKind::LeaseLost; 2]);
+        assert!(left.unwrap_err().is_transient());
+    });
+}
