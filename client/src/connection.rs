@@ -1,6 +1,7 @@
 //! What the six API modules share: transport, login, retry rules and timeouts. Every call of the crate goes through
 //! [`Connection::call`], [`Connection::download`] or [`Connection::open_stream`]; nothing else retries a call.
 
+use std::any::TypeId;
 use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll};
@@ -90,6 +91,7 @@ impl fmt::Debug for Connection {
 /// The state shared by all clones of a connection. Background tasks hold only weak references to it.
 pub(crate) struct Inner {
     transport: Arc<dyn Transport>,
+    has_custom_transport: bool,
     budget: Arc<Budget>,
     own_requests: Arc<OwnRequests>,
     login: Login,
@@ -133,7 +135,7 @@ impl Connection {
     pub fn lazy(config: Config) -> Result<Self> {
         let transport = Http2::start(&config)?;
         let budget = transport.budget();
-        let connection = Self::with_budget(Arc::new(transport), budget, config);
+        let connection = Self::with_budget(transport, budget, config);
         connection.inner.runtime.get_or_init(Handle::current);
         Ok(connection)
     }
@@ -144,15 +146,18 @@ impl Connection {
     /// # Panics
     /// Outside of a tokio runtime, if [`Config::auto_sync`] is on.
     pub fn over(transport: impl Transport, config: Config) -> Self {
-        Self::with_budget(Arc::new(transport), Arc::new(Budget::new()), config)
+        Self::with_budget(transport, Arc::new(Budget::new()), config)
     }
 
-    fn with_budget(transport: Arc<dyn Transport>, budget: Arc<Budget>, config: Config) -> Self {
+    fn with_budget<T: Transport>(transport: T, budget: Arc<Budget>, config: Config) -> Self {
+        let has_custom_transport = TypeId::of::<T>() != TypeId::of::<Http2>();
+        let transport: Arc<dyn Transport> = Arc::new(transport);
         let own_requests = Arc::new(OwnRequests::new(&config, Arc::clone(&transport), Arc::clone(&budget)));
         let inner = Inner {
             login: Login::new(&config, Arc::clone(&own_requests)),
             own_requests,
             transport,
+            has_custom_transport,
             budget,
             syncer: parking_lot::Mutex::default(),
             watch_monitor: parking_lot::Mutex::default(),
@@ -514,7 +519,9 @@ impl Connection {
     /// While there are untried members, a replacement only draws on the retry budget. Once all were tried, the whole
     /// cluster may be slow, so a member must first answer a health check.
     pub(crate) async fn wait_to_replace_stream(self, tried: usize, interval: Duration, priority: Priority) {
-        if self.endpoint.is_none() && tried < self.inner.transport.endpoint_count() {
+        // A custom transport may not expect health checks. It gets them only where they also prevent costly logins.
+        let may_check = !self.inner.has_custom_transport || self.inner.login.can_refresh();
+        if !may_check || (self.endpoint.is_none() && tried < self.inner.transport.endpoint_count()) {
             self.inner.budget.draw(priority).await;
         } else {
             self.inner.own_requests.wait_until_responsive(self.endpoint.clone(), interval, priority).await;

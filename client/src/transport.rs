@@ -4,6 +4,10 @@
 //! Implement [`Transport`] to use a client within one process, over something other than TCP, or with a mock, and pass
 //! it to [`crate::Connection::over`].
 //!
+//! If the client has a password or a token source, its transport also gets gRPC health checks and empty transactions
+//! while answers are overdue. They tell a slow cluster from one that hangs on the token. A mock may refuse them with
+//! [`crate::Code::Unimplemented`].
+//!
 //! A transport can also wrap another one, like a layer in tower. This one counts calls:
 //!
 //! ```no_run

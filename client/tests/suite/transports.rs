@@ -208,6 +208,45 @@ impl Transport for Stalling {
     }
 }
 
+/// Counts its unary calls, and lets its streams stall.
+struct CountingCalls(Arc<AtomicUsize>);
+
+impl Transport for CountingCalls {
+    fn unary(&self, _head: CallHead, _message: Bytes) -> BoxFuture<'static, Result<Bytes, Failure>> {
+        self.0.fetch_add(1, Ordering::SeqCst);
+        Box::pin(std::future::pending())
+    }
+
+    fn stream(
+        &self,
+        _head: CallHead,
+    ) -> BoxFuture<'static, Result<(Box<dyn SendHalf>, Box<dyn ReceiveHalf>), Failure>> {
+        let halves = (Box::new(IgnoredRequests) as _, Box::new(OneMessage(None)) as _);
+        Box::pin(std::future::ready(Ok(halves)))
+    }
+
+    fn ready(&self) -> BoxFuture<'static, Result<(), Failure>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn endpoints(&self) -> Vec<String> {
+        vec!["here".to_owned()]
+    }
+
+    fn set_endpoints(&self, _endpoints: &[String]) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn a_client_without_a_login_sends_no_probes_over_a_custom_transport() {
+    let calls = Arc::default();
+    let config = Config::default().request_timeout(Duration::from_millis(300));
+    let client = Client::over(&Connection::over(CountingCalls(Arc::clone(&calls)), config));
+    client.watch("a").await.unwrap_err();
+    assert_eq!(calls.load(Ordering::SeqCst), 0);
+}
+
 struct IgnoredRequests;
 
 impl SendHalf for IgnoredRequests {
