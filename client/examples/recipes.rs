@@ -1,7 +1,9 @@
-//! Shows queues, barriers, locks, sessions and transactional memory on `localhost:2379`, or on the given endpoints. It
-//! writes keys below `example/`, and two below `__example/`.
+//! Shows locks, elections, queues, barriers, sessions and transactional memory on `localhost:2379`, or on the given
+//! endpoints. It writes keys below `example/`, and two below `__example/`.
 
 use kvorum_client::recipes::barrier::{Barrier, DoubleBarrier};
+use kvorum_client::recipes::election::Election;
+use kvorum_client::recipes::lock::Lock;
 use kvorum_client::recipes::queue::{PriorityQueue, Queue};
 use kvorum_client::recipes::recovery::RecoveringSession;
 use kvorum_client::recipes::rwlock::RwLock;
@@ -14,9 +16,24 @@ const TTL_SECONDS: i64 = 60;
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     let client = Client::connect(std::env::args().nth(1).unwrap_or_else(|| "localhost:2379".to_owned())).await?;
+    lock_and_lead(&client).await?;
     work_together(&client).await?;
     survive_a_loss(&client).await?;
     swap(&client).await
+}
+
+/// The session, the lock and the election that most programs need.
+async fn lock_and_lead(client: &Client) -> Result<()> {
+    let session = Session::new(client, TTL_SECONDS).await?;
+
+    let lock = Lock::new(&session, "example/report").lock().await?;
+    client.txn().when(lock.is_owner()).then(Put::new("example/right", "written under the lock")).await?;
+    lock.unlock().await?;
+
+    let leadership = Election::exclusive(client, "example/scheduler").campaign(&session, "me").await?;
+    println!("leading with fencing token {}", leadership.revision());
+    leadership.resign().await?;
+    session.close().await
 }
 
 /// Two workers wait for a signal, take one job each, and end together.
@@ -60,11 +77,12 @@ async fn survive_a_loss(client: &Client) -> Result<()> {
     }
     sessions.close().await?;
 
-    // A program that restarts can store the id of its lease, and continue with it.
+    // A program that restarts can store the id of its lease, and regain its locks with it.
     let lease = Session::new(client, TTL_SECONDS).await?.orphan();
-    let resumed = Session::from_lease(client, lease).await?;
+    let resumed = Session::on_lease(client, lease).await?;
     RwLock::new(&resumed, "example/lock").read().await?.unlock().await?;
-    resumed.close().await
+    resumed.close().await?;
+    client.lease().revoke(lease).await.map(drop)
 }
 
 /// Swaps two values atomically, with one read and one commit.
