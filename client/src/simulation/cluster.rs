@@ -2,6 +2,7 @@
 
 mod stalls;
 pub mod streams;
+mod watches;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
