@@ -2,7 +2,7 @@
 
 mod stalls;
 pub mod streams;
-mod watches;
+pub mod watches;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -63,6 +63,12 @@ pub(super) struct ClusterState {
     /// How many unary calls were sent, whether or not they were executed.
     pub(super) sent_calls: usize,
     pub(super) sent_events: usize,
+    /// The bytes of all values in events and in answers to reads.
+    pub(super) sent_value_bytes: usize,
+    /// How many unary calls were refused because their token was invalid.
+    pub(super) refused_tokens: usize,
+    /// Like [`Config::max_receive_bytes`], for the answers of streams.
+    pub(super) receive_bytes_max: Option<usize>,
     /// Like a member that sends events, but does not get around to the requests that cancel their watch.
     pub(super) ignores_cancellations: bool,
     /// The member of each watch stream that was opened.
@@ -275,11 +281,20 @@ impl Cluster {
             return Ok(Bytes::new());
         }
 
+        // etcd verifies the token of a read only after the member has caught up. Kvorum verifies it first.
+        if head.path == method::RANGE.path && self.state().history_name.is_none() {
+            self.reach_leader().await;
+            self.apply_for(link, head.path).await;
+        }
+
+        let ignores_token = head.path == method::STATUS.path && self.state().is_old_etcd;
         if head.path == method::AUTHENTICATE.path {
             let login_time = self.state().login_time;
             sleep(login_time).await;
-        } else {
-            self.verify(head.token.as_deref()).await?;
+        } else if !ignores_token {
+            let verified = self.verify(head.token.as_deref()).await;
+            self.state().refused_tokens += usize::from(verified == Err(EtcdError::InvalidAuthToken));
+            verified?;
         }
         self.reach_leader().await;
         self.apply_for(link, head.path).await;
@@ -308,7 +323,11 @@ impl ClusterState {
                 self.tokens.insert(token.clone());
                 AuthenticateResponse { header, token }.encode_to_vec()
             }
-            "Range" => RangeResponse { header, ..self.store.range(&decode(message))? }.encode_to_vec(),
+            "Range" => {
+                let response = self.store.range(&decode(message))?;
+                self.sent_value_bytes += response.kvs.iter().map(|kv| kv.value.len()).sum::<usize>();
+                RangeResponse { header, ..response }.encode_to_vec()
+            }
             "Put" => {
                 let response = self.store.put(decode(message))?;
                 PutResponse { header: Some(self.header()), ..response }.encode_to_vec()

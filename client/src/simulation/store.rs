@@ -34,8 +34,10 @@ impl Store {
             return Err(EtcdError::LeaseNotFound);
         }
         self.revision += 1;
-        let create_revision = self.keys.get(&key).map_or(self.revision, |old| old.create_revision);
-        let kv = KeyValue { key, create_revision, mod_revision: self.revision, version: 1, value, lease };
+        let old = self.keys.get(&key);
+        let create_revision = old.map_or(self.revision, |old| old.create_revision);
+        let version = old.map_or(1, |old| old.version + 1);
+        let kv = KeyValue { key, create_revision, mod_revision: self.revision, version, value, lease };
         self.keys.insert(kv.key.clone(), kv.clone());
         self.record(EventType::Put, kv);
         Ok(PutResponse::default())
@@ -69,7 +71,18 @@ impl Store {
         if request.limit > 0 {
             kvs.truncate(request.limit as usize);
         }
+        if request.count_only {
+            kvs.clear();
+        } else if request.keys_only {
+            // etcd 3.7 answers from its index, which has no leases either.
+            kvs = kvs.into_iter().map(|kv| KeyValue { value: Bytes::new(), lease: 0, ..kv }).collect();
+        }
         Ok(RangeResponse { kvs, count, ..RangeResponse::default() })
+    }
+
+    /// The key of an event as it was before the event, unless that revision is compacted.
+    pub(super) fn previous(&self, event: &Event) -> Option<KeyValue> {
+        self.key_at(event.key(), event.revision() - 1).filter(|_| event.revision() > self.compacted)
     }
 
     fn key_at(&self, key: &[u8], revision: i64) -> Option<KeyValue> {

@@ -1,5 +1,6 @@
 //! Watches deliver every event once, and neither they nor calls depend on an old token.
 
+mod background_work;
 mod slow_consumers;
 mod stalled_members;
 

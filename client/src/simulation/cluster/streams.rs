@@ -1,7 +1,7 @@
 //! The scripted cluster's side of watch and keep-alive streams.
 
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use kvorum_api::EtcdError;
@@ -16,8 +16,8 @@ use tokio::time::{Duration, Instant, interval_at, sleep};
 use super::watches::Watches;
 use super::{Cluster, Link, decode};
 use crate::simulation::below;
-use crate::transport::{CallHead, Failure, ReceiveHalf, SendHalf, Transport as _};
-use crate::{EventExt, method};
+use crate::transport::{CallHead, Failure, ReceiveHalf, SKIPPED_START_BYTES, SendHalf, Sent, Transport as _};
+use crate::{Code, EventExt, method};
 
 /// The interval between progress notifications: etcd's default.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
@@ -42,7 +42,8 @@ pub(super) fn open(cluster: &Cluster, link: Link, head: CallHead) -> (Box<dyn Se
     task.spawn(ServerStream { cluster: cluster.clone(), link, token: head.token, answers }.run(head.path, requests));
     let history = cluster.state().history_name.map(|name| name.to_string());
     let counted = Arc::clone(&cluster.state().stream_counter);
-    let answers = Answers { cluster: cluster.clone(), link, receiver, history, _task: task, _counted: counted };
+    let cluster = cluster.clone();
+    let answers = Answers { cluster, link, receiver, history, oversized: None, _task: task, _counted: counted };
     (Box::new(Requests(sender)), Box::new(answers))
 }
 
@@ -66,13 +67,26 @@ struct Answers {
     link: Link,
     receiver: UnboundedReceiver<Result<Bytes, Failure>>,
     history: Option<String>,
+    /// The first bytes of the last answer, if it was too large.
+    oversized: Option<Bytes>,
     _task: JoinSet<()>,
     _counted: Arc<()>,
 }
 
 impl ReceiveHalf for Answers {
     fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Failure>> {
-        self.receiver.poll_recv(context).map(Option::transpose)
+        let answer = ready!(self.receiver.poll_recv(context)).transpose()?;
+        let bytes_max = self.cluster.state().receive_bytes_max.unwrap_or(usize::MAX);
+        if let Some(answer) = answer.as_ref().filter(|answer| answer.len() > bytes_max) {
+            self.oversized = Some(answer.slice(..SKIPPED_START_BYTES));
+            let text = format!("grpc: received message larger than max ({} vs. {bytes_max})", answer.len());
+            return Poll::Ready(Err(Failure::new(Code::ResourceExhausted, text, Sent::Maybe)));
+        }
+        Poll::Ready(Ok(answer))
+    }
+
+    fn skip_oversized(&mut self) -> Option<Bytes> {
+        self.oversized.take()
     }
 
     fn history(&self) -> Option<&str> {
@@ -116,6 +130,10 @@ impl ServerStream {
     }
 
     fn send_watch_answer(&self, answer: &WatchResponse) {
+        let mut state = self.cluster.state();
+        state.sent_events += answer.events.len();
+        state.sent_value_bytes += answer.events.iter().map(|event| event.value().len()).sum::<usize>();
+
         let mut encoded = answer.encode_to_vec();
         if answer.events.iter().any(|event| event.key() == GARBLED_KEY.as_bytes()) {
             encoded.pop();
@@ -180,10 +198,7 @@ impl ServerStream {
             self.cluster.delay(self.link).await;
             let sent = watches.lock().step(&self.cluster.state());
             match sent {
-                Some(answers) => {
-                    self.cluster.state().sent_events += answers.iter().map(|answer| answer.events.len()).sum::<usize>();
-                    answers.iter().for_each(|answer| self.send_watch_answer(answer));
-                }
+                Some(answers) => answers.iter().for_each(|answer| self.send_watch_answer(answer)),
                 None => tokio::select! {
                     biased;
                     _ = ticks.tick() => watches.lock().notify_progress(&self.cluster.state()),

@@ -8,9 +8,10 @@ use tokio::time::{sleep, timeout};
 
 use super::{SECOND, assert_delivers};
 use crate::simulation::cluster::Cluster;
+use crate::simulation::cluster::watches::FRAGMENT_BYTES;
 use crate::simulation::{below, for_each_seed, pause_below};
-use crate::watcher::{BUFFERED_BYTES_MAX, IN_FLIGHT_BYTES_MAX};
-use crate::{Client, EventExt, Watch};
+use crate::watcher::{BUFFERED_BYTES_MAX, BUFFERED_EVENTS_MAX, IN_FLIGHT_BYTES_MAX};
+use crate::{Client, ErrorKind, EventExt, Watch, WatchError};
 
 const MIB: usize = 1024 * 1024;
 
@@ -80,6 +81,97 @@ fn a_slow_consumer_loses_no_event_when_connections_break() {
         let (written, read, ()) =
             tokio::join!(biased; write(&cluster, &client, 150), read_slowly(&mut slow, 150), breaks);
         assert_eq!(read, written);
+    });
+}
+
+/// Small events fill a buffer by their number. While they are written, several answers wait in the member's queue.
+#[test]
+fn a_slow_consumer_gets_every_previous_value() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        cluster.state().is_old_etcd = below(2) == 0;
+        cluster.state().history_name = (below(4) == 0).then_some(kvorum_api::HistoryName(1));
+        let mut previous = put_value(&cluster, b"");
+        let mut slow = cluster.client().watch("slow").with_previous().await.unwrap();
+
+        let last = write_in_bursts(&cluster, b"", 2 * BUFFERED_EVENTS_MAX).await;
+        while previous < last {
+            for event in slow.next().await.unwrap().unwrap().events {
+                assert_eq!(event.prev_kv.as_ref().map(|kv| kv.mod_revision), Some(previous));
+                previous = event.revision();
+            }
+        }
+    });
+}
+
+/// Writes `count` events faster than the member sends them, and returns the last revision.
+async fn write_in_bursts(cluster: &Cluster, value: &'static [u8], count: usize) -> i64 {
+    for _ in 0..count {
+        put_value(cluster, value);
+        if below(20) == 0 {
+            sleep(Duration::from_millis(1)).await;
+        }
+    }
+    cluster.state().store.revision
+}
+
+/// The member does not split what it sends while it cancels or creates a watch.
+#[test]
+fn a_slow_consumer_needs_no_higher_size_limit_than_a_quick_one() {
+    static VALUE: [u8; FRAGMENT_BYTES / 8] = [0; FRAGMENT_BYTES / 8];
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        cluster.state().receive_bytes_max = Some(FRAGMENT_BYTES + 1_000);
+        let mut slow = cluster.client().watch("slow").await.unwrap();
+        let first = slow.created().revision + 1;
+
+        let last = write_in_bursts(&cluster, &VALUE, 100).await;
+        assert_eq!(read_slowly(&mut slow, 100).await, Vec::from_iter(first..=last));
+    });
+}
+
+/// Fills the buffer of a watch, and returns the revision of the last event in it.
+async fn fill_buffer(cluster: &Cluster) -> i64 {
+    static VALUE: [u8; BUFFERED_BYTES_MAX] = [0; BUFFERED_BYTES_MAX];
+    put_value(cluster, &VALUE);
+    sleep(SECOND).await;
+    let last = put_value(cluster, b"");
+    sleep(SECOND).await;
+    last
+}
+
+async fn end_after(watch: &mut Watch, revision: i64) -> WatchError {
+    while watch.next().await.unwrap().unwrap().events.last().unwrap().revision() < revision {}
+    watch.next().await.unwrap().map(|response| response.events.len()).unwrap_err()
+}
+
+#[test]
+fn a_paused_watch_ends_if_the_previous_value_of_its_next_event_is_compacted() {
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        cluster.state().history_name = (below(2) == 0).then_some(kvorum_api::HistoryName(1));
+        let mut watch = cluster.client().watch("slow").with_previous().await.unwrap();
+        let buffered = fill_buffer(&cluster).await;
+        let next = put_value(&cluster, b"");
+        cluster.state().store.compacted = next;
+
+        let end = end_after(&mut watch, buffered).await;
+        assert!(matches!(end, WatchError::Compacted { revision, .. } if revision == next), "{end}");
+    });
+}
+
+#[test]
+fn a_paused_watch_ends_at_an_event_above_the_size_limit() {
+    static VALUE: [u8; 2 * BUFFERED_BYTES_MAX] = [0; 2 * BUFFERED_BYTES_MAX];
+    for_each_seed(async || {
+        let cluster = Cluster::start();
+        cluster.state().receive_bytes_max = Some(VALUE.len());
+        let mut watch = cluster.client().watch("slow").await.unwrap();
+        let buffered = fill_buffer(&cluster).await;
+        put_value(&cluster, &VALUE);
+
+        let end = end_after(&mut watch, buffered).await;
+        assert_eq!(end.error().map(|error| error.kind()), Some(ErrorKind::TooLarge));
     });
 }
 
