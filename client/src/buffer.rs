@@ -66,6 +66,10 @@ impl<T> Buffer<T> {
         self.0.lock().is_full(limit)
     }
 
+    pub fn is_closed(&self) -> bool {
+        self.0.lock().is_closed
+    }
+
     /// Returns whether the queue is full, and if so, marks the producer as parked. The consumer then learns from
     /// [`Taken::was_parked`] when it has emptied the queue and must resume the producer.
     pub fn park_if_full(&self, limit: usize) -> bool {

@@ -400,27 +400,21 @@ impl Connection {
         }
     }
 
-    /// Sends an encoded request to one endpoint, without retrying. If a login is needed first, it may go to any member,
-    /// and does not count towards `timeout`. A late answer starts no login.
-    pub(crate) async fn call_once_at(
+    /// Sends a request to one endpoint with the given token, for background work: it neither retries nor logs in.
+    pub(crate) async fn call_once_at<Q: Message, A: Message + Default>(
         &self,
         endpoint: &str,
         method: Method,
-        message: bytes::Bytes,
-        timeout: Duration,
-    ) -> Result<bytes::Bytes> {
-        let token = self.token(Some(deadline_after(self.inner.config.request_timeout))).await?;
+        request: &Q,
+        token: &Token,
+    ) -> Result<A> {
         let began = Instant::now();
-        let head =
-            CallHead { deadline: Some(began + timeout), endpoint: Some(endpoint.into()), ..self.head(method, &token) };
+        let deadline = Some(deadline_after(self.timeout));
+        let head = CallHead { deadline, endpoint: Some(endpoint.into()), ..self.head(method, token) };
 
-        let answer = self.inner.transport.unary(head, message).await.map_err(classify);
-        match &answer {
-            Ok(_) => self.inner.budget.record_call(began),
-            Err(error) if self.login_may_help(error) => self.invalidate(&token),
-            Err(_) => {}
-        }
-        answer
+        let answer = self.inner.transport.unary(head, request.encode_to_vec().into()).await.map_err(classify)?;
+        self.inner.budget.record_call(began);
+        A::decode(answer).map_err(|error| Error::protocol(format!("{}: {error}", method.path)))
     }
 
     /// Opens a stream without retrying. Waits for a connection until `deadline`, or without limit.

@@ -274,6 +274,11 @@ impl Error {
         self.is(EtcdError::InvalidAuthToken) || self.is(EtcdError::AuthOldRevision)
     }
 
+    /// Whether a member has refused the caller: the token is stale or missing, or the user lacks the permission.
+    pub(crate) fn is_refused_caller(&self) -> bool {
+        self.is_stale_login() || self.is(EtcdError::UserEmpty) || self.is(EtcdError::PermissionDenied)
+    }
+
     pub(crate) fn with_sent(mut self, sent: Sent) -> Self {
         self.0.sent = sent;
         self

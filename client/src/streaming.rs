@@ -132,7 +132,7 @@ pub trait StreamProtocol {
 }
 
 /// Identifies a stream of one task.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(u64);
 
 /// The stream on which an answer arrived.

@@ -27,9 +27,18 @@ pub struct WatchedMembers(Mutex<BTreeMap<Arc<str>, Member>>);
 struct Member {
     /// The header with the highest revision that the member has sent, on a watch stream or for a probe.
     header: ResponseHeader,
-    key: Bytes,
+    watched: Watched,
     probe_at: Instant,
     streams: Vec<Weak<OnStall>>,
+}
+
+/// What a watch stream tells about how its member can be probed.
+#[derive(Clone)]
+pub struct Watched {
+    /// The key that a probe reads. It is watched at this member, because the user may have no permission for other
+    /// keys.
+    pub key: Bytes,
+    pub is_kvorum: bool,
 }
 
 /// A callback that tells the task of a watch stream that the stream's member has stalled. Its argument is the header
@@ -41,9 +50,7 @@ pub struct Target {
     pub endpoint: Arc<str>,
     /// The id of the member's cluster; 0 behind etcd's gRPC proxy, which does not report it.
     pub cluster_id: u64,
-    /// The key that the probe reads. It is watched at this member, because the user may have no permission for other
-    /// keys.
-    pub key: Bytes,
+    pub watched: Watched,
     pub probe_at: Instant,
 }
 
@@ -62,12 +69,12 @@ impl Drop for Monitor {
 
 impl WatchedMembers {
     /// Adds a stream, which stays in the list until `on_stall` is dropped.
-    pub fn add_stream(&self, endpoint: &Arc<str>, key: &Bytes, header: ResponseHeader, on_stall: &Arc<OnStall>) {
+    pub fn add_stream(&self, endpoint: &Arc<str>, watched: Watched, header: ResponseHeader, on_stall: &Arc<OnStall>) {
         let mut members = self.0.lock();
         remove_closed_streams(&mut members);
-        let new = || Member { header, key: key.clone(), probe_at: after(PROBE_INTERVAL), streams: Vec::new() };
+        let new = || Member { header, watched: watched.clone(), probe_at: after(PROBE_INTERVAL), streams: Vec::new() };
         let member = members.entry(Arc::clone(endpoint)).or_insert_with(new);
-        member.key = key.clone();
+        member.watched = watched;
         member.streams.push(Arc::downgrade(on_stall));
     }
 
@@ -89,7 +96,7 @@ impl WatchedMembers {
         Some(Target {
             endpoint: Arc::clone(endpoint),
             cluster_id: member.header.cluster_id,
-            key: member.key.clone(),
+            watched: member.watched.clone(),
             probe_at: member.probe_at,
         })
     }

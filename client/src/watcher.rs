@@ -16,7 +16,8 @@
 //! All watches of a [`Watcher`] share one gRPC stream. A slow consumer neither delays the others nor uses unlimited
 //! memory: beyond [`BUFFERED_EVENTS_MAX`] events its watch is cancelled on the server. The events that are already in
 //! flight are kept, up to 8 MiB, and the watch resumes after them once the consumer has caught up. If the next revision
-//! was compacted meanwhile, the watch ends with [`WatchError::Compacted`].
+//! was compacted meanwhile, or a previous value that the watch has asked for, the watch ends with
+//! [`WatchError::Compacted`].
 //!
 //! A refused permission, or an answer that is invalid or larger than [`crate::Config::max_receive_bytes`], ends only
 //! the watch that it concerns.
@@ -32,7 +33,8 @@
 //! A member whose disk hangs still answers pings, but sends no events. Its watches move to another endpoint within 15
 //! s. To notice a stalled member, a client with several endpoints reads one watched key from a member whenever that
 //! member has sent no new revision for 5 s. The watches move only if their member does not answer that read and another
-//! member does.
+//! member does. The read causes no login. Once the client's token is stale, a member that runs Kvorum gets a health
+//! check instead, because it ends its watches itself when its disk hangs.
 //!
 //! Moved watches resume from the last revision that the stalled member has applied. If the cluster has compacted later
 //! revisions, the watches end with [`WatchError::Compacted`].
@@ -44,16 +46,16 @@
 //!
 //! - the cluster's id has changed, or the name that Kvorum gives each restore and forced new cluster,
 //! - the cluster's revision is lower than one that the watch has seen, or
-//! - the watch's last event is not in the cluster's history.
+//! - the cluster's history lacks the newest put or deletion that a watch of the same stream has seen.
 //!
-//! To check the revision and the last event, a resumed watch makes up to two linearizable reads of one key, and holds
-//! its responses back until the reads have succeeded or failed. A member that only lags is therefore never mistaken for
-//! a restored cluster: the watch waits for that member.
+//! To check the revision and these events, all watches of a stream share up to three linearizable reads, which return
+//! no values. The watches hold their responses back until the reads have succeeded or failed. A member that only lags
+//! is therefore never mistaken for a restored cluster: the watches wait for that member.
 //!
 //! A restore is **not noticed** if the cluster keeps its id and name, as when a snapshot is restored a second time, and
-//! has passed the old revision when the watch resumes, unless the watch's last event is missing from the new history.
-//! That check finds nothing if the watch had no event, if the event is in the snapshot or compacted, or if the watch
-//! leaves out puts or deletions.
+//! has passed the old revision when the watch resumes, unless one of these events is missing from the new history.
+//! That check finds nothing if the watches had no event or leave out puts or deletions, or if the event is in the
+//! snapshot or compacted. It may also miss a put that the new history has with another value.
 //!
 //! Behind etcd's gRPC proxy a watch is not resumed, so it notices only a changed cluster id, with the next event. A
 //! restore with `--bump-revision` and `--mark-compacted` ends every watch.

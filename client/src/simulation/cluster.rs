@@ -1,4 +1,5 @@
-//! Three scripted members over one store: their faults, tokens and unary calls.
+//! Three scripted members over one store: their faults, tokens and unary calls. They must behave as
+//! `docs/client-assumptions.md` says of etcd.
 
 mod stalls;
 pub mod streams;

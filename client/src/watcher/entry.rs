@@ -4,12 +4,13 @@ use kvorum_api::etcdserverpb::WatchCreateRequest;
 use tokio::sync::oneshot;
 
 use super::history::SeenHistory;
-use super::versions::keeps_compacted_deletions;
 use super::{Item, WatchError, WatchResponse};
 use crate::buffer::Buffer;
-use crate::connection::Connection;
-use crate::response::{Event, ResponseHeader};
+use crate::response::{Event, EventExt as _, ResponseHeader};
 use crate::streaming::StreamId;
+
+/// How often in a row a watch requests the same events again; see [`WatchEntry::refetches`].
+const REFETCHES_MAX: u8 = 5;
 
 /// The state of one watch that is kept when the watch moves to another stream.
 pub struct WatchEntry {
@@ -30,6 +31,12 @@ pub struct WatchEntry {
     pub history: SeenHistory,
     /// Whether the watch continues after its stream was closed.
     pub resumes: bool,
+    /// Set from a pause until the watch has caught up: how often the next events were requested again.
+    ///
+    /// A pause cancels the watch and creates it again, and around both steps etcd may ignore the watch's options. An
+    /// answer then lacks the previous values, or is not split into fragments and exceeds the size limit. A quick
+    /// consumer would have got a sound answer, so the watch drops such an answer and requests its events again.
+    pub refetches: Option<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,28 +50,27 @@ pub enum WatchState {
 }
 
 impl WatchEntry {
-    /// The start revision for the next create request. On etcd, a resumed watch starts one revision early, and the
-    /// repeated events are dropped. The reason: etcd before 3.5.16 may silently omit a deletion at exactly the
-    /// compacted revision, but reports the compaction to a watch that starts before it.
-    pub fn start_revision(&self) -> i64 {
-        let has_advanced = self.next_revision > self.request.start_revision.max(1);
-        self.next_revision - i64::from(has_advanced && !self.history.is_named())
+    /// Whether the watch resumes on etcd, whose older versions silently omit a deletion at exactly the compacted
+    /// revision. Such a watch starts one revision early, where the server reports that compaction.
+    pub fn may_miss_deletion(&self) -> bool {
+        self.next_revision > self.request.start_revision.max(1) && self.history.name().is_none()
     }
 
-    /// Lets the watch start at exactly `next_revision`, because the revision before it is compacted. Delivery waits for
-    /// a lookup of the member's version: the watch ends with `error` if that version may omit a deletion at the
-    /// compacted revision.
-    pub fn start_exactly(&mut self, error: WatchError, member_id: u64, connection: &Connection) {
-        self.request.start_revision = self.next_revision;
-        let block = self.buffer.block_delivery();
-        let buffer = self.buffer.clone();
-        let asked = connection.clone();
-        connection.spawn(async move {
-            if !keeps_compacted_deletions(&asked, member_id).await {
-                buffer.abort(Err(error));
-            }
-            drop(block);
-        });
+    /// Whether the watch is fetching previous values that an answer lacked. They are in the revision before
+    /// `next_revision`, so the watch starts there, and ends if that revision is compacted.
+    pub fn needs_previous_revision(&self) -> bool {
+        self.request.prev_kv && self.refetches.is_some_and(|count| count > 0)
+    }
+
+    /// Whether one of these events is new to the watch, and lacks a previous value that was asked for.
+    pub fn lacks_previous_value(&self, events: &[Event]) -> bool {
+        let lacks = |event: &Event| event.prev_kv.is_none() && !event.is_create();
+        self.request.prev_kv && events.iter().any(|event| lacks(event) && event.revision() >= self.next_revision)
+    }
+
+    /// Counts a request for the same events. Returns false if the watch may not request them again.
+    pub fn count_refetch(&mut self) -> bool {
+        self.refetches.as_mut().filter(|count| **count < REFETCHES_MAX).map(|count| *count += 1).is_some()
     }
 
     pub fn deliver_progress(&self, header: ResponseHeader) {

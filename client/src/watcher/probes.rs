@@ -8,22 +8,26 @@
 //! A late answer alone proves nothing, because the whole cluster may be slow. A member counts as stalled if it misses
 //! one probe, another member then answers a probe, and the first member misses a second probe. A client has at most one
 //! probe in flight, and sends none if it knows no other endpoint.
+//!
+//! A probe never logs in, or a change of any role would make all idle watchers log in at once. etcd checks the caller of
+//! a read only after the member has caught up, so a refusal counts as an answer, and a token that was refused is left
+//! out from then on. Kvorum refuses a caller at once, but ends the watches of a stalled member itself. Without a valid
+//! token, a Kvorum member therefore gets only a health check, which shows whether it answers at all.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use kvorum_api::etcdserverpb::{RangeRequest, RangeResponse};
-use prost::Message as _;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::history::readable;
 use crate::addresses::without_password;
 use crate::budget::Priority;
 use crate::connection::Connection;
+use crate::error::{EtcdError, Result};
+use crate::login::Token;
 use crate::method;
 use crate::response::{Header as _, ResponseHeader};
-use crate::watched_members::{Monitor, OnStall, PROBE_INTERVAL, Target, WatchedMembers};
+use crate::watched_members::{Monitor, OnStall, PROBE_INTERVAL, Target, Watched, WatchedMembers};
 
 /// A member misses a probe if it does not answer within this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +36,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// that watches move only to a member that is clearly faster.
 const SPEEDUP_MIN: u32 = 4;
 
-/// The pause after a probe failed with a permanent error, for example because the password has changed.
+/// The pause after a probe failed with a permanent error.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(60);
 
 /// Keeps the member of one watch stream on the list of probed members, until this value is dropped.
@@ -48,17 +52,16 @@ pub struct Probing {
 }
 
 impl Probing {
-    /// Starts probing the member at `endpoint`. `key` is the key of a watch on the stream, and `header` comes from that
-    /// watch's confirmation.
+    /// Starts probing the member at `endpoint`. `header` comes from the confirmation of a watch on the stream.
     pub fn start(
         connection: &Connection,
         endpoint: Arc<str>,
-        key: &Bytes,
+        watched: Watched,
         header: ResponseHeader,
         on_stall: Arc<OnStall>,
     ) -> Self {
         let monitor = shared_monitor(connection);
-        monitor.members.add_stream(&endpoint, &readable(key), header, &on_stall);
+        monitor.members.add_stream(&endpoint, watched, header, &on_stall);
         Self { monitor, endpoint, revision: header.revision, first_header: header, _on_stall: on_stall }
     }
 
@@ -88,6 +91,7 @@ fn shared_monitor(connection: &Connection) -> Arc<Monitor> {
 }
 
 async fn keep_probing(connection: Connection, members: Arc<WatchedMembers>) {
+    let mut refused_token = None;
     loop {
         let Some(target) = members.next_target() else {
             sleep(PROBE_INTERVAL).await;
@@ -100,7 +104,8 @@ async fn keep_probing(connection: Connection, members: Arc<WatchedMembers>) {
         }
 
         let began = Instant::now();
-        let mut check = StallCheck { connection: &connection, target: &target, probes: 0 };
+        let refused_token = &mut refused_token;
+        let mut check = StallCheck { connection: &connection, target: &target, refused_token, probes: 0 };
         match check.run().await {
             StallVerdict::Stalled => {
                 if members.report_stall(&target) {
@@ -127,7 +132,7 @@ async fn keep_probing(connection: Connection, members: Arc<WatchedMembers>) {
 }
 
 enum StallVerdict {
-    /// The member has answered the first probe, with this header.
+    /// The member has answered the first probe, with this header. It is empty if the answer had none.
     Applies(ResponseHeader),
     /// The watches stay, because no other member is known to do better.
     Stay,
@@ -154,6 +159,8 @@ enum Outcome {
 struct StallCheck<'a> {
     connection: &'a Connection,
     target: &'a Target,
+    /// The last token that a member has refused.
+    refused_token: &'a mut Option<Token>,
     /// How many probes of this series were answered or missed.
     probes: u32,
 }
@@ -200,26 +207,44 @@ impl StallCheck<'_> {
     }
 
     async fn probe(&mut self, endpoint: &str, timeout: Duration) -> Outcome {
-        let request = RangeRequest { key: self.target.key.clone(), count_only: true, ..RangeRequest::default() };
-        let send = || self.connection.call_once_at(endpoint, method::RANGE, request.encode_to_vec().into(), timeout);
-        let mut began = Instant::now();
-        let mut answer = send().await;
-        if answer.as_ref().is_err_and(|error| self.connection.login_may_help(error)) {
-            began = Instant::now();
-            answer = send().await;
-        }
-
-        let outcome = match answer.map(RangeResponse::decode) {
-            Ok(Ok(response)) if [0, response.header().cluster_id].contains(&self.target.cluster_id) => {
-                Outcome::Answered { header: response.header(), took: began.elapsed().min(timeout) }
+        let began = Instant::now();
+        let outcome = match self.send_probe(endpoint, timeout).await {
+            Ok(header) if [0, header.cluster_id].contains(&self.target.cluster_id) || header.revision == 0 => {
+                Outcome::Answered { header, took: began.elapsed().min(timeout) }
             }
             Ok(_) => Outcome::Failed,
             Err(error) if error.is_overload() => Outcome::Missed,
-            Err(error) if error.is_transient() || self.connection.login_may_help(&error) => Outcome::Failed,
+            Err(error) if error.is_transient() => Outcome::Failed,
             Err(_) => Outcome::Refused,
         };
 
         self.probes += u32::from(matches!(outcome, Outcome::Answered { .. } | Outcome::Missed));
         outcome
+    }
+
+    /// Returns the header of the answer, or an empty header for an answer without one.
+    async fn send_probe(&mut self, endpoint: &str, timeout: Duration) -> Result<ResponseHeader> {
+        let connection = self.connection.with_timeout(timeout);
+        let is_refused = |token: &Token| self.refused_token.as_ref().is_some_and(|refused| refused.text == token.text);
+        let token = connection.login().valid_token().filter(|token| !is_refused(token));
+        if token.is_none() && self.target.watched.is_kvorum {
+            let health = connection.call_once_at(endpoint, method::HEALTH_CHECK, &(), &Token::default()).await;
+            return health.map(|()| ResponseHeader::default());
+        }
+
+        let request = RangeRequest { key: self.target.watched.key.clone(), count_only: true, ..Default::default() };
+        let sent_token = token.clone().unwrap_or_default();
+        let read: Result<RangeResponse> = connection.call_once_at(endpoint, method::RANGE, &request, &sent_token).await;
+        match read {
+            Ok(response) => Ok(response.header()),
+            Err(error) if error.is_refused_caller() => {
+                // A certificate does not go stale, although a concurrent change of a role refuses its read.
+                if token.is_some() && (sent_token.text.is_some() || !error.is(EtcdError::AuthOldRevision)) {
+                    *self.refused_token = token;
+                }
+                Ok(ResponseHeader::default())
+            }
+            Err(error) => Err(error),
+        }
     }
 }

@@ -1,9 +1,10 @@
 //! The state of one gRPC watch stream in the task of a [`super::Watcher`]: the requests that wait to be sent or
 //! answered, and the watches that the stream serves.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
+use kvorum_api::HistoryName;
 use kvorum_api::etcdserverpb::watch_request::RequestUnion;
 use kvorum_api::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchResponse};
 use prost::Message as _;
@@ -11,8 +12,10 @@ use tokio::time::Instant;
 
 use super::IN_FLIGHT_BYTES_MAX;
 use super::entry::WatchEntry;
+use super::history::HistoryCheck;
 use super::probes::Probing;
 use super::progress::{ProgressRequests, WatchStart};
+use crate::streaming::StreamId;
 
 /// The requests and watches of one gRPC watch stream.
 #[derive(Default)]
@@ -41,6 +44,9 @@ pub struct StreamState {
     /// revision substitutes for the answer to the last progress request, which etcd omits while any watch of the stream
     /// is unsynced.
     pub member_revision: i64,
+    /// The checks for watches that have moved to this stream, by their former stream and the name of their history.
+    /// None if there was nothing to check.
+    pub history_checks: HashMap<(StreamId, Option<HistoryName>), Option<Arc<HistoryCheck>>>,
 }
 
 /// Whether the member of a watch stream still applies entries.
@@ -63,6 +69,14 @@ pub struct PendingCreate {
     pub next_revision: i64,
     /// How many progress requests were queued on the stream before this create request.
     pub earlier_progress_requests: u64,
+    pub exact_starts: Vec<ExactStart>,
+}
+
+/// A watch that [may miss a deletion](WatchEntry::may_miss_deletion), but does not start early. It is listed with
+/// another watch, which starts before it and so learns of any compaction that concerns either.
+pub struct ExactStart {
+    pub number: u64,
+    pub revision: i64,
 }
 
 /// A watch that the server has confirmed on one stream.
@@ -81,11 +95,12 @@ pub struct ActiveWatch {
     pub answered_requests: u64,
     /// Set once the watch is cancelled because its buffer is full: the bytes of answers that have arrived since.
     pub in_flight_bytes: Option<usize>,
+    pub exact_starts: Vec<ExactStart>,
 }
 
 impl ActiveWatch {
     /// `revision` is the store's revision in the answer that confirmed the watch.
-    pub fn new(creation: &PendingCreate, revision: i64) -> Self {
+    pub fn new(creation: PendingCreate, revision: i64) -> Self {
         Self {
             number: creation.number,
             start: WatchStart { earlier_requests: creation.earlier_progress_requests, revision },
@@ -94,6 +109,7 @@ impl ActiveWatch {
             is_synced: creation.next_revision == 0 || creation.next_revision > revision,
             answered_requests: creation.earlier_progress_requests,
             in_flight_bytes: None,
+            exact_starts: creation.exact_starts,
         }
     }
 
@@ -130,16 +146,34 @@ impl StreamState {
         }
     }
 
-    /// Queues a create request for a watch. The client chooses the watch id, which etcd allows since 3.4. These ids
-    /// begin at 1; etcd's gRPC proxy ignores them and counts from 0, so its id for a watch is always lower than the
-    /// client's.
-    pub fn create(&mut self, number: u64, entry: &WatchEntry) {
+    /// Queues the create requests for these watches.
+    ///
+    /// A watch that starts early gets its last events again, with their values. So of all watches that may miss a
+    /// deletion, only the one with the oldest revision starts early, and it is requested first.
+    pub fn create_all(&mut self, watches: &[(u64, &WatchEntry)]) {
+        let exposed = || watches.iter().filter(|(_, entry)| entry.may_miss_deletion());
+        let oldest = exposed().min_by_key(|(_, entry)| entry.next_revision);
+        if let Some(&(number, entry)) = oldest {
+            let exact = exposed().filter(|(other, entry)| *other != number && !entry.needs_previous_revision());
+            let exact = exact.map(|&(number, entry)| ExactStart { number, revision: entry.next_revision });
+            self.create(number, entry, entry.next_revision - 1, exact.collect());
+        }
+
+        for &(number, entry) in watches.iter().filter(|(number, _)| Some(number) != oldest.map(|(oldest, _)| oldest)) {
+            self.create(number, entry, entry.next_revision - i64::from(entry.needs_previous_revision()), Vec::new());
+        }
+    }
+
+    /// The client chooses the watch id, which etcd allows since 3.4. These ids begin at 1; etcd's gRPC proxy ignores
+    /// them and counts from 0, so its id for a watch is always lower than the client's.
+    fn create(&mut self, number: u64, entry: &WatchEntry, start_revision: i64, exact_starts: Vec<ExactStart>) {
         self.last_queued_id += 1;
         let id = self.last_queued_id;
         let next_revision = entry.next_revision;
         let earlier_progress_requests = self.progress.requests();
-        self.pending_creates.push_back(PendingCreate { id, number, next_revision, earlier_progress_requests });
-        let start_revision = entry.start_revision();
+        let creation = PendingCreate { id, number, next_revision, earlier_progress_requests, exact_starts };
+        self.pending_creates.push_back(creation);
+
         // Always request progress notifications. Otherwise an idle watch would resume from a revision that was
         // compacted long ago.
         let request =

@@ -2,6 +2,7 @@
 //! stream failed, and decides what each consumer sees ([`answers`]). The task must never wait for a consumer.
 
 mod answers;
+mod resuming;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -122,6 +123,7 @@ impl StreamProtocol for WatchProtocol {
                     stream: None,
                     history: SeenHistory::default(),
                     resumes,
+                    refetches: None,
                 };
                 self.entries.insert(number, entry);
                 self.create(number);
@@ -151,10 +153,9 @@ impl StreamProtocol for WatchProtocol {
     }
 
     fn on_open(&mut self, stream: StreamId) {
-        let mut stream_state = StreamState::default();
-        self.waiting.iter().for_each(|&number| stream_state.create(number, &self.entries[&number]));
-        self.streams.insert(stream, stream_state);
+        self.streams.insert(stream, StreamState::default());
         self.newest = Some(stream);
+        self.request_all(self.waiting.clone());
     }
 
     fn on_endpoint(&mut self, stream: StreamId, endpoint: Arc<str>) {
@@ -185,11 +186,15 @@ impl StreamProtocol for WatchProtocol {
             self.end(number, WatchError::Failed(Error::new(ErrorKind::Unavailable, Code::Unavailable, text)));
         }
 
+        let mut resuming = Vec::new();
         for active in stream_state.active_watches.values() {
             let Some(entry) = self.entries.get_mut(&active.number) else { continue };
             stream_state.pass_on_progress(active, entry);
-            self.create(active.number);
+            if self.wait_or_park(active.number) {
+                resuming.push(active.number);
+            }
         }
+        self.request_all(resuming);
     }
 
     fn has_request(&self, stream: StreamId) -> bool {
@@ -225,9 +230,14 @@ impl StreamProtocol for WatchProtocol {
     fn handle_unreadable(&mut self, start: &[u8], stream: StreamId, error: &Error) -> bool {
         let Some(watch_id) = unreadable::watch_id(start) else { return false };
         let stream_state = &self.streams[&stream];
-        match stream_state.active_watches.get(&watch_id) {
-            Some(active) => {
-                self.end(active.number, WatchError::Failed(error.clone()));
+        match stream_state.active_watches.get(&watch_id).map(|active| active.number) {
+            Some(number) => {
+                let entry = self.entries.get_mut(&number).filter(|_| error.kind() == ErrorKind::TooLarge);
+                if entry.is_some_and(WatchEntry::count_refetch) {
+                    self.create_again(number);
+                } else {
+                    self.end(number, WatchError::Failed(error.clone()));
+                }
                 true
             }
             // No active watch has this id. Usually the watch has ended, and the stream can continue. But an invalid
@@ -274,19 +284,38 @@ impl WatchProtocol {
     /// Requests a watch from the server, on the newest stream or else on the next stream that opens. If the watch's
     /// buffer is full, the watch is parked instead.
     fn create(&mut self, number: u64) {
-        let Some(entry) = self.entries.get_mut(&number) else { return };
+        if self.wait_or_park(number) {
+            self.request_all([number]);
+        }
+    }
+
+    /// Lets a watch wait for its confirmation, or parks it if its buffer is full. Returns whether it waits.
+    fn wait_or_park(&mut self, number: u64) -> bool {
+        let Some(entry) = self.entries.get_mut(&number) else { return false };
         entry.fragments.clear();
         if entry.buffer.park_if_full(BUFFERED_EVENTS_MAX) {
             entry.state = WatchState::Parked;
             self.waiting.remove(&number);
-            return;
+            return false;
         }
 
         entry.state = WatchState::Waiting;
         self.waiting.insert(number);
+        true
+    }
+
+    /// Requests waiting watches on the newest stream, if that is open.
+    fn request_all(&mut self, numbers: impl IntoIterator<Item = u64>) {
         if let Some(stream_state) = self.newest.and_then(|newest| self.streams.get_mut(&newest)) {
-            stream_state.create(number, entry);
+            let watches: Vec<_> = numbers.into_iter().map(|number| (number, &self.entries[&number])).collect();
+            stream_state.create_all(&watches);
         }
+    }
+
+    /// Cancels a watch on the server, ignores its further answers, and requests it again after its last event.
+    fn create_again(&mut self, number: u64) {
+        self.stop(number);
+        self.create(number);
     }
 
     /// Cancels a watch on the server. A watch whose create request is unanswered is cancelled when its confirmation

@@ -10,9 +10,11 @@ use crate::connection::Connection;
 use crate::error::{Error, ErrorKind, EtcdError};
 use crate::response::{Event, EventExt, ResponseHeader};
 use crate::streaming::{Origin, StreamId};
+use crate::watched_members::Watched;
 use crate::watcher::entry::{WatchEntry, WatchState};
+use crate::watcher::history::readable;
 use crate::watcher::probes::Probing;
-use crate::watcher::stream_state::{ActiveWatch, Health};
+use crate::watcher::stream_state::{ActiveWatch, ExactStart, Health};
 use crate::watcher::{BUFFERED_BYTES_MAX, BUFFERED_EVENTS_MAX, WatchError, WatchResponse};
 
 impl WatchProtocol {
@@ -39,11 +41,11 @@ impl WatchProtocol {
             return Ok(());
         };
         if message.canceled {
-            return self.handle_cancelled(number, &message, connection);
+            return self.handle_cancelled(number, &creation.exact_starts, &message, connection);
         }
 
         let header = message.header.unwrap_or_default();
-        stream_state.active_watches.insert(message.watch_id, ActiveWatch::new(&creation, header.revision));
+        stream_state.active_watches.insert(message.watch_id, ActiveWatch::new(creation, header.revision));
         if let Some(endpoint) = stream_state.endpoint.take() {
             let commands = self.commands.clone();
             let leave = move |header| {
@@ -51,25 +53,25 @@ impl WatchProtocol {
                     drop(commands.send(Command::Leave(origin.stream, header)));
                 }
             };
-            stream_state.probing =
-                Some(Probing::start(connection, endpoint, &entry.request.key, header, Arc::new(leave)));
+            let watched = Watched { key: readable(&entry.request.key), is_kvorum: origin.history.is_some() };
+            stream_state.probing = Some(Probing::start(connection, endpoint, watched, header, Arc::new(leave)));
         }
 
         self.waiting.remove(&number);
         entry.state = WatchState::Live(message.watch_id);
-        let has_moved = entry.stream.replace(origin.stream).is_some_and(|last| last != origin.stream);
-
         if let Err(error) = entry.history.record_header(header) {
+            entry.stream = Some(origin.stream);
             self.end(number, WatchError::HistoryChanged(error));
             return Ok(());
         }
 
-        if let Err(error) = entry.history.record_name(origin.history) {
-            entry.history.end(error, &entry.request.key, entry.next_revision, connection, &entry.buffer);
-        } else if has_moved {
-            entry.history.check(header, &entry.request.key, connection, &entry.buffer);
+        if let Some(former) = entry.stream.filter(|former| *former != origin.stream) {
+            self.check_history(number, former, header, origin, connection);
         }
 
+        let Some(entry) = self.entries.get_mut(&number) else { return Ok(()) };
+        entry.stream = Some(origin.stream);
+        entry.history.record_name(origin.history);
         if entry.next_revision == 0 {
             // Record the revision that the watch starts from, in case the stream fails before the first event.
             entry.next_revision = header.revision + 1;
@@ -101,7 +103,7 @@ impl WatchProtocol {
             // progress request.
             stream_state.cancel(message.watch_id);
         }
-        self.handle_cancelled(active.number, message, connection).inspect_err(|_| {
+        self.handle_cancelled(active.number, &active.exact_starts, message, connection).inspect_err(|_| {
             // The stream's token is stale, so this stream would refuse the watch again. Create the watch on the next
             // stream.
             self.newest.take_if(|newest| *newest == stream);
@@ -116,7 +118,7 @@ impl WatchProtocol {
         // Answers for an unknown id belong to a watch whose cancellation is in flight.
         let Some(active) = stream_state.active_watches.get_mut(&watch_id) else { return };
         let number = active.number;
-        let entry = &self.entries[&number];
+        let Some(entry) = self.entries.get_mut(&number) else { return };
 
         let header = message.header.unwrap_or_default();
         let last_event = message.events.last();
@@ -130,7 +132,16 @@ impl WatchProtocol {
             let is_requested = is_answer && stream_state.health == Health::Serving;
             self.handle_notification(number, header, is_requested);
         } else {
-            if entry.buffer.is_full(BUFFERED_EVENTS_MAX) {
+            if entry.lacks_previous_value(&message.events) && entry.count_refetch() {
+                return self.create_again(number);
+            }
+
+            let is_full = entry.buffer.is_full(BUFFERED_EVENTS_MAX);
+            let is_behind = is_full || active.is_pausing() || (entry.refetches.is_some() && !active.is_synced);
+            if is_full || (!message.fragment && last_event.is_some_and(|last| last.revision() >= entry.next_revision)) {
+                entry.refetches = is_behind.then_some(0);
+            }
+            if is_full {
                 stream_state.pause(watch_id);
             }
             must_leave_stream |= !stream_state.count_in_flight(watch_id, &message);
@@ -138,14 +149,19 @@ impl WatchProtocol {
         }
 
         if must_leave_stream {
-            self.stop(number);
-            self.create(number);
+            self.create_again(number);
         }
     }
 
     /// Handles a watch that the server has cancelled or refused. Returns an error if the stream's token is stale.
     /// Creates the watch again if only revisions that it does not need are compacted, and ends it otherwise.
-    fn handle_cancelled(&mut self, number: u64, message: &Message, connection: &Connection) -> Result<(), Error> {
+    fn handle_cancelled(
+        &mut self,
+        number: u64,
+        exact_starts: &[ExactStart],
+        message: &Message,
+        connection: &Connection,
+    ) -> Result<(), Error> {
         let error = Error::from_text(&message.cancel_reason);
         if connection.login_may_help(&error) {
             return Err(error);
@@ -162,21 +178,27 @@ impl WatchProtocol {
             WatchError::Cancelled(error)
         };
 
+        let compacted = message.compact_revision;
+        let at_compaction = exact_starts.iter().filter(|start| start.revision == compacted);
+        let mut at_compaction: Vec<u64> = at_compaction.map(|start| start.number).collect();
         match self.entries.get_mut(&number) {
-            Some(entry)
-                if (entry.next_revision.max(1)..=entry.idle_through_revision).contains(&message.compact_revision) =>
-            {
+            Some(entry) if (entry.next_revision.max(1)..=entry.idle_through_revision).contains(&compacted) => {
                 entry.next_revision = entry.idle_through_revision + 1;
                 self.create(number);
             }
             Some(entry)
-                if message.compact_revision == entry.next_revision && entry.start_revision() < entry.next_revision =>
+                if compacted == entry.next_revision
+                    && entry.may_miss_deletion()
+                    && !entry.needs_previous_revision() =>
             {
-                entry.start_exactly(error, message.header.unwrap_or_default().member_id, connection);
+                // Only the early start is compacted, so the watch starts exactly.
+                entry.request.start_revision = entry.next_revision;
+                at_compaction.push(number);
                 self.create(number);
             }
             _ => self.end(number, error),
         }
+        self.check_deletions(&at_compaction, compacted, message.header.unwrap_or_default(), connection);
         Ok(())
     }
 
@@ -256,7 +278,10 @@ impl WatchProtocol {
         }
 
         let mut events = std::mem::take(&mut entry.fragments);
-        // A server may resume too early; the consumer must not see an event twice.
+        if let Err(error) = entry.history.compare_repeated(&events) {
+            return self.end(number, WatchError::HistoryChanged(error));
+        }
+        // A watch may have started early; the consumer must not see an event twice.
         events.retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision >= entry.next_revision));
         let Some(last) = events.last() else { return };
 
