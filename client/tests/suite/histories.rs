@@ -87,13 +87,14 @@ async fn restores_are_reported(mut server: Restorable) {
     }
     assert!(matches!(listing.next().await, Some(Ok(Update::Listed { revision: 2, .. }))));
 
-    // The same id and a higher revision. The put differs only in its value.
-    let mut put = client.watch("b").await.unwrap();
+    // The same id and a higher revision. On etcd, which sends the last event again, the put differs only in its value.
+    let mut put = client.watcher().with_own_stream().watch("b").await.unwrap();
     let mut deleted = client.watch("a").await.unwrap();
     assert_eq!(server.put("app/b", "lost").await, next_revision(&mut put).await);
     assert_eq!(server.direct.delete("app/a").await.unwrap().revision(), next_revision(&mut deleted).await);
     server.restore(&[]).await;
-    for key in ["app/b", "app/b", "app/b", "app/a"] {
+    let first = if server.kind == Kind::Kvorum { "app/c" } else { "app/b" };
+    for key in [first, "app/b", "app/b", "app/a"] {
         server.put(key, "new").await;
     }
     server.reconnect();

@@ -1,5 +1,7 @@
 //! Watches: order, resumption, compaction, back-pressure, sharing, cancellation.
 
+mod beside_go;
+
 use std::collections::BTreeSet;
 use std::task::Poll;
 
@@ -17,6 +19,7 @@ tests_on!(crate::world::ALL_SERVERS =>
     resumes_without_losing_or_repeating_events,
     resumes_from_its_start_before_the_first_event,
     survives_a_restart,
+    resuming_fetches_no_values,
     compaction_is_a_typed_error,
     compaction_while_disconnected,
     progress,
@@ -135,6 +138,33 @@ async fn survives_a_restart(mut world: World) {
     };
     let seen = next_revisions(&mut watch, usize::try_from(second - first).unwrap()).await;
     assert_eq!(seen, (first + 1..=second).collect::<Vec<_>>());
+}
+
+async fn resuming_fetches_no_values(world: World) {
+    const WATCHES: usize = 100;
+    const VALUE: [u8; 10_000] = [b'v'; 10_000];
+    let direct = Client::connect([world.direct_url()]).await.unwrap();
+    let mut watches = Vec::new();
+    for number in 0..WATCHES {
+        let mut watch = world.client.watch(number.to_string()).await.unwrap();
+        direct.put(number.to_string(), VALUE).await.unwrap();
+        next_revisions(&mut watch, 1).await;
+        watches.push(watch);
+    }
+    let metric = |series| http::metric(&world.direct_url(), series).unwrap_or(0.0);
+    let reads =
+        || metric(r#"grpc_server_started_total{grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#);
+    let sent_bytes = || metric("etcd_network_client_grpc_sent_bytes_total");
+    let (reads_before, bytes_before) = (reads(), sent_bytes());
+
+    world.proxy.cut_once();
+    for (number, watch) in watches.iter_mut().enumerate() {
+        let revision = put(&direct, &number.to_string()).await;
+        assert_eq!(next_revisions(watch, 1).await, [revision]);
+    }
+    assert_eq!(reads() - reads_before, 1.0);
+    let bytes = sent_bytes() - bytes_before;
+    assert!(bytes < (VALUE.len() + 200 * WATCHES) as f64, "{bytes} bytes");
 }
 
 async fn compaction_is_a_typed_error(world: World) {
