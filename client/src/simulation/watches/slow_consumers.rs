@@ -10,7 +10,7 @@ use super::{SECOND, assert_delivers};
 use crate::simulation::cluster::Cluster;
 use crate::simulation::cluster::watches::FRAGMENT_BYTES;
 use crate::simulation::{below, for_each_seed, pause_below};
-use crate::watcher::{BUFFERED_BYTES_MAX, BUFFERED_EVENTS_MAX, IN_FLIGHT_BYTES_MAX};
+use crate::watcher::{BUFFERED_BYTES_MAX, IN_FLIGHT_BYTES_MAX};
 use crate::{Client, ErrorKind, EventExt, Watch, WatchError};
 
 const MIB: usize = 1024 * 1024;
@@ -84,9 +84,10 @@ fn a_slow_consumer_loses_no_event_when_connections_break() {
     });
 }
 
-/// Small events fill a buffer by their number. While they are written, several answers wait in the member's queue.
+/// The buffer fills while further answers wait in the member's queue.
 #[test]
 fn a_slow_consumer_gets_every_previous_value() {
+    static VALUE: [u8; BUFFERED_BYTES_MAX / 40] = [0; BUFFERED_BYTES_MAX / 40];
     for_each_seed(async || {
         let cluster = Cluster::start();
         cluster.state().is_old_etcd = below(2) == 0;
@@ -94,7 +95,8 @@ fn a_slow_consumer_gets_every_previous_value() {
         let mut previous = put_value(&cluster, b"");
         let mut slow = cluster.client().watch("slow").with_previous().await.unwrap();
 
-        let last = write_in_bursts(&cluster, b"", 2 * BUFFERED_EVENTS_MAX).await;
+        let last = write_in_bursts(&cluster, &VALUE, 60).await;
+        sleep(SECOND).await;
         while previous < last {
             for event in slow.next().await.unwrap().unwrap().events {
                 assert_eq!(event.prev_kv.as_ref().map(|kv| kv.mod_revision), Some(previous));
