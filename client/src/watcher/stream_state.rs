@@ -69,7 +69,8 @@ pub struct PendingCreate {
     pub next_revision: i64,
     /// How many progress requests were queued on the stream before this create request.
     pub earlier_progress_requests: u64,
-    pub exact_starts: Vec<ExactStart>,
+    /// If the watch starts early: the watches that are requested once the server has answered this request.
+    pub followers: Vec<u64>,
 }
 
 /// A watch that [may miss a deletion](WatchEntry::may_miss_deletion), but does not start early. It is listed with
@@ -100,7 +101,7 @@ pub struct ActiveWatch {
 
 impl ActiveWatch {
     /// `revision` is the store's revision in the answer that confirmed the watch.
-    pub fn new(creation: PendingCreate, revision: i64) -> Self {
+    pub fn new(creation: &PendingCreate, revision: i64) -> Self {
         Self {
             number: creation.number,
             start: WatchStart { earlier_requests: creation.earlier_progress_requests, revision },
@@ -109,7 +110,7 @@ impl ActiveWatch {
             is_synced: creation.next_revision == 0 || creation.next_revision > revision,
             answered_requests: creation.earlier_progress_requests,
             in_flight_bytes: None,
-            exact_starts: creation.exact_starts,
+            exact_starts: Vec::new(),
         }
     }
 
@@ -149,29 +150,37 @@ impl StreamState {
     /// Queues the create requests for these watches.
     ///
     /// A watch that starts early gets its last events again, with their values. So of all watches that may miss a
-    /// deletion, only the one with the oldest revision starts early, and it is requested first.
+    /// deletion, only the one with the oldest revision starts early. The others follow once it is confirmed.
     pub fn create_all(&mut self, watches: &[(u64, &WatchEntry)]) {
-        let exposed = || watches.iter().filter(|(_, entry)| entry.may_miss_deletion());
-        let oldest = exposed().min_by_key(|(_, entry)| entry.next_revision);
-        if let Some(&(number, entry)) = oldest {
-            let exact = exposed().filter(|(other, entry)| *other != number && !entry.needs_previous_revision());
-            let exact = exact.map(|&(number, entry)| ExactStart { number, revision: entry.next_revision });
-            self.create(number, entry, entry.next_revision - 1, exact.collect());
+        let (exposed, others): (Vec<_>, Vec<_>) = watches.iter().partition(|(_, entry)| entry.may_miss_deletion());
+        if let Some(&(oldest, entry)) = exposed.iter().min_by_key(|(_, entry)| entry.next_revision) {
+            let followers = exposed.iter().map(|(number, _)| *number).filter(|number| *number != oldest);
+            self.create(oldest, entry, entry.next_revision - 1, followers.collect());
         }
+        others.into_iter().for_each(|(number, entry)| self.create_exactly(number, entry));
+    }
 
-        for &(number, entry) in watches.iter().filter(|(number, _)| Some(number) != oldest.map(|(oldest, _)| oldest)) {
-            self.create(number, entry, entry.next_revision - i64::from(entry.needs_previous_revision()), Vec::new());
+    /// Queues the followers of the confirmed watch with this id.
+    pub fn create_followers(&mut self, watch_id: i64, followers: &[(u64, &WatchEntry)]) {
+        followers.iter().for_each(|(number, entry)| self.create_exactly(*number, entry));
+        if let Some(active) = self.active_watches.get_mut(&watch_id) {
+            let start = |&(number, entry): &(u64, &WatchEntry)| ExactStart { number, revision: entry.next_revision };
+            active.exact_starts = followers.iter().map(start).collect();
         }
+    }
+
+    fn create_exactly(&mut self, number: u64, entry: &WatchEntry) {
+        self.create(number, entry, entry.next_revision - i64::from(entry.needs_previous_revision()), Vec::new());
     }
 
     /// The client chooses the watch id, which etcd allows since 3.4. These ids begin at 1; etcd's gRPC proxy ignores
     /// them and counts from 0, so its id for a watch is always lower than the client's.
-    fn create(&mut self, number: u64, entry: &WatchEntry, start_revision: i64, exact_starts: Vec<ExactStart>) {
+    fn create(&mut self, number: u64, entry: &WatchEntry, start_revision: i64, followers: Vec<u64>) {
         self.last_queued_id += 1;
         let id = self.last_queued_id;
         let next_revision = entry.next_revision;
         let earlier_progress_requests = self.progress.requests();
-        let creation = PendingCreate { id, number, next_revision, earlier_progress_requests, exact_starts };
+        let creation = PendingCreate { id, number, next_revision, earlier_progress_requests, followers };
         self.pending_creates.push_back(creation);
 
         // Always request progress notifications. Otherwise an idle watch would resume from a revision that was

@@ -129,9 +129,14 @@ fn no_watch_of_many_silently_loses_a_deletion_at_the_compacted_revision() {
         let mut affected = join_all((0..WATCHES).map(async |_| client.watch("a").await.unwrap())).await;
         cluster.put("a");
         next_of_each(&mut affected).await;
-        watches.truncate(below(2) * WATCHES);
+        watches.truncate([0, 1, WATCHES][below(3)]);
 
         cluster.break_connections();
+        // The oldest watch may be dropped while its confirmation is on the way.
+        cluster.set_frozen(true);
+        sleep(SECOND / 5).await;
+        watches.drain(..watches.len().min(below(2))).for_each(drop);
+        cluster.set_frozen(false);
         let deleted = cluster.change(|state| {
             state.store.delete("a".into());
             state.store.compacted = state.store.revision;

@@ -14,7 +14,7 @@ use crate::watched_members::Watched;
 use crate::watcher::entry::{WatchEntry, WatchState};
 use crate::watcher::history::readable;
 use crate::watcher::probes::Probing;
-use crate::watcher::stream_state::{ActiveWatch, ExactStart, Health};
+use crate::watcher::stream_state::{ActiveWatch, ExactStart, Health, PendingCreate};
 use crate::watcher::{BUFFERED_BYTES_MAX, BUFFERED_EVENTS_MAX, WatchError, WatchResponse};
 
 impl WatchProtocol {
@@ -28,6 +28,29 @@ impl WatchProtocol {
         let Some(creation) = stream_state.take_pending_create(message.watch_id) else {
             return Err(Error::protocol("the server created a watch that was not requested"));
         };
+        self.handle_confirmation(&creation, &message, origin, connection)?;
+
+        let Some(stream_state) = self.streams.get_mut(&origin.stream) else { return Ok(()) };
+        let waiting = creation.followers.iter().filter(|number| self.waiting.contains(number));
+        let followers: Vec<_> = waiting.map(|number| (*number, &self.entries[number])).collect();
+        if !message.canceled && stream_state.active_watches.contains_key(&message.watch_id) {
+            stream_state.create_followers(message.watch_id, &followers);
+        } else {
+            // The watch was refused or dropped, so one of its followers must start early instead.
+            stream_state.create_all(&followers);
+        }
+        Ok(())
+    }
+
+    /// Handles the answer to a create request, which confirms or refuses the watch.
+    fn handle_confirmation(
+        &mut self,
+        creation: &PendingCreate,
+        message: &Message,
+        origin: Origin,
+        connection: &Connection,
+    ) -> Result<(), Error> {
+        let Some(stream_state) = self.streams.get_mut(&origin.stream) else { return Ok(()) };
         let number = creation.number;
 
         // The watch may have been dropped, or confirmed on another stream.
@@ -41,7 +64,7 @@ impl WatchProtocol {
             return Ok(());
         };
         if message.canceled {
-            return self.handle_cancelled(number, &creation.exact_starts, &message, connection);
+            return self.handle_cancelled(number, &[], message, connection);
         }
 
         let header = message.header.unwrap_or_default();
