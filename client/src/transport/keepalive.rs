@@ -189,7 +189,7 @@ impl Keepalive {
     fn wait_for_pong(&mut self, mut ping: PingInFlight, seen: Observation) -> Step {
         let Observation { now, last_moved, .. } = seen;
         let stalled_at = ping.sent_at + self.timeout;
-        let deadline = if last_moved + SILENCE_TIMEOUT <= ping.sent_at {
+        let deadline = if last_moved <= ping.sent_at {
             stalled_at
         } else {
             // As in grpc-go, a byte starts the keepalive time and the timeout anew.
@@ -229,6 +229,13 @@ mod tests {
         let deadline = seen.now + 5 * SECOND;
         assert_eq!(keepalive.next_step(seen), Step::WaitUntil(deadline));
         assert_eq!(keepalive.next_step(Observation { now: deadline, ..seen }), Step::Close);
+    }
+
+    #[test]
+    fn a_connection_that_was_busy_until_its_ping_is_closed_as_soon() {
+        let (mut keepalive, seen) = pinged();
+        let last_moved = seen.now - Duration::from_millis(1);
+        assert_eq!(keepalive.next_step(Observation { now: seen.now + 5 * SECOND, last_moved, ..seen }), Step::Close);
     }
 
     #[test]
