@@ -79,10 +79,9 @@ async fn survive_a_loss(client: &Client) -> Result<()> {
 
     // A program that restarts can store the id of its lease, and regain its locks with it.
     let lease = Session::new(client, TTL_SECONDS).await?.orphan();
-    let resumed = Session::on_lease(client, lease).await?;
+    let resumed = Session::from_lease(client, lease).await?;
     RwLock::new(&resumed, "example/lock").read().await?.unlock().await?;
-    resumed.close().await?;
-    client.lease().revoke(lease).await.map(drop)
+    resumed.close().await
 }
 
 /// Swaps two values atomically, with one read and one commit.

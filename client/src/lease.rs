@@ -34,6 +34,7 @@
 
 mod guard;
 mod liveness;
+mod other_renewers;
 mod own_keys;
 mod task;
 

@@ -28,8 +28,8 @@
 //! | [`Mutex`](mutex::Mutex), [`Election::new`](election::Election::new) | code ported from Go relies on the session being the holder, so that its second call succeeds at once |
 //! | [`RwLock`](rwlock::RwLock) | readers may hold the lock together |
 //! | [`RecoveringSession`](recovery::RecoveringSession) | a long-running program needs a new session after each loss |
-//! | [`Session::on_lease`](session::Session::on_lease) | the lease must outlive the session, for example to regain locks after a restart |
-//! | [`Session::from_lease`](session::Session::from_lease) | as with `on_lease`, but closing or dropping the session must revoke the lease |
+//! | [`Session::from_lease`](session::Session::from_lease) | a restarted program must regain its locks at once, with its saved lease id |
+//! | [`Session::on_lease`](session::Session::on_lease) | the lease must outlive the session, or other processes use it too |
 
 pub mod barrier;
 pub mod election;

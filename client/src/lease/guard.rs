@@ -7,6 +7,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::liveness::{Liveness, RenewalTracker};
+use super::other_renewers::OtherRenewers;
 use super::{Grant, Lease, LeaseEnd, OwnKeys};
 use crate::debug::debug_fields;
 use crate::error::Result;
@@ -87,6 +88,7 @@ pub struct LeaseGuard {
     id: LeaseId,
     liveness: Liveness,
     keys: OwnKeys,
+    others: OtherRenewers,
     /// The task that tracks the renewals. Dropping it ends the keep-alive.
     tracker: JoinSet<()>,
     revoke_on_drop: bool,
@@ -99,10 +101,13 @@ impl LeaseGuard {
         let liveness = Liveness::until(until);
         let keep_alive = lease.keep_alive_from(id, until);
         let keys = OwnKeys::default();
+        let others = OtherRenewers::default();
         let mut tracker = JoinSet::new();
-        let tracking = RenewalTracker::new(liveness.clone(), keep_alive, lease.clone(), keys.clone(), granted).run();
+        let tracking =
+            RenewalTracker::new(liveness.clone(), keep_alive, lease.clone(), keys.clone(), others.clone(), granted)
+                .run();
         tracker.spawn_on(tracking, lease.connection.runtime());
-        Self { lease, id, liveness, keys, tracker, revoke_on_drop }
+        Self { lease, id, liveness, keys, others, tracker, revoke_on_drop }
     }
 
     pub(crate) fn liveness(&self) -> &Liveness {
@@ -111,6 +116,11 @@ impl LeaseGuard {
 
     pub(crate) fn keys(&self) -> &OwnKeys {
         &self.keys
+    }
+
+    /// Waits until nobody else has renewed the lease for a whole TTL.
+    pub(crate) async fn until_sole_renewer(&self) {
+        self.others.until_gone().await;
     }
 
     /// The id of the lease.

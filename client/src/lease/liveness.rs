@@ -8,6 +8,7 @@ use kvorum_api::HistoryName;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::other_renewers::OtherRenewers;
 use super::task::Renewal;
 use super::{KeepAlive, Lease, LeaseEnd, OwnKeys};
 use crate::error::{Error, ErrorKind, EtcdError};
@@ -87,7 +88,7 @@ impl Liveness {
         }
     }
 
-    fn extend(&self, until: Instant) {
+    pub(super) fn extend(&self, until: Instant) {
         self.0.send_if_modified(|state| {
             if state.end().is_none() {
                 state.until = state.until.max(until);
@@ -101,9 +102,12 @@ impl Liveness {
 /// cluster turns out to be restored.
 pub struct RenewalTracker {
     liveness: Liveness,
-    keep_alive: KeepAlive,
+    /// None during a gap, in which the lease is not renewed; see [`OtherRenewers`].
+    keep_alive: Option<KeepAlive>,
+    id: LeaseId,
     lease: Lease,
     keys: OwnKeys,
+    others: OtherRenewers,
     /// A header with the id of the lease's cluster, and with the highest revision that any member has reported.
     seen: ResponseHeader,
     name: Option<HistoryName>,
@@ -116,26 +120,41 @@ impl RenewalTracker {
         keep_alive: KeepAlive,
         lease: Lease,
         keys: OwnKeys,
+        others: OtherRenewers,
         granted: ResponseHeader,
     ) -> Self {
-        Self { liveness, keep_alive, lease, keys, seen: granted, name: None, stream: None }
+        let (id, keep_alive) = (keep_alive.id(), Some(keep_alive));
+        Self { liveness, keep_alive, id, lease, keys, others, seen: granted, name: None, stream: None }
     }
 
     pub async fn run(mut self) {
         let mut check = std::pin::pin!(Fuse::terminated());
+        let mut gap = std::pin::pin!(Fuse::terminated());
         loop {
             let until = self.liveness.0.borrow().until;
+            let next_renewal = async { self.keep_alive.as_mut()?.next_renewal().await };
             let renewal = tokio::select! {
                 biased;
                 _ = self.liveness.ended() => return,
                 () = sleep_until(until) => Err(LeaseEnd::Expired),
                 true = &mut check => Err(LeaseEnd::HistoryChanged),
-                Some(renewal) = self.keep_alive.next_renewal() => renewal,
+                () = &mut gap => {
+                    self.keep_alive = Some(self.lease.keep_alive_from(self.id, self.liveness.0.borrow().until));
+                    continue;
+                }
+                Some(renewal) = next_renewal => renewal,
             };
+
+            let ttl_seconds = renewal.as_ref().map_or(0, |renewal| renewal.response.ttl);
             match renewal.and_then(|renewal| self.record(&renewal)) {
                 Err(end) => return self.liveness.end(end),
                 Ok(Some(next)) => check.set(next.proves_restore().fuse()),
                 Ok(None) => {}
+            }
+            if self.others.wants_gap(ttl_seconds) {
+                self.keep_alive = None;
+                let (lease, liveness) = (self.lease.clone(), self.liveness.clone());
+                gap.set(self.others.clone().observe_gap(lease, self.id, ttl_seconds, liveness).fuse());
             }
         }
     }
@@ -153,8 +172,7 @@ impl RenewalTracker {
         let has_moved = self.stream.replace(renewal.origin.stream).is_some_and(|last| last != renewal.origin.stream);
         let ahead = Some(self.seen).filter(|seen| header.revision < seen.revision);
         self.seen = ahead.unwrap_or(header);
-        let id = self.keep_alive.id();
-        Ok(has_moved.then(|| RestoreCheck { lease: self.lease.clone(), id, keys: self.keys.clone(), ahead }))
+        Ok(has_moved.then(|| RestoreCheck { lease: self.lease.clone(), id: self.id, keys: self.keys.clone(), ahead }))
     }
 }
 

@@ -75,19 +75,26 @@ impl Election {
     }
 
     async fn run<'a>(&self, session: SessionRef<'a>, value: Bytes) -> Result<Leadership<'a>> {
-        let prefix = &self.prefix;
-        let request = Request { is_shared: self.is_shared, value: value.clone(), ..Request::new(prefix) };
-        let mut entry = Entry::join(session, &self.client, request).await?;
-        if let Some(existing) = entry.created.existing.as_ref().filter(|existing| existing.value != value) {
-            // The condition keeps a delayed attempt from overwriting a value that is proclaimed later.
-            let is_unchanged = Compare::mod_revision(&entry.claim.key).equals(existing.mod_revision);
-            let put = Put::new(&entry.claim.key, value).with_lease(entry.session.lease());
-            entry.persist(|| self.client.txn().when(is_unchanged.clone()).then(put.clone()).into_future()).await?;
-            // This fails if the key is gone, which the failed condition alone does not show.
-            entry.read(vec![Get::new(&entry.claim.key).keys_only()]).await?;
-        }
-        entry.wait_for_turn(prefix).await?;
+        let request = Request { is_shared: self.is_shared, value: value.clone(), ..Request::new(&self.prefix) };
+        let mut entry = Entry::join(session, &self.client, request.clone()).await?;
+        self.replace_value(&mut entry, &value).await?;
+        entry.wait_for_turn(&request).await?;
+        // The entry may have changed to an inherited key.
+        self.replace_value(&mut entry, &value).await?;
         Ok(Leadership { entry })
+    }
+
+    /// Publishes `value` if the entry has joined with a key that existed with another value.
+    async fn replace_value(&self, entry: &mut Entry<'_>, value: &Bytes) -> Result<()> {
+        let Some(existing) = entry.created.existing.take().filter(|existing| existing.value != value) else {
+            return Ok(());
+        };
+        // The condition keeps a delayed attempt from overwriting a value that is proclaimed later.
+        let is_unchanged = Compare::mod_revision(&entry.claim.key).equals(existing.mod_revision);
+        let put = Put::new(&entry.claim.key, value).with_lease(entry.session.lease());
+        entry.persist(|| self.client.txn().when(is_unchanged.clone()).then(put.clone()).into_future()).await?;
+        // This fails if the key is gone, which the failed condition alone does not show.
+        entry.read(vec![Get::new(&entry.claim.key).keys_only()]).await.map(drop)
     }
 
     /// The key and value of the leader; None if there is no leader.

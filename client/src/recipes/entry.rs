@@ -7,14 +7,14 @@ use std::sync::OnceLock;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::keeper::{Claim, Created, Ending, Request};
+use super::keeper::{Claim, Created, Ending, LeaseOwner, Request};
 use super::session::{Session, SessionRef};
 use super::waiting::{next_deletion, through_outages, until_deleted};
 use crate::client::Client;
 use crate::error::Result;
 use crate::kv::{Compare, Get, OpResponse, SortBy, TxnResponse};
 use crate::lease::{LeaseEnd, Liveness};
-use crate::response::LeaseId;
+use crate::response::{LeaseId, ResponseHeader};
 
 /// One call's place in the queue of a lock, election or double barrier: a key with the session's lease. Dropping the
 /// entry deletes the key in the background.
@@ -46,21 +46,46 @@ impl<'a> Entry<'a> {
         self.session.keepers().detach(self.claim, self.created.revision);
     }
 
-    /// Waits until all older keys with this prefix are gone (`concurrency/key.go`), and takes the turn.
-    pub async fn wait_for_turn(&mut self, competitors: &str) -> Result<()> {
-        let older =
-            Get::new(competitors).last_by(SortBy::CreateRevision).max_create_revision(self.created.revision - 1);
+    /// Waits until all older competing keys are gone (`concurrency/key.go`), and takes the turn. `request` is the one
+    /// that the entry has joined with. Meanwhile, the entry may change to a key that a dead process has left.
+    pub async fn wait_for_turn(&mut self, request: &Request) -> Result<()> {
         while !self.created.is_first {
-            let read = self.read(vec![older.clone().keys_only()]).await?;
-            self.created.header = read.header;
-            let revision = read.header.revision;
-            match read.responses.into_iter().filter_map(OpResponse::into_get).find_map(|mut older| older.kvs.pop()) {
-                Some(last) => self.wait(|| next_deletion(&self.client, &last.key, revision), revision).await?,
-                None => self.created.is_first = true,
+            let header = tokio::select! {
+                biased;
+                header = self.until_first(&request.competitors) => Some(header?),
+                () = self.until_abandoned(request) => None,
+            };
+            match header {
+                Some(header) => (self.created.header, self.created.is_first) = (header, true),
+                None => *self = Self::join(self.session.clone(), &self.client, request.clone()).await?,
             }
         }
         self.take_turn();
         Ok(())
+    }
+
+    /// Returns the header of the read that has found no older competing key.
+    async fn until_first(&self, competitors: &str) -> Result<ResponseHeader> {
+        let older =
+            Get::new(competitors).last_by(SortBy::CreateRevision).max_create_revision(self.created.revision - 1);
+        loop {
+            let read = self.read(vec![older.clone().keys_only()]).await?;
+            let (header, revision) = (read.header, read.header.revision);
+            match read.responses.into_iter().filter_map(OpResponse::into_get).find_map(|mut older| older.kvs.pop()) {
+                Some(last) => self.wait(|| next_deletion(&self.client, &last.key, revision), revision).await?,
+                None => return Ok(header),
+            }
+        }
+    }
+
+    /// Completes if the entry must join again, to continue with a key of a dead process. Errors are left to the wait
+    /// for the turn.
+    async fn until_abandoned(&self, request: &Request) {
+        let keepers = self.session.keepers();
+        let abandoned = || keepers.inheritance().until_abandoned(&self.client, request, self.session.guard());
+        if keepers.lease_owner() == LeaseOwner::Session || self.persist(abandoned).await.is_err() {
+            std::future::pending::<()>().await;
+        }
     }
 
     /// Marks the entry as the holder. From then on, ending the entry deletes the key even if other calls share it.

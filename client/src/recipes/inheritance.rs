@@ -5,7 +5,9 @@
 //! first campaign continues with the older key, and leads at once. The other key is a *leftover*: a second campaign may
 //! continue with it, and otherwise it is deleted when the first campaign ends.
 //!
-//! A session never inherits a key of its own process ([`super::key_names`]), or a key that is newer than the session.
+//! A session that has taken its lease over inherits the keys that the lease had at that moment. A session on the
+//! caller's lease may share it with running processes, so it inherits only after nobody else has renewed the lease for a
+//! whole TTL. No session inherits a key of its own process ([`super::key_names`]).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -14,15 +16,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::keeper::{Claim, Request};
-use super::key_names::{Reservation, may_be_of_other_process, next_number};
+use super::key_names::{Reservation, next_number, split_foreign};
 use super::waiting::{is_outage, through_outages};
 use crate::client::Client;
 use crate::error::Result;
-use crate::lease::Liveness;
+use crate::lease::{LeaseGuard, Liveness};
 use crate::response::{KeyValue, LeaseId};
 
-/// What a session has found on its lease. The default is a new lease, which has no keys.
-#[derive(Default)]
+/// The keys that a session may inherit.
 pub struct Inheritance {
     lease: LeaseId,
     state: Mutex<State>,
@@ -51,26 +52,38 @@ impl Leftovers {
 }
 
 impl Inheritance {
-    /// Lists the keys of an existing lease.
-    pub async fn of(client: &Client, lease: LeaseId) -> Result<Self> {
-        let keys = match client.lease().time_to_live(lease).with_keys().await {
-            Ok(listed) => listed.keys,
-            Err(error) if is_outage(&error) => return Err(error),
-            Err(error) => {
-                tracing::warn!(%lease, %error, "cannot list the keys of a lease; its session regains no earlier locks");
-                Vec::new()
-            }
-        };
+    pub fn new(lease: LeaseId) -> Self {
+        Self { lease, state: Mutex::default() }
+    }
 
-        let mut state = State::default();
-        for key in keys {
-            let Some(slash) = key.iter().rposition(|byte| *byte == b'/') else { continue };
-            let name = String::from_utf8_lossy(&key[slash + 1..]);
-            if may_be_of_other_process(&name, lease) {
-                state.unread.entry(Bytes::copy_from_slice(&key[..=slash])).or_default().insert(name.into_owned());
-            }
+    /// Lets later calls inherit those of these keys that may be from another process. `keys` is from [`list_keys`].
+    pub fn add(&self, keys: &[Bytes]) {
+        let mut state = self.state.lock();
+        for (prefix, name) in keys.iter().filter_map(|key| split_foreign(key, self.lease)) {
+            state.unread.entry(prefix).or_default().insert(name);
         }
-        Ok(Self { lease, state: Mutex::new(state) })
+    }
+
+    /// For a call that waits on the caller's lease: completes once the request's recipe has keys to inherit, because
+    /// the process that left them has stopped renewing the lease. Otherwise the session would keep these keys alive,
+    /// and wait for them forever.
+    pub async fn until_abandoned(&self, client: &Client, request: &Request, guard: &LeaseGuard) -> Result<()> {
+        let is_foreign = |kv: &KeyValue| {
+            kv.lease == self.lease.0 && split_foreign(&client.kv().entered_key(&kv.key), self.lease).is_some()
+        };
+        let mut has_foreign_keys = false;
+        for prefix in prefixes(request) {
+            // With `keys_only`, etcd 3.7 would leave out the leases.
+            has_foreign_keys |= client.get(prefix).prefix().await?.kvs.iter().any(is_foreign);
+        }
+        if !has_foreign_keys {
+            return std::future::pending().await;
+        }
+
+        let keys = list_keys(client, self.lease).await?;
+        guard.until_sole_renewer().await;
+        self.add(&keys);
+        Ok(())
     }
 
     /// Reads the keys of the request's recipe, if some may be inherited and no call has taken them yet.
@@ -106,7 +119,7 @@ impl Inheritance {
             for kv in found {
                 let key = String::from_utf8_lossy(&kv.key);
                 if key.strip_prefix(prefix).is_some_and(|name| names.contains(name))
-                    && let Some(reservation) = Reservation::first(self.lease, full(client, &key))
+                    && let Some(reservation) = Reservation::inherited(self.lease, full(client, &key))
                 {
                     keys.push((kv.create_revision, claim(key.into_owned(), kv.create_revision, reservation)));
                 }
@@ -128,7 +141,7 @@ impl Inheritance {
             state.shared_names.insert(full_prefix, name.to_owned());
         } else if name == self.lease.to_string() {
             // A `Mutex` of this session would use the same name, and so share the key with this call.
-            state.shared_names.insert(full_prefix, format!("{:020}", next_number()));
+            state.shared_names.insert(full_prefix, new_shared_name());
         }
         state.leftovers.insert(recipe, Arc::downgrade(&leftovers));
         Some((own, leftovers))
@@ -138,6 +151,27 @@ impl Inheritance {
     pub fn shared_name(&self, client: &Client, prefix: &str) -> Option<String> {
         self.state.lock().shared_names.get(&full(client, prefix)).cloned()
     }
+
+    /// Gives the shared key with this prefix a new name, because another session has inherited a key of its name.
+    pub fn rename_shared(&self, client: &Client, prefix: &str) {
+        self.state.lock().shared_names.insert(full(client, prefix), new_shared_name());
+    }
+}
+
+/// Lists the keys of a lease, with the prefixes of their namespaces.
+pub async fn list_keys(client: &Client, lease: LeaseId) -> Result<Vec<Bytes>> {
+    match client.lease().time_to_live(lease).with_keys().await {
+        Ok(listed) => Ok(listed.keys),
+        Err(error) if is_outage(&error) => Err(error),
+        Err(error) => {
+            tracing::warn!(%lease, %error, "cannot list the keys of a lease; its session regains no earlier locks");
+            Ok(Vec::new())
+        }
+    }
+}
+
+fn new_shared_name() -> String {
+    format!("{:020}", next_number())
 }
 
 /// The prefixes of all keys of the request's recipe.

@@ -72,6 +72,7 @@ type SenderMap = HashMap<Bytes, mpsc::UnboundedSender<Command>>;
 type Senders = Mutex<SenderMap>;
 
 /// The key that a call of a lock, election or double barrier wants to create.
+#[derive(Clone)]
 pub struct Request {
     /// The prefix of the key. [`Keepers`] appends the suffix.
     pub prefix: String,
@@ -137,8 +138,9 @@ enum Command {
 }
 
 impl Keepers {
-    pub fn new(guard: &LeaseGuard, lease_owner: LeaseOwner, inheritance: Inheritance) -> Self {
+    pub fn new(guard: &LeaseGuard, lease_owner: LeaseOwner) -> Self {
         let lease = guard.id();
+        let inheritance = Inheritance::new(lease);
         let number = next_number();
         let shared_name = match lease_owner {
             // The lease id, as in Go, so that a program that restarts with this lease finds its key.
@@ -149,6 +151,10 @@ impl Keepers {
         let (liveness, keys) = (guard.liveness().clone(), guard.keys().clone());
         let senders = Arc::default();
         Self { lease, lease_owner, shared_name, number: number.into(), inheritance, senders, liveness, keys }
+    }
+
+    pub fn inheritance(&self) -> &Inheritance {
+        &self.inheritance
     }
 
     pub fn lease_owner(&self) -> LeaseOwner {
@@ -205,21 +211,30 @@ impl Keepers {
             let keeper = Keeper { is_inherited: true, claims: 1, revision: Some(revision), ..keeper };
             Claim::new(client, key, keeper.start(&mut senders))
         });
-        let key = match &inherited {
-            Some((leftover, _)) => leftover.key.clone(),
-            None if request.is_shared => {
-                let suffix = self.inheritance.shared_name(client, &request.prefix);
-                format!("{}{}", request.prefix, suffix.as_ref().unwrap_or(&self.shared_name))
-            }
-            None => self.unclaimed_key(client, &request.prefix, &senders),
-        };
+        let (key, sender) = loop {
+            let key = match &inherited {
+                Some((leftover, _)) => leftover.key.clone(),
+                None if request.is_shared => {
+                    let suffix = self.inheritance.shared_name(client, &request.prefix);
+                    format!("{}{}", request.prefix, suffix.as_ref().unwrap_or(&self.shared_name))
+                }
+                None => self.unclaimed_key(client, &request.prefix, &senders),
+            };
 
-        let full_key = client.kv().entered_key(key.as_bytes());
-        let running = senders.get(&full_key).filter(|sender| !sender.is_closed()).cloned();
-        let sender = running.unwrap_or_else(|| {
-            let keeper = self.keeper(client, &key, Reservation::new(self.lease, full_key));
-            Keeper { is_shared: request.is_shared, ..keeper }.start(&mut senders)
-        });
+            let full_key = client.kv().entered_key(key.as_bytes());
+            if let Some(running) = senders.get(&full_key).filter(|sender| !sender.is_closed()) {
+                break (key, running.clone());
+            }
+            match Reservation::own(self.lease, full_key) {
+                Some(reservation) => {
+                    let keeper = Keeper { is_shared: request.is_shared, ..self.keeper(client, &key, reservation) };
+                    break (key, keeper.start(&mut senders));
+                }
+                // The keeper of an inherited key is gone only if its runtime has ended.
+                None if inherited.is_some() => break (key, mpsc::unbounded_channel().0),
+                None => self.inheritance.rename_shared(client, &request.prefix),
+            }
+        };
         drop(sender.send(Command::Create { client: client.clone(), request, reply }));
 
         // The claim that has kept an inherited key so far ends only here, after the keeper has got the new claim.

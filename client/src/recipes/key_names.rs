@@ -2,6 +2,7 @@
 //! The state is global, because sessions on one lease may belong to different clients.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,8 +16,15 @@ use crate::response::LeaseId;
 static FIRST_NUMBER: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0));
 static NUMBERS_USED: AtomicU64 = AtomicU64::new(0);
 
-/// How many [`Reservation`]s each key has.
-static RESERVATIONS: Mutex<BTreeMap<(LeaseId, Bytes), usize>> = Mutex::new(BTreeMap::new());
+static RESERVATIONS: Mutex<BTreeMap<(LeaseId, Bytes), Reserved>> = Mutex::new(BTreeMap::new());
+
+/// The [`Reservation`]s of one key.
+enum Reserved {
+    /// By this many sessions that have chosen the name themselves.
+    Own(usize),
+    /// By one session, which has inherited the key. No other may use the name, or both would hold the lock.
+    Inherited,
+}
 
 /// The digits of a number from [`next_number`] in a key's name.
 const NUMBER_DIGITS: usize = 20;
@@ -29,13 +37,19 @@ pub fn next_number() -> u64 {
     FIRST_NUMBER.wrapping_add(NUMBERS_USED.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Whether a key on `lease`, with this name after its last slash, may be from a recipe of another process. Go's
-/// `concurrency` and the Lock and Election services name a key after its lease; all other recipes use a long number.
-pub fn may_be_of_other_process(name: &str, lease: LeaseId) -> bool {
+/// Splits a key on `lease` into its prefix, which ends with a slash, and its name, if the key may be from a recipe of
+/// another process. Go's `concurrency` and the Lock and Election services name a key after its lease; all other recipes
+/// use a long number.
+pub fn split_foreign(full_key: &Bytes, lease: LeaseId) -> Option<(Bytes, String)> {
+    let name_start = full_key.iter().rposition(|byte| *byte == b'/')? + 1;
+    let name = std::str::from_utf8(&full_key[name_start..]).ok()?;
+
     let number = name.get(..NUMBER_DIGITS).and_then(|digits| digits.parse::<u64>().ok());
     let is_own = number.is_some_and(|number| number.wrapping_sub(*FIRST_NUMBER) < NUMBERS_USED.load(Ordering::Relaxed));
     let is_number = name.len() >= GO_NUMBER_DIGITS && name.bytes().all(|byte| byte.is_ascii_digit());
-    (is_number && !is_own) || name == lease.to_string()
+    let is_foreign = ((is_number && !is_own) || name == lease.to_string())
+        && !RESERVATIONS.lock().contains_key(&(lease, full_key.clone()));
+    is_foreign.then(|| (Bytes::copy_from_slice(&full_key[..name_start]), name.to_owned()))
 }
 
 /// Marks a key as used by this process, until this value is dropped. That matters for keys whose name does not show it:
@@ -46,20 +60,23 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    pub fn new(lease: LeaseId, full_key: Bytes) -> Self {
-        Self::with_count(lease, full_key).0
-    }
-
-    /// None if the key is reserved already.
-    pub fn first(lease: LeaseId, full_key: Bytes) -> Option<Self> {
-        let (reservation, count) = Self::with_count(lease, full_key);
-        (count == 1).then_some(reservation)
-    }
-
-    fn with_count(lease: LeaseId, full_key: Bytes) -> (Self, usize) {
+    /// Reserves a name that the session has chosen. None if another session has inherited a key of this name.
+    pub fn own(lease: LeaseId, full_key: Bytes) -> Option<Self> {
         let key = (lease, full_key);
-        let count = *RESERVATIONS.lock().entry(key.clone()).and_modify(|count| *count += 1).or_insert(1);
-        (Self { key, is_permanent: false }, count)
+        match RESERVATIONS.lock().entry(key.clone()).or_insert(Reserved::Own(0)) {
+            Reserved::Own(count) => *count += 1,
+            Reserved::Inherited => return None,
+        }
+        Some(Self { key, is_permanent: false })
+    }
+
+    /// Reserves a key that the session inherits. None if the key is reserved already.
+    pub fn inherited(lease: LeaseId, full_key: Bytes) -> Option<Self> {
+        let key = (lease, full_key);
+        let mut reservations = RESERVATIONS.lock();
+        let Entry::Vacant(entry) = reservations.entry(key.clone()) else { return None };
+        entry.insert(Reserved::Inherited);
+        Some(Self { key, is_permanent: false })
     }
 
     /// The key with the prefix of its namespace.
@@ -78,7 +95,7 @@ impl Drop for Reservation {
         let mut reservations = RESERVATIONS.lock();
         match reservations.get_mut(&self.key) {
             _ if self.is_permanent => {}
-            Some(count @ 2..) => *count -= 1,
+            Some(Reserved::Own(count @ 2..)) => *count -= 1,
             _ => drop(reservations.remove(&self.key)),
         }
     }

@@ -17,7 +17,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::inheritance::Inheritance;
+use super::inheritance::list_keys;
 use super::keeper::{Keepers, LeaseOwner};
 use crate::client::Client;
 use crate::debug::debug_fields;
@@ -63,30 +63,38 @@ impl Session {
     /// # Errors
     /// The errors of granting a lease.
     pub async fn new(client: &Client, ttl_seconds: i64) -> Result<Self> {
-        Self::start(client, client.lease().hold(ttl_seconds), LeaseOwner::Session, Inheritance::default()).await
+        Self::start(client, client.lease().hold(ttl_seconds), LeaseOwner::Session).await
     }
 
-    /// Like [`Self::on_lease`], but the session takes the lease over: it revokes the lease when closed or dropped.
+    /// Takes over an existing lease, for example after a restart (Go's `WithLease`). Like any session, this session
+    /// revokes the lease when closed or dropped.
+    ///
+    /// A program that has saved its lease's id regains its locks, leaderships and places in queues at once, by making
+    /// the same calls again. A call continues with the oldest key that an earlier process has left on the lease under
+    /// that name, so the fencing token stays the same, and a campaign publishes its new value. Further keys under that
+    /// name serve further calls, and are deleted when they are in the way or when those calls have ended. Keys under
+    /// names that the program does not use again stay until the lease ends.
+    ///
+    /// As in Go, **the earlier process must have ended**, or both hold the lock. If you cannot be sure of that, use
+    /// [`Self::on_lease`].
     ///
     /// # Errors
     /// [`crate::EtcdError::LeaseNotFound`] if the lease has ended, and the errors common to all calls.
     pub async fn from_lease(client: &Client, lease: impl Into<LeaseId>) -> Result<Self> {
-        Self::resume(client, lease.into(), LeaseOwner::Session).await
+        let lease = lease.into();
+        let keys = list_keys(client, lease).await?;
+        let session = Self::start(client, client.lease().hold_existing(lease), LeaseOwner::Session).await?;
+        session.keepers.inheritance().add(&keys);
+        Ok(session)
     }
 
-    /// Starts a session on a lease that the caller owns (Go's `WithLease`). The session renews the lease while it
-    /// exists, and never revokes it.
+    /// Starts a session on a lease that the caller owns. The session renews the lease while it exists, and never
+    /// revokes it. Any number of sessions may use one lease, and their locks and elections exclude each other.
     ///
     /// # After a restart
-    /// A program that has saved its lease's id regains its locks, leaderships and places in queues by making the same
-    /// calls again. A call continues with the oldest key that an earlier process has left on the lease under that name,
-    /// so the fencing token stays the same, and a campaign publishes its new value. Further keys under that name serve
-    /// further calls, and are deleted when they are in the way or when those calls have ended. Keys under names that
-    /// the program does not use again stay until the lease ends.
-    ///
-    /// As in Go, **only one process at a time may use a lease for locks**: the session cannot tell whether the process
-    /// that left a key is still running. Within one process, any number of sessions may use one lease, and their locks
-    /// and elections exclude each other.
+    /// A call that waits for a lock or leadership regains it as with [`Self::from_lease`], but only after nobody else
+    /// has renewed the lease for a whole TTL. Until then, the process that holds the lock may still be running. Making
+    /// sure takes up to two TTLs. A keep-alive or another session of your own counts as somebody else.
     ///
     /// # Keeping a lock
     /// A lock or leadership ends with its guard. To keep it after the guard and the session, detach it:
@@ -110,20 +118,15 @@ impl Session {
     /// # Errors
     /// [`crate::EtcdError::LeaseNotFound`] if the lease has ended, and the errors common to all calls.
     pub async fn on_lease(client: &Client, lease: impl Into<LeaseId>) -> Result<Self> {
-        Self::resume(client, lease.into(), LeaseOwner::Caller).await
+        Self::start(client, client.lease().hold_existing(lease), LeaseOwner::Caller).await
     }
 
-    async fn resume(client: &Client, lease: LeaseId, lease_owner: LeaseOwner) -> Result<Self> {
-        let inheritance = Inheritance::of(client, lease).await?;
-        Self::start(client, client.lease().hold_existing(lease), lease_owner, inheritance).await
-    }
-
-    async fn start(client: &Client, hold: Hold, lease_owner: LeaseOwner, inheritance: Inheritance) -> Result<Self> {
+    async fn start(client: &Client, hold: Hold, lease_owner: LeaseOwner) -> Result<Self> {
         let guard = match lease_owner {
             LeaseOwner::Session => hold.revoke_on_drop().await?,
             LeaseOwner::Caller => hold.await?,
         };
-        let keepers = Keepers::new(&guard, lease_owner, inheritance);
+        let keepers = Keepers::new(&guard, lease_owner);
         Ok(Self { client: client.clone(), guard, keepers })
     }
 

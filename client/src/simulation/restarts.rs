@@ -19,6 +19,7 @@ use crate::recipes::session::Session;
 use crate::{ErrorKind, LeaseId, Result};
 
 const SECOND: Duration = Duration::from_secs(1);
+const TTL: Duration = Duration::from_secs(60);
 
 /// A cluster with a lease whose process has died.
 struct Crash {
@@ -31,7 +32,7 @@ impl Crash {
         // Reservations of keys are global, so tests that run in one process need different leases.
         static NEXT_LEASE: AtomicI64 = AtomicI64::new(0x7000_0000);
         let crash = Self { cluster: Cluster::start(), lease: LeaseId(NEXT_LEASE.fetch_add(1, Ordering::Relaxed)) };
-        crash.cluster.state().store.grant(crash.lease.0, 60);
+        crash.cluster.state().store.grant(crash.lease.0, TTL.as_secs() as i64);
         crash
     }
 
@@ -62,10 +63,7 @@ impl Crash {
     }
 
     async fn restart(&self) -> Session {
-        match below(2) {
-            0 => self.on_lease().await,
-            _ => Session::from_lease(&self.cluster.client(), self.lease).await.unwrap(),
-        }
+        Session::from_lease(&self.cluster.client(), self.lease).await.unwrap()
     }
 }
 
@@ -135,8 +133,17 @@ fn a_restarted_program_keeps_its_place_and_token_and_leaves_no_key() {
             crash.cluster.put("name/write/rival");
             (0..below(3)).for_each(|_| _ = crash.leave(recipe.prefix()));
 
-            let session = crash.restart().await;
+            let is_taken_over = below(2) == 0;
+            let session = if is_taken_over { crash.restart().await } else { crash.on_lease().await };
             let mut pass = pin!(recipe.pass(&session));
+            if !is_taken_over {
+                assert!(timeout(TTL, &mut pass).await.is_err(), "the earlier process may still hold the lock");
+                if let Ok(passed) = timeout(TTL, &mut pass).await {
+                    sleep(SECOND).await;
+                    assert_eq!((passed.unwrap(), crash.keys(), was_waiting), (token, 0, false), "{recipe:?}");
+                    continue;
+                }
+            }
             if was_waiting {
                 assert_waits(&mut pass).await;
                 crash.cluster.change(|state| state.store.delete("name/write/holder".into()));
@@ -146,6 +153,37 @@ fn a_restarted_program_keeps_its_place_and_token_and_leaves_no_key() {
             crash.cluster.change(|state| state.store.delete("name/write/rival".into()));
             assert!(soon(recipe.pass(&session)).await > token);
         }
+    });
+}
+
+/// The other process renews at any phase, and misses renewals for almost a TTL at times.
+#[test]
+fn a_session_on_the_callers_lease_takes_no_lock_of_a_running_process() {
+    for_each_seed(async || {
+        let (crash, recipe) = (Crash::new(), Recipe::any());
+        crash.leave(if matches!(recipe, Recipe::Read) { "name/write/" } else { recipe.prefix() });
+        let session = crash.on_lease().await;
+        let mut pass = pin!(recipe.pass(&session));
+
+        let mut pause = SECOND * below(20) as u32;
+        for _ in 0..20 {
+            assert!(timeout(pause, &mut pass).await.is_err(), "both processes hold the lock");
+            crash.cluster.state().store.renew(crash.lease.0);
+            pause = if below(4) == 0 { TTL - SECOND } else { TTL / 3 };
+        }
+        timeout(3 * TTL, pass).await.unwrap().unwrap();
+        assert!(!session.is_lost());
+    });
+}
+
+#[test]
+fn a_key_that_is_named_after_the_lease_is_not_shared_with_the_session_that_inherits_it() {
+    for_each_seed(async || {
+        let crash = Crash::new();
+        crash.leave_key(format!("name/{}", crash.lease));
+        let (heir, other) = (crash.restart().await, crash.restart().await);
+        let _held = soon(Lock::new(&heir, "name").lock()).await;
+        assert!(Mutex::new(&other, "name").try_lock().await.unwrap().is_none());
     });
 }
 
@@ -187,7 +225,7 @@ fn the_locks_of_this_process_and_keys_of_other_names_are_not_inherited() {
         crash.leave("nested/name/");
         crash.leave_key("data/1".to_owned());
 
-        let session = crash.on_lease().await;
+        let session = crash.restart().await;
         crash.leave("later/");
         for name in ["held", "detached", "nested", "data", "later"] {
             assert!(Lock::new(&session, name).try_lock().await.unwrap().is_none(), "{name}");
@@ -209,7 +247,7 @@ fn readers_and_writers_do_not_wait_for_their_dead_process() {
 
         let tokens = [crash.leave("both/read/"), crash.leave("both/read/")];
         crash.cluster.put("both/write/rival");
-        let session = crash.on_lease().await;
+        let session = crash.restart().await;
         let lock = RwLock::new(&session, "both");
         let readers = [soon(lock.read()).await, soon(lock.read()).await];
         assert_eq!(readers.map(|reader| reader.revision()), tokens);

@@ -135,8 +135,11 @@ impl Store {
         self.leases.values_mut().for_each(|(_, renewed)| *renewed = Instant::now());
     }
 
+    /// The remaining time, rounded down.
     pub(super) fn ttl_seconds(&self, id: i64) -> i64 {
-        self.leases.get(&id).map_or(-1, |(ttl_seconds, _)| *ttl_seconds)
+        let remaining =
+            |(ttl, renewed): &(i64, Instant)| Duration::from_secs(*ttl as u64).saturating_sub(renewed.elapsed());
+        self.leases.get(&id).map_or(-1, |lease| remaining(lease).as_secs() as i64)
     }
 
     pub(super) fn revoke(&mut self, id: i64) {
