@@ -355,11 +355,12 @@ const SHORTCUTS: [&str; 6] = [
 const WITHOUT_ANSWER: [&str; 3] = ["connection::ready", "connect::open_socket", "forward::forward_stream"];
 
 /// Files, and single futures, that users of the library cannot reach although they say `pub`.
-const INTERNAL: [&str; 21] = [
+const INTERNAL: [&str; 22] = [
     "budget.rs",
     "cache/source.rs",
     "cache/task.rs",
     "lease/liveness.rs",
+    "lease/other_renewers.rs",
     "lease/own_keys.rs",
     "login.rs",
     "login/attempts.rs",
