@@ -81,7 +81,7 @@ pub fn check(request: &ExamineRequest) -> Result<(), TooLong> {
     }
 }
 
-fn list_lengths(report: &MemberReport) -> [usize; 18] {
+fn list_lengths(report: &MemberReport) -> [usize; 19] {
     [
         report.activity.as_ref().map_or(0, |own| own.links.len()),
         report.activity.as_ref().map_or(0, |own| own.alarms.len() / 2),
