@@ -9,10 +9,10 @@
 //! one probe, another member then answers a probe, and the first member misses a second probe. A client has at most one
 //! probe in flight, and sends none if it knows no other endpoint.
 //!
-//! A probe never logs in, or a change of any role would make all idle watchers log in at once. etcd checks the caller of
-//! a read only after the member has caught up, so a refusal counts as an answer, and a token that was refused is left
-//! out from then on. Kvorum refuses a caller at once, but ends the watches of a stalled member itself. Without a valid
-//! token, a Kvorum member therefore gets only a health check, which shows whether it answers at all.
+//! A probe never logs in, or a change of any role would make all idle watchers log in at once. etcd checks the caller
+//! of a read only after the member has caught up, so a refusal counts as an answer, and a token that was refused is
+//! left out from then on. Kvorum refuses a caller at once, but ends the watches of a stalled member itself. Without a
+//! valid token, a Kvorum member therefore gets only a health check, which shows whether it answers at all.
 
 use std::sync::Arc;
 use std::time::Duration;
