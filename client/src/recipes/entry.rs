@@ -82,7 +82,8 @@ impl<'a> Entry<'a> {
     /// for the turn.
     async fn until_abandoned(&self, request: &Request) {
         let keepers = self.session.keepers();
-        let abandoned = || keepers.inheritance().until_abandoned(&self.client, request, self.session.guard());
+        let (revision, guard) = (self.created.revision, self.session.guard());
+        let abandoned = || keepers.inheritance().until_abandoned(&self.client, request, revision, guard);
         if keepers.lease_owner() == LeaseOwner::Session || self.persist(abandoned).await.is_err() {
             std::future::pending::<()>().await;
         }

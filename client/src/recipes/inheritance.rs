@@ -6,8 +6,8 @@
 //! continue with it, and otherwise it is deleted when the first campaign ends.
 //!
 //! A session that has taken its lease over inherits the keys that the lease had at that moment. A session on the
-//! caller's lease may share it with running processes, so it inherits only after nobody else has renewed the lease for a
-//! whole TTL. No session inherits a key of its own process ([`super::key_names`]).
+//! caller's lease may share it with running processes, so it inherits only after nobody else has renewed the lease for
+//! a whole TTL. No session inherits a key of its own process ([`super::key_names`]).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -56,7 +56,7 @@ impl Inheritance {
         Self { lease, state: Mutex::default() }
     }
 
-    /// Lets later calls inherit those of these keys that may be from another process. `keys` is from [`list_keys`].
+    /// Lets later calls inherit those of these keys that may be from another process. They include their namespace.
     pub fn add(&self, keys: &[Bytes]) {
         let mut state = self.state.lock();
         for (prefix, name) in keys.iter().filter_map(|key| split_foreign(key, self.lease)) {
@@ -64,26 +64,46 @@ impl Inheritance {
         }
     }
 
-    /// For a call that waits on the caller's lease: completes once the request's recipe has keys to inherit, because
-    /// the process that left them has stopped renewing the lease. Otherwise the session would keep these keys alive,
-    /// and wait for them forever.
-    pub async fn until_abandoned(&self, client: &Client, request: &Request, guard: &LeaseGuard) -> Result<()> {
-        let is_foreign = |kv: &KeyValue| {
-            kv.lease == self.lease.0 && split_foreign(&client.kv().entered_key(&kv.key), self.lease).is_some()
-        };
-        let mut has_foreign_keys = false;
-        for prefix in prefixes(request) {
-            // With `keys_only`, etcd 3.7 would leave out the leases.
-            has_foreign_keys |= client.get(prefix).prefix().await?.kvs.iter().any(is_foreign);
-        }
-        if !has_foreign_keys {
+    /// For a call that waits on the caller's lease with a key of `own_revision`: completes once the request's recipe
+    /// has keys to inherit, because the process that left them has stopped renewing the lease. Otherwise the session
+    /// would keep these keys alive, and wait for them forever.
+    pub async fn until_abandoned(
+        &self,
+        client: &Client,
+        request: &Request,
+        own_revision: i64,
+        guard: &LeaseGuard,
+    ) -> Result<()> {
+        if self.older_foreign_keys(client, request, own_revision).await?.is_empty() {
             return std::future::pending().await;
         }
-
-        let keys = list_keys(client, self.lease).await?;
         guard.until_sole_renewer().await;
+
+        let keys = self.older_foreign_keys(client, request, own_revision).await?;
+        if keys.is_empty() {
+            return std::future::pending().await;
+        }
         self.add(&keys);
         Ok(())
+    }
+
+    /// The keys that other processes have on the lease in the request's recipe. Empty if one is newer than
+    /// `own_revision`: of several processes that wait, only the last may inherit, so that no two take the same key.
+    async fn older_foreign_keys(&self, client: &Client, request: &Request, own_revision: i64) -> Result<Vec<Bytes>> {
+        let mut keys = Vec::new();
+        for prefix in prefixes(request) {
+            // With `keys_only`, etcd 3.7 would leave out the leases.
+            for kv in client.get(prefix).prefix().await?.kvs {
+                let key = client.kv().entered_key(&kv.key);
+                if kv.lease == self.lease.0 && split_foreign(&key, self.lease).is_some() {
+                    if kv.create_revision > own_revision {
+                        return Ok(Vec::new());
+                    }
+                    keys.push(key);
+                }
+            }
+        }
+        Ok(keys)
     }
 
     /// Reads the keys of the request's recipe, if some may be inherited and no call has taken them yet.

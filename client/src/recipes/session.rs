@@ -94,7 +94,7 @@ impl Session {
     /// # After a restart
     /// A call that waits for a lock or leadership regains it as with [`Self::from_lease`], but only after nobody else
     /// has renewed the lease for a whole TTL. Until then, the process that holds the lock may still be running. Making
-    /// sure takes up to two TTLs. A keep-alive or another session of your own counts as somebody else.
+    /// sure takes about two TTLs. A keep-alive or another session of your own counts as somebody else.
     ///
     /// # Keeping a lock
     /// A lock or leadership ends with its guard. To keep it after the guard and the session, detach it:

@@ -138,7 +138,7 @@ fn a_restarted_program_keeps_its_place_and_token_and_leaves_no_key() {
             let mut pass = pin!(recipe.pass(&session));
             if !is_taken_over {
                 assert!(timeout(TTL, &mut pass).await.is_err(), "the earlier process may still hold the lock");
-                if let Ok(passed) = timeout(TTL, &mut pass).await {
+                if let Ok(passed) = timeout(TTL * 5 / 4, &mut pass).await {
                     sleep(SECOND).await;
                     assert_eq!((passed.unwrap(), crash.keys(), was_waiting), (token, 0, false), "{recipe:?}");
                     continue;
@@ -172,6 +172,22 @@ fn a_session_on_the_callers_lease_takes_no_lock_of_a_running_process() {
             pause = if below(4) == 0 { TTL - SECOND } else { TTL / 3 };
         }
         timeout(3 * TTL, pass).await.unwrap().unwrap();
+        assert!(!session.is_lost());
+    });
+}
+
+#[test]
+fn of_two_processes_that_wait_on_one_lease_the_first_inherits_nothing() {
+    for_each_seed(async || {
+        let crash = Crash::new();
+        crash.leave("name/");
+        let session = crash.on_lease().await;
+        let mut pass = pin!(Recipe::Lock.pass(&session));
+        assert_waits(&mut pass).await;
+
+        // The second process renews just when the first does, and so does not show.
+        crash.leave("name/");
+        assert!(timeout(5 * TTL, pass).await.is_err(), "both processes may take the oldest key");
         assert!(!session.is_lost());
     });
 }
