@@ -32,6 +32,7 @@
 //! | [`Session::on_lease`](session::Session::on_lease) | the lease must outlive the session, or other processes use it too |
 
 pub mod barrier;
+mod claim;
 pub mod election;
 mod entry;
 mod inheritance;

@@ -19,8 +19,8 @@
 
 use std::sync::Arc;
 
+use super::claim::Request;
 use super::entry::Entry;
-use super::keeper::Request;
 use super::session::{Session, SessionRef};
 use super::waiting::{is_outage, next_deletion, next_put, through_outages, until_deleted};
 use crate::client::Client;

@@ -20,8 +20,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::claim::Request;
 use super::entry::Entry;
-use super::keeper::Request;
 use super::session::{Session, SessionRef};
 use crate::client::Client;
 use crate::error::{Error, Result};

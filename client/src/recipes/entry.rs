@@ -7,7 +7,8 @@ use std::sync::OnceLock;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::keeper::{Claim, Created, Ending, LeaseOwner, Request};
+use super::claim::{Claim, Created, Ending, Request};
+use super::keeper::LeaseOwner;
 use super::session::{Session, SessionRef};
 use super::waiting::{next_deletion, through_outages, until_deleted};
 use crate::client::Client;

@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::keeper::{Claim, Request};
+use super::claim::{Claim, Leftovers, Request};
 use super::key_names::{Reservation, next_number, split_foreign};
 use super::waiting::{is_outage, through_outages};
 use crate::client::Client;
@@ -38,17 +38,6 @@ struct State {
     leftovers: HashMap<Bytes, Weak<Leftovers>>,
     /// The name of the key that the session's calls share, where inheriting has changed it.
     shared_names: HashMap<Bytes, String>,
-}
-
-/// The inherited keys of one lock, election or barrier that no call uses, oldest first, each with its create revision.
-/// Dropping a claim deletes its key.
-#[derive(Default)]
-pub struct Leftovers(Mutex<Vec<(i64, Claim)>>);
-
-impl Leftovers {
-    pub fn into_claims(self) -> Vec<Claim> {
-        self.0.into_inner().into_iter().map(|(_, claim)| claim).collect()
-    }
 }
 
 impl Inheritance {

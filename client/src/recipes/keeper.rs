@@ -21,7 +21,8 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::inheritance::{Inheritance, Leftovers};
+use super::claim::{CALLS_PER_REQUEST, Claim, Command, Created, Ending, Request, wait_for_keeper};
+use super::inheritance::Inheritance;
 use super::key_names::{Reservation, next_number};
 use super::waiting::{is_outage, next_put};
 use crate::client::Client;
@@ -29,17 +30,12 @@ use crate::connection::deadline_after;
 use crate::error::{Error, Result};
 use crate::kv::{Compare, Delete, Get, Put, SortBy, Txn, TxnResponse};
 use crate::lease::{LeaseEnd, LeaseGuard, Liveness, OwnKeys};
-use crate::response::{Header as _, KeyValue, LeaseId, ResponseHeader};
+use crate::response::{Header as _, KeyValue, LeaseId};
 use crate::runtime;
-use crate::transport::Sent;
 
 /// How long a keeper watches for a key whose creation got no answer, since the request may still be on its way. Linux
 /// retransmits TCP data for about this long.
 const LATE_REQUEST_WAIT: Duration = Duration::from_secs(15 * 60);
-
-/// A request without an answer is repeated for this many times the timeout of a call. A hanging leader can use up two
-/// calls: one that a follower forwards to it, and one that is sent to it directly.
-const CALLS_PER_REQUEST: u32 = 3;
 
 /// The tasks that create and delete the keys of one session's locks, elections and double barriers: one task for each
 /// key.
@@ -70,72 +66,6 @@ pub enum LeaseOwner {
 /// number of claims bounds a queue.
 type SenderMap = HashMap<Bytes, mpsc::UnboundedSender<Command>>;
 type Senders = Mutex<SenderMap>;
-
-/// The key that a call of a lock, election or double barrier wants to create.
-#[derive(Clone)]
-pub struct Request {
-    /// The prefix of the key. [`Keepers`] appends the suffix.
-    pub prefix: String,
-    /// Whether all calls of the session use one key. Otherwise each call has its own.
-    pub is_shared: bool,
-    pub value: Bytes,
-    /// The prefix of the competing keys. A competing key that is older has its turn first.
-    pub competitors: String,
-    /// The prefix of the recipe's other kind of key, if it has two: a read-write lock has readers and writers.
-    pub other_prefix: Option<String>,
-    /// Whether the call has no time limit, so that it outlasts an outage. Its caller stops it when the session is lost.
-    pub waits: bool,
-}
-
-impl Request {
-    /// A waiting call with a key of its own, which competes with all keys that have its prefix.
-    pub fn new(prefix: &str) -> Self {
-        let (prefix, competitors) = (prefix.to_owned(), prefix.to_owned());
-        Self { prefix, is_shared: false, value: Bytes::new(), competitors, other_prefix: None, waits: true }
-    }
-}
-
-/// The outcome of a [`Request`]: a key that was created, or that the session already had.
-pub struct Created {
-    pub revision: i64,
-    pub header: ResponseHeader,
-    /// Whether no competing key is older than this key.
-    pub is_first: bool,
-    /// How many keys have the prefix of the competing keys, older or not. The count includes this key if it has that
-    /// prefix.
-    pub competitors: i64,
-    /// The key's content, if it already existed.
-    pub existing: Option<KeyValue>,
-}
-
-/// One call's use of a key. Dropping the claim ends that use in the background, as `ending` says.
-pub struct Claim {
-    pub key: String,
-    /// What happens to the key when the claim ends.
-    pub ending: Ending,
-    /// The queue of the key's keeper. None after the claim has ended.
-    commands: Option<mpsc::UnboundedSender<Command>>,
-    timeout: Duration,
-    /// If the key is inherited: the recipe's other inherited keys, which are deleted when the last such claim ends.
-    leftovers: Option<Arc<Leftovers>>,
-}
-
-/// What happens to a key when a claim on it ends.
-#[derive(Clone, Copy)]
-pub enum Ending {
-    /// Deletes the key, unless another call uses it or it is detached.
-    Withdraw,
-    /// Deletes the key that was created at this revision.
-    Release(i64),
-    /// Keeps the key that was created at this revision.
-    Detach(i64),
-}
-
-enum Command {
-    Create { client: Client, request: Request, reply: oneshot::Sender<Result<Created>> },
-    End { ending: Ending, reply: oneshot::Sender<Result<()>> },
-    Flush { reply: oneshot::Sender<Result<()>> },
-}
 
 impl Keepers {
     pub fn new(guard: &LeaseGuard, lease_owner: LeaseOwner) -> Self {
@@ -274,46 +204,6 @@ impl Keepers {
             detached: None,
             in_doubt_until: None,
         }
-    }
-}
-
-impl Claim {
-    fn new(client: &Client, key: String, commands: mpsc::UnboundedSender<Command>) -> Self {
-        let timeout = client.connection().timeout();
-        Self { key, ending: Ending::Withdraw, commands: Some(commands), timeout, leftovers: None }
-    }
-
-    /// Ends the claim. If that deletes keys, waits for the first attempt of each deletion.
-    pub async fn end(mut self) -> Result<()> {
-        let leftovers = self.leftovers.take().and_then(Arc::into_inner).map(Leftovers::into_claims);
-        let timeout = self.timeout;
-        let claims = leftovers.into_iter().flatten().chain([self]);
-        let ends: Vec<_> = claims.map(|mut claim| wait_for_keeper(claim.send_end(), timeout)).collect();
-        try_join_all(ends).await.map(drop)
-    }
-
-    fn send_end(&mut self) -> oneshot::Receiver<Result<()>> {
-        let (reply, answer) = oneshot::channel();
-        if let Some(commands) = self.commands.take() {
-            drop(commands.send(Command::End { ending: self.ending, reply }));
-        }
-        answer
-    }
-}
-
-impl Drop for Claim {
-    fn drop(&mut self) {
-        drop(self.send_end());
-    }
-}
-
-/// Waits for a keeper's reply, for as long as two requests may take: the caller's own, and an earlier request for the
-/// same key. `timeout` is the timeout of a single call.
-async fn wait_for_keeper<T>(answer: oneshot::Receiver<Result<T>>, timeout: Duration) -> Result<T> {
-    runtime::check()?;
-    match timeout_at(deadline_after(timeout.saturating_mul(2 * CALLS_PER_REQUEST)), answer).await {
-        Ok(answer) => answer.unwrap_or_else(|_| Err(runtime::ended())),
-        Err(_) => Err(Error::deadline("the cluster does not answer an earlier request for the same key", Sent::Maybe)),
     }
 }
 

@@ -24,7 +24,7 @@
 
 use std::sync::Arc;
 
-use super::keeper::Request;
+use super::claim::Request;
 use super::mutex::MutexGuard;
 use super::session::{Session, SessionRef};
 use crate::error::Result;

@@ -16,8 +16,8 @@
 
 use std::sync::Arc;
 
+use super::claim::Request;
 use super::entry::Entry;
-use super::keeper::Request;
 use super::session::{Session, SessionRef};
 use crate::error::Result;
 use crate::kv::Compare;
