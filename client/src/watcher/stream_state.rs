@@ -44,6 +44,9 @@ pub struct StreamState {
     /// revision substitutes for the answer to the last progress request, which etcd omits while any watch of the stream
     /// is unsynced.
     pub member_revision: i64,
+    /// The watches that started early for others, and were dropped before their first answer, by watch id. They are
+    /// cancelled after that answer, because it may report a compaction.
+    pub dropped_early_watches: BTreeMap<i64, Vec<ExactStart>>,
     /// The checks for watches that have moved to this stream, by their former stream and the name of their history.
     /// None if there was nothing to check.
     pub history_checks: HashMap<(StreamId, Option<HistoryName>), Option<Arc<HistoryCheck>>>,
@@ -80,6 +83,13 @@ pub struct ExactStart {
     pub revision: i64,
 }
 
+impl ExactStart {
+    /// The numbers of those watches that start at this revision.
+    pub fn numbers_at(starts: &[Self], revision: i64) -> Vec<u64> {
+        starts.iter().filter(|start| start.revision == revision).map(|start| start.number).collect()
+    }
+}
+
 /// A watch that the server has confirmed on one stream.
 pub struct ActiveWatch {
     pub number: u64,
@@ -96,6 +106,7 @@ pub struct ActiveWatch {
     pub answered_requests: u64,
     /// Set once the watch is cancelled because its buffer is full: the bytes of answers that have arrived since.
     pub in_flight_bytes: Option<usize>,
+    /// If the watch started early, and has had no answer yet: the watches that rely on it.
     pub exact_starts: Vec<ExactStart>,
 }
 
@@ -216,8 +227,12 @@ impl StreamState {
 
     /// Cancels a watch on the server, and ignores its further answers.
     pub fn cancel(&mut self, watch_id: i64) {
-        if !self.active_watches.remove(&watch_id).is_some_and(|active| active.is_pausing()) {
-            self.outgoing.push_back(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+        match self.active_watches.remove(&watch_id) {
+            Some(active) if active.is_pausing() => {}
+            Some(active) if !active.exact_starts.is_empty() => {
+                self.dropped_early_watches.insert(watch_id, active.exact_starts);
+            }
+            _ => self.outgoing.push_back(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })),
         }
     }
 

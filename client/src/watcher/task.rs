@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::entry::{WatchEntry, WatchState};
 use super::history::SeenHistory;
-use super::stream_state::{Health, StreamState};
+use super::stream_state::{ExactStart, Health, StreamState};
 use super::{BUFFERED_EVENTS_MAX, Item, WatchError, unreadable};
 use crate::buffer::Buffer;
 use crate::connection::Connection;
@@ -215,6 +215,14 @@ impl StreamProtocol for WatchProtocol {
 
         if message.created {
             return self.handle_created(message, origin, connection);
+        }
+        if let Some(stream_state) = self.streams.get_mut(&origin.stream)
+            && let Some(starts) = stream_state.dropped_early_watches.remove(&message.watch_id)
+        {
+            stream_state.cancel(message.watch_id);
+            let (compacted, header) = (message.compact_revision, message.header.unwrap_or_default());
+            self.check_deletions(&ExactStart::numbers_at(&starts, compacted), compacted, header, connection);
+            return Ok(());
         }
         if message.watch_id == NO_ID && !message.canceled {
             self.handle_progress(message.header.unwrap_or_default(), origin.stream, connection);

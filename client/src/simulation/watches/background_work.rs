@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{SECOND, assert_delivers, restore_bumped};
 use crate::simulation::cluster::{Cluster, MEMBERS};
-use crate::simulation::{below, for_each_seed};
+use crate::simulation::{below, for_each_seed, pause_below};
 use crate::{Client, EventExt, Watch, WatchError, method};
 
 const WATCHES: usize = 100;
@@ -129,14 +129,9 @@ fn no_watch_of_many_silently_loses_a_deletion_at_the_compacted_revision() {
         let mut affected = join_all((0..WATCHES).map(async |_| client.watch("a").await.unwrap())).await;
         cluster.put("a");
         next_of_each(&mut affected).await;
-        watches.truncate([0, 1, WATCHES][below(3)]);
+        watches.truncate([0, 1, 1, WATCHES][below(4)]);
 
         cluster.break_connections();
-        // The oldest watch may be dropped while its confirmation is on the way.
-        cluster.set_frozen(true);
-        sleep(SECOND / 5).await;
-        watches.drain(..watches.len().min(below(2))).for_each(drop);
-        cluster.set_frozen(false);
         let deleted = cluster.change(|state| {
             state.store.delete("a".into());
             state.store.compacted = state.store.revision;
@@ -144,6 +139,10 @@ fn no_watch_of_many_silently_loses_a_deletion_at_the_compacted_revision() {
         });
         cluster.put("a");
         let calls = cluster.state().sent_calls;
+
+        // The oldest watch may be dropped before its confirmation, or between that and its first answer.
+        pause_below(15).await;
+        watches.drain(..watches.len().min(1)).for_each(drop);
 
         let is_old_etcd = cluster.state().is_old_etcd;
         for next in next_of_each(&mut affected).await {

@@ -142,6 +142,7 @@ impl WatchProtocol {
         let Some(active) = stream_state.active_watches.get_mut(&watch_id) else { return };
         let number = active.number;
         let Some(entry) = self.entries.get_mut(&number) else { return };
+        active.exact_starts = Vec::new();
 
         let header = message.header.unwrap_or_default();
         let last_event = message.events.last();
@@ -202,8 +203,7 @@ impl WatchProtocol {
         };
 
         let compacted = message.compact_revision;
-        let at_compaction = exact_starts.iter().filter(|start| start.revision == compacted);
-        let mut at_compaction: Vec<u64> = at_compaction.map(|start| start.number).collect();
+        let mut at_compaction = ExactStart::numbers_at(exact_starts, compacted);
         match self.entries.get_mut(&number) {
             Some(entry) if (entry.next_revision.max(1)..=entry.idle_through_revision).contains(&compacted) => {
                 entry.next_revision = entry.idle_through_revision + 1;
