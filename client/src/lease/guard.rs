@@ -89,6 +89,8 @@ pub struct LeaseGuard {
     liveness: Liveness,
     keys: OwnKeys,
     others: OtherRenewers,
+    /// The store's revision when the guard began.
+    start_revision: i64,
     /// The task that tracks the renewals. Dropping it ends the keep-alive.
     tracker: JoinSet<()>,
     revoke_on_drop: bool,
@@ -101,13 +103,13 @@ impl LeaseGuard {
         let liveness = Liveness::until(until);
         let keep_alive = lease.keep_alive_from(id, until);
         let keys = OwnKeys::default();
-        let others = OtherRenewers::default();
+        let others = OtherRenewers::new();
         let mut tracker = JoinSet::new();
         let tracking =
             RenewalTracker::new(liveness.clone(), keep_alive, lease.clone(), keys.clone(), others.clone(), granted)
                 .run();
         tracker.spawn_on(tracking, lease.connection.runtime());
-        Self { lease, id, liveness, keys, others, tracker, revoke_on_drop }
+        Self { lease, id, liveness, keys, others, start_revision: granted.revision, tracker, revoke_on_drop }
     }
 
     pub(crate) fn liveness(&self) -> &Liveness {
@@ -118,9 +120,13 @@ impl LeaseGuard {
         &self.keys
     }
 
-    /// Waits until nobody else has renewed the lease for a whole TTL.
+    pub(crate) fn start_revision(&self) -> i64 {
+        self.start_revision
+    }
+
+    /// Completes if nobody else renews the lease for a whole TTL, and otherwise never.
     pub(crate) async fn until_sole_renewer(&self) {
-        self.others.until_gone().await;
+        self.others.until_absent().await;
     }
 
     /// The id of the lease.

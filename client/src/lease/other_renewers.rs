@@ -1,9 +1,10 @@
 //! Finds out whether anybody else renews a held lease. A process that has not renewed a lease for a whole TTL counts it
-//! as lost, so that is when another process may take its locks.
+//! as lost, so its locks may then be deleted.
 //!
-//! The server does not say who renews a lease. So while somebody asks, the holder leaves a *gap* of half the TTL after
-//! each of its own renewals, and then reads the remaining time. Clients renew after a third of the TTL, so any other
-//! renewer shows in that time.
+//! The server does not say who renews a lease. So the holder leaves a *gap* of half the TTL after its own renewal, and
+//! then reads the remaining time. Clients renew after a third of the TTL, so any other renewer shows in that time. A
+//! gap shortens the outage that the lease survives, so the holder leaves gaps only while somebody asks, and never again
+//! once another renewer has shown.
 
 use std::time::Duration;
 
@@ -11,7 +12,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::{Lease, Liveness};
-use crate::backoff::jittered_by;
 use crate::response::LeaseId;
 
 /// Two gaps last a whole TTL. The third covers another's renewal that coincided with our own, and so did not show.
@@ -20,23 +20,36 @@ const QUIET_GAPS: usize = 3;
 /// A gap is longer by this factor, in case the server's clock is slower than ours.
 const CLOCK_ALLOWANCE: f64 = 1.002;
 
-/// How many gaps in a row have shown no other renewer; None before a series of gaps. A lease's guard shares this value
-/// with the task that tracks the renewals.
-#[derive(Clone, Default)]
-pub struct OtherRenewers(watch::Sender<Option<usize>>);
+/// What the gaps have shown. A lease's guard shares this value with the task that tracks the renewals.
+#[derive(Clone)]
+pub struct OtherRenewers(watch::Sender<Seen>);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Seen {
+    /// No other renewer, in this many gaps in a row.
+    Nobody(usize),
+    Somebody,
+}
 
 impl OtherRenewers {
-    /// Waits until nobody else has renewed the lease for a whole TTL.
-    pub async fn until_gone(&self) {
-        let mut quiet_gaps = self.0.subscribe();
-        while quiet_gaps.changed().await.is_ok() && *quiet_gaps.borrow() < Some(QUIET_GAPS) {}
+    pub fn new() -> Self {
+        Self(watch::Sender::new(Seen::Nobody(0)))
+    }
+
+    /// Completes if nobody else renews the lease for a whole TTL, and otherwise never.
+    pub async fn until_absent(&self) {
+        // This fails only without a sender, and `self` is one.
+        drop(self.0.subscribe().wait_for(|seen| matches!(seen, Seen::Nobody(QUIET_GAPS..))).await);
     }
 
     /// Whether the holder must leave a gap after this renewal. A TTL of one second has no room for a gap.
     pub(super) fn wants_gap(&self, ttl_seconds: i64) -> bool {
+        if !matches!(*self.0.borrow(), Seen::Nobody(..QUIET_GAPS)) {
+            return false;
+        }
         let wants_gap = self.0.receiver_count() > 0 && ttl_seconds > 1;
         if !wants_gap {
-            self.0.send_replace(None);
+            self.0.send_replace(Seen::Nobody(0));
         }
         wants_gap
     }
@@ -46,14 +59,7 @@ impl OtherRenewers {
         // Whole seconds, because the server rounds the remaining time down.
         let left_seconds = ttl_seconds / 2;
         let seconds = |count: i64| Duration::from_secs(count.unsigned_abs());
-        let gap = seconds(ttl_seconds - left_seconds).mul_f64(CLOCK_ALLOWANCE);
-        if self.0.borrow().is_none() {
-            // A series begins at a random time. Processes that renew in step would not see each other.
-            sleep(jittered_by(gap / 4, 1.0)).await;
-            self.0.send_replace(Some(0));
-            return;
-        }
-        sleep(gap).await;
+        sleep(seconds(ttl_seconds - left_seconds).mul_f64(CLOCK_ALLOWANCE)).await;
 
         lease.connection = lease.connection.with_timeout(seconds(left_seconds) / 2);
         let sent = Instant::now();
@@ -61,7 +67,12 @@ impl OtherRenewers {
         if let Some(remaining) = remaining {
             liveness.extend(sent + seconds(remaining));
         }
-        let is_quiet = remaining.is_some_and(|remaining| remaining < left_seconds);
-        self.0.send_modify(|quiet_gaps| *quiet_gaps = quiet_gaps.filter(|_| is_quiet).map(|count| count + 1));
+        self.0.send_modify(|seen| {
+            *seen = match (*seen, remaining) {
+                (Seen::Nobody(gaps), Some(remaining)) if remaining < left_seconds => Seen::Nobody(gaps + 1),
+                (Seen::Nobody(_), None) => Seen::Nobody(0),
+                _ => Seen::Somebody,
+            };
+        });
     }
 }

@@ -77,16 +77,14 @@ impl Election {
     async fn run<'a>(&self, session: SessionRef<'a>, value: Bytes) -> Result<Leadership<'a>> {
         let request = Request { is_shared: self.is_shared, value: value.clone(), ..Request::new(&self.prefix) };
         let mut entry = Entry::join(session, &self.client, request.clone()).await?;
-        self.replace_value(&mut entry, &value).await?;
+        self.replace_value(&entry, &value).await?;
         entry.wait_for_turn(&request).await?;
-        // The entry may have changed to an inherited key.
-        self.replace_value(&mut entry, &value).await?;
         Ok(Leadership { entry })
     }
 
     /// Publishes `value` if the entry has joined with a key that existed with another value.
-    async fn replace_value(&self, entry: &mut Entry<'_>, value: &Bytes) -> Result<()> {
-        let Some(existing) = entry.created.existing.take().filter(|existing| existing.value != value) else {
+    async fn replace_value(&self, entry: &Entry<'_>, value: &Bytes) -> Result<()> {
+        let Some(existing) = entry.created.existing.as_ref().filter(|existing| existing.value != value) else {
             return Ok(());
         };
         // The condition keeps a delayed attempt from overwriting a value that is proclaimed later.

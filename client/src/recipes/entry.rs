@@ -1,6 +1,7 @@
 //! An entry in the queue that locks and elections are built on: keys with a common prefix, ordered by their create
 //! revision. An entry has its turn once all older competing keys are deleted.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::sync::OnceLock;
 
@@ -8,6 +9,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::claim::{Claim, Created, Ending, Request};
+use super::inheritance::delete_abandoned;
 use super::keeper::LeaseOwner;
 use super::session::{Session, SessionRef};
 use super::waiting::{next_deletion, through_outages, until_deleted};
@@ -48,18 +50,14 @@ impl<'a> Entry<'a> {
     }
 
     /// Waits until all older competing keys are gone (`concurrency/key.go`), and takes the turn. `request` is the one
-    /// that the entry has joined with. Meanwhile, the entry may change to a key that a dead process has left.
+    /// that the entry has joined with.
     pub async fn wait_for_turn(&mut self, request: &Request) -> Result<()> {
-        while !self.created.is_first {
-            let header = tokio::select! {
+        if !self.created.is_first {
+            self.created.header = tokio::select! {
                 biased;
-                header = self.until_first(&request.competitors) => Some(header?),
-                () = self.until_abandoned(request) => None,
+                header = self.until_first(&request.competitors) => header?,
+                never = self.delete_abandoned(request) => match never {},
             };
-            match header {
-                Some(header) => (self.created.header, self.created.is_first) = (header, true),
-                None => *self = Self::join(self.session.clone(), &self.client, request.clone()).await?,
-            }
         }
         self.take_turn();
         Ok(())
@@ -79,15 +77,12 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// Completes if the entry must join again, to continue with a key of a dead process. Errors are left to the wait
-    /// for the turn.
-    async fn until_abandoned(&self, request: &Request) {
-        let keepers = self.session.keepers();
-        let (revision, guard) = (self.created.revision, self.session.guard());
-        let abandoned = || keepers.inheritance().until_abandoned(&self.client, request, revision, guard);
-        if keepers.lease_owner() == LeaseOwner::Session || self.persist(abandoned).await.is_err() {
-            std::future::pending::<()>().await;
+    /// Deletes the keys of a dead process that would block the entry. Errors are left to the wait for the turn.
+    async fn delete_abandoned(&self, request: &Request) -> Infallible {
+        if self.session.keepers().lease_owner() == LeaseOwner::Caller {
+            drop(self.persist(|| delete_abandoned(&self.client, request, self.session.guard())).await);
         }
+        std::future::pending().await
     }
 
     /// Marks the entry as the holder. From then on, ending the entry deletes the key even if other calls share it.

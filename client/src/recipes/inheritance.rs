@@ -5,9 +5,9 @@
 //! first campaign continues with the older key, and leads at once. The other key is a *leftover*: a second campaign may
 //! continue with it, and otherwise it is deleted when the first campaign ends.
 //!
-//! A session that has taken its lease over inherits the keys that the lease had at that moment. A session on the
-//! caller's lease may share it with running processes, so it inherits only after nobody else has renewed the lease for
-//! a whole TTL. No session inherits a key of its own process ([`super::key_names`]).
+//! Only a session that has taken its lease over inherits keys. A session on the caller's lease may share it with a
+//! process that is merely paused, and would share that process's fencing token. Such a session deletes the keys instead
+//! ([`delete_abandoned`]). No session touches a key of its own process ([`super::key_names`]).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -20,6 +20,7 @@ use super::key_names::{Reservation, next_number, split_foreign};
 use super::waiting::{is_outage, through_outages};
 use crate::client::Client;
 use crate::error::Result;
+use crate::kv::{Compare, Delete};
 use crate::lease::{LeaseGuard, Liveness};
 use crate::response::{KeyValue, LeaseId};
 
@@ -45,54 +46,12 @@ impl Inheritance {
         Self { lease, state: Mutex::default() }
     }
 
-    /// Lets later calls inherit those of these keys that may be from another process. They include their namespace.
+    /// Lets later calls inherit those of these keys that may be from another process. `keys` is from [`list_keys`].
     pub fn add(&self, keys: &[Bytes]) {
         let mut state = self.state.lock();
         for (prefix, name) in keys.iter().filter_map(|key| split_foreign(key, self.lease)) {
             state.unread.entry(prefix).or_default().insert(name);
         }
-    }
-
-    /// For a call that waits on the caller's lease with a key of `own_revision`: completes once the request's recipe
-    /// has keys to inherit, because the process that left them has stopped renewing the lease. Otherwise the session
-    /// would keep these keys alive, and wait for them forever.
-    pub async fn until_abandoned(
-        &self,
-        client: &Client,
-        request: &Request,
-        own_revision: i64,
-        guard: &LeaseGuard,
-    ) -> Result<()> {
-        if self.older_foreign_keys(client, request, own_revision).await?.is_empty() {
-            return std::future::pending().await;
-        }
-        guard.until_sole_renewer().await;
-
-        let keys = self.older_foreign_keys(client, request, own_revision).await?;
-        if keys.is_empty() {
-            return std::future::pending().await;
-        }
-        self.add(&keys);
-        Ok(())
-    }
-
-    /// The keys that other processes have on the lease in the request's recipe. Empty if one is newer than
-    /// `own_revision`: of several processes that wait, only the last may inherit, so that no two take the same key.
-    async fn older_foreign_keys(&self, client: &Client, request: &Request, own_revision: i64) -> Result<Vec<Bytes>> {
-        let mut keys = Vec::new();
-        for prefix in prefixes(request) {
-            // With `keys_only`, etcd 3.7 would leave out the leases.
-            for kv in client.get(prefix).prefix().await?.kvs {
-                let key = client.kv().entered_key(&kv.key);
-                if kv.lease == self.lease.0 && split_foreign(&key, self.lease).is_some() {
-                    if kv.create_revision > own_revision {
-                        return Ok(Vec::new());
-                    }
-                    keys.push(key);
-                }
-            }
-        }
-        Ok(keys)
     }
 
     /// Reads the keys of the request's recipe, if some may be inherited and no call has taken them yet.
@@ -165,6 +124,26 @@ impl Inheritance {
     pub fn rename_shared(&self, client: &Client, prefix: &str) {
         self.state.lock().shared_names.insert(full(client, prefix), new_shared_name());
     }
+}
+
+/// For a call that waits on the caller's lease: deletes the keys that other processes had in the request's recipe when
+/// the session began, if nobody else renews the lease. Otherwise the session would keep these keys alive, and wait for
+/// them forever.
+pub async fn delete_abandoned(client: &Client, request: &Request, guard: &LeaseGuard) -> Result<()> {
+    let lease = guard.id();
+    let mut keys = Vec::new();
+    for prefix in prefixes(request) {
+        // With `keys_only`, etcd 3.7 would leave out the leases.
+        keys.extend(client.get(prefix).prefix().max_create_revision(guard.start_revision().max(1)).await?.kvs);
+    }
+    keys.retain(|kv| kv.lease == lease.0 && split_foreign(&client.kv().entered_key(&kv.key), lease).is_some());
+
+    for kv in keys {
+        guard.until_sole_renewer().await;
+        let is_same_key = Compare::create_revision(&kv.key).equals(kv.create_revision);
+        client.txn().when(is_same_key).then(Delete::new(&kv.key)).await?;
+    }
+    Ok(())
 }
 
 /// Lists the keys of a lease, with the prefixes of their namespaces.

@@ -92,9 +92,10 @@ impl Session {
     /// revokes it. Any number of sessions may use one lease, and their locks and elections exclude each other.
     ///
     /// # After a restart
-    /// A call that waits for a lock or leadership regains it as with [`Self::from_lease`], but only after nobody else
-    /// has renewed the lease for a whole TTL. Until then, the process that holds the lock may still be running. Making
-    /// sure takes about two TTLs. A keep-alive or another session of your own counts as somebody else.
+    /// The session cannot know whether the process that left a key on the lease still runs, so it regains no lock. But
+    /// if nobody else renews the lease, a waiting call deletes the keys that earlier processes left under its name,
+    /// also detached ones. That takes about two TTLs. A keep-alive or another session of your own counts as somebody
+    /// else. To regain locks at once, use [`Self::from_lease`].
     ///
     /// # Keeping a lock
     /// A lock or leadership ends with its guard. To keep it after the guard and the session, detach it:

@@ -16,7 +16,7 @@ use crate::recipes::lock::Lock;
 use crate::recipes::mutex::Mutex;
 use crate::recipes::rwlock::RwLock;
 use crate::recipes::session::Session;
-use crate::{ErrorKind, LeaseId, Result};
+use crate::{ErrorKind, LeaseId, Result, method};
 
 const SECOND: Duration = Duration::from_secs(1);
 const TTL: Duration = Duration::from_secs(60);
@@ -133,17 +133,8 @@ fn a_restarted_program_keeps_its_place_and_token_and_leaves_no_key() {
             crash.cluster.put("name/write/rival");
             (0..below(3)).for_each(|_| _ = crash.leave(recipe.prefix()));
 
-            let is_taken_over = below(2) == 0;
-            let session = if is_taken_over { crash.restart().await } else { crash.on_lease().await };
+            let session = crash.restart().await;
             let mut pass = pin!(recipe.pass(&session));
-            if !is_taken_over {
-                assert!(timeout(TTL, &mut pass).await.is_err(), "the earlier process may still hold the lock");
-                if let Ok(passed) = timeout(TTL * 5 / 4, &mut pass).await {
-                    sleep(SECOND).await;
-                    assert_eq!((passed.unwrap(), crash.keys(), was_waiting), (token, 0, false), "{recipe:?}");
-                    continue;
-                }
-            }
             if was_waiting {
                 assert_waits(&mut pass).await;
                 crash.cluster.change(|state| state.store.delete("name/write/holder".into()));
@@ -153,6 +144,22 @@ fn a_restarted_program_keeps_its_place_and_token_and_leaves_no_key() {
             crash.cluster.change(|state| state.store.delete("name/write/rival".into()));
             assert!(soon(recipe.pass(&session)).await > token);
         }
+    });
+}
+
+#[test]
+fn a_session_on_the_callers_lease_deletes_the_keys_of_a_dead_process_and_gets_a_new_token() {
+    for_each_seed(async || {
+        let (crash, recipe) = (Crash::new(), Recipe::any());
+        let blocking = if matches!(recipe, Recipe::Read) { "name/write/" } else { recipe.prefix() };
+        let tokens: Vec<i64> = (0..=below(3)).map(|_| crash.leave(blocking)).collect();
+        let session = crash.on_lease().await;
+        let mut pass = pin!(recipe.pass(&session));
+
+        assert!(timeout(TTL, &mut pass).await.is_err(), "the earlier process may still hold the lock");
+        let token = timeout(TTL, pass).await.unwrap().unwrap();
+        assert!(tokens.iter().all(|earlier| *earlier < token), "the earlier process may only be paused");
+        assert_eq!(crash.keys(), 0);
     });
 }
 
@@ -171,24 +178,21 @@ fn a_session_on_the_callers_lease_takes_no_lock_of_a_running_process() {
             crash.cluster.state().store.renew(crash.lease.0);
             pause = if below(4) == 0 { TTL - SECOND } else { TTL / 3 };
         }
-        timeout(3 * TTL, pass).await.unwrap().unwrap();
+
+        // The session has stopped leaving gaps between its renewals.
+        assert!(crash.cluster.state().calls[method::LEASE_TIME_TO_LIVE.path] <= 3);
         assert!(!session.is_lost());
     });
 }
 
 #[test]
-fn of_two_processes_that_wait_on_one_lease_the_first_inherits_nothing() {
+fn a_key_that_is_newer_than_the_session_is_not_deleted() {
     for_each_seed(async || {
         let crash = Crash::new();
-        crash.leave("name/");
         let session = crash.on_lease().await;
-        let mut pass = pin!(Recipe::Lock.pass(&session));
-        assert_waits(&mut pass).await;
-
-        // The second process renews just when the first does, and so does not show.
         crash.leave("name/");
-        assert!(timeout(5 * TTL, pass).await.is_err(), "both processes may take the oldest key");
-        assert!(!session.is_lost());
+        assert!(timeout(5 * TTL, Recipe::Lock.pass(&session)).await.is_err());
+        assert!(!crash.cluster.state().calls.contains_key(method::LEASE_TIME_TO_LIVE.path));
     });
 }
 
