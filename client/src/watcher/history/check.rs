@@ -17,7 +17,8 @@ use crate::kv::Kv;
 use crate::response::{Header as _, ResponseHeader};
 use crate::watcher::{Item, WatchError};
 
-/// The pause before a check is repeated after a transient failure.
+/// The pause before a check is repeated after a transient failure. Only a lower revision at the new member is reason
+/// enough to send further reads to a cluster that may be overloaded.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// What a group of watches has seen of its history. A history that has the newest events has the older ones too.
@@ -130,7 +131,7 @@ impl Reads {
         let outcome = loop {
             match self.look_for_restore().await {
                 Err(error) if error.kind() == ErrorKind::HistoryChanged => break Err(error),
-                Err(error) if error.is_transient() => {}
+                Err(error) if error.is_transient() && self.is_behind() => {}
                 _ => break Ok(()),
             }
 
