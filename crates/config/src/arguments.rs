@@ -6,13 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::flags::{self, FLAGS, Flag, FromValue, Kind, TypedFlag, Value};
 use super::guards::meant_bool;
 use super::misconfiguration::{Misconfiguration, Reason};
-use super::notices::unknown_variable;
 use super::old_names::{self, OldName};
 use super::packages::names_package;
 use super::setting::{Setting, Unused};
 use super::spelling::flag_of_variable;
 use super::value_error::ValueError;
-use super::variable_names::{BORROWING_FLAGS, etcd_name, is_flag_of_etcd, kvorum_name, variable_of};
+use super::variable_names::{BORROWING_FLAGS, etcd_name, is_flag_of_etcd, kvorum_name, unknown_variable, variable_of};
 use super::{ArchiveConfig, ConfigError, Failure, Mistake, Notice};
 use kvorum_base::golang::quote;
 use kvorum_base::shell::{KEPT_QUOTES, between_quotes};
@@ -231,6 +230,14 @@ impl Values {
         match invalid {
             Some(message) => Err(Failure::refused(message, std::mem::take(notices))),
             None => Ok(()),
+        }
+    }
+
+    /// The data directory, which by default is named after the member.
+    pub fn data_dir(&self) -> String {
+        match self.get(&flags::DATA_DIR) {
+            given if given.is_empty() => format!("{}.etcd", self.get(&flags::NAME)),
+            given => given,
         }
     }
 

@@ -5,10 +5,10 @@ use super::Notice;
 use super::arguments::Values;
 use super::flags::{self, Flag, Group, Kind};
 use super::misconfiguration::Reason;
-use super::notices::unknown_variable;
 use super::old_names;
 use super::setting::Setting;
 use super::spelling::flag_of_variable;
+use super::variable_names::unknown_variable;
 use super::variable_names::{BORROWING_FLAGS, etcd_name, variable_of};
 
 /// Records the settings of `command_line` and `environment` in `values`, which has those of the file at `path`.

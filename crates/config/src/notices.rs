@@ -4,7 +4,7 @@ use super::WATCH_PROGRESS_INTERVAL_MIN;
 use super::arguments::Values;
 use super::flags::{self, FLAGS, Support};
 use super::old_names::OldName;
-use super::variable_names::is_unknown;
+use super::variable_names::VARIABLE_IS_UNKNOWN;
 use super::{
     Config, DEFAULT_CATCHUP_ENTRIES, DEFAULT_NAME, DEFAULT_SNAPSHOT_COUNT, FeatureGates, Misconfiguration, Notice,
 };
@@ -15,7 +15,6 @@ use kvorum_telemetry::log::{Level, Value as LogValue};
 const NAME_IS_DEFAULT: &str =
     "the default name is in use; set --name in a cluster, whose members must have different names";
 const DATA_DIR_IS_DEFAULT: &str = "'data-dir' was empty; using default";
-const VARIABLE_IS_UNKNOWN: &str = "ignored an unknown environment variable; `kvorum --help` lists the settings";
 
 impl Notice {
     /// Whether the line only says that a default is in use, or that an unknown variable changes nothing. `kvorumctl
@@ -23,12 +22,6 @@ impl Notice {
     pub fn is_about_default(&self) -> bool {
         [NAME_IS_DEFAULT, DATA_DIR_IS_DEFAULT, VARIABLE_IS_UNKNOWN].contains(&&*self.message)
     }
-}
-
-/// The warning about an unknown `KVORUM_*` variable. It omits the value, which may be a secret.
-pub(super) fn unknown_variable(name: &str, value: &str) -> Option<Notice> {
-    let fields = vec![("environment-variable", LogValue::text(name))];
-    is_unknown(name, value).then(|| Notice::new(Level::Warn, VARIABLE_IS_UNKNOWN, fields))
 }
 
 /// Warnings about flags that are deprecated or from an older etcd.

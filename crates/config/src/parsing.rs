@@ -164,13 +164,6 @@ fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<
     }
 }
 
-pub(super) fn data_dir(values: &Values) -> String {
-    match values.get(&flags::DATA_DIR) {
-        given if given.is_empty() => format!("{}.etcd", values.get(&flags::NAME)),
-        given => given,
-    }
-}
-
 /// A delay as etcd reads it: 0 stands for `zero_means`, and a negative value for no delay.
 fn delay(value: Nanoseconds, zero_means: Duration) -> Duration {
     if value.0 == 0 { zero_means } else { value.or_zero() }
@@ -277,7 +270,7 @@ impl Config {
 
         let mut config = Config {
             files: FilesConfig {
-                data_dir: PathBuf::from(data_dir(values)),
+                data_dir: PathBuf::from(values.data_dir()),
                 wal_dir: (!wal_dir.is_empty()).then(|| PathBuf::from(wal_dir)),
                 snapshot_count: nonzero_or(values.get(&flags::SNAPSHOT_COUNT), DEFAULT_SNAPSHOT_COUNT),
                 snapshot_catchup_entries: nonzero_or(

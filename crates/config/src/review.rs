@@ -13,7 +13,6 @@ use super::flaws::Flaw;
 use super::guards::meant_bool;
 use super::misconfiguration::{Misconfiguration, Reason, Source};
 use super::packages::names_package;
-use super::parsing::data_dir;
 use super::setting::{Setting, Unused};
 use super::tls::{CLIENT_FLAGS, PEER_FLAGS};
 use super::variable_names::variable_of;
@@ -97,7 +96,7 @@ fn is_in_effect(flag: &Flag, text: &str, values: &Values) -> bool {
         _ if flag.is(&flags::PEER_CLIENT_CERT_AUTH) && !values.get(&flags::PEER_TRUSTED_CA_FILE).is_empty() => true,
         Value::Bool(is_on) => meant_bool(text) == Some(*is_on),
         Value::Gates(gates) => gates.resolve().initial_corrupt_check,
-        _ if flag.is(&flags::DATA_DIR) => resolved(&data_dir(values)) == resolved(text),
+        _ if flag.is(&flags::DATA_DIR) => resolved(&values.data_dir()) == resolved(text),
         Value::Text(actual) => resolved(actual) == resolved(text),
         actual => Value::parse(flag, text, actual).is_ok_and(|asked| asked == *actual),
     }

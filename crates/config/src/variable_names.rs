@@ -3,6 +3,9 @@
 //! Scripts that install etcd keep their own values in names such as `ETCD_CERTS_DIR`, so a new `ETCD_*` name can break
 //! them. Only the flags in the two lists below have one. Every flag that etcd lacks has a `KVORUM_*` name.
 
+use kvorum_telemetry::log::{Level, Value as LogValue};
+
+use super::Notice;
 use super::flags::{self, FLAGS, Flag};
 
 /// The variable that sets a flag as the command line does: `ETCD_DATA_DIR` for etcd's `--data-dir`, `KVORUM_CERTS_DIR`
@@ -91,6 +94,15 @@ const FLAGS_OF_ETCD: &[&str] = &[
     "trusted-ca-file", "unsafe-no-fsync", "v", "v2-deprecation", "version", "vv", "wal-dir", "warning-apply-duration",
     "warning-unary-request-duration", "watch-progress-notify-interval",
 ];
+
+pub(super) const VARIABLE_IS_UNKNOWN: &str =
+    "ignored an unknown environment variable; `kvorum --help` lists the settings";
+
+/// The warning about an unknown `KVORUM_*` variable. It omits the value, which may be a secret.
+pub(super) fn unknown_variable(name: &str, value: &str) -> Option<Notice> {
+    let fields = vec![("environment-variable", LogValue::text(name))];
+    is_unknown(name, value).then(|| Notice::new(Level::Warn, VARIABLE_IS_UNKNOWN, fields))
+}
 
 #[cfg(test)]
 mod tests {
