@@ -21,13 +21,16 @@ const SEEDS: usize = 25;
 /// What cargo needs to load the workspace.
 const WORKSPACE: [&str; 8] = ["Cargo.toml", "Cargo.lock", "client", "crates", "ctl", "server", "tests", "xtask"];
 
-/// The client's only source of randomness, in `client/src/backoff.rs`, and its replacement.
+/// The source of the client's jitter, in `client/src/backoff.rs`, and its replacement.
 const RANDOM_NUMBER: &str = "RandomState::new().build_hasher().finish()";
 const COUNTED_NUMBER: &str = "{
     static COUNT: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
     let count = COUNT.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     std::hash::BuildHasherDefault::<std::hash::DefaultHasher>::default().hash_one(count)
 }";
+
+/// The beginning of the function that gives each session the number in its key names.
+const SESSION_NUMBER: &str = "pub fn next_number() -> u64 {";
 
 /// What the cluster and the clients' users have seen with one seed.
 #[derive(Debug)]
@@ -132,7 +135,14 @@ fn add_simulation(sources: &Path) -> io::Result<()> {
     let backoff = sources.join("client/src/backoff.rs");
     let text = fs::read_to_string(&backoff)?;
     assert!(text.contains(RANDOM_NUMBER), "{} gets its random numbers in another way", backoff.display());
-    fs::write(&backoff, text.replace(RANDOM_NUMBER, COUNTED_NUMBER))
+    fs::write(&backoff, text.replace(RANDOM_NUMBER, COUNTED_NUMBER))?;
+
+    // The client of 0.2.0 draws a number for each session. Later clients must draw one too, or all their further jitter
+    // differs, and the comparison measures chance.
+    let key_names = sources.join("client/src/recipes/key_names.rs");
+    let Ok(text) = fs::read_to_string(&key_names) else { return Ok(()) };
+    assert!(text.contains(SESSION_NUMBER), "{} numbers sessions in another way", key_names.display());
+    fs::write(&key_names, text.replace(SESSION_NUMBER, &format!("{SESSION_NUMBER} crate::backoff::random();")))
 }
 
 fn parse_if_current(text: &str, simulation: &Path) -> Option<Vec<Figures>> {
