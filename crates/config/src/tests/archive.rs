@@ -42,9 +42,12 @@ fn settings_that_would_lose_or_expose_the_archive_are_refused() {
     assert!(refusal("--archive a --archive-recipient=").starts_with("1: --archive-recipient is empty"));
     let days = from_file("archive: a\narchive-retention: 7").expect_err("nanoseconds are refused");
     assert!(days.contains("such as 12h or 7d"), "{days}");
-    for file in ["archive-retention: 0", "archive: ''"] {
+    for (file, message) in [
+        ("archive-retention: 0", "--archive-retention has no effect without --archive"),
+        ("archive: ''", "--archive is empty, so it protects nothing"),
+    ] {
         let (_, notices) = from_file(file).expect("a valid file");
-        assert!(notices.iter().any(Notice::is_misconfiguration), "{notices:?}");
+        assert!(notices.iter().any(|notice| notice.is_misconfiguration() && notice.message == message), "{notices:?}");
     }
     let logged = without_secrets(&words("--archive s3://id:secret@a --archive-recipient=AGE-SECRET-KEY-1"));
     assert_eq!(logged, ["--archive", "***", "--archive-recipient=***"]);
