@@ -7,6 +7,7 @@
 
 use std::time::{Duration, Instant};
 
+use kvorum_api::authpb::{Permission, permission};
 use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::load::{self, Load, Pace};
 use kvorum_testkit::client::put;
@@ -116,6 +117,38 @@ async fn the_previous_etcd_joins_kvorum() {
     let kvorum = kvorum();
     let Some(etcd) = previous_etcd() else { return };
     join_and_lead([&kvorum, &etcd, &kvorum], &etcd).await;
+}
+
+/// Above 12 permissions, etcd's sort decides which of those with the same start key a grant replaces.
+#[tokio::test]
+async fn a_large_role_loses_a_right_on_every_member() {
+    let kvorum = kvorum();
+    let Some(etcd) = etcd() else { return };
+    let cluster = Cluster::bootstrap(&[&kvorum, &etcd, &etcd], &[]).await;
+    let mut auth = cluster.client(0).auth();
+    auth.role_add(pb::AuthRoleAddRequest { name: "large".into() }).await.expect("a role");
+
+    // Each key is granted alone and as a prefix, first for reading and writing, then only for reading.
+    for kind in [permission::Type::Readwrite, permission::Type::Read] {
+        for (key, range_end) in (b'a'..=b'l').flat_map(|key| [(key, vec![]), (key, vec![key + 1])]) {
+            let perm = Permission { perm_type: kind.into(), key: vec![key].into(), range_end: range_end.into() };
+            let grant = pb::AuthRoleGrantPermissionRequest { name: "large".into(), perm: Some(perm) };
+            if kind == permission::Type::Read {
+                let refusal = auth.role_grant_permission(grant.clone()).await.expect_err("etcd might keep the right");
+                assert!(refusal.message().contains("revoke the permission first"), "{refusal}");
+                let Permission { key, range_end, .. } = grant.perm.clone().expect("a permission");
+                let revoke = pb::AuthRoleRevokePermissionRequest { role: "large".into(), key, range_end };
+                auth.role_revoke_permission(revoke).await.expect("a revocation");
+            }
+            auth.role_grant_permission(grant).await.expect("a grant");
+        }
+    }
+
+    for member in 0..3 {
+        let role = cluster.client(member).auth().role_get(pb::AuthRoleGetRequest { role: "large".into() }).await;
+        let kinds: Vec<_> = role.expect("the role").into_inner().perm.iter().map(Permission::perm_type).collect();
+        assert_eq!(kinds, [permission::Type::Read; 24], "member {member}");
+    }
 }
 
 /// Back to etcd 3.6: a downgrade lowers the cluster version, a member is restarted as etcd 3.6, and once the downgrade
