@@ -5,10 +5,12 @@
 mod binding;
 mod confirmation;
 mod convert;
+mod failover;
 mod fences;
 mod history;
 mod invariants;
 mod log_comparison;
+mod marks;
 mod pending_changes;
 mod persistence;
 mod replication;
@@ -32,6 +34,7 @@ use self::convert::{
 pub use self::fences::{DataLoss, InvalidMessage, Refusal};
 use self::history::KnownHistory;
 pub use self::history::{lacks_committed_entry, lacks_confirmed_entries};
+use self::marks::Mark;
 use self::pending_changes::PendingChanges;
 pub use self::pending_changes::removed_member;
 use self::persistence::{BOOTSTRAP_NUMBER, Unpersisted};
@@ -79,6 +82,8 @@ pub struct PeerProgress {
     pub is_recently_active: bool,
     /// The last round of heartbeats that the member has answered.
     pub answered_round: u64,
+    /// The member has said in its last answer that it should lead only if nobody else can.
+    pub avoids_leadership: bool,
     /// The leader is sending the member a snapshot.
     pub in_snapshot: bool,
     /// The member's next entry is not in the leader's memory, so the member needs entries or a snapshot from the
@@ -153,7 +158,11 @@ pub struct Consensus {
     floor: VotingFloor,
     /// Set from the start until this member has caught up with a leader.
     log_comparison: Option<log_comparison::LogComparison>,
+    /// The term to which this member has last skipped since its start.
+    skipped_to: Option<Term>,
     leaders_claim: stale_tail::LeadersClaim,
+    failover: failover::Failover,
+    avoids_leadership: bool,
     /// On the leader: the flow control of appends, by follower id.
     flows: BTreeMap<u64, Flow>,
     /// The state of database transfers, by follower id.
@@ -231,7 +240,10 @@ impl Consensus {
             history: KnownHistory::new(config.seed),
             floor: VotingFloor::default(),
             log_comparison: None,
+            skipped_to: None,
             leaders_claim: stale_tail::LeadersClaim::default(),
+            failover: failover::Failover::default(),
+            avoids_leadership: false,
             flows: BTreeMap::new(),
             transfers: BTreeMap::new(),
             order: None,
@@ -405,6 +417,7 @@ impl Consensus {
             return;
         }
 
+        self.record_for_failover(&message);
         let answers_this_leader = self.role() == Role::Leader && message.term == self.raw.raft.term;
         // Raft's own refusals (a stale term, an unknown peer) are normal and not reported.
         match kind {
@@ -416,6 +429,7 @@ impl Consensus {
             }
             MessageType::MsgAppend => self.step_append(message),
             MessageType::MsgRequestPreVoteResponse => self.step_pre_vote_response(message),
+            MessageType::MsgRequestVoteResponse if Mark::VoteInDoubt.is_on(&message) => self.campaign_after_skip(),
             MessageType::MsgAppendResponse if answers_this_leader => self.step_append_response(message),
             MessageType::MsgHeartbeatResponse if answers_this_leader => {
                 self.handle_heartbeat_response(&message);
@@ -481,17 +495,9 @@ impl Consensus {
         self.raw.report_unreachable(member_id.0);
     }
 
-    /// Reports that a peer's process has stopped: nothing listens on its port. This speeds up a failover.
-    ///
-    /// If the peer was the leader, this member acts as if it had heard no heartbeat for an election timeout: it has no
-    /// [live leader](Self::has_live_leader), votes for other candidates, and campaigns after the random part of its own
-    /// timeout. Raft is safe with any timing, so a false report costs at most a wait for the next heartbeat, and an
-    /// election that the other members refuse.
-    pub fn report_gone(&mut self, member_id: MemberId) {
-        let raft = &mut self.raw.raft;
-        if raft.state == StateRole::Follower && MemberId::from_wire(raft.leader_id) == Some(member_id) {
-            raft.election_elapsed = raft.election_elapsed.max(self.election_ticks);
-        }
+    /// Sets whether this member tells the others that it should lead only if nobody else can. It stays electable.
+    pub fn set_avoids_leadership(&mut self, avoids: bool) {
+        self.avoids_leadership = avoids;
     }
 
     /// Makes this member, if it leads, transfer leadership to `member_id`, which happens once that member has the whole
@@ -653,7 +659,7 @@ impl Consensus {
         if translated.node_id == self.raw.raft.leader_id && self.raw.raft.prs().get(translated.node_id).is_none() {
             // The leader was removed. Forget it, so that proposals wait for its successor, and so that the election
             // need not wait for a full timeout.
-            self.report_gone(MemberId(translated.node_id));
+            self.give_up_leader();
             self.raw.raft.leader_id = raft::INVALID_ID;
         }
 
@@ -703,6 +709,7 @@ impl Consensus {
                 is_learner: learners.contains(id),
                 is_recently_active: *id == own || progress.recent_active,
                 answered_round: self.rounds.answered_by(MemberId(*id)),
+                avoids_leadership: self.rounds.avoids_leadership(MemberId(*id)),
                 in_snapshot: progress.state == ProgressState::Snapshot,
                 needs_leaders_disk: progress.next_idx < first_in_memory,
                 waits_for_leaders_disk: progress.state == ProgressState::Snapshot
@@ -739,7 +746,7 @@ impl Consensus {
     /// last [reported gone](Self::report_gone).
     pub fn has_live_leader(&self) -> bool {
         let is_heard = self.leader().is_some() && self.raw.raft.election_elapsed < self.election_ticks;
-        self.role() == Role::Leader || is_heard
+        self.role() == Role::Leader || (is_heard && !self.failover.is_leader_gone())
     }
 
     /// The member that leadership is being transferred to.
@@ -819,7 +826,7 @@ impl Consensus {
     }
 
     /// Resets the state that is valid for only one term and role, if either has changed: heartbeat rounds, flow
-    /// control, and a pending `MsgTimeoutNow`.
+    /// control, a failover, and a pending `MsgTimeoutNow`.
     ///
     /// Raft also picks a random election timeout at each such change. This replaces that timeout by one drawn from the
     /// member's seed.
@@ -836,6 +843,7 @@ impl Consensus {
             self.rounds = Rounds::default();
             self.flows.clear();
             self.history.forget_answers();
+            self.failover = failover::Failover::default();
             self.order = None;
             self.draw_election_timeout();
         } else if self.raw.raft.randomized_election_timeout() != self.election_timeout_ticks {

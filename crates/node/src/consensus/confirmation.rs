@@ -7,13 +7,14 @@
 //! The leader does not use the raft crate's own read index. The crate matches responses by the requester's context, and
 //! the same context may arrive twice.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kvorum_api::{LogIndex, MemberId};
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::convert::from_raft_message;
+use super::marks::Mark;
 use super::{Consensus, ReadIndex, ReadState, Role};
 use crate::limits::READ_REQUESTS_WAITING_MAX;
 
@@ -28,6 +29,8 @@ pub(super) struct Rounds {
     is_wanted: bool,
     /// The last round that each member has answered.
     answered: BTreeMap<MemberId, u64>,
+    /// The members whose last answer said that they avoid leadership.
+    avoiding: BTreeSet<MemberId>,
     requests: Vec<ReadRequest>,
 }
 
@@ -44,6 +47,10 @@ struct ReadRequest {
 impl Rounds {
     pub(super) fn answered_by(&self, member_id: MemberId) -> u64 {
         self.answered.get(&member_id).copied().unwrap_or(0)
+    }
+
+    pub(super) fn avoids_leadership(&self, member_id: MemberId) -> bool {
+        self.avoiding.contains(&member_id)
     }
 
     /// The context for outgoing heartbeats: the number of the current round.
@@ -120,7 +127,13 @@ impl Consensus {
         if self.raw.raft.prs().get(response.from).is_some()
             && let Some(round) = number_of(&response.context).filter(|round| *round <= self.rounds.current)
         {
-            self.record_answer(MemberId(response.from), round);
+            let sender = MemberId(response.from);
+            self.record_answer(sender, round);
+            if Mark::AvoidsLeadership.is_on(response) {
+                self.rounds.avoiding.insert(sender);
+            } else {
+                self.rounds.avoiding.remove(&sender);
+            }
         }
     }
 

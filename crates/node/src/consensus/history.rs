@@ -360,7 +360,7 @@ impl Consensus {
         raftpb::History {
             commit_index: Some(committed.0),
             last_index: Some(self.last_index().0),
-            skipped_to: self.skipped_to().map(|term| term.0),
+            skipped_to: self.skipped_to.map(|term| term.0),
             commit_term: self.term_of_entry(committed).map(|term| term.0),
             voters: if self.has_pending_change() { Vec::new() } else { self.conf_state().voters },
             ..history

@@ -10,7 +10,7 @@
 //! | reason | for how long |
 //! |---|---|
 //! | a peer proves that the candidate or leader is outdated, or reports that this member has lost entries | while that peer keeps sending |
-//! | a voter is silent, and may have a lost entry or a lost vote of this member | until each running voter would have campaigned |
+//! | a voter is silent, and may have a lost entry or a lost vote of this member | a candidate, until each running voter would have campaigned; a leader, for three heartbeats |
 //! | a peer may have a newer log than the candidate | until that peer has had time to win |
 //!
 //! The last two waits are limited, because the cluster must survive a voter that is down or cannot win. The first one
@@ -36,6 +36,10 @@ use super::{Consensus, Role};
 /// A running voter without a leader campaigns at least once in this many election timeouts. The member waits this long
 /// for a voter that is silent, or that it does not know.
 const TIMEOUTS_BETWEEN_CAMPAIGNS: usize = 2;
+
+/// A leader that is in office waits this many heartbeats for a silent voter, which is enough for one that runs to
+/// answer. The leader may need this member for every write.
+const HEARTBEATS_FOR_SILENT_VOTER: usize = 3;
 
 /// A peer counts as running for this many election timeouts after its last message.
 const TIMEOUTS_AFTER_LAST_MESSAGE: usize = 5;
@@ -183,7 +187,7 @@ impl Consensus {
 
     /// Ends the comparison if this member has caught up with its leader, and may vote in any later term. Until then, a
     /// leader only makes the comparison begin anew, in case that leader fails.
-    fn follow_leader_in_log_comparison(&mut self) {
+    pub(super) fn follow_leader_in_log_comparison(&mut self) {
         let Some(comparison) = self.log_comparison.as_ref().filter(|_| self.has_live_leader()) else { return };
 
         // With an entry of the leader's term, the log has all that earlier leaders have committed.
@@ -197,6 +201,11 @@ impl Consensus {
             comparison.round = Round::default();
             comparison.has_caught_up = has_caught_up;
         }
+    }
+
+    /// Whether this member's log may still lack entries that it had confirmed before its start.
+    pub(super) fn is_catching_up_after_start(&self) -> bool {
+        self.log_comparison.as_ref().is_some_and(|comparison| !comparison.has_caught_up)
     }
 
     /// Records if a leader's message shows that this member has all entries which that leader remembers it to have
@@ -237,15 +246,7 @@ impl Consensus {
     /// ignores that request, but answers one for the present term. That request goes first, because only its answer
     /// shows that the voter has not reached the next term.
     fn ask_about_logs(&mut self, mut members: BTreeSet<MemberId>) {
-        let own = self.last_position();
-        let request = Message {
-            msg_type: MessageType::MsgRequestPreVote,
-            from: self.id().0,
-            log_term: own.term.0,
-            index: own.index.0,
-            ..Message::default()
-        };
-
+        let request = self.pre_vote_request();
         let term = self.term().0;
         members.remove(&self.id());
         for member in members {
@@ -253,7 +254,7 @@ impl Consensus {
                 let context = FOR_PRESENT_TERM.into();
                 self.raw.raft.msgs.push(Message { to: member.0, term, context, ..request.clone() });
             }
-            self.raw.raft.msgs.push(Message { to: member.0, term: term + 1, ..request.clone() });
+            self.raw.raft.msgs.push(Message { to: member.0, ..request.clone() });
         }
     }
 
@@ -304,23 +305,47 @@ impl Consensus {
     }
 
     fn step_or_delay(&mut self, message: Message) {
-        if message.msg_type == MessageType::MsgRequestVote && self.is_closed_for_votes(Term(message.term)) {
+        let is_request = message.msg_type == MessageType::MsgRequestVote;
+        let is_closed = is_request && self.is_closed_for_votes(Term(message.term));
+        let waiting = self.helped_by(&message).filter(|helped| self.must_wait(*helped));
+
+        // A member that has caught up doubts only its votes, and a skip ends that doubt without any wait.
+        if !self.is_catching_up_after_start() && (is_closed || waiting.is_some() || self.wins_closed_term(&message)) {
+            match message.msg_type {
+                MessageType::MsgRequestVote => self.ask_to_skip(&message),
+                MessageType::MsgRequestVoteResponse => return self.campaign_after_skip(),
+                _ => return self.step_checked(message),
+            }
+        }
+        if is_closed {
             return self.refuse_vote(&message);
         }
-
-        let waiting = self.helped_by(&message).filter(|helped| self.must_wait(*helped));
         if waiting.is_none() && self.invites_to_closed_term(&message) {
             return self.campaign_after_closed_terms();
         }
         match (waiting, &mut self.log_comparison) {
             // A leader repeats its messages.
-            (Some(Helped::Leader { .. }), _) => {}
+            (Some(Helped::Leader { .. }), _) => self.keep_leader_in_office(&message),
             (Some(Helped::Candidate { .. }), Some(LogComparison { round, .. })) => {
                 round.delayed.retain(|earlier| (earlier.from, earlier.msg_type) != (message.from, message.msg_type));
                 round.delayed.push(message);
             }
             _ => self.step_checked(message),
         }
+    }
+
+    /// Answers a heartbeat without its context while the leader waits for a silent voter. The answer confirms no read
+    /// and no entry, but keeps the leader from stepping down for lack of a quorum.
+    fn keep_leader_in_office(&mut self, message: &Message) {
+        let is_early = self.log_comparison.as_ref().is_some_and(|own| own.round.waited < HEARTBEATS_FOR_SILENT_VOTER);
+        if is_early && message.msg_type == MessageType::MsgHeartbeat && Term(message.term) == self.term() {
+            self.raw.raft.msgs.push(self.response_to(message, MessageType::MsgHeartbeatResponse));
+        }
+    }
+
+    /// An empty response in this member's term.
+    fn response_to(&self, message: &Message, msg_type: MessageType) -> Message {
+        Message { msg_type, from: self.id().0, to: message.from, term: self.term().0, ..Message::default() }
     }
 
     fn helped_by(&self, message: &Message) -> Option<Helped> {
@@ -356,17 +381,16 @@ impl Consensus {
         }
 
         let timeouts = round.waited / self.election_ticks;
-        let expects_silent_voters = timeouts < TIMEOUTS_BETWEEN_CAMPAIGNS;
         match helped {
             Helped::Leader { term, .. } => {
                 running().any(|(_, peer)| peer.has_entry_after(term))
-                    || (expects_silent_voters && self.is_any_voter_silent(helped))
+                    || (round.waited < HEARTBEATS_FOR_SILENT_VOTER && self.is_any_voter_silent(helped))
             }
             Helped::Candidate { log_end, .. } => {
                 let may_win_instead = |(id, peer): (_, &Peer)| !peer.is_learner(id) && peer.may_be_newer_than(log_end);
                 running().any(|(_, peer)| log_end.is_older_than(peer.committed))
                     || self.must_skip_terms_for(helped)
-                    || (expects_silent_voters && self.is_any_voter_silent(helped))
+                    || (timeouts < TIMEOUTS_BETWEEN_CAMPAIGNS && self.is_any_voter_silent(helped))
                     || (timeouts < TIMEOUTS_FOR_NEWER_LOG && running().any(may_win_instead))
             }
         }

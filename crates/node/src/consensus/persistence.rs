@@ -210,6 +210,7 @@ impl Consensus {
             }
         });
         messages.iter().for_each(|message| self.assert_promise_is_durable(message));
+        messages.iter_mut().for_each(|message| self.add_marks(message));
         self.add_history(&mut messages);
         messages
     }

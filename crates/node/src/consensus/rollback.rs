@@ -72,6 +72,12 @@ impl Consensus {
         is_for_older_log && is_older(self.last_position())
     }
 
+    /// Whether this member may have confirmed entries that its log lacks: it has not caught up since its start, or
+    /// since its return from an older copy.
+    pub(super) fn may_lack_confirmed_entries(&self) -> bool {
+        self.is_catching_up_after_start() || self.last_position().is_older_than(self.floor.newest)
+    }
+
     /// Whether a confirmation of entries up to `index` may be from before the rollback, and so proves nothing.
     pub(super) fn is_given_up(&self, index: LogIndex) -> bool {
         (LogIndex(1)..=self.floor.lost_until).contains(&index)

@@ -1,3 +1,4 @@
+mod failover;
 mod log_comparison;
 
 use prost::Message as _;
@@ -148,7 +149,7 @@ fn conf_changes_keep_etcds_numbers_and_odd_encodings_are_read() {
     }
 }
 
-/// Members 1, 2 and 3, which persist and apply at once. The network delivers at once, except for isolated members.
+/// Members from 1 on, which persist and apply at once. The network delivers at once, except for isolated members.
 struct Cluster {
     members: Vec<Consensus>,
     logs: Vec<Vec<LogEntry>>,
@@ -164,7 +165,11 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Self {
-        let members: Vec<BootstrapMember> = (1..=3)
+        Self::of(3)
+    }
+
+    fn of(size: u64) -> Self {
+        let members: Vec<BootstrapMember> = (1..=size)
             .map(|id| BootstrapMember {
                 id: MemberId(id),
                 name: id.to_string(),
@@ -176,10 +181,10 @@ impl Cluster {
             Consensus::new(&config, Start::Bootstrap { members: members.clone() }).expect("a valid start")
         };
         let mut cluster = Self {
-            members: (1..=3).map(MemberId).map(start).collect(),
-            logs: vec![Vec::new(); 3],
-            applied: vec![Vec::new(); 3],
-            snapshots: vec![None; 3],
+            members: (1..=size).map(MemberId).map(start).collect(),
+            logs: vec![Vec::new(); members.len()],
+            applied: vec![Vec::new(); members.len()],
+            snapshots: vec![None; members.len()],
             isolated: Vec::new(),
             drops_appends: false,
             slow: Vec::new(),
@@ -201,7 +206,7 @@ impl Cluster {
     fn run(&mut self) {
         loop {
             let mut messages = Vec::new();
-            for index in 0..3 {
+            for index in 0..self.members.len() {
                 let id = index as u64 + 1;
                 let member = &mut self.members[index];
                 loop {
@@ -316,31 +321,6 @@ fn the_ends_of_the_committed_terms_are_found_in_the_log() {
     cluster.run();
     let ends = cluster.member(3).committed_term_ends();
     assert_eq!(ends.iter().map(|end| (end.term.0, end.index.0)).collect::<Vec<_>>(), [(3, 14), (2, 13), (1, 3)]);
-}
-
-#[test]
-fn a_stopped_leader_is_replaced_early() {
-    let mut cluster = Cluster::new();
-    cluster.isolated = vec![1];
-    // A member that has no such report does not vote yet, so a false report disturbs no other member.
-    cluster.member(2).report_gone(MemberId(1));
-    cluster.member(2).report_gone(MemberId(3));
-    for _ in 0..10 {
-        cluster.member(2).tick();
-    }
-    cluster.run();
-    assert_eq!(cluster.member(2).role(), Role::Candidate);
-    let mut cluster = Cluster::new();
-    cluster.isolated = vec![1];
-    for _ in 0..10 {
-        for id in [2, 3] {
-            cluster.member(id).report_gone(MemberId(1));
-            cluster.member(id).tick();
-        }
-        cluster.run();
-    }
-    let roles = [cluster.member(2).role(), cluster.member(3).role()];
-    assert!(roles.contains(&Role::Leader), "{roles:?}");
 }
 
 #[test]

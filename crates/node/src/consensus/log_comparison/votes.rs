@@ -7,15 +7,20 @@
 //! refuses to vote in the terms that they had reached. While one is silent, that voter may lead any later term, or
 //! still campaign in it. The member then votes only just after a term that it or a peer has chosen at random since its
 //! start. No other jump of the term counts, because the member may have made that jump itself before its disk lost it.
+//!
+//! A voter may be silent for weeks, and transfers and failovers must not wait meanwhile. So a member that has caught up
+//! asks the candidate to skip, which costs one more round of votes. etcd and earlier releases cannot be asked. For
+//! them, the member skips by itself after an election timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use kvorum_api::{MemberId, Term};
-use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
+use raft::{CAMPAIGN_TRANSFER, StateRole};
 
 use super::{Consensus, LogComparison, SenderState};
+use crate::consensus::marks::Mark;
 
 /// How many terms a member skips. The number is random, because the disk may have lost an earlier skip too.
 const SKIPPED_TERMS: Range<u64> = 1_000..100_000;
@@ -42,8 +47,6 @@ pub(super) struct LostVotes {
     first_terms: BTreeMap<MemberId, Term>,
     /// The highest term to which any member is known to have skipped since this member's start.
     new_term: Option<Term>,
-    /// The term to which this member itself has last skipped.
-    skipped_to: Option<Term>,
 }
 
 impl LostVotes {
@@ -87,19 +90,26 @@ impl Consensus {
         distance.is_some_and(|distance| distance < TERMS_AFTER_SKIP || round.skips >= SKIPS_IN_A_ROW_MAX)
     }
 
-    /// The term to which this member has last skipped, for its messages.
-    pub(in crate::consensus) fn skipped_to(&self) -> Option<Term> {
-        self.lost_votes()?.skipped_to
+    /// Continues in a term in which no member has voted, almost certainly.
+    pub(super) fn skip_terms(&mut self) {
+        let known = self.lost_votes().and_then(|votes| votes.new_term).unwrap_or_default();
+        let skipped = SKIPPED_TERMS.start + self.random.below(SKIPPED_TERMS.end - SKIPPED_TERMS.start);
+        let term = Term(self.term().max(known).0 + skipped);
+        if let Some(LogComparison { lost_votes, round, .. }) = &mut self.log_comparison {
+            round.skips += 1;
+            lost_votes.new_term = Some(term);
+        }
+        self.skipped_to = Some(term);
+        self.enter_term(term);
     }
 
-    /// Continues in a term in which this member has almost certainly never voted.
-    pub(super) fn skip_terms(&mut self) {
-        let Some(LogComparison { lost_votes: votes, round, .. }) = &mut self.log_comparison else { return };
-        round.skips += 1;
-        let skipped = SKIPPED_TERMS.start + self.random.below(SKIPPED_TERMS.end - SKIPPED_TERMS.start);
-        let term = Term(self.raw.raft.term.max(votes.new_term.unwrap_or_default().0) + skipped);
-        (votes.new_term, votes.skipped_to) = (Some(term), Some(term));
-        self.enter_term(term);
+    /// Repeats this member's campaign after a skip, because a vote for it is in doubt. A campaign that follows a skip
+    /// is not repeated, so no voter can keep the candidate skipping.
+    pub(in crate::consensus) fn campaign_after_skip(&mut self) {
+        if self.raw.raft.state == StateRole::Candidate && self.skipped_to.map(Term::next) != Some(self.term()) {
+            self.skip_terms();
+            self.campaign_at_once();
+        }
     }
 
     /// Whether this term is over, or is known to have begun before this member's start.
@@ -116,6 +126,15 @@ impl Consensus {
             && self.is_closed_for_votes(self.term().next())
     }
 
+    /// Whether the message is a vote for this member in a term that it may have given to another before its start.
+    pub(super) fn wins_closed_term(&self, message: &Message) -> bool {
+        message.msg_type == MessageType::MsgRequestVoteResponse
+            && !message.reject
+            && Term(message.term) == self.term()
+            && !self.is_after_skip(self.term())
+            && self.is_closed_for_votes(self.term())
+    }
+
     /// Moves to the last term in which this member may have voted before its start, and campaigns at the next tick.
     pub(super) fn campaign_after_closed_terms(&mut self) {
         let Some(term) = self.lost_votes().map(|votes| votes.last_known_term(&self.named_voters())) else { return };
@@ -123,15 +142,18 @@ impl Consensus {
         self.raw.raft.election_elapsed = self.election_timeout_ticks;
     }
 
-    /// Passes raft a message that arrives while this member has a leader. Only a transfer of the leadership can then
-    /// make this member vote.
+    /// Passes raft a message that arrives while this member has a leader. Only a transfer of the leadership, or a
+    /// failover that this member has not noticed, can then make it vote.
     pub(super) fn step_beside_leader(&mut self, mut message: Message) {
         let is_in_doubt = |term| {
             self.is_closed_for_votes(Term(term))
                 || !(self.is_after_skip(Term(term)) || self.unheard_voters().is_empty())
         };
         match message.msg_type {
-            MessageType::MsgRequestVote if is_in_doubt(message.term) => return,
+            MessageType::MsgRequestVote if message.context != CAMPAIGN_TRANSFER && is_in_doubt(message.term) => return,
+            MessageType::MsgRequestVote if is_in_doubt(message.term) && !self.may_vote_without_skip(&message) => {
+                return self.ask_to_skip(&message);
+            }
             MessageType::MsgTimeoutNow if message.term == self.term().0 && is_in_doubt(message.term + 1) => {
                 self.skip_terms();
                 message.term = self.term().0;
@@ -141,17 +163,31 @@ impl Consensus {
         self.step_checked(message);
     }
 
+    /// Whether a transferee that cannot be asked to skip, such as etcd, gets the vote although voters are silent.
+    ///
+    /// The voters that have answered had not reached the candidate's term. If the silent ones and this member are no
+    /// majority, nobody had won that term at this member's start. A risk remains: a silent voter may still campaign in
+    /// it with the lost vote, and reach another voter before the transferee does.
+    fn may_vote_without_skip(&self, request: &Message) -> bool {
+        !Mark::SkipsOnRequest.is_on(request)
+            && Term(request.term) == self.term().next()
+            && !self.is_closed_for_votes(Term(request.term))
+            && self.unheard_voters().len() < self.named_voters().len() / 2
+    }
+
+    /// Tells a candidate that it gets this member's vote after a skip. This member stays in its term.
+    pub(super) fn ask_to_skip(&mut self, request: &Message) {
+        if Mark::SkipsOnRequest.is_on(request) && Term(request.term) >= self.term() {
+            let response = self.response_to(request, MessageType::MsgRequestVoteResponse);
+            self.raw.raft.msgs.push(Message { reject: true, reject_hint: Mark::VoteInDoubt as u64, ..response });
+        }
+    }
+
     /// Refuses a request for a vote, and tells the candidate this member's term. Raft ignores a request of an earlier
     /// term, so a candidate without pre-votes would never learn of a skip.
     pub(super) fn refuse_vote(&mut self, request: &Message) {
-        self.raw.raft.msgs.push(Message {
-            msg_type: MessageType::MsgRequestVoteResponse,
-            from: self.id().0,
-            to: request.from,
-            term: self.term().0.max(request.term),
-            reject: true,
-            ..Message::default()
-        });
+        let response = self.response_to(request, MessageType::MsgRequestVoteResponse);
+        self.raw.raft.msgs.push(Message { term: response.term.max(request.term), reject: true, ..response });
     }
 
     fn lost_votes(&self) -> Option<&LostVotes> {

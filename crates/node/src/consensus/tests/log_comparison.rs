@@ -104,7 +104,7 @@ fn pre_vote(from: u64, last_index: u64, history: raftpb::History) -> raftpb::Mes
 }
 
 fn heartbeat(history: raftpb::History) -> raftpb::Message {
-    message(raftpb::MessageType::MsgHeartbeat, 1, 2, history)
+    raftpb::Message { context: Some("a read".into()), ..message(raftpb::MessageType::MsgHeartbeat, 1, 2, history) }
 }
 
 fn report_of_loss() -> raftpb::Message {
@@ -127,7 +127,8 @@ fn ticks_until_help(mut member: Consensus, messages: &[raftpb::Message]) -> Opti
         member.tick();
         settle(&mut member);
         member.take_messages().iter().any(|sent| {
-            let is_help = matches!(sent.r#type(), MsgPreVoteResp | MsgVoteResp | MsgHeartbeatResp | MsgVote);
+            let confirms_read = sent.r#type() == MsgHeartbeatResp && !sent.context().is_empty();
+            let is_help = confirms_read || matches!(sent.r#type(), MsgPreVoteResp | MsgVoteResp | MsgVote);
             is_help && sent.to() == 1 && !sent.reject()
         })
     })
@@ -174,7 +175,7 @@ fn a_leader_that_a_forgotten_voter_contradicts_gets_no_help() {
     let ticks = |messages: &[raftpb::Message]| ticks_until_help(restarted_member(&[1, 2, 3], &[]), messages);
     let of_later_term = raftpb::Message { term: Some(4), log_term: Some(3), ..pre_vote(4, 50, etcd()) };
 
-    assert_eq!(ticks(&[heartbeat(kvorum(&[1, 2, 3], 9))]), Some(21));
+    assert_eq!(ticks(&[heartbeat(kvorum(&[1, 2, 3], 9))]), Some(4));
     assert_eq!(ticks(&[heartbeat(kvorum(&[1, 2, 3], 9)), report_of_loss()]), None);
     assert_eq!(ticks(&[heartbeat(kvorum(&[1, 2, 3], 9)), of_later_term]), None);
     assert_eq!(ticks(&[message(MsgTimeoutNow, 1, 2, etcd()), report_of_loss()]), None);
@@ -213,7 +214,7 @@ fn a_learners_newer_log_counts_only_as_far_as_it_is_committed() {
 #[test]
 fn a_member_skips_no_terms_while_it_hears_a_leader() {
     let messages = [pre_vote(3, 10, etcd()), heartbeat(etcd())];
-    assert_eq!(ticks_until_help(restarted_member(&[1, 2, 3], &[]), &messages), Some(21));
+    assert_eq!(ticks_until_help(restarted_member(&[1, 2, 3], &[]), &messages), Some(4));
 }
 
 fn vote_request(from: u64, term: u64) -> raftpb::Message {
@@ -342,13 +343,29 @@ fn follower_that_has_heard(voters: &[u64]) -> Consensus {
         member.leader().is_some()
     };
 
-    // A silent voter may be a candidate with this member's vote, so it gets the time to end its campaign.
-    assert_eq!((0..100).find(is_led), Some(if voters.len() == 3 { 0 } else { 20 }));
+    // A silent voter gets three heartbeats to answer.
+    assert_eq!((0..100).find(is_led), Some(if voters.len() == 3 { 0 } else { 3 }));
     member
 }
 
 fn append_after(index: u64) -> raftpb::Message {
     raftpb::Message { index: Some(index), log_term: Some(2), ..message(raftpb::MessageType::MsgApp, 1, 2, etcd()) }
+}
+
+/// The member 5 asks for a vote, because the leader has told it to take over.
+fn transfer_request(term: u64) -> raftpb::Message {
+    raftpb::Message { context: Some("CampaignTransfer".into()), ..vote_request(5, term) }
+}
+
+#[test]
+fn a_transferee_that_cannot_skip_gets_the_vote_unless_silent_voters_may_have_won_its_term() {
+    for (heard, term, has_voted) in [(&[4, 5][..], 3, true), (&[5], 3, false), (&[4, 5], 5_000, false)] {
+        let mut member = follower_that_has_heard(heard);
+        for message in [append_after(9), transfer_request(term)] {
+            member.handle_message(message).expect("a valid message");
+        }
+        assert_eq!(member.vote().is_some(), has_voted, "{heard:?} {term}");
+    }
 }
 
 /// The silent member 3 may be a candidate in term 3, with the vote that this member has lost.
@@ -363,7 +380,8 @@ fn a_transfer_gets_no_vote_in_a_term_that_a_silent_voter_may_win() {
         let mut member = follower_that_has_heard(heard);
         member.handle_message(append_after(9)).expect("a valid message");
         let history = Some(raftpb::History { skipped_to, ..kvorum(&[1, 2, 3, 4, 5], 9) });
-        let request = raftpb::Message { context: Some("CampaignTransfer".into()), history, ..vote_request(5, term) };
+        let request =
+            raftpb::Message { history, reject_hint: Some(Mark::SkipsOnRequest as u64), ..transfer_request(term) };
         member.handle_message(request).expect("a valid message");
         assert_eq!(member.vote().is_some(), has_voted, "{heard:?} {term}");
     }
@@ -585,9 +603,7 @@ fn a_restarted_member_that_has_forgotten_a_term_confirms_no_deposed_leader() {
     let mut cluster = Cluster::new();
     let start = cluster.restart_of(2);
     cluster.isolated = vec![1];
-    [2, 3].into_iter().for_each(|id| cluster.member(id).report_gone(MemberId(1)));
-    cluster.member(2).campaign();
-    cluster.run();
+    cluster.refuse(&[2, 3], 2);
     assert_eq!(cluster.member(3).leader(), Some(MemberId(2)));
 
     cluster.restart(2, start, true, 1);
@@ -604,14 +620,91 @@ fn a_restarted_member_that_has_forgotten_a_term_confirms_no_deposed_leader() {
     assert_eq!(cluster.member(2).term(), cluster.member(3).term());
 }
 
+/// The follower is away for as long as the leader survives without a quorum.
 #[test]
-fn two_of_three_voters_get_a_leader_again_when_the_follower_restarts() {
-    for seed in 0..50 {
+fn the_leader_of_two_running_voters_stays_when_its_follower_restarts() {
+    let leader_after = |ticks_away: usize, compares: bool| {
         let mut cluster = Cluster::new();
-        let start = cluster.restart_of(2);
-        cluster.restart(2, start, true, seed);
         cluster.isolated = vec![3];
-        let ticks = cluster.ticks_until_led(2);
-        assert!((20..=45).contains(&ticks), "seed {seed}: {ticks}");
+        cluster.tick_all();
+        let start = cluster.restart_of(2);
+        cluster.isolated = vec![2, 3];
+        (0..ticks_away).for_each(|_| cluster.tick_all());
+        cluster.restart(2, start, true, 1);
+        cluster.member(2).log_comparison.take_if(|_| !compares);
+        cluster.isolated = vec![3];
+        (0..4).for_each(|_| cluster.tick_all());
+        cluster.member(2).leader()
+    };
+    assert_eq!([0, 25].map(|ticks| leader_after(ticks, true)), [Some(MemberId(1)), None]);
+    for ticks_away in 0..25 {
+        assert_eq!(leader_after(ticks_away, true), leader_after(ticks_away, false), "{ticks_away}");
     }
+}
+
+/// The last members are dead. The `restarted` ones have caught up with the member 1 since their starts.
+fn cluster_beside_dead_members(size: u64, dead: u64, restarted: &[u64]) -> Cluster {
+    let mut cluster = Cluster::of(size);
+    cluster.isolated = (size - dead + 1..=size).collect();
+    for id in restarted {
+        let start = cluster.restart_of(*id);
+        cluster.restart(*id, start, true, *id);
+        (0..6).for_each(|_| cluster.tick_all());
+    }
+    cluster
+}
+
+#[test]
+fn the_leadership_moves_without_a_tick_although_restarted_members_have_not_heard_a_dead_one() {
+    for (size, dead, restarted) in [(3, 1, &[2][..]), (4, 1, &[3]), (5, 1, &[3, 4]), (5, 1, &[2, 3, 4]), (5, 2, &[3])] {
+        let mut cluster = cluster_beside_dead_members(size, dead, restarted);
+        // The members take turns, for longer than one skip lasts.
+        let successors = || (1..=size - dead).cycle().take(120);
+        for (leader, successor) in successors().zip(successors().skip(1)) {
+            cluster.member(leader).transfer_leader(MemberId(successor));
+            cluster.run();
+            assert_eq!(cluster.member(leader).leader(), Some(MemberId(successor)), "{size} {restarted:?}");
+            assert!(cluster.member(leader).term() > Term(1_000), "no vote is given in a term that may have one");
+        }
+    }
+}
+
+#[test]
+fn a_failover_needs_no_tick_although_restarted_members_have_not_heard_a_dead_one() {
+    for restarted in [&[2][..], &[3], &[2, 3, 4]] {
+        let mut cluster = cluster_beside_dead_members(5, 1, restarted);
+        cluster.isolated.push(1);
+        cluster.refuse(&[2, 3, 4], 10);
+        assert_eq!(cluster.member(4).leader(), Some(MemberId(2)), "{restarted:?}");
+        assert!(cluster.member(4).term() > Term(1_000));
+    }
+}
+
+#[test]
+fn a_member_that_has_not_caught_up_helps_no_failover_at_once() {
+    let mut cluster = Cluster::new();
+    let start = cluster.restart_of(2);
+    cluster.restart(2, start, true, 1);
+    cluster.isolated = vec![3];
+    cluster.drops_appends = true;
+    cluster.propose(1, 1);
+    cluster.ticks_until_led(2);
+
+    cluster.isolated = vec![1];
+    cluster.refuse(&[2, 3], 20);
+    assert!([2, 3].iter().all(|id| cluster.member(*id).role() != Role::Leader));
+}
+
+/// The member has campaigned for term 3 before the silent member 3 reveals that it has reached that term.
+#[test]
+fn a_member_that_has_caught_up_does_not_win_a_term_that_began_before_its_start() {
+    let mut member = follower_that_has_heard(&[4, 5]);
+    member.handle_message(append_after(9)).expect("a valid message");
+    member.tick();
+    member.campaign_at_once();
+    settle(&mut member);
+    for voter in [3, 4] {
+        member.handle_message(message(raftpb::MessageType::MsgVoteResp, voter, 3, etcd())).expect("a valid message");
+    }
+    assert!(member.role() == Role::Candidate && member.term() > Term(1_000));
 }

@@ -1,0 +1,165 @@
+//! Replaces a leader whose process has ended, without waiting for a timer.
+//!
+//! The transport reports again and again that the leader's port refuses connections. At each such *refusal*, a voter
+//! announces that to the others, with a request for a pre-vote. All voters so learn the same order: the newest log
+//! first, then the members that do not avoid leadership, then the lowest id. The first one campaigns as soon as a
+//! majority has announced, or has granted its request. It campaigns as in a transfer of the leadership, so that voters
+//! which have noticed nothing vote too.
+//!
+//! A refusal may be false, for example while a proxy restarts. So a member acts on what the others have sent only at
+//! its own next refusal, and forgets everything at the next message of the leader. A living leader is replaced only if
+//! a majority cannot reach it while they reach each other.
+//!
+//! Raft's election timer keeps running, and takes over if this fails. Raft is safe with any timing of campaigns.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvorum_api::{LogIndex, MemberId, Position, Term};
+use raft::StateRole;
+use raft::eraftpb::{Message, MessageType};
+
+use super::Consensus;
+use super::log_comparison::log_of_candidate;
+use super::marks::Mark;
+
+/// For how many refusals a member that has a majority waits for the remaining voters. One of them may come before it
+/// in the order, and two candidates could split the vote.
+const REFUSALS_FOR_LATE_VOTERS: usize = 10;
+
+/// What a follower has learned since the last message of its leader.
+#[derive(Default)]
+pub(super) struct Failover {
+    refusals: usize,
+    /// The last request of each voter for a pre-vote in the next term.
+    requests: BTreeMap<MemberId, Message>,
+    /// The voters that have given up the leader too.
+    supporters: BTreeSet<MemberId>,
+}
+
+/// A member's place in the order of campaigns. The greatest goes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    log_end: (Term, LogIndex),
+    /// An ordinary request may be only the question of a restarted member, which will not campaign soon.
+    has_announced: bool,
+    is_willing: bool,
+    id: Reverse<u64>,
+}
+
+impl Rank {
+    fn new(id: u64, log_end: Position, has_announced: bool, avoids_leadership: bool) -> Self {
+        let log_end = (log_end.term, log_end.index);
+        Self { log_end, has_announced, is_willing: !avoids_leadership, id: Reverse(id) }
+    }
+
+    fn of_sender(request: &Message) -> Self {
+        let [has_announced, avoids] = [Mark::LeaderGone, Mark::AvoidsLeadership].map(|mark| mark.is_on(request));
+        Self::new(request.from, log_of_candidate(request), has_announced, avoids)
+    }
+}
+
+impl Failover {
+    pub(super) fn is_leader_gone(&self) -> bool {
+        self.refusals > 0
+    }
+}
+
+impl Consensus {
+    /// Reports that a peer's process has stopped: nothing listens on its port. The caller repeats the report for as
+    /// long as that lasts.
+    ///
+    /// If the peer is the leader, this member has no [live leader](Self::has_live_leader) until it hears one, and takes
+    /// the next step of the failover.
+    pub fn report_gone(&mut self, member_id: MemberId) {
+        if self.raw.raft.state != StateRole::Follower || self.leader() != Some(member_id) {
+            return;
+        }
+        self.follow_leader_in_log_comparison();
+        self.failover.refusals += 1;
+        if !self.may_campaign_at_once() {
+            return self.give_up_leader();
+        }
+
+        let mut others = self.voters();
+        others.retain(|voter| *voter != self.id() && *voter != member_id);
+        let announcement = Message { reject_hint: Mark::LeaderGone as u64, ..self.pre_vote_request() };
+        self.raw.raft.msgs.extend(others.iter().map(|voter| Message { to: voter.0, ..announcement.clone() }));
+
+        let own = Rank::new(self.id().0, self.last_position(), true, self.avoids_leadership);
+        let first = self.failover.requests.values().max_by_key(|request| Rank::of_sender(request));
+        if let Some(request) = first.filter(|request| Rank::of_sender(request) > own).cloned() {
+            // The sender may be etcd or an earlier release, which needs the pre-vote and an ordinary vote.
+            self.give_up_leader();
+            self.step_checked(request);
+        } else if self.is_supported(&others) {
+            self.campaign_at_once();
+        }
+    }
+
+    /// Records what a message that is about to reach raft means for a failover.
+    pub(super) fn record_for_failover(&mut self, message: &Message) {
+        let raft = &self.raw.raft;
+        let sender = MemberId(message.from);
+        let is_for_next_term = || message.term == raft.term + 1 && raft.prs().conf().voters().contains(sender.0);
+        match message.msg_type {
+            MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
+                if message.term >= raft.term =>
+            {
+                self.failover = Failover::default();
+            }
+            MessageType::MsgRequestPreVote if is_for_next_term() => {
+                if Mark::LeaderGone.is_on(message) {
+                    self.failover.supporters.insert(sender);
+                }
+                self.failover.requests.insert(sender, message.clone());
+            }
+            MessageType::MsgRequestPreVoteResponse if !message.reject && is_for_next_term() => {
+                self.failover.supporters.insert(sender);
+            }
+            _ => {}
+        }
+    }
+
+    /// Acts as if the leader had been silent for an election timeout: this member votes for any candidate, and
+    /// campaigns after the random part of its own timeout.
+    pub(super) fn give_up_leader(&mut self) {
+        let raft = &mut self.raw.raft;
+        raft.election_elapsed = raft.election_elapsed.max(self.election_ticks);
+    }
+
+    /// Campaigns without a pre-vote, and asks even the voters that still follow a leader.
+    pub(super) fn campaign_at_once(&mut self) {
+        let (from, term) = (self.id().0, self.term().0);
+        self.step_checked(Message { msg_type: MessageType::MsgTimeoutNow, from, term, ..Message::default() });
+    }
+
+    /// A request for a pre-vote in the next term, without a recipient.
+    pub(super) fn pre_vote_request(&self) -> Message {
+        let own = self.last_position();
+        Message {
+            msg_type: MessageType::MsgRequestPreVote,
+            from: self.id().0,
+            term: self.term().next().0,
+            log_term: own.term.0,
+            index: own.index.0,
+            ..Message::default()
+        }
+    }
+
+    /// Whether nothing would delay this member's campaign. Any other member stays out of the order.
+    fn may_campaign_at_once(&self) -> bool {
+        self.raw.raft.promotable()
+            && !self.must_not_campaign_yet()
+            && !self.has_pending_change()
+            && !self.may_lack_confirmed_entries()
+    }
+
+    /// Whether a majority has given up the leader, and the rest of the voters `others` has had time to announce.
+    fn is_supported(&self, others: &[MemberId]) -> bool {
+        let Failover { refusals, supporters, .. } = &self.failover;
+        let votes = supporters.iter().copied().chain([self.id()]).map(|voter| voter.0);
+        self.raw.raft.prs().has_quorum(&votes.collect())
+            && (*refusals >= REFUSALS_FOR_LATE_VOTERS || others.iter().all(|voter| supporters.contains(voter)))
+    }
+}

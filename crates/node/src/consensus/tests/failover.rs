@@ -1,0 +1,118 @@
+//! How the followers replace a leader whose port refuses connections. No test here lets a tick pass, unless it says so.
+
+use super::*;
+
+impl Cluster {
+    /// Lets each of the members find the port of the member 1 closed, `times` times in turn.
+    pub(super) fn refuse(&mut self, members: &[u64], times: usize) {
+        for id in members.iter().cycle().take(times * members.len()) {
+            self.member(*id).report_gone(MemberId(1));
+            self.run();
+        }
+    }
+
+    /// The leader that the member `id` knows, and its term.
+    fn leadership(&mut self, id: u64) -> (u64, u64) {
+        (MemberId::to_wire(self.member(id).leader()), self.member(id).term().0)
+    }
+}
+
+fn without_leader(size: u64) -> Cluster {
+    let mut cluster = Cluster::of(size);
+    cluster.isolated = vec![1];
+    cluster
+}
+
+#[test]
+fn the_first_in_the_order_wins_the_next_term_whoever_notices_first() {
+    for order in [&[2, 3][..], &[3, 2], &[2, 3, 4], &[5, 4, 3, 2], &[3, 4, 2, 5], &[2, 3, 4, 5]] {
+        for pre_vote in [true, false] {
+            let mut cluster = without_leader(order.len() as u64 + 1);
+            cluster.members.iter_mut().for_each(|member| member.raw.raft.pre_vote = pre_vote);
+            cluster.refuse(order, 2);
+            assert_eq!(cluster.leadership(3), (2, 3), "{order:?}");
+            assert!(cluster.member(3).has_committed_in_term());
+        }
+    }
+}
+
+#[test]
+fn a_newer_log_goes_first_and_a_member_that_avoids_leadership_last() {
+    for (avoiding, lagging, winner) in [(0, 2, 3), (2, 0, 3), (2, 3, 2)] {
+        let mut cluster = Cluster::new();
+        [2, 3].into_iter().for_each(|id| cluster.member(id).set_avoids_leadership(id == avoiding));
+        cluster.isolated = vec![lagging];
+        cluster.propose(1, 1);
+        cluster.isolated = vec![1];
+        cluster.refuse(&[2, 3], 2);
+        assert_eq!(cluster.leadership(2), (winner, 3));
+    }
+}
+
+#[test]
+fn a_majority_waits_only_a_few_refusals_for_a_voter_that_is_dead_or_notices_nothing() {
+    for isolated in [vec![1, 2], vec![1]] {
+        let mut cluster = Cluster::of(5);
+        cluster.isolated = isolated;
+        cluster.refuse(&[3, 4, 5], 9);
+        assert_eq!(cluster.leadership(4), (1, 2));
+        cluster.refuse(&[3, 4, 5], 1);
+        assert_eq!(cluster.leadership(4), (3, 3));
+    }
+}
+
+#[test]
+fn the_others_campaign_within_one_election_timeout_if_the_first_dies_too() {
+    let mut cluster = without_leader(5);
+    cluster.refuse(&[2], 1);
+    cluster.isolated = vec![1, 2];
+    cluster.refuse(&[3, 4, 5], 1);
+    (0..10).for_each(|_| cluster.tick_all());
+    assert!((3..=5).contains(&cluster.leadership(3).0));
+}
+
+#[test]
+fn refusals_at_a_minority_or_at_different_times_depose_no_leader() {
+    let mut cluster = Cluster::of(5);
+    for _ in 0..50 {
+        for minority in [[2, 3], [4, 5]] {
+            cluster.refuse(&minority, 20);
+            cluster.tick_all();
+        }
+    }
+    assert_eq!(cluster.leadership(2), (1, 2));
+}
+
+/// One proxy carries all connections. When it is back, the followers hear each other before they hear the leader.
+#[test]
+fn refusals_while_the_followers_cannot_reach_each_other_depose_no_leader() {
+    let mut cluster = Cluster::new();
+    cluster.isolated = vec![1, 2, 3];
+    for _ in 0..4 {
+        cluster.refuse(&[2, 3], 5);
+        cluster.tick_all();
+    }
+    cluster.isolated = vec![1];
+    (0..5).for_each(|_| cluster.tick_all());
+    cluster.isolated.clear();
+    cluster.tick_all();
+    assert_eq!([2, 3].map(|id| cluster.leadership(id)), [(1, 2); 2]);
+}
+
+/// Release 0.2 announces nothing. After a refusal it grants pre-votes, and campaigns by its timer.
+#[test]
+fn a_survivor_of_an_earlier_release_elects_and_is_elected() {
+    let mut cluster = without_leader(3);
+    cluster.member(2).give_up_leader();
+    cluster.refuse(&[3], 2);
+    assert_eq!(cluster.leadership(2), (3, 3));
+
+    let mut cluster = Cluster::new();
+    cluster.isolated = vec![3];
+    cluster.propose(1, 1);
+    cluster.isolated = vec![1];
+    cluster.member(2).campaign();
+    cluster.run();
+    cluster.refuse(&[3], 1);
+    assert_eq!(cluster.leadership(3), (2, 3));
+}
