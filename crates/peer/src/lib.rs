@@ -93,6 +93,16 @@ pub const WRITE_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 /// The pause between two attempts to dial a stream, as in etcd.
 pub const DIAL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// For how long after the end of a stream a refused connection proves nothing. A peer whose connections were only reset
+/// opens its own streams again in this time.
+pub const REFUSAL_GRACE: Duration = Duration::from_millis(10);
+
+/// The pause after a failed attempt to dial a stream that ended `since_end` ago. The first attempts come quickly,
+/// because each refused one is a step of the failover.
+pub fn redial_pause(since_end: Duration) -> Duration {
+    (since_end / 4).max(REFUSAL_GRACE.saturating_sub(since_end)).min(DIAL_INTERVAL)
+}
+
 /// The local member's identity, and the settings of its connections to peers.
 #[derive(Clone)]
 pub struct PeerConfig {

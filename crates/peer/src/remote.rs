@@ -25,7 +25,7 @@ use super::identity::{self, CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, OTHER_REC
 use super::outbox::{Outbox, Queue, SendOutcome};
 use super::status::{PeerStatus, Reachability};
 use super::{Arrival, DIAL_INTERVAL, SharedTransport, SnapshotSource, snapshot};
-use super::{Dialect, PeerRelease, origin};
+use super::{Dialect, PeerRelease, REFUSAL_GRACE, origin, redial_pause};
 use crate::limits::{PEER_PIPELINE_CONNECTIONS, PEER_PIPELINE_MESSAGES_MAX, PEER_READ_BYTES, PEER_REQUEST_BYTES_MAX};
 use crate::pace::CatchUpPace;
 use kvorum_api::{ETCD_VERSION, MemberId};
@@ -150,11 +150,12 @@ impl Remote {
     /// Who answers at this peer's address. A peer that reads one of the local member's streams counts as connected,
     /// even if its own address is unreachable.
     pub fn contact(&self) -> Reachability {
-        let reads = self
-            .streams
-            .as_ref()
-            .is_some_and(|streams| streams.appends.is_attached() || streams.messages.is_attached());
-        if reads { Reachability::Connected } else { self.status.contact() }
+        if self.is_read_by_peer() { Reachability::Connected } else { self.status.contact() }
+    }
+
+    /// Whether the peer reads one of the local member's streams.
+    fn is_read_by_peer(&self) -> bool {
+        self.streams.as_ref().is_some_and(|streams| streams.appends.is_attached() || streams.messages.is_attached())
     }
 
     /// The send queue of the stream of this kind, which the peer opens with a GET request. `None` if the peer is not in
@@ -233,9 +234,12 @@ impl Remote {
     async fn read_stream(self: Arc<Self>, kind: StreamKind) {
         let local = to_hex(self.shared.config.member_id);
         let mut next_dial = Instant::now();
+        let mut ended: Option<Instant> = None;
         loop {
             tokio::time::sleep_until(next_dial).await;
-            next_dial = Instant::now() + DIAL_INTERVAL;
+            let began = Instant::now();
+            let since_end = ended.map_or(Duration::MAX, |ended| began - ended);
+            next_dial = began + DIAL_INTERVAL;
 
             let url = self.pick_url();
             let (body, dialect, _connection) = match self.dial_stream(kind, &url).await {
@@ -244,7 +248,8 @@ impl Remote {
                     self.url_failed(&url);
                     self.status.metrics.streams.record(kind, Some((&error).into()));
                     self.status.deactivate(kind.name(), "dial", &error.to_string());
-                    self.check_process_ended(&error);
+                    self.check_process_ended(&error, since_end);
+                    next_dial = began + redial_pause(since_end);
                     continue;
                 }
             };
@@ -263,6 +268,7 @@ impl Remote {
             self.streams_read.fetch_add(1, Ordering::Relaxed);
             let error = self.decode_stream(kind, dialect, body).await.err();
             self.streams_read.fetch_sub(1, Ordering::Relaxed);
+            ended = Some(Instant::now());
 
             let failure = error.as_ref().map_or_else(|| ConnectionFailure::new(FailureKind::Broken, "EOF"), Into::into);
             let reason = failure.to_string();
@@ -287,15 +293,16 @@ impl Remote {
         }
     }
 
-    /// Reports the peer as gone once it has refused as many connections in a row as it has URLs, and no stream from it
-    /// is open. A refused connection means that the machine is up but the process has ended, and shows that sooner than
-    /// a timeout would.
-    fn check_process_ended(&self, error: &io::Error) {
+    /// Reports the peer as gone once it has refused as many connections in a row as it has URLs, and no stream is open.
+    /// A refused connection means that the machine is up but the process has ended, and shows that sooner than a
+    /// timeout would. If only a proxy in front of the peer has ended, the peer's own connections stay open.
+    fn check_process_ended(&self, error: &io::Error, since_end: Duration) {
         if error.kind() != io::ErrorKind::ConnectionRefused {
             return self.refused_dials.store(0, Ordering::Relaxed);
         }
         let refused_dials = self.refused_dials.fetch_add(1, Ordering::Relaxed) + 1;
-        if refused_dials >= self.urls.lock().urls.len() && self.streams_read.load(Ordering::Relaxed) == 0 {
+        let has_stream = self.streams_read.load(Ordering::Relaxed) > 0 || self.is_read_by_peer();
+        if refused_dials >= self.urls.lock().urls.len() && !has_stream && since_end >= REFUSAL_GRACE {
             self.shared.events.gone(self.member_id);
         }
     }

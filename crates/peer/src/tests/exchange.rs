@@ -169,6 +169,22 @@ fn a_member_whose_process_ended_is_reported() {
 }
 
 #[test]
+fn a_member_whose_proxy_has_ended_is_reported_only_when_its_own_connections_end() {
+    let one = Node::start(1);
+    let two = Node::start(2);
+    let proxy = Cable::to(two.address);
+    one.transport.add_peer(MemberId(2), &proxy.urls()).expect("a URL");
+    two.transport.add_peer(MemberId(1), &one.urls()).expect("a URL");
+    one.wait_for_streams(2);
+    two.wait_for_streams(1);
+
+    drop(proxy);
+    assert_eq!(one.recorder.wait_for(5 * crate::DIAL_INTERVAL, |notes| notes.gone.pop()), None);
+    drop(two);
+    assert_eq!(one.recorder.wait("a report that the process ended", |notes| notes.gone.pop()), 2);
+}
+
+#[test]
 fn without_streams_messages_are_posted() {
     let one = Node::start(1);
     let two = Node::start(2);
