@@ -13,6 +13,7 @@ const TUNING: &[Flag] = &[
     flags::VALUE_BUDGET_BYTES.flag,
     flags::WAL_SEGMENT_BYTES.flag,
     flags::CONNECTION_THREADS.flag,
+    flags::AVOID_LEADERSHIP.flag,
 ];
 
 /// The guards in other groups.

@@ -102,6 +102,8 @@ pub struct ClusterConfig {
     pub wait_for_founders: bool,
     /// A member whose data are damaged, missing or an older copy replaces itself.
     pub auto_repair: bool,
+    /// The member hands the leadership on whenever a member without this setting can take it.
+    pub avoid_leadership: bool,
     pub initial_cluster_token: String,
     /// Turn this member into a cluster of its own, with its data. Data that only the other members had is lost, and
     /// they must not rejoin.

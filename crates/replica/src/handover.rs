@@ -1,4 +1,4 @@
-//! Decides when a stalled leader resigns, which is called a *handover*.
+//! Decides when a leader resigns by itself, which is called a *handover*.
 //!
 //! Heartbeats never wait for the disk or the store, so raft alone would keep a leader whose disk hangs, and all writes
 //! would hang with it. Therefore a stalled leader transfers leadership, but only to a member that can be elected and
@@ -6,6 +6,9 @@
 //!
 //! A *trial* tests both conditions. The leader appends an empty entry, and a majority must store that entry quickly
 //! while the leader is still stalled. An election needs the same: a sync on a majority within an election timeout.
+//!
+//! A leader with `--avoid-leadership` resigns after the same trial, but only for a member that does not avoid
+//! leadership too. So the leadership never goes back and forth between such members.
 
 use std::time::Duration;
 
@@ -19,12 +22,31 @@ use crate::ReplicaConfig;
 use crate::limits::HANDOVER_CAUTION_ELECTION_TIMEOUTS;
 use crate::stalls::{Stalls, Stuck};
 
+/// Why a leader resigns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resignation {
+    Stalled(Stuck),
+    /// See [`ReplicaConfig::avoids_leadership`].
+    AvoidsLeadership,
+}
+
+/// Which voter may take over.
+#[derive(Clone, Copy)]
+pub(crate) enum Wanted {
+    Member(MemberId),
+    /// Any voter that does not avoid leadership.
+    Willing,
+    Any,
+}
+
 #[derive(Default)]
 pub(crate) struct Handover {
     trial: Option<Trial>,
     /// When this member last resigned because of a stall, or was chosen as the successor of a stalled leader.
     last: Option<MemberTime>,
-    /// The trial in which a majority proved that it can store entries, kept while the resulting leadership transfer
+    /// When this member last resigned because it avoids leadership.
+    last_avoided: Option<MemberTime>,
+    /// The trial in which a majority proved that it can store entries, kept while the transfer of a stalled leader
     /// runs.
     passed: Option<Trial>,
 }
@@ -46,43 +68,61 @@ pub(crate) struct Proof {
 }
 
 impl Handover {
-    /// Called at every tick. If this member is a stalled leader and a majority can still store entries, begins a
-    /// leadership transfer, and returns the successor and the stalled stage.
+    /// Called at every tick. If this member is a leader with a reason to resign, and a majority can still store
+    /// entries, begins a leadership transfer, and returns the successor and the reason.
     pub(crate) fn handle_tick(
         &mut self,
         now: MemberTime,
         stalls: &Stalls,
         consensus: &mut Consensus,
         config: &ReplicaConfig,
-    ) -> Option<(MemberId, Stuck)> {
-        let timeout = config.election_timeout;
+    ) -> Option<(MemberId, Resignation)> {
         self.passed = self.passed.filter(|_| consensus.transferee().is_some());
-        let trial = self.trial.take().filter(|trial| now <= trial.began + timeout * 3 / 4);
+        let trial = self.trial.take().filter(|trial| now <= trial.began + config.election_timeout * 3 / 4);
+        let reason = self.reason(now, stalls, config)?;
 
-        let since_last = self.last.map_or(Duration::MAX, |last| now - last);
-        let is_cautious = since_last < HANDOVER_CAUTION_ELECTION_TIMEOUTS * timeout;
-        let stall_duration_min = if is_cautious { config.request_timeout } else { timeout };
-        let reason = stalls.of_leader(stall_duration_min, config).filter(|_| since_last >= stall_duration_min)?;
-
-        // The leader is stalled. Unless a trial is running, start one: append an empty entry to see who can store it.
+        // Unless a trial is running, start one: append an empty entry to see who can store it.
         let Some(trial) = trial else {
-            if !consensus.is_single_voter() && consensus.propose(std::iter::once(Bytes::new())) {
+            let may_succeed = match reason {
+                Resignation::Stalled(_) => !consensus.is_single_voter(),
+                Resignation::AvoidsLeadership => hears_willing_voter(consensus),
+            };
+            if may_succeed && consensus.propose(std::iter::once(Bytes::new())) {
                 let proof = Proof { index: consensus.last_index(), round: consensus.current_round() };
                 self.trial = Some(Trial { began: now, proof });
             }
             return None;
         };
 
-        let Some(successor) = successor(consensus, None, trial.proof).filter(|_| has_majority(consensus, trial.proof))
+        let wanted = if reason == Resignation::AvoidsLeadership { Wanted::Willing } else { Wanted::Any };
+        let Some(successor) =
+            successor(consensus, wanted, trial.proof).filter(|_| has_majority(consensus, trial.proof))
         else {
             self.trial = Some(trial);
             return None;
         };
 
         consensus.transfer_leader(successor);
-        self.last = Some(now);
-        self.passed = Some(trial);
+        if reason == Resignation::AvoidsLeadership {
+            self.last_avoided = Some(now);
+        } else {
+            (self.last, self.passed) = (Some(now), Some(trial));
+        }
         Some((successor, reason))
+    }
+
+    /// Why this member should resign now, if it leads.
+    fn reason(&self, now: MemberTime, stalls: &Stalls, config: &ReplicaConfig) -> Option<Resignation> {
+        let since = |last: Option<MemberTime>| last.map_or(Duration::MAX, |last| now - last);
+        let is_cautious = since(self.last) < HANDOVER_CAUTION_ELECTION_TIMEOUTS * config.election_timeout;
+        let stall_duration_min = if is_cautious { config.request_timeout } else { config.election_timeout };
+        let stall = stalls.of_leader(stall_duration_min, config).filter(|_| since(self.last) >= stall_duration_min);
+
+        // A failed attempt blocks writes, and a successor may return the leadership. So attempts are spaced out.
+        let avoids = config.avoids_leadership
+            && stalls.leads
+            && since(self.last.max(self.last_avoided)) >= config.request_timeout;
+        stall.map(Resignation::Stalled).or(avoids.then_some(Resignation::AvoidsLeadership))
     }
 
     /// Marks the `MsgTimeoutNow` with which a stalled leader resigns, by setting its `index` to that of the empty entry
@@ -103,7 +143,14 @@ impl Handover {
     }
 }
 
-/// Whether a majority of the voters has passed the trial, by storing the stalled leader's test entry `proof.index`.
+/// Whether another voter answers this leader, and does not avoid leadership.
+fn hears_willing_voter(consensus: &Consensus) -> bool {
+    let anything = Proof { index: LogIndex(0), round: 1 };
+    let is_heard = |peer: &PeerProgress| peer.is_recently_active && qualifies(peer, Wanted::Willing, anything);
+    consensus.progress().iter().any(|peer| peer.member_id != consensus.id() && is_heard(peer))
+}
+
+/// Whether a majority of the voters has passed the trial, by storing the leader's test entry `proof.index`.
 ///
 /// A voter that waits for old entries or a database from this leader's disk cannot store the trial's entry, although
 /// another leader could serve it. Such a voter passes if it answers the heartbeats.
@@ -116,13 +163,22 @@ fn has_majority(consensus: &Consensus, proof: Proof) -> bool {
     voters.iter().filter(has_passed).count() > voters.len() / 2
 }
 
-/// Chooses the voter that takes over, among the other voters that have stored the entry and answered the heartbeats
-/// that `proof` names: `wanted` if one is named, and otherwise the voter with the longest log. `None` if no such voter
-/// qualifies.
-pub(crate) fn successor(consensus: &Consensus, wanted: Option<MemberId>, proof: Proof) -> Option<MemberId> {
+/// Chooses the voter that takes over, among the `wanted` other voters that have stored the entry and answered the
+/// heartbeats that `proof` names: the one with the longest log, and a voter that avoids leadership last. `None` if no
+/// such voter qualifies.
+pub(crate) fn successor(consensus: &Consensus, wanted: Wanted, proof: Proof) -> Option<MemberId> {
     let mut able = consensus.progress();
-    able.retain(|peer| !peer.is_learner && peer.member_id != consensus.id());
-    able.retain(|peer| wanted.is_none_or(|wanted| wanted == peer.member_id));
-    able.retain(|peer| peer.matched >= proof.index && peer.answered_round >= proof.round);
-    able.iter().max_by_key(|peer| (peer.matched, peer.answered_round)).map(|peer| peer.member_id)
+    able.retain(|peer| peer.member_id != consensus.id() && qualifies(peer, wanted, proof));
+    let best = able.iter().max_by_key(|peer| (!peer.avoids_leadership, peer.matched, peer.answered_round));
+    best.map(|peer| peer.member_id)
+}
+
+fn qualifies(peer: &PeerProgress, wanted: Wanted, proof: Proof) -> bool {
+    let is_wanted = match wanted {
+        Wanted::Member(id) => peer.member_id == id,
+        Wanted::Willing => !peer.avoids_leadership,
+        // The last choice must answer one more round, or it could win just because its answer arrives first.
+        Wanted::Any => !peer.avoids_leadership || peer.answered_round > proof.round,
+    };
+    is_wanted && !peer.is_learner && peer.matched >= proof.index && peer.answered_round >= proof.round
 }

@@ -19,7 +19,7 @@
 //! - `reads` holds linearizable reads until a quorum has confirmed the leader.
 //! - [`leases`] renews and expires leases, and [`leader_call`] times other requests that only the leader can answer.
 //! - [`failover`] says how long a member that has lost its leader expects the next one.
-//! - [`stalls`] detects stages of a write that make no progress, and `handover` decides when a stalled leader resigns.
+//! - [`stalls`] detects stages of a write that make no progress, and `handover` decides when a leader resigns.
 //! - [`auto_compaction`] decides when old revisions are compacted.
 //! - [`restore`] makes the files of a member from a saved database.
 
@@ -47,6 +47,7 @@ use std::time::Duration;
 use kvorum_api::{EtcdError, RenewalOutcome};
 use kvorum_store::{Applied, ApplyError};
 
+pub use handover::Resignation;
 pub use machine::{Answer, ApplyBudget, Machine, MachineFailure, MachineOutput};
 pub use proposals::{InDoubt, NotExecuted};
 pub use raft::{Raft, RaftOutput};
@@ -77,6 +78,8 @@ pub struct ReplicaConfig {
     /// `--strict-reconfig-check`: the set of voters changes only while a majority of the resulting voters responds. A
     /// cluster with a single voter is exempt.
     pub protects_quorum: bool,
+    /// `--avoid-leadership`: the member hands the leadership on whenever a member without this setting can take it.
+    pub avoids_leadership: bool,
     /// Proposals are refused while more entries than this wait for the disk or for a majority.
     pub unsynced_entries_max: usize,
     /// Proposals are refused while more bytes than this wait for the disk or for a majority.
@@ -94,6 +97,7 @@ impl ReplicaConfig {
             prioritizes_revocations: false,
             fast_lease_keep_alive: true,
             protects_quorum: false,
+            avoids_leadership: false,
             unsynced_entries_max: limits::UNSYNCED_ENTRIES_MAX,
             unsynced_bytes_max: limits::UNSYNCED_BYTES_MAX,
             database_backlog_bytes_max: limits::DATABASE_BACKLOG_BYTES_MAX,

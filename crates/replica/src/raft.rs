@@ -17,7 +17,7 @@ use self::proposing::Admission;
 use self::transfers::Transfer;
 use crate::durable::{Append, Synced, Write};
 use crate::failover::LeaderContact;
-use crate::handover::Handover;
+use crate::handover::{Handover, Resignation};
 use crate::leases::{LeaseKeeper, RemainingTimes};
 use crate::limits::UNSYNCED_BYTES_MAX;
 use crate::proposals::{InDoubt, NotExecuted};
@@ -44,8 +44,8 @@ pub struct RaftOutput<W> {
     pub machine_has_work: bool,
     /// The leader changed or was lost.
     pub leader_changed: bool,
-    /// Set if this leader has begun to resign because of a stall: its successor, and the stalled stage.
-    pub handed_over: Option<(MemberId, Stuck)>,
+    /// Set if this leader has begun to resign by itself: its successor, and the reason.
+    pub handed_over: Option<(MemberId, Resignation)>,
     /// The number of expired leases whose revocation was proposed.
     pub expired_leases: usize,
     /// Messages from peers that were refused: sender and reason.
@@ -106,12 +106,16 @@ pub struct Raft<W> {
     restored_index: LogIndex,
     /// The state machine has more than `UNAPPLIED_BYTES_MAX` of committed entries to apply.
     is_machine_full: bool,
+    /// This member has asked for any successor, because it stops or cannot serve. It does not want to lead again.
+    is_retiring: bool,
     is_stopped: bool,
     config: ReplicaConfig,
 }
 
 impl<W> Raft<W> {
-    pub fn new(consensus: Consensus, ids: Arc<RequestIds>, config: ReplicaConfig) -> Self {
+    pub fn new(mut consensus: Consensus, ids: Arc<RequestIds>, config: ReplicaConfig) -> Self {
+        consensus.set_avoids_leadership(config.avoids_leadership);
+
         // Request ids are based on the clock, which may step back. The multiplication scatters them, so that the read
         // contexts of two runs do not overlap.
         let reads = Reads::new(ids.next_id().wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -135,6 +139,7 @@ impl<W> Raft<W> {
             ticks_as_leader: 0,
             restored_index: LogIndex::default(),
             is_machine_full: false,
+            is_retiring: false,
             is_stopped: false,
             config,
         }
@@ -435,6 +440,7 @@ impl<W> Raft<W> {
         let can_propose = self.can_propose();
         self.ticks_as_leader += 1;
         self.stalls.observe(now, &self.consensus, can_propose, &self.config);
+        self.update_avoidance();
         output.handed_over = self.handover.handle_tick(now, &self.stalls, &mut self.consensus, &self.config);
 
         let Some(leases) = self.leases.as_mut().filter(|_| led) else { return };
@@ -444,6 +450,13 @@ impl<W> Raft<W> {
             output.expired_leases +=
                 leases.propose_due(now, &mut self.consensus, &self.ids, &mut shared.leases(), root);
         }
+    }
+
+    /// Tells the other members whether this member should lead only if nobody else can.
+    fn update_avoidance(&mut self) {
+        let is_stalled = matches!(self.stuck(), Some(Stuck::Log | Stuck::Database | Stuck::Apply));
+        let is_leaving = self.is_retiring || self.admission.is_closed;
+        self.consensus.set_avoids_leadership(self.config.avoids_leadership || is_stalled || is_leaving);
     }
 
     /// Reports the number of the database commit that is running, or `None`. Call this before each tick, so that a

@@ -51,7 +51,7 @@ impl<Position: PartialEq> Stall<Position> {
 pub(crate) struct Stalls {
     last_tick: MemberTime,
     /// This member leads and takes proposals.
-    leads: bool,
+    pub(crate) leads: bool,
     log: Stall<u64>,
     commit: Stall<LogIndex>,
     apply: Stall<LogIndex>,

@@ -8,7 +8,7 @@ use kvorum_base::clock::MemberTime;
 use kvorum_node::Role;
 
 use super::{Raft, RaftOutput};
-use crate::handover::{Proof, successor};
+use crate::handover::{Proof, Wanted, successor};
 
 pub(super) struct Transfer<W> {
     /// The requested successor; `None` if any voter will do.
@@ -21,8 +21,10 @@ pub(super) struct Transfer<W> {
 impl<W> Raft<W> {
     /// Requests a leadership transfer to `target`, or to any voter if `target` is `None`. `waiter` is returned in
     /// [`RaftOutput::transfers`] once that member leads, or with an error if this member does not lead or the transfer
-    /// fails.
+    /// fails. After a request without a target, this member is the last choice for later transfers.
     pub fn move_leader(&mut self, now: MemberTime, target: Option<MemberId>, waiter: W, output: &mut RaftOutput<W>) {
+        self.is_retiring |= target.is_none();
+        self.update_avoidance();
         if self.consensus.role() == Role::Leader {
             self.begin_transfer(target, now + self.config.request_timeout, Some(waiter));
         } else {
@@ -47,11 +49,12 @@ impl<W> Raft<W> {
             }
 
             let consensus = &mut self.consensus;
+            let wanted = transfer.target.map_or(Wanted::Any, Wanted::Member);
             if consensus.role() != Role::Leader || consensus.transferee().is_some() {
                 // An attempt is running, or this member does not lead. Before another attempt, the successor must again
                 // have stored the whole log and answered a new heartbeat.
                 transfer.proof = Proof { index: consensus.last_index(), round: consensus.current_round() + 1 };
-            } else if let Some(successor) = successor(consensus, transfer.target, transfer.proof) {
+            } else if let Some(successor) = successor(consensus, wanted, transfer.proof) {
                 consensus.transfer_leader(successor);
             }
             self.transfers.push(transfer);

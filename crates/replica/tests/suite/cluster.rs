@@ -67,6 +67,11 @@ impl Cluster {
     }
 
     pub fn with_config(size: u64, config: ReplicaConfig) -> Self {
+        Self::with_configs(size, |_| config)
+    }
+
+    /// `config` gives the settings of each member.
+    pub fn with_configs(size: u64, config: impl Fn(u64) -> ReplicaConfig) -> Self {
         let initial = |id| BootstrapMember {
             id: MemberId(id),
             name: format!("m{id}"),
@@ -74,7 +79,7 @@ impl Cluster {
         };
         let start = || Start::Bootstrap { members: (1..=size).map(initial).collect() };
         let mut cluster = Self {
-            members: (1..=size).map(|id| (id, Member::with_id(id, start(), config))).collect(),
+            members: (1..=size).map(|id| (id, Member::with_id(id, start(), config(id)))).collect(),
             now: MemberTime::START,
             holds: |_, _| false,
             network: Vec::new(),

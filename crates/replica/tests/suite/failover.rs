@@ -29,8 +29,8 @@ fn report_leader_gone(cluster: &mut Cluster, member: u64) {
 
 /// Members 2 and 3 learn that the process of member 1 has ended, and elect member 3.
 fn replace_leader(cluster: &mut Cluster) {
-    report_leader_gone(cluster, 2);
-    cluster.act(3, |raft, _| raft.consensus_mut().campaign());
+    cluster.act(2, |raft, _| raft.consensus_mut().set_avoids_leadership(true));
+    [2, 3].into_iter().for_each(|member| report_leader_gone(cluster, member));
     assert_eq!(cluster.leader(2), 3);
 }
 
