@@ -159,6 +159,7 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         prioritizes_revocations: config.feature_gates.priority_request,
         fast_lease_keep_alive: config.feature_gates.fast_lease_keep_alive,
         protects_quorum: config.cluster.strict_reconfig_check,
+        avoids_leadership: config.cluster.avoid_leadership,
         unsynced_entries_max: config.requests.proposal_limits.count,
         unsynced_bytes_max: config.requests.proposal_limits.bytes,
         ..ReplicaConfig::new(config.cluster.election_timeout)

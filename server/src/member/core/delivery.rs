@@ -6,7 +6,7 @@ use kvorum_api::{EtcdError, MemberId};
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::{NEVER_OMITTED, RepeatLimit};
 use kvorum_node::InvalidMessage;
-use kvorum_replica::{Answer, InDoubt, MachineOutput, NotExecuted, RaftOutput};
+use kvorum_replica::{Answer, InDoubt, MachineOutput, NotExecuted, RaftOutput, Resignation};
 
 use super::{Core, Waiter};
 use crate::member::mailbox::{Mail, Reply};
@@ -87,7 +87,16 @@ impl Core {
         self.record_messages(&raft.refused_messages, &raft.withheld_messages);
         if let Some((successor, reason)) = raft.handed_over {
             let member = self.reader.members().describe(successor);
-            tracing::warn!(%reason, member, "transferring leadership to another member, because this one is stalled");
+            match reason {
+                Resignation::Stalled(reason) => tracing::warn!(
+                    %reason,
+                    member,
+                    "transferring leadership to another member, because this one is stalled"
+                ),
+                Resignation::AvoidsLeadership => {
+                    tracing::info!(member, "transferring leadership to another member, because of --avoid-leadership");
+                }
+            }
         }
         if raft.leader_changed {
             self.record_leader_change();
