@@ -81,6 +81,8 @@ pub enum Bug {
     RenewalSpins,
     /// Revocations of expired leases are not proposed.
     RevocationsLost,
+    /// A restarted member votes and follows at once, without comparing logs.
+    LogsNotCompared,
     /// Raft messages do not carry the history's name. This bug and the next two show only with restores.
     HistoryNotTold,
     /// A start does not read what the member knew about its history.
@@ -110,7 +112,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 51] = [
+    pub const ALL: [Self; 52] = [
         Self::VoteNotPersisted,
         Self::AckBeforeSync,
         Self::LeaderCountsItself,
@@ -149,6 +151,7 @@ impl Bug {
         Self::OldTimersRevoke,
         Self::RenewalSpins,
         Self::RevocationsLost,
+        Self::LogsNotCompared,
         Self::HistoryNotTold,
         Self::HistoryNotStored,
         Self::CompactFramesLookLikeEtcd,

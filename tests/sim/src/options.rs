@@ -129,6 +129,11 @@ impl Options {
         Self { repairs: true, voters, milliseconds: self.milliseconds / 2, scripted_calls: 0, ..self }
     }
 
+    /// Whether the run has only the ordinary faults, and none of the endings above.
+    pub(crate) fn is_plain(&self) -> bool {
+        !(self.archives || self.restores || self.lost_disks || self.repairs)
+    }
+
     /// The command that repeats the run.
     pub fn command(&self) -> String {
         let bug = self.bug.map_or_else(String::new, |bug| format!(" --bug {bug:?}"));

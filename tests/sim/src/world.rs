@@ -30,6 +30,7 @@ mod refusals;
 mod renewals;
 mod repairs;
 mod restores;
+mod rollbacks;
 mod snapshots;
 mod state;
 mod strangers;
@@ -48,9 +49,9 @@ use std::time::Duration;
 use kvorum_api::{LogIndex, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::random::{Random, mix};
-use kvorum_node::LogEntry;
 use kvorum_node::bootstrap::BootstrapMember;
-use kvorum_replica::{Raft, RaftOutput};
+use kvorum_node::{DataLoss, InvalidMessage, LogEntry};
+use kvorum_replica::{Raft, RaftOutput, Resignation};
 
 use crate::bug::Bug;
 use crate::invariants::Invariants;
@@ -60,7 +61,7 @@ use administration::Script;
 use archives::Archives;
 use clients::Client;
 use events::{Event, Step};
-use faults::Moment;
+use faults::{Fault, Moment};
 use kvorum_history::{History, Outcome, Reply, Request, Time, Violation};
 use leases::Leases;
 use machine::Machine;
@@ -114,6 +115,7 @@ struct World {
     leases: Leases,
     progress: Progress,
     archives: Option<Archives>,
+    rollback: Option<rollbacks::Rollback>,
     /// Its store did not begin empty, which the checkers of what clients saw assume.
     is_restored: bool,
     /// By the position of the machine in whose place each runs.
@@ -176,6 +178,7 @@ impl World {
             invariants: Invariants::default(),
             last_stamp: 0,
             is_calm: false,
+            rollback: None,
             is_restored: false,
             strangers: BTreeMap::new(),
             blank_founder: None,
@@ -198,7 +201,16 @@ impl World {
             return self.run_with_repairs();
         }
         self.begin()?;
-        if self.archives.is_some() { self.run_until_destroyed() } else { self.finish() }
+        if self.archives.is_some() {
+            return self.run_until_destroyed();
+        }
+
+        // Random faults seldom find the cluster steady, and only then does a failover have a time limit.
+        self.run_until_steady()?;
+        if let Some(leader) = self.leader().filter(|leader| self.has_survivors_for_failover(*leader)) {
+            self.inject(Fault::Kill, leader)?;
+        }
+        self.finish()
     }
 
     fn begin(&mut self) -> Result<(), Violation> {
@@ -438,7 +450,14 @@ impl World {
     fn handle_output(&mut self, machine: usize, output: RaftOutput<Waiter>) -> Result<(), Violation> {
         let start = self.machines[machine].start;
         let id = self.machines[machine].id;
-        let mut refused = output.refused_messages.iter();
+        let is_older_copy = self.runs_on_older_copy(id);
+        if is_older_copy && matches!(output.data_loss, Some((_, DataLoss::Here { .. }))) {
+            self.count("older copy stops");
+            self.swap_disks(machine);
+            return Ok(());
+        }
+        let is_of_copy = |reason: &InvalidMessage| is_older_copy && *reason == InvalidMessage::OtherHistory;
+        let mut refused = output.refused_messages.iter().filter(|(_, reason)| !is_of_copy(reason));
         if let Some((from, reason)) = refused.find(|(from, reason)| !self.expects_refusal(id, *from, reason)) {
             let reason = format!("member {id:x} refused a message from member {from:x}: {reason}");
             return Err(Violation::new("messages are well formed", reason));
@@ -466,10 +485,14 @@ impl World {
         if output.leader_changed {
             self.redirect_calls(machine);
         }
-        if let Some((successor, _)) = output.handed_over.filter(|_| !self.has(Bug::StalledLeaderStays)) {
+        if let Some((successor, reason)) = output.handed_over.filter(|_| !self.has(Bug::StalledLeaderStays)) {
             self.trace("hands over", machine, successor.0);
-            self.count("hand-over");
-            self.check_handover(machine, successor)?;
+            if reason == Resignation::AvoidsLeadership {
+                self.count("leadership avoided");
+            } else {
+                self.count("hand-over");
+                self.check_handover(machine, successor)?;
+            }
         }
         for (waiter, reason) in output.not_executed {
             self.proposal_discarded(machine, waiter, reason)?;

@@ -56,6 +56,11 @@ impl DurableFirst {
     /// Forgets what a member had synced, because its disk went back to an older copy.
     pub fn forget(&mut self, member: MemberId) {
         self.synced.remove(&member);
+        self.forget_promises(member);
+    }
+
+    /// Like [`Self::forget`], but a leader may still count what the member has acknowledged.
+    pub fn forget_promises(&mut self, member: MemberId) {
         self.changes.remove(&member);
         self.ballots.remove(&member);
     }

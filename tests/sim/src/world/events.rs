@@ -33,6 +33,8 @@ pub(super) enum Event {
     ScriptedCall,
     NextFault,
     Fault { fault: Fault, machine: usize },
+    RollBack,
+    FailoverDue { leader: usize },
     Restart { machine: usize },
     Inquiry { machine: usize, process: u64, step: InquiryStep },
 }
@@ -137,7 +139,10 @@ impl World {
             Event::AddInitialLearners => self.add_initial_learners()?,
             Event::ScriptedCall => self.next_scripted_call()?,
             Event::NextFault => self.next_fault()?,
+            Event::Fault { .. } if self.rollback.is_some() => {}
             Event::Fault { fault, machine } => self.inject(fault, machine)?,
+            Event::RollBack => self.roll_back(),
+            Event::FailoverDue { leader } => self.check_failover(leader)?,
             Event::Restart { machine } => self.boot(machine)?,
             Event::Inquiry { machine, process, step } => self.take_inquiry_step(machine, process, step)?,
         }

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 
 use super::network::{STRAGGLER_MILLISECONDS_MAX, Weather};
 use super::waiters::Purpose;
-use super::{Event, World};
+use super::{Event, PROGRESS_CHECK_MILLISECONDS, World};
 use crate::options::{Theme, one_of};
 use kvorum_history::Violation;
 
@@ -25,6 +25,8 @@ pub enum Fault {
     PowerLoss,
     Blackout,
     DiskError,
+    /// The disk loses its last synced writes.
+    Rollback,
     SlowDisk,
     /// All disks are slow, each to its own degree, as on shared storage.
     SlowDisks,
@@ -118,6 +120,7 @@ impl Theme {
                 PowerLoss,
                 Blackout,
                 DiskError,
+                Rollback,
                 SlowDisk,
                 DiskPauses,
                 StalledDisk,
@@ -137,7 +140,9 @@ impl Theme {
                 MembershipChange,
                 MembershipChange,
             ],
-            Self::Crashes => &[Kill, PowerLoss, PowerLoss, Blackout, DiskError, SlowDisk, Partition, Compaction],
+            Self::Crashes => {
+                &[Kill, PowerLoss, PowerLoss, Blackout, DiskError, Rollback, SlowDisk, Partition, Compaction]
+            }
             Self::Network => {
                 &[Pause, Isolation, Partition, BadLinks, BrokenStreams, BadWeather, FalseRefusal, Transfer]
             }
@@ -188,6 +193,11 @@ impl World {
         if self.is_calm {
             return Ok(());
         }
+        if self.rollback.is_some() {
+            self.after(PROGRESS_CHECK_MILLISECONDS, Event::NextFault);
+            return Ok(());
+        }
+
         let machine = self.leader().filter(|_| self.random.chance(LEADER_CHANCE)).unwrap_or_else(|| self.any_machine());
         let fault = one_of(&mut self.random, self.options.theme.faults());
         let rests = self.random.chance(if fault == Fault::RemovalDuringIsolation { 500 } else { REST_CHANCE });
@@ -216,7 +226,7 @@ impl World {
 
     /// Whether machines also fail between the steps of a write.
     pub(super) fn has_crashes(&self) -> bool {
-        !self.is_calm && matches!(self.options.theme, Theme::Everything | Theme::Crashes)
+        !self.is_calm && self.rollback.is_none() && matches!(self.options.theme, Theme::Everything | Theme::Crashes)
     }
 
     pub(super) fn inject(&mut self, fault: Fault, machine: usize) -> Result<(), Violation> {
@@ -225,9 +235,16 @@ impl World {
         let name = format!("{fault:?}");
         self.count(&name);
         self.trace(&name, machine, until);
+        let was_steady_leader = self.leads_steady_cluster(machine);
         self.disturb(self.now);
         match fault {
-            Fault::Kill => self.kill(machine),
+            Fault::Kill => {
+                self.kill(machine);
+                if was_steady_leader {
+                    self.expect_failover(machine);
+                }
+            }
+            Fault::Rollback => self.begin_rollback(machine),
             Fault::PowerLoss => self.lose_power(machine),
             Fault::Blackout => (0..self.machines.len()).for_each(|machine| self.lose_power(machine)),
             Fault::DiskError => {
@@ -323,7 +340,7 @@ impl World {
         others.flat_map(move |other| [(machine, other), (other, machine)])
     }
 
-    fn isolate(&mut self, machine: usize, until: u64) {
+    pub(super) fn isolate(&mut self, machine: usize, until: u64) {
         let faults = self.impair(machine, until + RECONNECT_MILLISECONDS_MAX);
         extend(&mut faults.isolated_until, until);
         let stalls = self.random.chance(700);

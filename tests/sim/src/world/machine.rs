@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use kvorum_base::clock::MemberTime;
-use kvorum_base::random::Random;
+use kvorum_base::random::{Random, mix};
 use kvorum_cluster::survey::Resumption;
 use kvorum_cluster::verdict::{Data, Disk, Exposure, Flags, Founding, Intent};
 use kvorum_disk::history::HistoryFile;
@@ -219,6 +219,12 @@ impl Machine {
         }
     }
 
+    /// Whether it has `--avoid-leadership`. In half of the plain runs, half of the Kvorum members do.
+    pub fn avoids_leadership(&self, options: &Options) -> bool {
+        let is_drawn = |salt: u64| mix(options.seed ^ mix(salt)).is_multiple_of(2);
+        options.is_plain() && !self.is_go && is_drawn(u64::MAX) && is_drawn(self.id.0)
+    }
+
     /// The members of `--initial-cluster`; none if it joins.
     pub fn founders(&self) -> Vec<Member> {
         let founders = self.initial_members.iter().cloned();
@@ -326,13 +332,16 @@ impl Machine {
             floor.newest = Position::default();
         }
         consensus.resume_after_rollback(floor);
-        consensus.compare_logs_before_voting(std::mem::take(&mut self.voters_at_join));
+        if options.bug != Some(Bug::LogsNotCompared) {
+            consensus.compare_logs_before_voting(std::mem::take(&mut self.voters_at_join));
+        }
         consensus.resume_history(&stored, &reader).map_err(text)?;
         let ids = Arc::new(RequestIds::new(self.id, CALENDAR_START + now));
         let config = ReplicaConfig {
             unsynced_entries_max: UNSYNCED_ENTRIES_MAX,
             database_backlog_bytes_max: DATABASE_BACKLOG_BYTES_MAX,
             protects_quorum: options.protects_quorum,
+            avoids_leadership: self.avoids_leadership(options),
             fast_lease_keep_alive: options.fast_lease_keep_alive,
             ..ReplicaConfig::new(ELECTION_TIMEOUT)
         };

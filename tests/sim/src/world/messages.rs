@@ -48,6 +48,10 @@ impl World {
         let running = self.machines[machine].running.as_ref().expect("the caller checked that it runs");
         let dialect = if running.history.is_some() { Dialect::Kvorum } else { Dialect::Etcd };
         message.history.take_if(|_| dialect == Dialect::Etcd);
+        // etcd uses this field only in responses to appends.
+        if dialect == Dialect::Etcd && message.r#type() != MessageType::MsgAppResp {
+            message.reject_hint = Some(0);
+        }
         self.invariants.durable_first.check_sent(id, &message)?;
         let term = running.raft.consensus().term();
         self.invariants.fresh_reads.record_sent(id, term, &message, sent, &running.evidence)?;

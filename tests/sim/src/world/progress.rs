@@ -36,6 +36,8 @@ pub struct Progress {
     /// When the operator's script began.
     pub scripted_from: u64,
     pub handover: Option<Handover>,
+    /// When a killed leader must have been replaced, unless something else happens first.
+    pub failover_due: Option<u64>,
     steady: Option<Steady>,
     /// The leader's applied index that all members must reach to have caught up.
     catch_up_index: Option<LogIndex>,
@@ -59,6 +61,11 @@ impl World {
         self.progress.disturbed_until = self.progress.disturbed_until.max(until);
         self.progress.steady = None;
         self.progress.catch_up_index = None;
+        self.progress.failover_due = None;
+    }
+
+    pub(super) fn leads_steady_cluster(&self, machine: usize) -> bool {
+        self.progress.steady.is_some_and(|steady| steady.leader == machine && steady.since <= self.now)
     }
 
     pub(super) fn has_healthy_majority_since(&self, since: u64) -> bool {
@@ -167,6 +174,7 @@ impl World {
                     .into_iter()
                     .all(|machine| self.running(machine).reader.applied_index() >= wanted && !self.has_backlog(machine))
             {
+                self.rollback = None;
                 let since = self.now + SETTLE_MILLISECONDS;
                 self.progress.steady = Some(Steady { since, leader, term, revision, is_probed: false });
             }
@@ -179,10 +187,15 @@ impl World {
         Ok(self.progress.steady.filter(|steady| steady.since <= self.now))
     }
 
-    /// The leader and its term, if all members follow it and no operator waits for anything.
+    /// The leader and its term, if all members follow it, it need not hand over, and no operator waits for anything.
     fn common_leadership(&self) -> Option<(usize, Term)> {
         let leader = self.leader()?;
         let leading = self.machines[leader].running.as_ref()?.raft.consensus();
+        let avoids = |machine: usize| self.machines[machine].avoids_leadership(&self.options);
+        if avoids(leader) && !self.roster.voters.iter().filter_map(|voter| self.machine_of(*voter)).all(avoids) {
+            return None;
+        }
+
         let follows = |machine: usize| {
             self.machines[machine].running.as_ref().is_some_and(|running| {
                 let own = running.raft.consensus();

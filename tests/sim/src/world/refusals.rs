@@ -3,11 +3,18 @@
 //! listens. A cut link, a paused process and a machine without power refuse nothing. Reports may come late, even after
 //! the process is back.
 
+use std::time::Duration;
+
 use super::{Event, Step, World};
 use kvorum_history::Violation;
+use kvorum_peer::{DIAL_INTERVAL, REFUSAL_GRACE, redial_pause};
 
 /// Time between two dials of the same member.
-const DIAL_INTERVAL_MILLISECONDS: u64 = 100;
+const DIAL_INTERVAL_MILLISECONDS: u64 = DIAL_INTERVAL.as_millis() as u64;
+
+/// A failover may take this long, and this many round trips with their syncs. No timeout is among its steps.
+const FAILOVER_MILLISECONDS_MAX: u64 = 100;
+const FAILOVER_ROUNDS_MAX: u64 = 6;
 
 /// The longest delay of a late report.
 const LATE_MILLISECONDS: u64 = 4_000;
@@ -17,7 +24,7 @@ impl World {
     pub(super) fn redial_from_others(&mut self, machine: usize) {
         for other in (0..self.machines.len()).filter(|other| *other != machine) {
             self.network.link(other, machine).break_streams(self.now);
-            self.dial_later(other, machine);
+            self.step_after(0, other, Step::Dial { peer: machine });
         }
     }
 
@@ -47,6 +54,9 @@ impl World {
             return;
         }
         let is_blocked = self.network.is_blocked(self.now, machine, peer);
+        let since_end = Duration::from_millis(self.now.saturating_sub(self.machines[peer].refuses_from));
+        let round_trip = 2 * self.network.delay(self.now, &mut self.random);
+        let mut pause = DIAL_INTERVAL_MILLISECONDS;
         if self.knows_as_removed(peer, member_id) {
             if !is_blocked && self.is_awake(peer) {
                 self.carry(peer, machine, Event::Process { machine, start, step: Step::RemovalNotice { member_id } });
@@ -54,11 +64,14 @@ impl World {
         } else if self.machines[peer].running.is_some() {
             return;
         } else if !is_blocked && self.machines[peer].refuses_from <= self.now {
-            let is_late = self.random.chance(100);
-            let delay = self.random.below(if is_late { LATE_MILLISECONDS } else { 10 });
-            self.step_after(delay, machine, Step::Gone { peer });
+            pause = redial_pause(since_end).as_millis() as u64;
+            if since_end >= REFUSAL_GRACE {
+                let is_late = self.random.chance(pause);
+                let delay = if is_late { self.random.below(LATE_MILLISECONDS) } else { round_trip };
+                self.step_after(delay, machine, Step::Gone { peer });
+            }
         }
-        let again = DIAL_INTERVAL_MILLISECONDS + self.random.below(10);
+        let again = pause.max(round_trip) + self.random.below(3);
         self.step_after(again, machine, Step::Dial { peer });
     }
 
@@ -84,6 +97,40 @@ impl World {
             self.disturb(self.now);
         }
         self.running(machine).planted.gone.insert(id);
+        if self.running(machine).history.is_none() {
+            // etcd waits for its election timeout.
+            return Ok(());
+        }
         self.step_raft(machine, |raft, _, _| raft.consensus_mut().report_gone(id))
+    }
+
+    /// Whether the other voters are a majority, and all run Kvorum.
+    pub(super) fn has_survivors_for_failover(&self, leader: usize) -> bool {
+        let voters = &self.roster.voters;
+        let mut survivors = voters.iter().filter_map(|voter| self.machine_of(*voter)).filter(|one| *one != leader);
+        let runs_kvorum = |one: usize| self.machines[one].running.as_ref().is_some_and(|one| one.history.is_some());
+        voters.len() >= 3 && survivors.all(runs_kvorum)
+    }
+
+    /// The leader of a steady cluster was killed, and must be replaced at once.
+    pub(super) fn expect_failover(&mut self, leader: usize) {
+        if self.has_survivors_for_failover(leader) {
+            let limit = FAILOVER_MILLISECONDS_MAX + FAILOVER_ROUNDS_MAX * self.round_milliseconds();
+            self.progress.failover_due = Some(self.now + limit);
+            self.after(limit, Event::FailoverDue { leader });
+        }
+    }
+
+    pub(super) fn check_failover(&mut self, former: usize) -> Result<(), Violation> {
+        // A process that is back refuses no connections.
+        if self.progress.failover_due != Some(self.now) || self.machines[former].running.is_some() {
+            return Ok(());
+        }
+        if self.leader().is_some_and(|leader| self.running(leader).raft.consensus().has_committed_in_term()) {
+            self.count("failover in time");
+            return Ok(());
+        }
+        let states: Vec<String> = self.machines.iter().map(|machine| machine.describe()).collect();
+        Err(Violation::new("a killed leader is replaced at once", states.join("; ")))
     }
 }

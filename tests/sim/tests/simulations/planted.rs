@@ -87,6 +87,7 @@ planted! {
     lease_timers_of_an_earlier_term => OldTimersRevoke, "renewed leases are kept", Slowness;
     a_renewal_that_spins => RenewalSpins, "retries pause";
     leases_that_never_expire => RevocationsLost, "abandoned leases end";
+    a_restart_without_a_comparison_of_logs => LogsNotCompared, "committed entries are kept", Crashes;
     a_history_that_is_not_told => HistoryNotTold, "strangers neither vote nor serve";
     a_history_that_is_not_stored => HistoryNotStored, "strangers neither vote nor serve";
     compact_frames_that_look_like_etcds => CompactFramesLookLikeEtcd, "a missed restore is remembered";

@@ -45,6 +45,7 @@ fn check(first: u64) {
     for what in ["snapshot installed", "aimed fault", "lost response", "slow reply cut off"] {
         assert!(counts.get(what).is_some_and(|count| count * 10 > SEEDS), "too rare: {what}");
     }
+    assert!(counts.contains_key("failover in time"), "no failover was timed");
 }
 
 #[test]
