@@ -47,6 +47,7 @@ mod book;
 mod causes;
 mod diagnosis;
 mod durability;
+mod leadership;
 mod stalls;
 mod tokens;
 mod wrong_disks;
