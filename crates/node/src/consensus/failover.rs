@@ -108,6 +108,10 @@ impl Consensus {
             {
                 self.failover = Failover::default();
             }
+            // The leader's process is back, and has lost its office. No further refusal will come.
+            MessageType::MsgRequestPreVote if self.failover.is_leader_gone() && self.leader() == Some(sender) => {
+                self.give_up_leader();
+            }
             MessageType::MsgRequestPreVote if is_for_next_term() => {
                 if Mark::LeaderGone.is_on(message) {
                     self.failover.supporters.insert(sender);
@@ -121,11 +125,13 @@ impl Consensus {
         }
     }
 
-    /// Acts as if the leader had been silent for an election timeout: this member votes for any candidate, and
-    /// campaigns after the random part of its own timeout.
+    /// Acts as if the leader had been silent for one more election timeout: this member votes for any candidate,
+    /// and campaigns after the random part of its own timeout.
     pub(super) fn give_up_leader(&mut self) {
         let raft = &mut self.raw.raft;
-        raft.election_elapsed = raft.election_elapsed.max(self.election_ticks);
+        if raft.election_elapsed < self.election_ticks {
+            raft.election_elapsed += self.election_ticks;
+        }
     }
 
     /// Campaigns without a pre-vote, and asks even the voters that still follow a leader.

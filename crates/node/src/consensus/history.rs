@@ -344,7 +344,7 @@ impl Consensus {
     }
 
     /// The first entry in memory that has the term of the entry at `last`.
-    fn start_of_last_term(&self, last: LogIndex) -> LogIndex {
+    pub(super) fn start_of_last_term(&self, last: LogIndex) -> LogIndex {
         let Some(term) = self.term_of_entry(last) else { return last };
         let (mut before, mut first) = (0, last.0);
         while before + 1 < first {

@@ -40,19 +40,7 @@ impl Consensus {
     /// The last committed entry of each of the latest terms that the log in memory reaches, newest first.
     pub fn committed_term_ends(&self) -> Vec<Position> {
         let position = |index| Some(Position { index, term: self.term_of_entry(index)? });
-        let end_of_previous_term = |end: &Position| {
-            // Search for the term's first entry, which lies in `low + 1..=high`.
-            let (mut low, mut high) = (0, end.index.0);
-            while high - low > 1 {
-                let middle = low.midpoint(high);
-                if self.term_of_entry(LogIndex(middle)) == Some(end.term) {
-                    high = middle;
-                } else {
-                    low = middle;
-                }
-            }
-            position(LogIndex(low))
-        };
+        let end_of_previous_term = |end: &Position| position(self.start_of_last_term(end.index) - 1);
         std::iter::successors(position(self.commit_index()), end_of_previous_term).take(TERM_STARTS_MAX).collect()
     }
 

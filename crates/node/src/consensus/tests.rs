@@ -1,5 +1,6 @@
 mod failover;
 mod log_comparison;
+mod rollback;
 
 use prost::Message as _;
 use raft::eraftpb::ConfChangeType;

@@ -241,6 +241,27 @@ fn newer_data_do_not_follow_a_leader_that_has_committed_nothing_yet() {
     assert_eq!(refusal, Err(Refusal::DataLoss(DataLoss::AtTheLeader { index: LogIndex(20) })));
 }
 
+/// Raft alone would accept the entry, and the member would apply it to its empty store.
+#[test]
+fn a_blank_founder_of_a_restored_cluster_rejects_entries() {
+    for is_blank in [false, true] {
+        let mut founder = restored_founder();
+        founder.history.began_blank = is_blank;
+        settle(&mut founder);
+
+        let last = founder.last_index().0;
+        let append = raftpb::Message {
+            index: Some(last),
+            log_term: Some(BOOTSTRAP_TERM.0),
+            entries: vec![raftpb::Entry { index: Some(last + 1), term: Some(2), ..Default::default() }],
+            ..message(MessageType::MsgApp, LEADER, None)
+        };
+        founder.handle_message(append).expect("a valid append");
+        settle(&mut founder);
+        assert_eq!(founder.take_messages().pop().map(|response| response.reject()), Some(is_blank));
+    }
+}
+
 /// A blank founder has the entries of the bootstrap, so it would discard a database that ends with them.
 #[test]
 fn a_blank_founder_gets_no_database_before_the_leader_has_applied_more_than_the_bootstrap() {

@@ -116,3 +116,29 @@ fn a_survivor_of_an_earlier_release_elects_and_is_elected() {
     cluster.refuse(&[3], 1);
     assert_eq!(cluster.leadership(3), (2, 3));
 }
+
+#[test]
+fn a_survivor_without_a_majority_votes_as_soon_as_the_killed_leader_is_back() {
+    let mut cluster = without_leader(2);
+    let start = cluster.restart_of(1);
+    cluster.refuse(&[2], 20);
+    cluster.restart(1, start, true, 1);
+    cluster.isolated.clear();
+    (0..10).for_each(|_| cluster.tick_all());
+    assert_eq!(cluster.leadership(1), (2, 3));
+}
+
+/// Raft refuses its campaign if the change is committed, so the others must not wait for it.
+#[test]
+fn a_member_with_an_unapplied_membership_change_stays_out_of_the_order() {
+    let mut cluster = Cluster::of(5);
+    cluster.isolated = vec![3, 4, 5];
+    let kind = Some(raftpb::ConfChangeType::ConfChangeAddLearnerNode.into());
+    let change = raftpb::ConfChange { r#type: kind, node_id: Some(6), ..Default::default() };
+    assert!(cluster.member(1).propose_conf_change(change.encode_to_vec().into()));
+    cluster.run();
+
+    cluster.isolated = vec![1];
+    cluster.refuse(&[2, 3, 4, 5], 10);
+    assert_eq!(cluster.leadership(3), (3, 3));
+}

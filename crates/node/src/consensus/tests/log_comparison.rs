@@ -695,6 +695,20 @@ fn a_member_that_has_not_caught_up_helps_no_failover_at_once() {
     assert!([2, 3].iter().all(|id| cluster.member(*id).role() != Role::Leader));
 }
 
+#[test]
+fn a_member_that_has_not_caught_up_holds_up_no_failover_of_the_others() {
+    let mut cluster = Cluster::of(5);
+    let start = cluster.restart_of(2);
+    cluster.restart(2, start, true, 1);
+    cluster.drops_appends = true;
+    cluster.propose(1, 1);
+    cluster.ticks_until_led(2);
+
+    cluster.isolated = vec![1];
+    cluster.refuse(&[2, 3, 4, 5], 10);
+    assert_eq!(cluster.member(3).role(), Role::Leader);
+}
+
 /// The member has campaigned for term 3 before the silent member 3 reveals that it has reached that term.
 #[test]
 fn a_member_that_has_caught_up_does_not_win_a_term_that_began_before_its_start() {
