@@ -14,7 +14,7 @@ const NO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A cluster that its first member leads.
 async fn start(size: usize) -> Cluster {
-    let program = Program::new("member", &tools::server_under_test());
+    let program = Program::new("member", &tools::kvorum());
     let cluster = Cluster::bootstrap(&vec![&program; size], &[]).await;
     cluster.move_leader(0).await;
     cluster
