@@ -430,6 +430,7 @@ impl Consensus {
             MessageType::MsgAppend => self.step_append(message),
             MessageType::MsgRequestPreVoteResponse => self.step_pre_vote_response(message),
             MessageType::MsgRequestVoteResponse if Mark::VoteInDoubt.is_on(&message) => self.campaign_after_skip(),
+            MessageType::MsgRequestVoteResponse => self.step_vote_response(message),
             MessageType::MsgAppendResponse if answers_this_leader => self.step_append_response(message),
             MessageType::MsgHeartbeatResponse if answers_this_leader => {
                 self.handle_heartbeat_response(&message);

@@ -27,7 +27,7 @@ use super::marks::Mark;
 /// in the order, and two candidates could split the vote.
 const REFUSALS_FOR_LATE_VOTERS: usize = 10;
 
-/// What a follower has learned since the last message of its leader.
+/// What a member has learned since the last message of its leader. A change of its term or role ends that too.
 #[derive(Default)]
 pub(super) struct Failover {
     refusals: usize,
@@ -35,6 +35,8 @@ pub(super) struct Failover {
     requests: BTreeMap<MemberId, Message>,
     /// The voters that have given up the leader too.
     supporters: BTreeSet<MemberId>,
+    /// This member is the candidate of a failover, and has heard of no candidate that comes before it.
+    is_first_candidate: bool,
 }
 
 /// A member's place in the order of campaigns. The greatest goes first.
@@ -94,6 +96,23 @@ impl Consensus {
             self.step_checked(request);
         } else if self.is_supported(&others) {
             self.campaign_at_once();
+            self.failover.is_first_candidate = true;
+        }
+    }
+
+    /// Passes raft the response to a request for a vote.
+    ///
+    /// If the first in the order notices late, two members may campaign, and neither win. Only the former leader could
+    /// then decide the election, so the first of the two campaigns once more.
+    pub(super) fn step_vote_response(&mut self, response: Message) {
+        drop(self.raw.step(response));
+        self.follow_term_and_role();
+
+        let (granted, rejected, _) = self.raw.raft.prs().tally_votes();
+        let is_candidate = self.raw.raft.state == StateRole::Candidate;
+        if is_candidate && self.failover.is_first_candidate && granted + rejected + 1 == self.voters().len() {
+            self.enter_term(self.term());
+            self.campaign_at_once();
         }
     }
 
@@ -117,6 +136,10 @@ impl Consensus {
                     self.failover.supporters.insert(sender);
                 }
                 self.failover.requests.insert(sender, message.clone());
+            }
+            MessageType::MsgRequestVote if message.term == raft.term => {
+                let own = Rank::new(raft.id, self.last_position(), false, false);
+                self.failover.is_first_candidate &= own > Rank::of_sender(message);
             }
             MessageType::MsgRequestPreVoteResponse if !message.reject && is_for_next_term() => {
                 self.failover.supporters.insert(sender);

@@ -142,3 +142,28 @@ fn a_member_with_an_unapplied_membership_change_stays_out_of_the_order() {
     cluster.refuse(&[2, 3, 4, 5], 10);
     assert_eq!(cluster.leadership(3), (3, 3));
 }
+
+#[test]
+fn the_first_of_two_candidates_that_split_the_vote_campaigns_again() {
+    let mut cluster = without_leader(5);
+    cluster.refuse(&[3, 4, 5], 9);
+    // The member 2 notices so late that its announcement crosses the campaign of the member 3.
+    for candidate in [2, 3] {
+        cluster.slow.push(candidate);
+        (0..10).for_each(|_| cluster.member(candidate).report_gone(MemberId(1)));
+    }
+    cluster.run();
+
+    // Each reaches one voter first.
+    cluster.slow.clear();
+    for (id, number) in std::mem::take(&mut cluster.unfinished_writes) {
+        cluster.member(id).handle_persisted(number);
+    }
+    let mut requests: Vec<_> = [2, 3].into_iter().flat_map(|id| cluster.member(id).take_messages()).collect();
+    requests.sort_by_key(|request| ![(2, 4), (3, 5)].contains(&(request.from(), request.to())));
+    for request in requests.into_iter().filter(|request| request.to() != 1) {
+        cluster.member(request.to()).handle_message(request).expect("a valid request");
+    }
+    cluster.run();
+    assert_eq!(cluster.leadership(5), (2, 4));
+}
