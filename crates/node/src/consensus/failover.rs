@@ -27,6 +27,10 @@ use super::marks::Mark;
 /// in the order, and two candidates could split the vote.
 const REFUSALS_FOR_LATE_VOTERS: usize = 10;
 
+/// For how many refusals a member waits for the first in the order, which may have failed too. Afterwards the member's
+/// own timer may make it a second candidate.
+const REFUSALS_FOR_FIRST: usize = 3 * REFUSALS_FOR_LATE_VOTERS;
+
 /// What a member has learned since the last message of its leader. A change of its term or role ends that too.
 #[derive(Default)]
 pub(super) struct Failover {
@@ -91,9 +95,11 @@ impl Consensus {
         let own = Rank::new(self.id().0, self.last_position(), true, self.avoids_leadership);
         let first = self.failover.requests.values().max_by_key(|request| Rank::of_sender(request));
         if let Some(request) = first.filter(|request| Rank::of_sender(request) > own).cloned() {
-            // The sender may be etcd or an earlier release, which needs the pre-vote and an ordinary vote.
-            self.give_up_leader();
-            self.step_checked(request);
+            // Without an announcement, the sender needs the pre-vote and an ordinary vote, as etcd does.
+            if !Mark::LeaderGone.is_on(&request) || self.failover.refusals > REFUSALS_FOR_FIRST {
+                self.give_up_leader();
+                self.step_checked(request);
+            }
         } else if self.is_supported(&others) {
             self.campaign_at_once();
             self.failover.is_first_candidate = true;

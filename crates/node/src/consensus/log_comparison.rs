@@ -10,8 +10,10 @@
 //! | reason | for how long |
 //! |---|---|
 //! | a peer proves that the candidate or leader is outdated, or reports that this member has lost entries | while that peer keeps sending |
-//! | a voter is silent, and may have a lost entry or a lost vote of this member | a candidate, until each running voter would have campaigned; a leader, for three heartbeats |
+//! | a voter is silent, and may have a lost entry or vote | until it would have campaigned, or three heartbeats |
 //! | a peer may have a newer log than the candidate | until that peer has had time to win |
+//!
+//! A leader in office waits the three heartbeats, and a candidate the longer time.
 //!
 //! The last two waits are limited, because the cluster must survive a voter that is down or cannot win. The first one
 //! delays no candidate or leader that could succeed if all disks were sound.

@@ -54,7 +54,7 @@ impl World {
         self.after(length, Event::RollBack);
     }
 
-    /// Gives the voter the copy. The stopped members start within an election timeout after all other faults have ended.
+    /// Gives the voter the copy. The stopped members start within an election timeout after the other faults' end.
     pub(super) fn roll_back(&mut self) {
         let Some(rollback) = &self.rollback else { return };
         let machine = rollback.machine;

@@ -66,6 +66,8 @@ fn the_others_campaign_within_one_election_timeout_if_the_first_dies_too() {
     let mut cluster = without_leader(5);
     cluster.refuse(&[2], 1);
     cluster.isolated = vec![1, 2];
+    cluster.refuse(&[3, 4, 5], 30);
+    assert_eq!(cluster.member(3).raw.raft.election_elapsed, 0, "no timer disturbs the first");
     cluster.refuse(&[3, 4, 5], 1);
     (0..10).for_each(|_| cluster.tick_all());
     assert!((3..=5).contains(&cluster.leadership(3).0));
