@@ -139,7 +139,9 @@ async fn variables_mean_what_they_mean_to_etcdctl() {
             (format!("ETCDCTL_{name}"), if is_file { server.folder.file(value) } else { value.to_owned() })
         });
         let mut command = std::process::Command::new(&etcdctl);
-        command.env_clear().envs(variables.clone()).args(["get", "app/a"]);
+        // `etcdctl get` sets its deadline before it reads the variables.
+        let others = variables.clone().filter(|(name, _)| name != "ETCDCTL_COMMAND_TIMEOUT");
+        command.env_clear().envs(others).args(["--command-timeout", limit, "get", "app/a"]);
         let theirs = tokio::task::spawn_blocking(move || tools::run(&mut command));
         let ours = async { Client::connect_with(Config::from_variables(variables)?).await?.get("app/a").await }.await;
         let theirs = theirs.await.unwrap();
