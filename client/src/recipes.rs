@@ -31,6 +31,7 @@
 //! | [`Session::from_lease`](session::Session::from_lease) | a restarted program must regain its locks at once, with its saved lease id |
 //! | [`Session::on_lease`](session::Session::on_lease) | the lease must outlive the session, or other processes use it too |
 
+mod abandoned;
 pub mod barrier;
 mod claim;
 pub mod election;

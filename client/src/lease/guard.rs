@@ -103,7 +103,7 @@ impl LeaseGuard {
         let liveness = Liveness::until(until);
         let keep_alive = lease.keep_alive_from(id, until);
         let keys = OwnKeys::default();
-        let others = OtherRenewers::new();
+        let others = OtherRenewers::default();
         let mut tracker = JoinSet::new();
         let tracking =
             RenewalTracker::new(liveness.clone(), keep_alive, lease.clone(), keys.clone(), others.clone(), granted)
@@ -124,7 +124,7 @@ impl LeaseGuard {
         self.start_revision
     }
 
-    /// Completes if nobody else renews the lease for a whole TTL, and otherwise never.
+    /// Completes once nobody else seems to renew the lease; see [`OtherRenewers`].
     pub(crate) async fn until_sole_renewer(&self) {
         self.others.until_absent().await;
     }

@@ -88,7 +88,7 @@ impl Liveness {
         }
     }
 
-    pub(super) fn extend(&self, until: Instant) {
+    fn extend(&self, until: Instant) {
         self.0.send_if_modified(|state| {
             if state.end().is_none() {
                 state.until = state.until.max(until);
@@ -102,9 +102,7 @@ impl Liveness {
 /// cluster turns out to be restored.
 pub struct RenewalTracker {
     liveness: Liveness,
-    /// None during a gap, in which the lease is not renewed; see [`OtherRenewers`].
-    keep_alive: Option<KeepAlive>,
-    id: LeaseId,
+    keep_alive: KeepAlive,
     lease: Lease,
     keys: OwnKeys,
     others: OtherRenewers,
@@ -123,26 +121,26 @@ impl RenewalTracker {
         others: OtherRenewers,
         granted: ResponseHeader,
     ) -> Self {
-        let (id, keep_alive) = (keep_alive.id(), Some(keep_alive));
-        Self { liveness, keep_alive, id, lease, keys, others, seen: granted, name: None, stream: None }
+        Self { liveness, keep_alive, lease, keys, others, seen: granted, name: None, stream: None }
     }
 
     pub async fn run(mut self) {
         let mut check = std::pin::pin!(Fuse::terminated());
-        let mut gap = std::pin::pin!(Fuse::terminated());
+        let id = self.keep_alive.id();
+        let mut sample = std::pin::pin!(Fuse::terminated());
         loop {
             let until = self.liveness.0.borrow().until;
-            let next_renewal = async { self.keep_alive.as_mut()?.next_renewal().await };
             let renewal = tokio::select! {
                 biased;
                 _ = self.liveness.ended() => return,
                 () = sleep_until(until) => Err(LeaseEnd::Expired),
                 true = &mut check => Err(LeaseEnd::HistoryChanged),
-                () = &mut gap => {
-                    self.keep_alive = Some(self.lease.keep_alive_from(self.id, self.liveness.0.borrow().until));
+                Some(renewal) = self.keep_alive.next_renewal() => renewal,
+                () = &mut sample => {
+                    // A new keep-alive renews at once, and so begins the next sample.
+                    self.keep_alive = self.lease.keep_alive_from(id, until);
                     continue;
                 }
-                Some(renewal) = next_renewal => renewal,
             };
 
             let ttl_seconds = renewal.as_ref().map_or(0, |renewal| renewal.response.ttl);
@@ -151,10 +149,8 @@ impl RenewalTracker {
                 Ok(Some(next)) => check.set(next.proves_restore().fuse()),
                 Ok(None) => {}
             }
-            if self.others.wants_gap(ttl_seconds) {
-                self.keep_alive = None;
-                let (lease, liveness) = (self.lease.clone(), self.liveness.clone());
-                gap.set(self.others.clone().observe_gap(lease, self.id, ttl_seconds, liveness).fuse());
+            if let Some(length) = self.others.next_sample(ttl_seconds) {
+                sample.set(self.others.clone().take_sample(self.lease.clone(), id, ttl_seconds, length).fuse());
             }
         }
     }
@@ -172,7 +168,8 @@ impl RenewalTracker {
         let has_moved = self.stream.replace(renewal.origin.stream).is_some_and(|last| last != renewal.origin.stream);
         let ahead = Some(self.seen).filter(|seen| header.revision < seen.revision);
         self.seen = ahead.unwrap_or(header);
-        Ok(has_moved.then(|| RestoreCheck { lease: self.lease.clone(), id: self.id, keys: self.keys.clone(), ahead }))
+        let id = self.keep_alive.id();
+        Ok(has_moved.then(|| RestoreCheck { lease: self.lease.clone(), id, keys: self.keys.clone(), ahead }))
     }
 }
 

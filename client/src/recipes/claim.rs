@@ -22,7 +22,6 @@ use crate::transport::Sent;
 pub const CALLS_PER_REQUEST: u32 = 3;
 
 /// The key that a call of a lock, election or double barrier wants to create.
-#[derive(Clone)]
 pub struct Request {
     /// The prefix of the key. The session appends the suffix.
     pub prefix: String,

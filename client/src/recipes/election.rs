@@ -76,9 +76,9 @@ impl Election {
 
     async fn run<'a>(&self, session: SessionRef<'a>, value: Bytes) -> Result<Leadership<'a>> {
         let request = Request { is_shared: self.is_shared, value: value.clone(), ..Request::new(&self.prefix) };
-        let mut entry = Entry::join(session, &self.client, request.clone()).await?;
+        let mut entry = Entry::join(session, &self.client, request).await?;
         self.replace_value(&entry, &value).await?;
-        entry.wait_for_turn(&request).await?;
+        entry.wait_for_turn(&self.prefix).await?;
         Ok(Leadership { entry })
     }
 

@@ -1,20 +1,19 @@
 //! An entry in the queue that locks and elections are built on: keys with a common prefix, ordered by their create
 //! revision. An entry has its turn once all older competing keys are deleted.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::sync::OnceLock;
 
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::abandoned;
 use super::claim::{Claim, Created, Ending, Request};
-use super::inheritance::delete_abandoned;
 use super::keeper::LeaseOwner;
 use super::session::{Session, SessionRef};
 use super::waiting::{next_deletion, through_outages, until_deleted};
 use crate::client::Client;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::kv::{Compare, Get, OpResponse, SortBy, TxnResponse};
 use crate::lease::{LeaseEnd, Liveness};
 use crate::response::{LeaseId, ResponseHeader};
@@ -49,14 +48,13 @@ impl<'a> Entry<'a> {
         self.session.keepers().detach(self.claim, self.created.revision);
     }
 
-    /// Waits until all older competing keys are gone (`concurrency/key.go`), and takes the turn. `request` is the one
-    /// that the entry has joined with.
-    pub async fn wait_for_turn(&mut self, request: &Request) -> Result<()> {
+    /// Waits until all older keys with the prefix `competitors` are gone (`concurrency/key.go`), and takes the turn.
+    pub async fn wait_for_turn(&mut self, competitors: &str) -> Result<()> {
         if !self.created.is_first {
             self.created.header = tokio::select! {
                 biased;
-                header = self.until_first(&request.competitors) => header?,
-                never = self.delete_abandoned(request) => match never {},
+                header = self.until_first(competitors) => header?,
+                Some(error) = self.abandoned_key(competitors) => return Err(error),
             };
         }
         self.take_turn();
@@ -77,12 +75,12 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// Deletes the keys of a dead process that would block the entry. Errors are left to the wait for the turn.
-    async fn delete_abandoned(&self, request: &Request) -> Infallible {
-        if self.session.keepers().lease_owner() == LeaseOwner::Caller {
-            drop(self.persist(|| delete_abandoned(&self.client, request, self.session.guard())).await);
+    /// The error for an entry that waits for an [abandoned] key. Other errors are left to the wait for the turn.
+    async fn abandoned_key(&self, competitors: &str) -> Option<Error> {
+        if self.session.keepers().lease_owner() != LeaseOwner::Caller {
+            return None;
         }
-        std::future::pending().await
+        self.persist(|| abandoned::find(&self.client, competitors, self.session.guard())).await.ok()?
     }
 
     /// Marks the entry as the holder. From then on, ending the entry deletes the key even if other calls share it.

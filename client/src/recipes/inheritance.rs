@@ -6,8 +6,8 @@
 //! continue with it, and otherwise it is deleted when the first campaign ends.
 //!
 //! Only a session that has taken its lease over inherits keys. A session on the caller's lease may share it with a
-//! process that is merely paused, and would share that process's fencing token. Such a session deletes the keys instead
-//! ([`delete_abandoned`]). No session touches a key of its own process ([`super::key_names`]).
+//! process that is merely paused, and would share that process's fencing token. Such a session touches no key of
+//! another process ([`super::abandoned`]). No session inherits a key of its own process ([`super::key_names`]).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -20,8 +20,7 @@ use super::key_names::{Reservation, next_number, split_foreign};
 use super::waiting::{is_outage, through_outages};
 use crate::client::Client;
 use crate::error::Result;
-use crate::kv::{Compare, Delete};
-use crate::lease::{LeaseGuard, Liveness};
+use crate::lease::Liveness;
 use crate::response::{KeyValue, LeaseId};
 
 /// The keys that a session may inherit.
@@ -124,26 +123,6 @@ impl Inheritance {
     pub fn rename_shared(&self, client: &Client, prefix: &str) {
         self.state.lock().shared_names.insert(full(client, prefix), new_shared_name());
     }
-}
-
-/// For a call that waits on the caller's lease: deletes the keys that other processes had in the request's recipe when
-/// the session began, if nobody else renews the lease. Otherwise the session would keep these keys alive, and wait for
-/// them forever.
-pub async fn delete_abandoned(client: &Client, request: &Request, guard: &LeaseGuard) -> Result<()> {
-    let lease = guard.id();
-    let mut keys = Vec::new();
-    for prefix in prefixes(request) {
-        // With `keys_only`, etcd 3.7 would leave out the leases.
-        keys.extend(client.get(prefix).prefix().max_create_revision(guard.start_revision().max(1)).await?.kvs);
-    }
-    keys.retain(|kv| kv.lease == lease.0 && split_foreign(&client.kv().entered_key(&kv.key), lease).is_some());
-
-    for kv in keys {
-        guard.until_sole_renewer().await;
-        let is_same_key = Compare::create_revision(&kv.key).equals(kv.create_revision);
-        client.txn().when(is_same_key).then(Delete::new(&kv.key)).await?;
-    }
-    Ok(())
 }
 
 /// Lists the keys of a lease, with the prefixes of their namespaces.

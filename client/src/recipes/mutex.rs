@@ -94,8 +94,9 @@ pub struct MutexGuard<'a> {
 
 impl<'a> MutexGuard<'a> {
     pub(super) async fn acquire(session: SessionRef<'a>, request: Request) -> Result<Self> {
-        let mut entry = Entry::join(session.clone(), session.client(), request.clone()).await?;
-        entry.wait_for_turn(&request).await?;
+        let competitors = request.competitors.clone();
+        let mut entry = Entry::join(session.clone(), session.client(), request).await?;
+        entry.wait_for_turn(&competitors).await?;
         Ok(Self { entry })
     }
 

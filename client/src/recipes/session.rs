@@ -92,10 +92,13 @@ impl Session {
     /// revokes it. Any number of sessions may use one lease, and their locks and elections exclude each other.
     ///
     /// # After a restart
-    /// The session cannot know whether the process that left a key on the lease still runs, so it regains no lock. But
-    /// if nobody else renews the lease, a waiting call deletes the keys that earlier processes left under its name,
-    /// also detached ones. That takes about two TTLs. A keep-alive or another session of your own counts as somebody
-    /// else. To regain locks at once, use [`Self::from_lease`].
+    /// The session cannot know whether the process that left a key on the lease still runs, so it neither regains nor
+    /// deletes that key. To regain locks, use [`Self::from_lease`].
+    ///
+    /// A call that waits for such a key would keep it alive forever. So it fails with
+    /// [`ErrorKind::AbandonedKey`](crate::ErrorKind::AbandonedKey) once nobody else has renewed the lease for about three
+    /// TTLs. A keep-alive or another session of your own counts as somebody else. With a TTL of three seconds or less,
+    /// the call keeps waiting.
     ///
     /// # Keeping a lock
     /// A lock or leadership ends with its guard. To keep it after the guard and the session, detach it:

@@ -148,18 +148,40 @@ fn a_restarted_program_keeps_its_place_and_token_and_leaves_no_key() {
 }
 
 #[test]
-fn a_session_on_the_callers_lease_deletes_the_keys_of_a_dead_process_and_gets_a_new_token() {
+fn a_session_on_the_callers_lease_gives_up_behind_a_dead_process_and_deletes_none_of_its_keys() {
     for_each_seed(async || {
         let (crash, recipe) = (Crash::new(), Recipe::any());
         let blocking = if matches!(recipe, Recipe::Read) { "name/write/" } else { recipe.prefix() };
-        let tokens: Vec<i64> = (0..=below(3)).map(|_| crash.leave(blocking)).collect();
+        let left = (0..=below(3)).map(|_| crash.leave(blocking)).count();
         let session = crash.on_lease().await;
         let mut pass = pin!(recipe.pass(&session));
 
+        // The earlier process ends only after the new one has started.
+        assert!(timeout(TTL / 2, &mut pass).await.is_err());
+        crash.cluster.state().store.renew(crash.lease.0);
         assert!(timeout(TTL, &mut pass).await.is_err(), "the earlier process may still hold the lock");
-        let token = timeout(TTL, pass).await.unwrap().unwrap();
-        assert!(tokens.iter().all(|earlier| *earlier < token), "the earlier process may only be paused");
-        assert_eq!(crash.keys(), 0);
+        assert_eq!(timeout(3 * TTL, pass).await.unwrap().unwrap_err().kind(), ErrorKind::AbandonedKey);
+
+        sleep(SECOND).await;
+        assert_eq!(crash.keys(), left);
+        assert!(!session.is_lost());
+    });
+}
+
+/// One call has given up. A process that then starts to renew the lease must be seen by the next call.
+#[test]
+fn an_earlier_absence_of_other_renewers_is_forgotten() {
+    for_each_seed(async || {
+        let crash = Crash::new();
+        crash.leave("name/");
+        let session = crash.on_lease().await;
+        timeout(4 * TTL, Recipe::Lock.pass(&session)).await.unwrap().unwrap_err();
+
+        let mut pass = pin!(Recipe::Lock.pass(&session));
+        for _ in 0..12 {
+            assert!(timeout(TTL / 3, &mut pass).await.is_err(), "the call has not waited");
+            crash.cluster.state().store.renew(crash.lease.0);
+        }
     });
 }
 
@@ -178,15 +200,12 @@ fn a_session_on_the_callers_lease_takes_no_lock_of_a_running_process() {
             crash.cluster.state().store.renew(crash.lease.0);
             pause = if below(4) == 0 { TTL - SECOND } else { TTL / 3 };
         }
-
-        // The session has stopped leaving gaps between its renewals.
-        assert!(crash.cluster.state().calls[method::LEASE_TIME_TO_LIVE.path] <= 3);
         assert!(!session.is_lost());
     });
 }
 
 #[test]
-fn a_key_that_is_newer_than_the_session_is_not_deleted() {
+fn a_key_that_is_newer_than_the_session_is_not_abandoned() {
     for_each_seed(async || {
         let crash = Crash::new();
         let session = crash.on_lease().await;

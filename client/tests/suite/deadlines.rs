@@ -355,7 +355,7 @@ const SHORTCUTS: [&str; 6] = [
 const WITHOUT_ANSWER: [&str; 3] = ["connection::ready", "connect::open_socket", "forward::forward_stream"];
 
 /// Files, and single futures, that users of the library cannot reach although they say `pub`.
-const INTERNAL: [&str; 23] = [
+const INTERNAL: [&str; 24] = [
     "budget.rs",
     "cache/source.rs",
     "cache/task.rs",
@@ -367,6 +367,7 @@ const INTERNAL: [&str; 23] = [
     "login/token_check.rs",
     "login/waiters.rs",
     "own_requests.rs",
+    "recipes/abandoned.rs",
     "recipes/claim.rs",
     "recipes/entry.rs",
     "recipes/inheritance.rs",
