@@ -1,11 +1,10 @@
 //! Starts a member. `launch` has the steps, and `docs/reference/start.md` the rules.
 //!
 //! 1. Bind the client, peer and metrics ports. Client connections wait until step 8.
-//! 2. Read the data directory without changing it (`stored_data`). If the files cannot show whether it is safe to
-//!    start, ask the other members and the archive (`inquiry`).
-//! 3. Decide from this evidence whether to restart, found a cluster, join one, wait, or refuse to start. The decision
-//!    is called the *verdict* (`decision`). Before it, no file changes except the certificates of `--auto-tls` and
-//!    `--peer-auto-tls`. A member that has lost data may `repair` itself here, or resume after a `rollback`.
+//! 2. Run the state machine of `kvorum_start` (`decision`). It reads the data directory (`stored_data`), and asks the
+//!    other members and the archive if the files cannot show whether it is safe to start (`inquiry`).
+//! 3. That machine decides whether to restart, found a cluster, join one, repair the member, wait, or refuse to start.
+//!    The decision is called the *verdict*. A refused start changes no data.
 //! 4. Open or create the database and the write-ahead log, and rebuild the store and raft from them (`recovery`).
 //!    With the feature gate `InitialCorruptCheck`, a restarting member then compares its database with the others'.
 //! 5. Apply the committed entries of the log, and connect to the other members. The only voter of a cluster elects
@@ -29,30 +28,28 @@ pub mod check;
 mod client_port;
 mod decision;
 mod discovery_service;
+mod error;
+mod etcd_data;
 mod folders;
 mod inquiry;
-mod known_cluster;
 #[doc(hidden)]
 pub mod last_error;
 mod outlook;
 mod ports;
 #[doc(hidden)]
 pub mod recovery;
-mod repair;
-mod replay;
-mod rollback;
 mod running;
 mod srv_records;
 mod startup_listener;
 mod stored_data;
-mod stored_log;
 mod stored_versions;
 mod take_over;
+mod warnings;
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
-use std::{fmt, io};
 
 use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
@@ -93,88 +90,20 @@ use crate::start::ports::Ports;
 use crate::start::recovery::{checkpoint_interval, open};
 use crate::start::startup_listener::StartupListener;
 use kvorum_auth::Authenticator;
-use kvorum_base::golang::io_error_text;
 use kvorum_base::urls::Url;
-use kvorum_cluster::bootstrap::BootstrapError;
-use kvorum_config::{Config, Misconfiguration, Mistake};
+use kvorum_config::{Config, Misconfiguration};
 use kvorum_net::listener::Listener;
 use kvorum_net::tls::IncomingTls;
 use kvorum_peer::{Dialer, PeerAnswers, PeerConfig, PeerEvents, PeerTransport};
+use kvorum_start::reading::Fault;
 use kvorum_telemetry::audit::{Audit, RecoveredLog};
 use kvorum_telemetry::metrics::Metrics;
 use kvorum_telemetry::progress::Tasks;
 use kvorum_telemetry::traces::{MemberNames, Traces};
 use kvorum_watch::WatchPublisher;
 
+pub use error::StartError;
 pub use running::Running;
-
-/// Why a member did not start. The text names the file, flag or address.
-#[derive(Debug, thiserror::Error)]
-#[error("{text}")]
-pub struct StartError {
-    text: String,
-    address_in_use: Option<String>,
-    mistake: Option<Mistake>,
-    fault: Option<DataFault>,
-}
-
-/// What is wrong with the data of a member that a repair could bring back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DataFault {
-    /// The database is damaged. The log may be intact.
-    Database,
-    /// Other files are damaged, or data are missing or outdated.
-    Other,
-}
-
-impl StartError {
-    /// The address on which the member could not listen because another socket has it: `host:port`, or a path.
-    pub fn address_in_use(&self) -> Option<&str> {
-        self.address_in_use.as_deref()
-    }
-
-    #[doc(hidden)]
-    pub fn mistake(&self) -> Option<&Mistake> {
-        self.mistake.as_ref()
-    }
-
-    /// Whether the member has lost data, and could get them back with `--auto-repair`.
-    #[doc(hidden)]
-    pub fn is_repairable(&self) -> bool {
-        self.fault.is_some()
-    }
-
-    fn caused_by(self, fault: impl Into<Option<DataFault>>) -> Self {
-        Self { fault: fault.into(), ..self }
-    }
-
-    /// Wraps an error whose text already says what failed.
-    pub(crate) fn of(error: impl fmt::Display) -> Self {
-        Self { text: error.to_string(), address_in_use: None, mistake: None, fault: None }
-    }
-
-    pub(crate) fn new(what: &str, error: impl fmt::Display) -> Self {
-        Self::of(format_args!("{what}: {error}"))
-    }
-
-    fn bootstrap(error: BootstrapError) -> Self {
-        let mistake = match &error {
-            BootstrapError::PeerUrlNotAdvertised { .. } => Some(Mistake::PeerUrlNotAdvertised),
-            other => other.remedy().map(|remedy| Mistake::InitialCluster(remedy.to_owned())),
-        };
-        Self { mistake, ..Self::new("discovery failed", error) }
-    }
-
-    /// The error for a socket that could not be bound, worded as in Go. `network` is `tcp` or `unix`.
-    fn bind(network: &str, address: &str, error: &io::Error) -> Self {
-        Self {
-            text: format!("listen {network} {address}: bind: {}", io_error_text(error)),
-            address_in_use: (error.kind() == io::ErrorKind::AddrInUse).then(|| address.to_owned()),
-            mistake: (error.kind() == io::ErrorKind::AddrNotAvailable).then_some(Mistake::ForeignListenHost),
-            fault: None,
-        }
-    }
-}
 
 /// Starts a member and returns once it serves clients. The configuration must be valid. A member of a larger cluster
 /// only serves once a majority of the members is running; this waits for as long as that takes.
@@ -216,7 +145,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     // Refuse a data directory of an unknown format before the ports are opened, because `--auto-tls` writes its
     // certificates into that directory. A damaged number is reported later, where a repair can follow.
     match stored_versions::check_format(config) {
-        Err(error) if error.is_repairable() && config.cluster.auto_repair => {}
+        Err(Fault::Database(_) | Fault::Loss(_)) if config.cluster.auto_repair => {}
         checked => checked?,
     }
 
@@ -248,7 +177,17 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         wait_reason: startup_listener.wait_reason(),
         client_urls: client_urls.iter().map(Url::to_string).collect(),
     };
-    let opened = open(config, &network, &tasks)?;
+    if let Some(url) = config.unheard_peer_url().filter(|_| config.cluster.is_initial_cluster_given) {
+        tracing::warn!(
+            for_why = false,
+            advertised_peer_url = %url,
+            "other members cannot connect, because this member listens only on loopback: add the advertised URL to \
+             --listen-peer-urls, unless a proxy forwards it"
+        );
+    }
+    descriptors::check_threads(config.requests.connection_threads).map_err(StartError::of)?;
+    let allowed = decision::decide(config, &network, &tasks)?;
+    let opened = open(config, allowed, &tasks)?;
     // Lock memory after the database is open, so that a limit too low for the database is reported here.
     if config.store.memory_mlock {
         lock_memory()?;
@@ -258,13 +197,14 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
     let core = assemble(config, opened.replica, &opened.backend, authenticator);
     // A member that is new or was just restored has seen no election, so its term is at most the bootstrap term.
     let is_first_run = core.raft().consensus().term() <= BOOTSTRAP_TERM;
-    core.metrics.last_repair_time_seconds.set(repair::last_began(config));
+    let repair_files = RepairFiles::of(config);
+    core.metrics.last_repair_time_seconds.set(repair_files.last_began());
     core.backend.record_size(opened.backend.generation().sizes());
     core.machine().writer().set_backend_size(opened.backend.size_in_use_bytes());
 
     // Prepare the archive before the first entry is applied, so that the archiver misses no change.
-    if opened.is_restart {
-        archive::mark_if_forced(config, &core)?;
+    if opened.is_forced {
+        archive::mark_as_forced(config, &core)?;
     }
     if let Some(destination) = archive {
         let origin = kvorum_archive::Origin::read(&config.member_dir()).unwrap_or_else(|error| {
@@ -352,7 +292,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         attributes: attributes(core.config.member_id, config, &urls.clients),
         initial_ticks: (config.cluster.initial_election_tick_advance, config.election_ticks()),
         misplaced_data: MisplacedDataCheck::new(&core, &bridge, opened.inquiry, is_first_run),
-        repair_files: RepairFiles::of(config),
+        repair_files,
         required_auth,
         bridge,
     };

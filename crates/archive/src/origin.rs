@@ -7,10 +7,10 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use kvorum_api::{LogIndex, Term};
-use kvorum_disk::{DiskError, FileSystem, OpenMode, RealFileSystem};
+use kvorum_disk::{DiskError, FileSystem, Marker, OpenMode, RealFileSystem};
 use serde::{Deserialize, Serialize};
 
-const FILE: &str = "archive-origin";
+const FILE: &str = Marker::ArchiveOrigin.name();
 
 /// How a member's history began. Members that are restored together get equal marks.
 ///

@@ -17,6 +17,7 @@ pub mod repair;
 pub mod rollback;
 pub mod srv;
 pub mod start_mark;
+mod startup_disk;
 pub mod successor;
 pub mod survey;
 pub mod verdict;
@@ -31,6 +32,7 @@ use std::time::Duration;
 use kvorum_api::{HistoryName, MemberId};
 use kvorum_store::{Member, members_from_json};
 
+pub use startup_disk::StartupDisk;
 use versions::Versions;
 
 /// The header with the id of a peer's cluster.

@@ -37,48 +37,10 @@ pub use rewrite::{StorageVersion, rewrite};
 pub use staging::{INCOMPLETE_SUFFIX, StagedMember, is_vacant};
 pub use take_over::{DirectoryContents, Source, TakeOver, examine, find, finish, lock_out_etcd, take_over};
 
+pub use crate::markers::MemberPaths;
 pub use crate::take_over_step::TakeOverStep;
 
 use crate::error::REPLACE;
-
-/// The file in the log's folder that says from which entry on the log can rebuild the database.
-pub const REPLAY_FILE: &str = "replay";
-
-/// The file in the data directory with which a member without data remembers that its cluster exists.
-pub const KNOWN_CLUSTER_FILE: &str = "cluster-exists";
-
-/// The locations of a member's files.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberPaths {
-    /// `<data-dir>/member`.
-    pub member: PathBuf,
-    /// `<data-dir>/member/wal`, unless the operator chose another folder.
-    pub wal: PathBuf,
-}
-
-impl MemberPaths {
-    /// The locations in a data directory, with the log in `wal_directory` if that is set.
-    pub fn new(data_directory: &Path, wal_directory: Option<&Path>) -> Self {
-        let member = data_directory.join("member");
-        let wal = wal_directory.map_or_else(|| member.join("wal"), Path::to_path_buf);
-        Self { member, wal }
-    }
-
-    pub fn snapshots(&self) -> PathBuf {
-        self.member.join("snap")
-    }
-
-    /// The path of etcd's bbolt database.
-    pub fn database(&self) -> PathBuf {
-        self.snapshots().join("db")
-    }
-
-    /// The folder of Kvorum's first LMDB environment. Later environments, such as the result of a defragmentation, have
-    /// this path with a number appended.
-    pub fn backend(&self) -> PathBuf {
-        self.member.join("backend")
-    }
-}
 
 /// Why a data directory could not be converted from etcd's format or to it. The member's data is unchanged, unless the
 /// error came after the rename that puts the converted database in place.

@@ -12,7 +12,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::{DiskError, FileSystem, OpenMode, RealFileSystem};
+use crate::{DiskError, FileSystem, Marker, OpenMode, RealFileSystem};
 
 /// The highest format that this release reads and writes. `docs/formats.md` says when to raise it.
 pub const FORMAT: u32 = DataFormat::Checksums.number();
@@ -48,7 +48,7 @@ impl DataFormat {
 }
 
 /// The name of the file with the format number, in the folder `member`.
-pub(crate) const FILE: &str = "data-format";
+pub(crate) const FILE: &str = Marker::DataFormat.name();
 const INCOMPLETE_FILE: &str = "data-format.kvorum.tmp";
 
 /// At most this many bytes of a stored format number are read. A text of this length or more is rejected.

@@ -14,9 +14,9 @@ use kvorum_api::raftpb::History;
 use prost::Message;
 
 use crate::file::read_checksummed;
-use crate::{DiskError, FileSystem, OpenMode};
+use crate::{DiskError, FileSystem, Marker, MemberFiles, OpenMode};
 
-pub(crate) const FILE: &str = "history";
+const FILE: &str = Marker::History.name();
 
 /// Offset of the file's second record, which says how far each member has stored the committed log. The first record
 /// lists where terms began; the space before this offset holds more terms than a member keeps.
@@ -30,6 +30,10 @@ pub struct HistoryFile {
 }
 
 impl HistoryFile {
+    pub fn of(files: &MemberFiles) -> Self {
+        Self::new(Arc::clone(&files.file_system), &files.places.member)
+    }
+
     /// Refers to the history file in `member`, the folder `<data-dir>/member`. Does not access the disk.
     pub fn new(file_system: Arc<dyn FileSystem>, member: &Path) -> Self {
         Self { file_system, member: member.to_owned(), written: None }

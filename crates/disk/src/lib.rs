@@ -9,7 +9,7 @@
 //! - [`reopen`](mod@reopen): recovers a member's log after a restart.
 //! - [`format`](mod@format): the version number of the data format.
 //! - [`history`]: the file that helps to detect lost data, and data from before a restore.
-//! - [`note`]: the small files from which a repair continues after a crash.
+//! - [`markers`]: where a member's files lie, and the small files in which it leaves facts for its next start.
 //! - [`directory`]: converts data directories from and to etcd, and moves files aside for a repair.
 //! - [`file`](mod@file): a small file system trait, which tests and the simulator replace. LMDB bypasses it.
 //!
@@ -25,7 +25,7 @@ pub mod format;
 pub mod history;
 pub mod incoming;
 pub mod lmdb;
-pub mod note;
+pub mod markers;
 pub mod reopen;
 pub mod restore;
 pub mod snap;
@@ -38,6 +38,7 @@ pub use incoming::IncomingDatabase;
 pub use lmdb::{
     ExchangeError, Exported, Generation, LmdbBackend, LmdbOptions, PreparedGeneration, RetiredGeneration, Shrink,
 };
+pub use markers::{Marker, MemberFiles, Stored};
 pub use reopen::{Inspected, ReopenError, Reopened, inspect, reopen};
 pub use snap::{SnapDirectory, SnapError, SnapshotFile};
 pub use take_over_step::TakeOverStep;

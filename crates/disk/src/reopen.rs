@@ -7,9 +7,8 @@ use std::sync::Arc;
 use kvorum_api::raftpb::ConfState;
 use kvorum_api::{LogIndex, Position};
 
-use crate::directory::MemberPaths;
 use crate::wal::{self, ExaminedWal, Recovered, Repair, Wal, WalOpenError, WalOptions, WalSnapshot};
-use crate::{DiskError, FileSystem, RealFileSystem, SnapDirectory, SnapshotFile};
+use crate::{DiskError, FileSystem, MemberFiles, SnapDirectory, SnapshotFile};
 
 /// The log, open for writing, and the state recovered from it.
 pub struct Reopened {
@@ -102,11 +101,11 @@ pub fn examine(
 }
 
 /// Reads a member's log from the newest snapshot on, like [`examine`], but takes no lock. Changes nothing.
-pub fn inspect(places: &MemberPaths, applied: LogIndex) -> Result<Inspected, ReopenError> {
-    let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
-    let (file, known) = read_snapshots(&file_system, &places.wal, &places.snapshots())?;
+pub fn inspect(files: &MemberFiles, applied: LogIndex) -> Result<Inspected, ReopenError> {
+    let MemberFiles { file_system, places } = files;
+    let (file, known) = read_snapshots(file_system, &places.wal, &places.snapshots())?;
     let (from, conf_state, _) = newest_snapshot(file, &known);
-    let recovered = wal::read_from(&RealFileSystem, &places.wal, &from, applied).map_err(ReopenError::Wal)?;
+    let recovered = wal::read_from(&**file_system, &places.wal, &from, applied).map_err(ReopenError::Wal)?;
     Ok(Inspected { recovered, snapshot: Position { index: from.index, term: from.term }, conf_state })
 }
 

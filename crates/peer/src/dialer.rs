@@ -19,12 +19,16 @@ use super::http_client::Connection;
 use super::idle_connections::IdleConnections;
 use super::timed::{PeerStream, Timed, timed_out};
 
+/// What a connection may take on top of the election timeout, as in etcd.
+const CONNECT_TIME_MIN: Duration = Duration::from_secs(1);
+
 /// Connects to members. Clones share the TLS configuration and the idle connections.
 #[derive(Clone)]
 pub struct Dialer {
     tls: Arc<OutgoingTls>,
     /// The source address of outgoing connections. With `None`, the operating system chooses.
     local_address: Option<IpAddr>,
+    election_timeout: Duration,
     pub(super) idle_connections: Arc<IdleConnections>,
 }
 
@@ -34,6 +38,7 @@ impl Dialer {
         Ok(Self {
             tls: Arc::new(OutgoingTls::new(options).map_err(|error| error.to_string())?),
             local_address: None,
+            election_timeout: Duration::ZERO,
             idle_connections: Arc::default(),
         })
     }
@@ -43,6 +48,29 @@ impl Dialer {
     pub fn from_address(mut self, address: Option<IpAddr>) -> Self {
         self.local_address = address;
         self
+    }
+
+    /// Makes the timeouts of questions follow the election timeout. Raft works only while a round trip is shorter than
+    /// that.
+    #[must_use]
+    pub fn with_election_timeout(mut self, election_timeout: Duration) -> Self {
+        self.election_timeout = election_timeout;
+        self
+    }
+
+    /// How long a round trip to a peer may take.
+    pub fn round_trip_max(&self) -> Duration {
+        self.election_timeout.max(CONNECT_TIME_MIN)
+    }
+
+    /// How long a peer may take to accept a connection, with the lookup of its name.
+    pub fn connect_time_max(&self) -> Duration {
+        CONNECT_TIME_MIN + self.round_trip_max()
+    }
+
+    /// How long a peer may take to answer a question on a new connection, with the round trips for TCP and TLS.
+    pub fn answer_time_max(&self) -> Duration {
+        self.connect_time_max() + self.round_trip_max()
     }
 
     /// Connects to the member at `url`, for HTTP requests.
@@ -57,12 +85,6 @@ impl Dialer {
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         Connection::over(self.connect(url, dial_timeout, write_timeout).await?).await
-    }
-
-    /// Whether a TCP connection to `url` succeeds. The kernel accepts connections even while the process that owns the
-    /// port is too busy to answer.
-    pub(crate) async fn is_port_open(&self, url: &Url, timeout: Duration) -> bool {
-        matches!(tokio::time::timeout(timeout, open_socket(url, self.local_address)).await, Ok(Ok(_)))
     }
 
     async fn connect(&self, url: &Url, dial_timeout: Duration, write_timeout: Duration) -> io::Result<PeerStream> {

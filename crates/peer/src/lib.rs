@@ -69,7 +69,7 @@ pub use database::{DatabaseFormat, IncomingSnapshot, SnapshotSource};
 pub use dialer::Dialer;
 pub use identity::Dialect;
 pub use release::PeerRelease;
-pub use startup::{StartupDisk, StartupPort};
+pub use startup::StartupPort;
 pub use status::Reachability;
 
 use crate::limits::{PEER_BLOCKING_THREADS_MAX, PEER_REMOTES_MAX};

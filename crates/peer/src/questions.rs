@@ -42,9 +42,6 @@ use kvorum_cluster::verdict::Answer;
 use kvorum_cluster::versions::Versions;
 use kvorum_cluster::{DOWNGRADE_ENABLED_PATH, MEMBERS_PATH, PeerMembers, Peers, VERSION_PATH};
 
-/// The timeout of a bare TCP connect, which tests whether the peer port is open after a request to it has timed out.
-const PORT_PROBE_TIME_MAX: Duration = Duration::from_millis(250);
-
 /// A member did not answer a request, or its response is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unanswered {
@@ -92,20 +89,22 @@ pub async fn ask_for_evidence(
     deadline: Duration,
 ) -> BTreeMap<String, Answer> {
     let urls: BTreeSet<&str> = urls.into_iter().collect();
-    let ask = async |url: &str| (url.to_owned(), evidence_at(dialer, url, deadline).await);
-    join_all(urls.into_iter().map(ask)).await.into_iter().collect()
+    let answer_at = async |url: &str| (url.to_owned(), evidence_at(dialer, url, deadline).await);
+    join_all(urls.into_iter().map(answer_at)).await.into_iter().collect()
 }
 
 async fn evidence_at(dialer: &Dialer, url: &str, deadline: Duration) -> Answer {
     let Ok(url) = Url::parse(url) else { return Answer::Silent };
-    match send_request(dialer, &url, PeerRequest::get(MEMBERS_PATH), deadline).await {
+    let request = PeerRequest { connect_time_max: dialer.connect_time_max(), ..PeerRequest::get(MEMBERS_PATH) };
+    match send_request(dialer, &url, request, deadline).await {
         Ok(answer) => match (answer.headers.contains_key(EMPTY_DISK), answer.headers.contains_key(CLUSTER_EXISTS)) {
             (true, false) => Answer::Empty,
             (true, true) => Answer::Joining,
             (false, true) => Answer::Repairing,
             (false, false) => answer.members().map_or(Answer::Silent, Answer::Cluster),
         },
-        Err(Unanswered::Timeout) if dialer.is_port_open(&url, PORT_PROBE_TIME_MAX).await => Answer::Starting,
+        // The kernel accepts connections even while the process that owns the port is too busy to answer.
+        Err(Unanswered::Timeout) => Answer::Starting,
         Err(_) => Answer::Silent,
     }
 }
@@ -114,13 +113,13 @@ async fn evidence_at(dialer: &Dialer, url: &str, deadline: Duration) -> Answer {
 ///
 /// A starting member uses this to test whether its stored peer URL leads to its own peer port. If so, that port records
 /// the request.
-pub async fn call_as_member(dialer: &Dialer, url: &str, cluster_id: u64, to: MemberId, deadline: Duration) {
+pub async fn call_as_member(dialer: &Dialer, url: &str, cluster_id: u64, to: MemberId) {
     let Ok(url) = Url::parse(url) else { return };
     let mut peer_request = PeerRequest::get("/raft/probing");
     peer_request.headers.insert(CLUSTER_ID, identity::hex_value(cluster_id));
     peer_request.headers.insert(RAFT_TO, identity::hex_value(to));
     // Ignore the response, which does not say whose port answered.
-    drop(send_request(dialer, &url, peer_request, deadline).await);
+    drop(ask(dialer, &url, peer_request).await);
 }
 
 /// Requests `/version`.
@@ -131,8 +130,7 @@ pub async fn version_of(dialer: &Dialer, url: &Url, deadline: Duration) -> Resul
 
 /// Requests `/downgrade/enabled`.
 pub async fn downgrade_enabled(dialer: &Dialer, url: &Url, deadline: Duration) -> Result<bool, Unanswered> {
-    let answer = send_request(dialer, url, PeerRequest::get(DOWNGRADE_ENABLED_PATH), deadline).await?;
-    golang::parse_bool(&String::from_utf8_lossy(&answer.body)).map_err(|error| Unanswered::Unclear(error.into()))
+    send_request(dialer, url, PeerRequest::get(DOWNGRADE_ENABLED_PATH), deadline).await?.boolean()
 }
 
 /// Implements [`Peers`] over HTTP: asks other members for their member list, their versions, and whether a downgrade is
@@ -344,13 +342,16 @@ pub(crate) struct PeerRequest<'a> {
     /// How long to wait on a reused connection, beyond twice its previous response time, before also sending the
     /// request over a new connection. See [`PEER_LEASE_HEDGE_DELAY`].
     pub hedge_delay: Duration,
+    /// How long a new connection may take, if that is less than the request's deadline.
+    pub connect_time_max: Duration,
 }
 
 impl<'a> PeerRequest<'a> {
     pub fn get(path: &'a str) -> PeerRequest<'a> {
         let headers = HeaderMap::new();
         let body = Bytes::new();
-        PeerRequest { method: Method::GET, path, headers, body, repeatable: true, hedge_delay: Duration::MAX }
+        let (hedge_delay, connect_time_max) = (Duration::MAX, Duration::MAX);
+        PeerRequest { method: Method::GET, path, headers, body, repeatable: true, hedge_delay, connect_time_max }
     }
 
     fn request(&self, url: &Url) -> io::Result<Request<Full<Bytes>>> {
@@ -368,7 +369,7 @@ pub(crate) struct PeerResponse {
 
 impl PeerResponse {
     /// Parses the response to `/members`. As in etcd, the HTTP status is ignored.
-    fn members(&self) -> Result<PeerMembers, Unanswered> {
+    pub fn members(&self) -> Result<PeerMembers, Unanswered> {
         let cluster_id = identity::text(&self.headers, &CLUSTER_ID).unwrap_or_default();
         let history = identity::text(&self.headers, &HISTORY).and_then(HistoryName::parse);
         let first_election = identity::text(&self.headers, &FIRST_ELECTION).and_then(identity::parse_id);
@@ -379,9 +380,21 @@ impl PeerResponse {
         Ok(PeerMembers { history, first_election, log_holders, ..listed })
     }
 
+    /// Parses the body as Go parses a boolean.
+    pub fn boolean(&self) -> Result<bool, Unanswered> {
+        golang::parse_bool(&String::from_utf8_lossy(&self.body)).map_err(|error| Unanswered::Unclear(error.into()))
+    }
+
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).trim_end().to_owned()
     }
+}
+
+/// Sends a request with the timeouts that follow from the election timeout. A peer that accepts no connection is
+/// [`Unanswered::Unreachable`], so [`Unanswered::Timeout`] says that its port is open.
+pub(crate) async fn ask(dialer: &Dialer, url: &Url, request: PeerRequest<'_>) -> Result<PeerResponse, Unanswered> {
+    let request = PeerRequest { connect_time_max: dialer.connect_time_max(), ..request };
+    send_request(dialer, url, request, dialer.answer_time_max()).await
 }
 
 pub(crate) async fn send_request(
@@ -408,7 +421,7 @@ async fn exchange(
     let request = peer_request.request(url)?;
     let over_new = async {
         let began = Instant::now();
-        let mut connection = dialer.dial(url, deadline, deadline).await?;
+        let mut connection = dialer.dial(url, deadline.min(peer_request.connect_time_max), deadline).await?;
         let response = connection.send(request.clone()).await?;
         io::Result::Ok(Responded { connection, response, took: began.elapsed() })
     };

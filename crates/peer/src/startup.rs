@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -19,9 +18,9 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use kvorum_api::{MemberId, raftpb};
-use kvorum_cluster::survey::{Report, Standing};
+use kvorum_cluster::survey::Report;
 use kvorum_cluster::verdict::PeerPort;
-use kvorum_cluster::{MEMBERS_PATH, PeerMembers};
+use kvorum_cluster::{MEMBERS_PATH, StartupDisk};
 use kvorum_net::listener::{Acceptor, Listener};
 use kvorum_net::origins::ForeignPage;
 use kvorum_net::pages::HEAD_BYTES_MAX;
@@ -49,44 +48,22 @@ const ADDRESSEES_MAX: usize = 64;
 /// A longer raft message is no heartbeat, and is not read.
 const HEARTBEAT_BYTES_MAX: usize = 64 * 1024;
 
-/// What a starting member tells others about its disk.
-pub enum StartupDisk {
-    Empty,
-    /// The member has lost its data, and is being repaired. It tells others only that its cluster exists.
-    Unusable,
-    Data {
-        member_id: MemberId,
-        cluster: PeerMembers,
-    },
-    /// The member waits, because its disk is an older copy.
-    OlderCopy {
-        standing: Standing,
-        cluster: PeerMembers,
-    },
-}
-
 pub struct StartupPort {
-    disk: StartupDisk,
+    disk: Mutex<StartupDisk>,
     callers: Callers,
     addressees: Mutex<BTreeSet<(u64, MemberId)>>,
     report: Mutex<Option<Report>>,
-    knows_cluster: AtomicBool,
 }
 
 impl StartupPort {
     pub fn new(disk: StartupDisk) -> Self {
-        Self {
-            disk,
-            callers: Callers::default(),
-            addressees: Mutex::default(),
-            report: Mutex::default(),
-            knows_cluster: AtomicBool::new(false),
-        }
+        let disk = Mutex::new(disk);
+        Self { disk, callers: Callers::default(), addressees: Mutex::default(), report: Mutex::default() }
     }
 
-    /// From now on, an empty member also tells the others that its cluster exists.
-    pub fn announce_cluster(&self) {
-        self.knows_cluster.store(true, Ordering::Relaxed);
+    /// Changes what the port tells others.
+    pub fn describe(&self, disk: StartupDisk) {
+        *self.disk.lock() = disk;
     }
 
     /// The cluster ids and member ids to which requests were addressed. Their peer URLs lead to this process.
@@ -94,10 +71,9 @@ impl StartupPort {
         self.addressees.lock().clone()
     }
 
-    /// Reports who has connected so far. `listened`, the time for which the port has been recording callers, is passed
-    /// through into the report.
-    pub fn evidence(&self, listened: Duration) -> PeerPort {
-        PeerPort { report: *self.report.lock(), ..self.callers.evidence(listened) }
+    /// Reports who has connected so far. The caller knows for how long the port has listened, and fills that in.
+    pub fn evidence(&self) -> PeerPort {
+        PeerPort { report: *self.report.lock(), ..self.callers.evidence(Duration::ZERO) }
     }
 
     /// Makes [`Self::evidence`] show only heartbeats that arrive from now on.
@@ -146,7 +122,7 @@ impl StartupPort {
 
     /// A leader posts its heartbeats while this member has no stream to it.
     async fn record_heartbeat(&self, mut request: Request<Incoming>) -> Option<()> {
-        let StartupDisk::OlderCopy { standing, cluster } = &self.disk else { return None };
+        let StartupDisk::OlderCopy { standing, cluster } = self.disk.lock().clone() else { return None };
         let cluster_id = identity::text(request.headers(), &CLUSTER_ID).and_then(identity::parse_id);
         if request.uri().path() != "/raft" || cluster_id != Some(cluster.cluster_id) {
             return None;
@@ -173,7 +149,8 @@ impl StartupPort {
         }
         addressees.extend(addressee);
 
-        match (&self.disk, request.uri().path()) {
+        let disk = self.disk.lock();
+        match (&*disk, request.uri().path()) {
             (StartupDisk::Data { cluster, .. } | StartupDisk::OlderCopy { cluster, .. }, MEMBERS_PATH) => {
                 return members_reply(cluster);
             }
@@ -185,12 +162,12 @@ impl StartupPort {
             }
             (StartupDisk::Data { .. }, _) => {}
             (StartupDisk::Unusable | StartupDisk::OlderCopy { .. }, _) => self.callers.record_stranger(headers),
-            (StartupDisk::Empty, _) => {
+            (StartupDisk::Empty { .. }, _) => {
                 self.callers.record_stranger(headers);
                 unavailable.headers_mut().insert(EMPTY_DISK, 1.into());
             }
         }
-        if self.knows_cluster.load(Ordering::Relaxed) || matches!(self.disk, StartupDisk::Unusable) {
+        if matches!(*disk, StartupDisk::Empty { knows_cluster: true } | StartupDisk::Unusable) {
             unavailable.headers_mut().insert(CLUSTER_EXISTS, 1.into());
         }
         unavailable

@@ -2,7 +2,6 @@
 //! membership changes of its repair. Like [`questions`](crate::questions), they need no running transport.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use http::header::CONTENT_TYPE;
@@ -11,36 +10,37 @@ use kvorum_api::raftpb;
 use kvorum_base::urls::Url;
 use kvorum_cluster::repair::Proposal;
 use kvorum_cluster::survey::{Standing, Survey, Witness};
+use kvorum_cluster::{DOWNGRADE_ENABLED_PATH, MEMBERS_PATH};
 use kvorum_store::Member;
 use prost::Message as _;
 
 use crate::answers::STANDING;
 use crate::dialer::Dialer;
 use crate::identity;
-use crate::questions::{self, PeerRequest, Unanswered, send_request};
+use crate::questions::{self, PeerRequest, Unanswered};
 use crate::remote::REMOVED_TEXT;
 
-/// How long a member may take for one answer. Without a quorum, a linearizable read takes all of this time.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
-
-/// Asks the members at all these peer URLs concurrently.
+/// Asks the members at all these peer URLs concurrently. Without a quorum, that takes all of
+/// [`Dialer::answer_time_max`].
 pub async fn ask(dialer: &Dialer, urls: &BTreeSet<String>) -> Survey {
     let urls: Vec<(&String, Url)> = urls.iter().filter_map(|text| Some((text, Url::parse(text).ok()?))).collect();
 
     // The answer does not matter: this is the one request at etcd's peer port that makes a linearizable read. All reads
     // end before the first standing is fetched, so the standings include whatever has made a read succeed.
-    let reads = join_all(urls.iter().map(|(_, url)| questions::downgrade_enabled(dialer, url, ANSWER_TIME_MAX))).await;
+    let read_at = async |url| questions::ask(dialer, url, PeerRequest::get(DOWNGRADE_ENABLED_PATH)).await?.boolean();
+    let reads = join_all(urls.iter().map(|(_, url)| read_at(url))).await;
 
-    let answers = urls.iter().zip(reads).map(|((text, url), read)| async move {
+    let reached = urls.iter().zip(reads).filter(|(_, read)| !matches!(read, Err(Unanswered::Unreachable(_))));
+    let answers = reached.map(|((text, url), read)| async move {
         Some(((*text).clone(), witness_at(dialer, url, read.is_ok()).await?))
     });
     Survey(join_all(answers).await.into_iter().flatten().collect())
 }
 
 async fn witness_at(dialer: &Dialer, url: &Url, is_current: bool) -> Option<Witness> {
-    let cluster = questions::members_of(dialer, url, ANSWER_TIME_MAX).await.ok()?;
+    let cluster = questions::ask(dialer, url, PeerRequest::get(MEMBERS_PATH)).await.ok()?.members().ok()?;
 
-    let answer = send_request(dialer, url, PeerRequest::get(STANDING), ANSWER_TIME_MAX).await.ok()?;
+    let answer = questions::ask(dialer, url, PeerRequest::get(STANDING)).await.ok()?;
     let standing = match answer.status {
         StatusCode::NOT_FOUND => None,
         _ => Some(serde_json::from_slice::<Standing>(&answer.body).ok()?),
@@ -76,7 +76,7 @@ pub async fn post(
         request.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/protobuf"));
         identity::add_sender(&mut request.headers, cluster_id, message.sender());
 
-        last = match send_request(dialer, &url, request, ANSWER_TIME_MAX).await {
+        last = match questions::ask(dialer, &url, request).await {
             Ok(answer) if answer.status.is_success() => return Ok(()),
             Ok(answer) if answer.status == StatusCode::FORBIDDEN && answer.text().contains(REMOVED_TEXT) => {
                 return Err(NotTaken::Removed);

@@ -1,18 +1,35 @@
-//! Checks that a member's write-ahead log fits its database and its flags. Nothing here changes a file.
+//! Checks that a member's write-ahead log fits its database. A start, `kvorum --check`, the tools and the simulator all
+//! decide that here. Nothing here changes a file.
 
 use std::sync::Arc;
 
 use kvorum_api::LogIndex;
-use kvorum_cluster::flags::{self, FlagsDiffer};
-use kvorum_cluster::verdict::{Data, Disk, REMOVED};
-use kvorum_config::Config;
+use kvorum_cluster::flags;
+use kvorum_cluster::verdict::Data;
 use kvorum_disk::directory::pair::{DatabaseAndLog, UnfitLog};
 use kvorum_disk::history::HistoryFile;
-use kvorum_disk::{Inspected, RealFileSystem, ReopenError, wal};
+use kvorum_disk::{Inspected, MemberFiles, ReopenError, wal};
 use kvorum_node::{RecoveredLog, RecoveryError};
-use kvorum_store::{Backend, OpenError, Restored};
+use kvorum_store::{Membership, OpenError, Restored};
 
-/// The contents of a write-ahead log that was checked to continue where its database ends.
+use crate::settings::Settings;
+
+/// What a log is compared with.
+#[derive(Clone, Default)]
+pub struct StoredDatabase {
+    /// `None` if the member has no database.
+    pub position: Option<Restored>,
+    /// The database is a snapshot from the leader, whose installation a crash may have interrupted.
+    pub is_received: bool,
+}
+
+impl StoredDatabase {
+    pub fn applied(&self) -> LogIndex {
+        self.position.as_ref().map_or(LogIndex(0), |position| position.consistent_index)
+    }
+}
+
+/// The contents of a write-ahead log that continues where its database ends.
 pub struct JudgedLog {
     pub log: RecoveredLog,
     /// The log as it is on disk. Set only if the database is a snapshot from the leader that the log may not record
@@ -23,33 +40,12 @@ pub struct JudgedLog {
     /// The cluster id, this member's id and the member list, from which the start decides whether it may use these
     /// data.
     pub data: Data,
-    pub warnings: Vec<Warning>,
-}
-
-impl JudgedLog {
-    /// Describes these data for the decision whether the member may start, for the case that the database beside this
-    /// log is etcd's and must be converted.
-    pub fn evidence_of_etcd(&self) -> Disk {
-        Disk::Data(Data { needs_conversion: true, ..self.data.clone() })
-    }
-}
-
-/// What the operator should know about a member that starts.
-#[derive(Debug, thiserror::Error)]
-pub enum Warning {
-    #[error(
-        "the database is older than the log: it holds entries up to {applied}, but held those up to {snapshot} before. \
-         The member catches up from its log. Unless the database was replaced, check --data-dir, and that the disk \
-         honours syncs"
-    )]
-    OlderDatabase { applied: LogIndex, snapshot: LogIndex },
-    #[error("{REMOVED}")]
-    Removed,
-    #[error(
-        "the flags describe another cluster than the data, which decide: {0}. Wrong --data-dir? After a restore \
-         without this member's --name, --initial-cluster and --initial-advertise-peer-urls, restore again with them"
-    )]
-    Flags(#[from] FlagsDiffer),
+    /// The newest member list, with the changes and removals that are only in the log.
+    pub membership: Arc<Membership>,
+    /// The database's last entry, and the snapshot after it, if the database has gone back behind that snapshot.
+    pub setback: Option<(LogIndex, LogIndex)>,
+    /// What shows whether the log belongs to the data directory, and has lost no entries.
+    pub pair: DatabaseAndLog,
 }
 
 /// Why a member cannot start with its log.
@@ -79,17 +75,31 @@ impl Refusal {
 }
 
 /// Checks that the log belongs to the database and has lost no entries, and aligns it with the database in memory.
-///
-/// `restored` is the database's position. `is_received` says that the database is a snapshot from the leader, whose
-/// installation a crash may have interrupted.
+/// `--force-new-cluster` accepts lost entries.
 pub fn judge(
-    config: &Config,
+    files: &MemberFiles,
+    settings: &Settings,
     inspected: Inspected,
-    restored: &Restored,
-    is_received: bool,
+    database: &StoredDatabase,
 ) -> Result<JudgedLog, Refusal> {
-    let places = config.member_paths();
+    let judged = align(files, inspected, database, settings.syncs_log)?;
+    match judged.pair.check(files) {
+        Err(UnfitLog::LostEntries { .. }) if settings.flags.is_forced => {}
+        checked => checked?,
+    }
+    Ok(judged)
+}
+
+/// Makes the log continue from the database, in memory. The caller must still check the result's `pair`. `was_synced`
+/// says that the member has synced its log, as it does without `--unsafe-no-fsync`.
+pub fn align(
+    files: &MemberFiles,
+    inspected: Inspected,
+    database: &StoredDatabase,
+    was_synced: bool,
+) -> Result<JudgedLog, RecoveryError> {
     let Inspected { mut recovered, snapshot: newest_snapshot, conf_state } = inspected;
+    let restored = &database.position.clone().unwrap_or_default();
     let own_id = recovered.metadata.node_id;
     let applied = restored.consistent_index;
     let mut log = RecoveredLog {
@@ -99,17 +109,17 @@ pub fn judge(
         entries: std::mem::take(&mut recovered.entries),
     };
 
-    // Align the log with the database. A database that is older than the log's last snapshot needs earlier entries.
-    let before_received = is_received.then(|| log.clone());
-    if is_received {
+    // A database that is older than the log's last snapshot needs earlier entries.
+    let before_received = database.is_received.then(|| log.clone());
+    if database.is_received {
         log.reset_to_backend(restored)?;
     }
-    let snapshot = log.snapshot.index;
-    log.continue_backend(own_id, restored, || wal::read_since(&RealFileSystem, &places.wal, applied))?;
-    log.adopt_saved_commit(&HistoryFile::new(Arc::new(RealFileSystem), &places.member).read().unwrap_or_default());
+    let setback = (applied < log.snapshot.index).then_some((applied, log.snapshot.index));
+    log.continue_backend(own_id, restored, || wal::read_since(&*files.file_system, &files.places.wal, applied))?;
+    log.adopt_saved_commit(&HistoryFile::of(files).read().unwrap_or_default());
 
-    // Look for lost entries. The only voter commits an entry only after it has synced it.
-    let commits_what_is_synced = log.is_only_voter(own_id, applied) && !config.files.unsafe_no_fsync;
+    // The only voter commits an entry only after it has synced it.
+    let commits_what_is_synced = was_synced && log.is_only_voter(own_id, applied);
     let pair = DatabaseAndLog {
         owner: own_id,
         applied,
@@ -119,33 +129,15 @@ pub fn judge(
         has_run: log.has_run(),
         ends_in_bootstrap: log.ends_in_bootstrap(restored),
     };
-    match pair.check(&places) {
-        Err(UnfitLog::LostEntries { .. }) if config.cluster.force_new_cluster => {}
-        checked => checked?,
-    }
 
-    // The flags are compared with the newest member list, which includes the changes that are only in the log.
-    let membership = flags::after_changes(&restored.membership, log.changes_after(applied));
-    let mut warnings = Vec::from_iter((applied < snapshot).then_some(Warning::OlderDatabase { applied, snapshot }));
-    warnings.extend(restored.membership.removed.contains(&own_id).then_some(Warning::Removed));
-    // With discovery, `--initial-cluster` is empty, and there is nothing to compare.
-    if !config.cluster.initial_cluster.is_empty() {
-        warnings.extend(flags::compare(&config.initial_cluster(), own_id, &membership).err().map(Warning::from));
-    }
-
+    let membership = Arc::new(flags::after_changes(&restored.membership, log.changes_after(applied)));
     let data = Data {
         cluster_id: recovered.metadata.cluster_id,
         member_id: own_id,
-        members: membership.members,
+        members: membership.members.clone(),
         // A removal that is only in the log may not be committed.
         removed: restored.membership.removed.clone(),
         needs_conversion: false,
     };
-    Ok(JudgedLog { log, before_received, newest_snapshot: newest_snapshot.index, data, warnings })
-}
-
-/// Checks the log beside a database of etcd, as the start will after the conversion. Takes no lock.
-pub fn check_etcd_log(config: &Config, database: &dyn Backend) -> Result<JudgedLog, Refusal> {
-    let restored = kvorum_node::restart::read_position(database)?;
-    judge(config, kvorum_disk::inspect(&config.member_paths(), restored.consistent_index)?, &restored, false)
+    Ok(JudgedLog { log, before_received, newest_snapshot: newest_snapshot.index, data, membership, setback, pair })
 }

@@ -8,11 +8,11 @@ use kvorum_api::raftpb::{Entry, EntryType};
 use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_disk::database_file::{DatabaseFile, Format};
 use kvorum_disk::directory::MemberPaths;
-use kvorum_disk::directory::pair::{DatabaseAndLog, UnfitLog};
-use kvorum_disk::history::HistoryFile;
-use kvorum_disk::{Generation, Inspected, RealFileSystem, ReopenError, wal};
-use kvorum_node::{RecoveredLog, RecoveryError, restart};
-use kvorum_store::{Backend, Effects, OpenError, Position, ReplyTo, StoreConfig, Writer, decode_deep_request};
+use kvorum_disk::directory::pair::UnfitLog;
+use kvorum_disk::{Generation, MemberFiles};
+use kvorum_node::restart;
+use kvorum_start::log::{self, JudgedLog, Refusal, StoredDatabase};
+use kvorum_store::{Backend, Effects, Position, ReplyTo, StoreConfig, Writer, decode_deep_request};
 
 use super::{log_info, log_warning, to_failure};
 use crate::command::Failure;
@@ -79,63 +79,32 @@ pub(super) enum NoLog {
     #[error("the file is a copy, not the database that a member would start from")]
     Copy,
     #[error(transparent)]
-    Unfit(#[from] UnfitLog),
-    #[error(transparent)]
-    Database(#[from] OpenError),
-    #[error(transparent)]
-    Unreadable(#[from] ReopenError),
-    #[error(transparent)]
-    Recovery(#[from] RecoveryError),
+    Refused(#[from] Refusal),
 }
 
 /// Fails if a starting member would refuse to replay the write-ahead log in `places` onto `database`.
-pub(super) fn check_log(places: &MemberPaths, database: &Generation, is_received: bool) -> Result<(), NoLog> {
-    Ok(continued_log(places, database, is_received)?.1.check(places)?)
+pub(super) fn check_log(places: &MemberPaths, database: &Generation, is_received: bool) -> Result<(), Refusal> {
+    let files = MemberFiles::real(places.clone());
+    Ok(aligned_log(&files, database, is_received)?.pair.check(&files)?)
 }
 
 fn read_log(file: &DatabaseFile, database: &Generation) -> Result<Vec<Entry>, NoLog> {
     let (places, live) = file.member.as_ref().ok_or(NoLog::Copy)?;
-    let (log, pair) = continued_log(places, database, live.is_received)?;
-    match pair.check(places) {
+    let files = MemberFiles::real(places.clone());
+    let JudgedLog { log, pair, .. } = aligned_log(&files, database, live.is_received)?;
+    match pair.check(&files) {
         Err(UnfitLog::LostEntries { stored, last }) => {
             let message = "the member's log is damaged, or an older copy: writes that were acknowledged are missing";
             log_warning(message, &[("last-index", last.to_string()), ("stored-index", stored.to_string())]);
         }
-        checked => checked?,
+        checked => checked.map_err(Refusal::from)?,
     }
     Ok(log.into_committed(pair.owner, pair.applied))
 }
 
-fn continued_log(
-    places: &MemberPaths,
-    database: &Generation,
-    is_received: bool,
-) -> Result<(RecoveredLog, DatabaseAndLog), NoLog> {
-    let restored = restart::read_position(database)?;
-    let applied = restored.consistent_index;
-    let Inspected { mut recovered, snapshot, conf_state } = kvorum_disk::inspect(places, applied)?;
-    let owner = recovered.metadata.node_id;
-    let entries = std::mem::take(&mut recovered.entries);
-    let mut log = RecoveredLog { hard_state: recovered.hard_state, snapshot, conf_state, entries };
-    if is_received {
-        log.reset_to_backend(&restored)?;
-    }
-    log.continue_backend(owner, &restored, || wal::read_since(&RealFileSystem, &places.wal, applied))?;
-    log.adopt_saved_commit(&HistoryFile::new(Arc::new(RealFileSystem), &places.member).read().unwrap_or_default());
-
-    let ends_in_bootstrap = log.ends_in_bootstrap(&restored);
-    let commits_what_is_synced = log.is_only_voter(owner, applied);
-    let synced = recovered.synced_index(commits_what_is_synced);
-    let pair = DatabaseAndLog {
-        owner,
-        applied,
-        last: log.last_index(),
-        synced,
-        commits_what_is_synced,
-        has_run: log.has_run(),
-        ends_in_bootstrap,
-    };
-    Ok((log, pair))
+fn aligned_log(files: &MemberFiles, database: &Generation, is_received: bool) -> Result<JudgedLog, Refusal> {
+    let database = StoredDatabase { position: Some(restart::read_position(database)?), is_received };
+    Ok(log::align(files, kvorum_disk::inspect(files, database.applied())?, &database, true)?)
 }
 
 fn apply(writer: &mut Writer, entry: &Entry) -> Result<(), String> {

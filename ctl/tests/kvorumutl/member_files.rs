@@ -117,8 +117,10 @@ async fn writes_that_are_only_in_the_log_are_included_or_announced() {
     let data = member.folder().join("data");
     let log = data.join("member/wal");
     let paths = kvorum_disk::directory::MemberPaths::new(&data, None);
-    let commit_index =
-        || kvorum_disk::inspect(&paths, kvorum_api::LogIndex::MAX).map(|log| log.recovered.hard_state.commit);
+    let commit_index = || {
+        kvorum_disk::inspect(&kvorum_disk::MemberFiles::real(paths.clone()), kvorum_api::LogIndex::MAX)
+            .map(|log| log.recovered.hard_state.commit)
+    };
     let applied = LogIndex(status.raft_applied_index);
     until_value("the log has the last commit", commit_index, |read| read.as_ref().ok() == Some(&applied)).await;
     member.kill();

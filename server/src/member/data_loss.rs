@@ -6,29 +6,21 @@
 //! `member/data-loss`. The note refuses later starts, for example by a supervisor. See `docs/problems/lost-data.md`.
 //!
 //! A member whose disk is an older copy also leaves the file `member/rollback`, and asks for a restart. That start asks
-//! the other members how it can return (`start/rollback.rs`).
+//! the other members how it can return (`kvorum_start`).
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::io;
 use std::path::Path;
 use std::time::SystemTime;
 
 use kvorum_api::MemberId;
-use kvorum_cluster::rollback;
-use kvorum_cluster::survey::{Resumption, Ticket};
+use kvorum_cluster::survey::Ticket;
 use kvorum_cluster::verdict::{Data, Disk, Evidence, Flags, Loss, Running, Verdict};
+use kvorum_disk::MemberFiles;
 use kvorum_disk::directory::MemberPaths;
-use kvorum_disk::file::{FileSystem, OpenMode, read_whole};
-use kvorum_disk::{DiskError, RealFileSystem, note};
 use kvorum_node::DataLoss;
+use kvorum_start::notes;
 
 use crate::member::core::Core;
-
-/// The name of the file in the member's folder that refuses later starts, and holds the reason.
-const NOTE: &str = "data-loss";
-
-/// The name of the file in the member's folder that holds a [`rollback::Note`].
-const ROLLBACK_NOTE: &str = "rollback";
 
 /// Collects from a running member's own state the evidence for a verdict: the decision whether the member may keep
 /// serving on its data. Nothing from the peer transport is included.
@@ -82,12 +74,8 @@ pub fn stop(core: &Core, verdict: &Verdict, evidence: &Evidence) {
 
 /// Records that the member's disk is an older copy, and asks for the restart that finds out how it can return.
 pub fn record_older_copy(core: &Core, member_directory: &Path, reason: &str) {
-    // This note comes first, because the file `data-loss` alone would keep the member out for good.
-    let written = write_rollback_note(member_directory, &waiting_note(reason.to_owned()));
-    if written.is_err() {
-        // A full disk still takes an empty file, which is enough for a later start.
-        drop(RealFileSystem.open(&member_directory.join(ROLLBACK_NOTE), OpenMode::CreateEmpty));
-    }
+    let ticket = Ticket(RandomState::new().hash_one(SystemTime::now()));
+    let written = notes::save_older_copy(&files_in(member_directory), ticket, reason);
     refuse_later_starts(member_directory, reason);
     match written {
         Ok(()) => core.lifecycle.ask_for_restart(),
@@ -99,7 +87,7 @@ pub fn record_older_copy(core: &Core, member_directory: &Path, reason: &str) {
 }
 
 fn refuse_later_starts(member_directory: &Path, description: &str) {
-    if let Err(error) = write_data_loss_file(&RealFileSystem, member_directory, description) {
+    if let Err(error) = notes::save_data_loss(&files_in(member_directory), description) {
         let directory = member_directory.display();
         tracing::error!(
             %error,
@@ -109,57 +97,6 @@ fn refuse_later_starts(member_directory: &Path, description: &str) {
     }
 }
 
-fn waiting_note(reason: String) -> rollback::Note {
-    rollback::Note::Waiting { ticket: Ticket(RandomState::new().hash_one(SystemTime::now())), reason }
-}
-
-/// Reads the file `member/rollback`. If that file is empty or damaged, and `member/data-loss` exists, the member's data
-/// still count as an older copy.
-pub fn read_rollback_note(member_directory: &Path) -> Result<Option<rollback::Note>, DiskError> {
-    let path = member_directory.join(ROLLBACK_NOTE);
-    let note = note::read(&RealFileSystem, &path)?.and_then(|json| serde_json::from_slice(&json).ok());
-    if note.is_some() || !path.exists() {
-        return Ok(note);
-    }
-
-    let reason = read_data_loss_file(&RealFileSystem, member_directory);
-    Ok(reason.map_err(DiskError::at("read", &member_directory.join(NOTE)))?.map(waiting_note))
-}
-
-/// Lets later starts use the data, on these terms. After a crash in between, the member waits again.
-pub fn save_resumption(member_directory: &Path, resumption: &Resumption) -> Result<(), DiskError> {
-    note::remove(&RealFileSystem, &member_directory.join(NOTE))?;
-    write_rollback_note(member_directory, &rollback::Note::Resumed(resumption.clone()))
-}
-
-fn write_rollback_note(member_directory: &Path, note: &rollback::Note) -> Result<(), DiskError> {
-    let json = serde_json::to_vec(note).expect("plain fields always serialize");
-    note::write(&RealFileSystem, &member_directory.join(ROLLBACK_NOTE), &json)
-}
-
-/// Durably writes the file `data-loss`, which keeps the member from starting again on these data.
-fn write_data_loss_file(file_system: &dyn FileSystem, member_directory: &Path, description: &str) -> io::Result<()> {
-    let file = file_system.open(&member_directory.join(NOTE), OpenMode::CreateEmpty)?;
-    file.write_at(0, description.as_bytes())?;
-    file.sync_all()?;
-    file_system.sync_directory(member_directory)
-}
-
-/// Reads the file `data-loss`; `None` if no earlier run has left one.
-pub fn read_data_loss_file(file_system: &dyn FileSystem, member_directory: &Path) -> io::Result<Option<String>> {
-    let path = member_directory.join(NOTE);
-    if !file_system.exists(&path)? {
-        return Ok(None);
-    }
-    let note = read_whole(&*file_system.open(&path, OpenMode::Read)?)?;
-    if note.is_empty() {
-        let path = path.display();
-        return Ok(Some(format!("data loss: {path} blocks this start; see the log output from when it was created")));
-    }
-    Ok(Some(String::from_utf8_lossy(&note).into_owned()))
-}
-
-/// Removes both notes, for a member that starts a new cluster from its data with `--force-new-cluster`.
-pub fn remove_notes(member_directory: &Path) -> Result<(), DiskError> {
-    [NOTE, ROLLBACK_NOTE].iter().try_for_each(|name| note::remove(&RealFileSystem, &member_directory.join(name)))
+fn files_in(member_directory: &Path) -> MemberFiles {
+    MemberFiles::real(MemberPaths { member: member_directory.to_owned(), wal: member_directory.join("wal") })
 }

@@ -16,7 +16,7 @@ pub enum LockError {
 /// An exclusive lock on a data directory, held until this value is dropped. It also keeps out a member whose
 /// `--wal-dir` is elsewhere. The lock is on the directory itself, so it needs no lock file.
 pub struct FolderLock {
-    _folder: std::fs::File,
+    folder: std::fs::File,
 }
 
 impl FolderLock {
@@ -25,12 +25,19 @@ impl FolderLock {
         let failed = |error| LockError::Failed { folder: folder.to_owned(), error };
         let opened = std::fs::File::open(folder).map_err(failed)?;
         match flock(&opened, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(Self { _folder: opened }),
+            Ok(()) => Ok(Self { folder: opened }),
             Err(rustix::io::Errno::WOULDBLOCK) => {
                 let process = kvorum_disk::directory::lock_holder(&opened);
                 Err(LockError::InUse { folder: folder.to_owned(), process })
             }
             Err(error) => Err(failed(error.into())),
         }
+    }
+
+    /// Whether the path still leads to the directory that is locked.
+    pub fn is_of(&self, path: &Path) -> bool {
+        use std::os::unix::fs::MetadataExt as _;
+        let id = |metadata: std::fs::Metadata| (metadata.dev(), metadata.ino());
+        self.folder.metadata().map(id).is_ok_and(|locked| path.metadata().map(id).is_ok_and(|found| found == locked))
     }
 }

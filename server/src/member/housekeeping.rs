@@ -86,6 +86,7 @@ impl Housekeeping {
                     serve();
                 }
             }
+            self.repair_files.forget_cluster();
             tokio::join!(repair::become_voter(&self.core, &self.dialer), self.keep_name_published());
         };
 

@@ -30,9 +30,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// its peer port.
 const LISTENING_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long another member may take to return its member list, which could contradict this member's data.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
-
 /// What the start has learned, and passes on to the checks of the running member.
 pub struct Inquiry {
     pub flags: Flags,
@@ -177,7 +174,8 @@ impl MisplacedDataCheck {
     async fn gather(&self) -> Evidence {
         let evidence = self.local_evidence(self.listening_since.elapsed().max(self.listened));
         let Some(transport) = self.bridge.transport() else { return evidence };
-        let answers = questions::ask_for_evidence(transport.dialer(), evidence.urls_to_ask(), ANSWER_TIME_MAX).await;
+        let dialer = transport.dialer();
+        let answers = questions::ask_for_evidence(dialer, evidence.urls_to_ask(), dialer.round_trip_max()).await;
 
         // Catch up before the comparison: this member's own list must be at least as recent as the answers and the
         // connections from unknown members, or a member that was just added would look unknown.

@@ -1,16 +1,15 @@
 //! A running member's part in a repair, and the files from which any repair starts. The rules are in
 //! [`kvorum_cluster::repair`].
 //!
-//! Only a start repairs a member (`start/repair.rs`), because it verifies all files again. A running member only asks
+//! Only a start repairs a member (`kvorum_start`), because it verifies all files again. A running member only asks
 //! for such a start when its database is damaged, and asks for its promotion when a repair has added it as a learner.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::PeerMembers;
-use kvorum_cluster::repair::{self, Local, Note, Remains, Room};
+use kvorum_cluster::repair::{self, Local, Remains, Room};
 use kvorum_cluster::successor::promotes_itself;
 use kvorum_cluster::survey::Survey;
 use kvorum_cluster::verdict::Flags;
@@ -18,81 +17,68 @@ use kvorum_config::Config;
 use kvorum_config::machine::nearest_existing;
 use kvorum_disk::directory::{MemberPaths, aside};
 use kvorum_disk::file::available_bytes;
-use kvorum_disk::{DiskError, LmdbBackend, RealFileSystem, note};
+use kvorum_disk::{DiskError, LmdbBackend, Marker, MemberFiles};
 use kvorum_peer::{Dialer, PeerTransport, survey};
+pub use kvorum_start::machine::{Pauses, ROUND_INTERVAL};
+use kvorum_start::notes;
 use kvorum_store::Member;
 
 use crate::member::core::Core;
 
-/// The name of the file in the data directory that holds the [`Note`].
-const NOTE: &str = "repair";
-
-/// The pause between two rounds of questions to the other members.
-pub const ROUND_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The pauses while a repair waits for the cluster. They begin short, because a healthy cluster applies a proposal
-/// within milliseconds, and double up to [`ROUND_INTERVAL`].
-pub struct Pauses(Duration);
-
-impl Default for Pauses {
-    fn default() -> Self {
-        Self(ROUND_INTERVAL / 16)
-    }
-}
-
-impl Pauses {
-    pub async fn sleep(&mut self) {
-        tokio::time::sleep(self.0).await;
-        self.0 = ROUND_INTERVAL.min(2 * self.0);
-    }
-}
-
-/// The files that a repair reads and changes.
+/// What a running member needs to find out whether a start could repair it.
 #[derive(Clone)]
 pub struct RepairFiles {
-    pub flags: Flags,
-    pub places: MemberPaths,
+    flags: Flags,
+    files: MemberFiles,
     learners_max: usize,
 }
 
 impl RepairFiles {
     pub fn of(config: &Config) -> Self {
         let learners_max = usize::try_from(config.cluster.max_learners).unwrap_or(0);
-        Self { flags: config.verdict_flags(), places: config.member_paths(), learners_max }
+        Self { flags: config.verdict_flags(), files: MemberFiles::real(config.member_paths()), learners_max }
     }
 
-    pub fn note(&self) -> Result<Option<Note>, DiskError> {
-        Ok(note::read(&RealFileSystem, &self.note_path())?.and_then(|json| serde_json::from_slice(&json).ok()))
+    /// When the member's last repair began, in seconds since 1970; 0 if none is recorded.
+    pub fn last_began(&self) -> i64 {
+        let note = notes::repair(&self.files).ok().flatten();
+        note.and_then(|note| note.began_unix_seconds.try_into().ok()).unwrap_or(0)
     }
 
-    pub fn save(&self, note: &Note) -> Result<(), DiskError> {
-        let json = serde_json::to_vec(note).expect("plain fields always serialize");
-        note::write(&RealFileSystem, &self.note_path(), &json)
+    /// Removes the file `cluster-exists`. The log of a member that serves shows its cluster, and etcd's tools refuse to
+    /// restore into a data directory that has other files.
+    pub fn forget_cluster(&self) {
+        if let Err(error) = self.files.remove(Marker::ClusterExists) {
+            tracing::warn!(%error, "cannot remove a file that this member no longer needs");
+        }
     }
 
     /// What the disk says about a repair right now. An operator may make room or delete the note at any time.
-    pub fn look(&self, remains: Remains) -> Result<Local, DiskError> {
-        let database = LmdbBackend::find_live(&self.places.backend()).ok().flatten();
-        let room = Room {
-            free_bytes: available_bytes(nearest_existing(&self.flags.data_dir)).ok(),
-            log_free_bytes: available_bytes(nearest_existing(&self.places.wal)).ok(),
-            database_bytes: database.and_then(|live| live.file.metadata().ok()).map_or(0, |file| file.len()),
-            unmovable: aside::find_unmovable(&self.places),
-        };
+    fn look(&self, remains: Remains) -> Result<Local, DiskError> {
         Ok(Local {
             flags: self.flags.clone(),
             remains,
-            note: self.note()?,
-            unix_seconds: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
+            note: notes::repair(&self.files)?,
+            unix_seconds: unix_seconds(),
             learners_max: self.learners_max,
-            room,
+            room: room_in(&self.files.places),
             reached_as: BTreeSet::new(),
         })
     }
+}
 
-    fn note_path(&self) -> PathBuf {
-        self.flags.data_dir.join(NOTE)
+pub fn room_in(places: &MemberPaths) -> Room {
+    let database = LmdbBackend::find_live(&places.backend()).ok().flatten();
+    Room {
+        free_bytes: available_bytes(nearest_existing(places.data_directory())).ok(),
+        log_free_bytes: available_bytes(nearest_existing(&places.wal)).ok(),
+        database_bytes: database.and_then(|live| live.file.metadata().ok()).map_or(0, |file| file.len()),
+        unmovable: aside::find_unmovable(places),
     }
+}
+
+pub fn unix_seconds() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 /// Once the member has withdrawn, and the others can do without its vote, asks for a restart. Does nothing without
@@ -140,7 +126,7 @@ pub async fn become_voter(core: &Core, dialer: &Dialer) {
         {
             lines.report(|_| tracing::warn!(%reason, "this repaired member waits for its promotion to a voter"));
         }
-        pauses.sleep().await;
+        tokio::time::sleep(pauses.take()).await;
     }
     tracing::info!("the repair of this member is complete; it votes again");
 }

@@ -65,7 +65,7 @@ pub async fn compare_until_confirmed(core: &Arc<Core>, dialer: &Dialer) {
             }
             Comparison::Unknown => {
                 waits.report(|_| tracing::info!("{WAITING_TEXT}"));
-                pauses.sleep().await;
+                tokio::time::sleep(pauses.take()).await;
             }
         }
     }

@@ -19,17 +19,14 @@ pub fn ask_for_data(config: &Config) -> Result<Option<ArchiveLookup>, StartError
     ArchiveLookup::ask(objects.map_err(|error| failed(&error))?).map(Some).map_err(|error| failed(&error))
 }
 
-/// With `--force-new-cluster`, records in the member's folder at which log entry the new cluster begins.
+/// Records in the member's folder at which log entry a forced new cluster begins.
 ///
 /// This record keeps the archiver from continuing a timeline of the old cluster, even if that timeline has no history
 /// name to tell the two clusters apart. The record is also written without `--archive`, which may be added later.
-pub fn mark_if_forced(config: &Config, core: &Core) -> Result<(), StartError> {
-    if config.cluster.force_new_cluster {
-        let (index, term) = {
-            let raft = core.raft();
-            (raft.consensus().last_index(), raft.consensus().term())
-        };
-        Origin::Forced { index, term }.write(&config.member_dir()).map_err(StartError::of)?;
-    }
-    Ok(())
+pub fn mark_as_forced(config: &Config, core: &Core) -> Result<(), StartError> {
+    let (index, term) = {
+        let raft = core.raft();
+        (raft.consensus().last_index(), raft.consensus().term())
+    };
+    Origin::Forced { index, term }.write(&config.member_dir()).map_err(StartError::of)
 }

@@ -1,143 +1,252 @@
-//! Obtains the *verdict*: the decision whether the member may start on its disk. No file changes before it, so a
-//! refused start leaves the data directory as it was.
-//!
-//! If the verdict is that the member has lost data, `--auto-repair` turns the refusal into a repair. That moves files
-//! aside, and ends with a disk on which the member may start.
+//! Carries out the actions of [`kvorum_start::Start`] with real files, sockets and time, until the member may run or
+//! must exit. Nothing is decided here.
 
-use kvorum_cluster::bootstrap::BootstrapPlan;
-use kvorum_cluster::repair::Stage;
-use kvorum_cluster::rollback::Note;
-use kvorum_cluster::verdict::Disk;
+use std::path::Path;
+use std::time::Instant;
+
+use kvorum_base::KVORUM_VERSION;
+use kvorum_base::clock::{ExactTime, MemberTime};
+use kvorum_base::ids::to_hex;
+use kvorum_base::repeats::RepeatLimit;
+use kvorum_cluster::bootstrap::{self, BootstrapPlan};
+use kvorum_cluster::repair::{Note, Stage};
 use kvorum_config::Config;
-use kvorum_disk::{LmdbBackend, RealFileSystem, create_durable_directories};
+use kvorum_disk::directory::aside;
+use kvorum_disk::{MemberFiles, RealFileSystem, create_durable_directories};
+use kvorum_peer::StartupPort;
+use kvorum_peer::questions::HttpPeers;
+use kvorum_start::actions::{Exit, Permit};
+use kvorum_start::changes::Change;
+use kvorum_start::{Action, Event, Settings, Start, reading};
 use kvorum_telemetry::progress::Tasks;
 
-use crate::member::data_loss;
 use crate::member::folder_lock::FolderLock;
 use crate::member::misplaced_data::Inquiry;
-use crate::start::folders::{left_by_repairs, misplaced_logs, warn_of_permissions};
-use crate::start::inquiry::{self, Network};
-use crate::start::stored_data::{self, OwnData, StoredData};
-use crate::start::{DataFault, StartError, repair, rollback};
+use crate::member::repair::unix_seconds;
+use crate::start::blocking::wait_for;
+use crate::start::error::StartError;
+use crate::start::folders::warn_of_folders;
+use crate::start::inquiry::{self, Network, Planner};
+use crate::start::last_error;
+use crate::start::stored_data::{RealDatabase, StoredData};
 
-/// The result of the checks that have allowed this member to start, with what they read from the files.
+/// What a member has when it may run.
 pub struct Allowed {
+    /// `None` if the data directory does not exist yet.
+    pub lock: Option<FolderLock>,
     pub stored: StoredData,
-    /// Whether a member with an empty disk founds or joins a cluster, and with which ids. `None` for a restart.
-    pub plan: Option<BootstrapPlan>,
+    pub permit: Permit,
+    pub settings: Settings,
     pub inquiry: Inquiry,
 }
 
-/// Locks the data directory, examines its files, and asks other members if the files cannot decide the start. Fails
-/// unless the evidence shows that the member may start. The lock is `None` if the directory does not exist yet.
-pub fn obtain_verdict(
-    config: &Config,
-    network: &Network<'_>,
-    tasks: &Tasks,
-) -> Result<(Option<FolderLock>, Allowed), StartError> {
-    let data_dir = &config.files.data_dir;
-    let lock = match std::fs::metadata(data_dir) {
-        Ok(metadata) if metadata.is_dir() => Some(FolderLock::take(data_dir).map_err(StartError::of)?),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-        // The path is a file, or cannot be read. Creating the directory fails then, with an error that names the cause.
-        _ => Some(create_and_lock(config)?),
-    };
-    warn_of_folders(config);
-    if let Some(url) = config.unheard_peer_url().filter(|_| config.cluster.is_initial_cluster_given) {
-        tracing::warn!(
-            for_why = false,
-            advertised_peer_url = %url,
-            "other members cannot connect, because this member listens only on loopback: add the advertised URL to \
-             --listen-peer-urls, unless a proxy forwards it"
-        );
+/// What [`kvorum_start`] needs to know of the configuration.
+pub fn settings_of(config: &Config) -> Settings {
+    use std::hash::{BuildHasher as _, RandomState};
+    let replay_rules = format!(
+        "version={KVORUM_VERSION} shortest-lease={} max-learners={} lease-checkpoint-persist={}",
+        config.lease_ttl_seconds_min(),
+        config.cluster.max_learners,
+        config.feature_gates.lease_checkpoint_persist,
+    );
+    Settings {
+        flags: config.verdict_flags(),
+        state: config.cluster.initial_cluster_state,
+        waits_for_founders: config.cluster.wait_for_founders,
+        configured_urls: last_error::configured_others(config).iter().map(ToString::to_string).collect(),
+        client_urls: Vec::new(),
+        learners_max: usize::try_from(config.cluster.max_learners).unwrap_or(0),
+        election_timeout: config.cluster.election_timeout,
+        syncs_log: !config.files.unsafe_no_fsync,
+        replay_rules,
+        nonce: RandomState::new().hash_one(Instant::now()),
     }
-
-    // A repair that has begun goes on without the flag too. `--force-new-cluster` wants these data, whatever they are.
-    let is_forced = config.cluster.force_new_cluster;
-    let pending = repair::pending_stage(config)?.filter(|_| !is_forced);
-    let may_repair = !is_forced && (config.cluster.auto_repair || pending.is_some());
-
-    let interrupted =
-        || StartError::of("an earlier start has begun to replace this member").caused_by(DataFault::Other);
-    let stored = if pending == Some(Stage::Moving) { Err(interrupted()) } else { stored_data::examine(config, tasks) };
-    let is_empty = matches!(stored, Ok(StoredData::Own(OwnData { log: None, .. })));
-    let judged = if is_empty && pending.is_some() { Err(interrupted()) } else { judge(config, network, stored) };
-    let loss = match judged {
-        Err(error) if !is_empty && pending != Some(Stage::Moving) && repair::may_be_operators_choice(config) => {
-            return Err(error.caused_by(None));
-        }
-        Err(loss) if may_repair && loss.is_repairable() => loss,
-        judged => return Ok((lock, judged?)),
-    };
-
-    let lock = Some(lock.map_or_else(|| create_and_lock(config), Ok)?);
-    if pending.is_none() && loss.fault == Some(DataFault::Database) && repair::discard_database(config, &loss)? {
-        return Ok((lock, judge(config, network, stored_data::examine(config, tasks))?));
-    }
-    let plan = repair::replace(config, network, &loss, is_empty)?;
-    let inquiry = inquiry::after_repair(config, network, &plan)?;
-    let stored = stored_data::examine(config, tasks)?;
-    Ok((lock, Allowed { stored, plan: Some(plan), inquiry }))
 }
 
-pub fn create_and_lock(config: &Config) -> Result<FolderLock, StartError> {
-    let data_dir = &config.files.data_dir;
+/// Blocks until the member may run. Fails if it must exit instead.
+pub fn decide(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Result<Allowed, StartError> {
+    let mut host = Host::new(config, network, tasks);
+    host.follow_data_directory()?;
+    warn_of_folders(config);
+
+    let settings = Settings { client_urls: network.client_urls.clone(), ..settings_of(config) };
+    let (mut start, mut action) = Start::new(settings, host.now());
+
+    // A restart needs no other member, and leaves their connections in the kernel's queue.
+    while let Action::Read { with_contents } = action {
+        let event = host.read(&start, with_contents)?;
+        action = start.handle(host.now(), event);
+    }
+    let has_used_port = !matches!(action, Action::Run(_) | Action::Exit(_));
+    let permit = match action {
+        Action::Run(permit) => permit,
+        Action::Exit(exit) => return Err(exit.into()),
+        action => {
+            let port = StartupPort::new(start.startup_disk());
+            inquiry::while_serving(&port, network, async || host.run(&mut start, action, &port).await)??
+        }
+    };
+    network.wait_reason.set(None);
+
+    // The startup port would refuse raft messages, so it does not run during this check. New connections queue until
+    // the transport starts.
+    let mut archive = None;
+    if let Permit::First { plan, is_cluster_running } = &permit {
+        let peers = HttpPeers(network.dialer.clone());
+        wait_for(async || bootstrap::check_admission(plan, &config.initial_cluster(), &peers).await)
+            .map_err(|error| StartError::new("discovery failed", error))?
+            .map_err(Exit::Flags)?;
+        if matches!(plan, BootstrapPlan::New { .. }) && !is_cluster_running {
+            archive = host.planner.into_unanswered_lookup();
+        }
+    }
+
+    let settings = start.settings().clone();
+    let inquiry = Inquiry {
+        flags: settings.flags.clone(),
+        calls_queued_since: network.calls_queued_since(has_used_port),
+        listened: start.listened(),
+        archive,
+    };
+    Ok(Allowed { lock: host.lock, stored: host.database.into_stored(), permit, settings, inquiry })
+}
+
+pub fn create_and_lock(data_dir: &Path) -> Result<FolderLock, StartError> {
     create_durable_directories(&RealFileSystem, data_dir).map_err(|error| StartError::new("data directory", error))?;
     FolderLock::take(data_dir).map_err(StartError::of)
 }
 
-/// Decides whether the member may start with the files that were examined, or with the error in them.
-fn judge(
-    config: &Config,
-    network: &Network<'_>,
-    stored: Result<StoredData, StartError>,
-) -> Result<Allowed, StartError> {
-    let stored = stored?;
-    let rollback = data_loss::read_rollback_note(&config.member_dir()).map_err(StartError::of)?;
-    if let Some(Note::Waiting { ticket, reason }) = rollback.filter(|_| !config.cluster.force_new_cluster) {
-        let StoredData::Own(OwnData { log: Some((_, log)), .. }) = &stored else { return Err(StartError::of(reason)) };
-        rollback::wait_for_others(config, network, log, ticket, &reason)?;
-    }
-
-    let disk = stored.evidence();
-    if matches!(disk, Disk::Empty) {
-        if config.cluster.force_new_cluster {
-            tracing::warn!(
-                "--force-new-cluster: there are no data to continue with, so the store is empty. Wrong --data-dir?"
-            );
-        }
-        let (plan, inquiry) = inquiry::before_first_start(config, network)?;
-        return Ok(Allowed { stored, plan: Some(plan), inquiry });
-    }
-
-    let inquiry = inquiry::before_restart(config, network, disk)?;
-    if !config.discovery.service.endpoints.is_empty() {
-        let wal_dir = config.effective_wal_dir().display().to_string();
-        tracing::warn!(
-            "wal-dir" = wal_dir,
-            "discovery token is ignored since cluster already initialized; valid logs are found"
-        );
-    }
-    Ok(Allowed { stored, plan: None, inquiry })
+struct Host<'a> {
+    config: &'a Config,
+    network: &'a Network<'a>,
+    began: Instant,
+    files: MemberFiles,
+    lock: Option<FolderLock>,
+    database: RealDatabase<'a>,
+    planner: Planner,
+    wait_log: WaitLog,
 }
 
-fn warn_of_folders(config: &Config) {
-    warn_of_permissions(&config.files.data_dir);
-    for warning in misplaced_logs(config) {
-        tracing::warn!("{warning}");
+impl<'a> Host<'a> {
+    fn new(config: &'a Config, network: &'a Network<'a>, tasks: &'a Tasks) -> Self {
+        Self {
+            config,
+            network,
+            began: Instant::now(),
+            files: MemberFiles::real(config.member_paths()),
+            lock: None,
+            database: RealDatabase::new(config, tasks),
+            planner: Planner::default(),
+            wait_log: WaitLog::new(),
+        }
     }
-    for path in left_by_repairs(config) {
-        tracing::warn!(
-            path = %path.display(),
-            "this folder has the member's files from before a repair, and takes up disk space. Remove it once you have \
-             checked the disk"
-        );
+
+    /// Reading and changing files blocks the task, and with it the peer port. So the port never describes a disk that
+    /// is being read again.
+    async fn run(&mut self, start: &mut Start, mut action: Action, port: &StartupPort) -> Result<Permit, StartError> {
+        loop {
+            port.describe(start.startup_disk());
+            let event = match action {
+                Action::Read { with_contents } => self.read(start, with_contents)?,
+                Action::Plan => Event::Planned(self.planner.plan(self.config, self.network.dialer).await?),
+                Action::Ask(questions) => {
+                    Event::Heard(inquiry::ask(self.network.dialer, port, &questions).await.into())
+                }
+                Action::Send(letter) => Event::Sent(inquiry::send(self.network.dialer, &letter).await),
+                Action::Change(change) => self.change(start, &change)?,
+                Action::Wait { pause, reason } => {
+                    self.wait_log.record(reason.as_deref());
+                    self.network.wait_reason.set(reason);
+                    tokio::time::sleep(pause).await;
+                    Event::Done
+                }
+                Action::Run(permit) => return Ok(permit),
+                Action::Exit(exit) => return Err(exit.into()),
+            };
+            action = start.handle(self.now(), event);
+        }
     }
-    for path in LmdbBackend::unused_folders(&config.member_paths().backend()).unwrap_or_default() {
-        tracing::warn!(
-            path = %path.display(),
-            "this folder is not used and takes up disk space; an earlier release may have left it when a \
-             defragmentation or a database transfer was interrupted. Remove it, unless it is a copy of yours"
-        );
+
+    fn read(&mut self, start: &Start, with_contents: bool) -> Result<Event, StartError> {
+        self.follow_data_directory()?;
+        let read = reading::read(&self.files, start.settings(), &mut self.database, with_contents, unix_seconds());
+        Ok(Event::Read(Box::new(read.map_err(StartError::of)?)))
+    }
+
+    /// Locks the data directory if it exists, and again if another one has appeared at its path, as when a volume is
+    /// mounted there.
+    fn follow_data_directory(&mut self) -> Result<(), StartError> {
+        let data_dir = &self.config.files.data_dir;
+        if !self.lock.as_ref().is_some_and(|lock| lock.is_of(data_dir)) {
+            self.lock = match std::fs::metadata(data_dir) {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+                Ok(metadata) if metadata.is_dir() => Some(FolderLock::take(data_dir).map_err(StartError::of)?),
+                // Creating the directory fails too, with an error that names the cause.
+                _ => Some(create_and_lock(data_dir)?),
+            };
+        }
+        Ok(())
+    }
+
+    fn change(&mut self, start: &Start, change: &Change) -> Result<Event, StartError> {
+        let data_dir = &self.config.files.data_dir;
+        if self.lock.is_none() {
+            self.lock = Some(create_and_lock(data_dir)?);
+        }
+        change.make(&self.files).map_err(StartError::of)?;
+        log_change(change, start.loss().unwrap_or_default(), data_dir);
+        Ok(Event::Done)
+    }
+
+    fn now(&self) -> MemberTime {
+        ExactTime::since_start(self.began.elapsed()).rounded_down()
+    }
+}
+
+/// `loss` says what is wrong with the member's data.
+fn log_change(change: &Change, loss: &str, data_dir: &Path) {
+    match change {
+        Change::MoveDatabase(note) => tracing::warn!(
+            error_without_repair = loss,
+            path = %aside::folder(data_dir, note.began_unix_seconds).display(),
+            "repairing this member: moved its damaged database aside, and rebuilding it from the log"
+        ),
+        Change::SaveRepair(Note { pending: Some(replacement), .. }) if replacement.stage == Stage::Removing => {
+            tracing::warn!(
+                error_without_repair = loss,
+                old_member_id = %to_hex(replacement.old_id),
+                new_member_id = %to_hex(replacement.new_id),
+                "repairing this member: it replaces itself, and gets the data from the other members"
+            );
+        }
+        Change::Resume(resumption) => tracing::warn!(
+            newest_index = resumption.newest.index.0,
+            "the disks of several members are older copies; the cluster continues with the newest of them. \
+             Acknowledged writes may be lost, and their revisions are used again: restart all clients that watch or \
+             cache keys"
+        ),
+        _ => {}
+    }
+}
+
+/// Logs why the member waits: soon after the reason has changed, and from time to time while it stays the same.
+struct WaitLog {
+    logged: String,
+    changes: RepeatLimit,
+    repeats: RepeatLimit,
+}
+
+impl WaitLog {
+    fn new() -> Self {
+        Self { logged: String::new(), changes: RepeatLimit::per_minute(10), repeats: RepeatLimit::per_minute(1) }
+    }
+
+    fn record(&mut self, reason: Option<&str>) {
+        let Some(reason) = reason else { return };
+        let limit = if reason == self.logged { &self.repeats } else { &self.changes };
+        limit.report(|_| {
+            tracing::warn!(for_why = false, reason, "this member waits, and serves nothing");
+            reason.clone_into(&mut self.logged);
+        });
     }
 }

@@ -6,12 +6,33 @@ use kvorum_base::golang::quote;
 use kvorum_base::units::size;
 use kvorum_config::Config;
 use kvorum_config::machine::nearest_existing;
-use kvorum_disk::RealFileSystem;
 use kvorum_disk::directory::aside;
 use kvorum_disk::file::available_bytes;
 use kvorum_disk::wal::Wal;
+use kvorum_disk::{LmdbBackend, RealFileSystem};
+use kvorum_start::reading::Fault;
 
-use crate::start::StartError;
+/// Logs what an operator should know about the member's folders.
+pub(super) fn warn_of_folders(config: &Config) {
+    warn_of_permissions(&config.files.data_dir);
+    for warning in misplaced_logs(config) {
+        tracing::warn!("{warning}");
+    }
+    for path in left_by_repairs(config) {
+        tracing::warn!(
+            path = %path.display(),
+            "this folder has the member's files from before a repair, and takes up disk space. Remove it once you have \
+             checked the disk"
+        );
+    }
+    for path in LmdbBackend::unused_folders(&config.member_paths().backend()).unwrap_or_default() {
+        tracing::warn!(
+            path = %path.display(),
+            "this folder is not used and takes up disk space; an earlier release may have left it when a \
+             defragmentation or a database transfer was interrupted. Remove it, unless it is a copy of yours"
+        );
+    }
+}
 
 /// Returns a warning for each write-ahead log that lies one folder too high or too low in the data directory.
 ///
@@ -38,20 +59,20 @@ pub(super) fn misplaced_logs(config: &Config) -> Vec<String> {
 }
 
 /// The folders into which repairs have moved the member's files.
-pub(super) fn left_by_repairs(config: &Config) -> Vec<PathBuf> {
+fn left_by_repairs(config: &Config) -> Vec<PathBuf> {
     let parents = [config.files.data_dir.clone(), config.effective_wal_dir()];
     let children = parents.into_iter().flat_map(std::fs::read_dir).flatten().flatten();
     children.map(|child| child.path()).filter(|child| aside::is_aside(child)).collect()
 }
 
 /// Refuses a first start on a full disk, because a new member must create files. A member that has data starts anyway.
-pub(super) fn check_room_for_first_start(config: &Config) -> Result<(), StartError> {
+pub(super) fn check_room_for_first_start(config: &Config) -> Result<(), Fault> {
     const FREE_BYTES_MIN: u64 = 1024 * 1024;
     for folder in [config.member_dir(), config.effective_wal_dir()] {
         if let Some(free) = free_bytes(&folder).filter(|free| *free < FREE_BYTES_MIN) {
             let folder = folder.display();
             let free = size(free);
-            return Err(StartError::of(format!(
+            return Err(Fault::Refusal(format!(
                 "the disk of {folder} is full: make room. It has {free}, and a new member needs 1 MiB"
             )));
         }
@@ -66,7 +87,7 @@ pub(super) fn free_bytes(path: &Path) -> Option<u64> {
 
 /// Warns if other users can access the data directory (CVE-2020-15113). Directories that this member creates are
 /// private, but an existing one may not be. etcd also continues, with the same warning.
-pub(super) fn warn_of_permissions(folder: &Path) {
+fn warn_of_permissions(folder: &Path) {
     use std::os::unix::fs::PermissionsExt;
     let Ok(metadata) = std::fs::metadata(folder) else { return };
     let mode = metadata.permissions().mode();

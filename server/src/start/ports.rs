@@ -69,6 +69,8 @@ impl Ports {
         let metrics =
             metrics_listeners.into_iter().map(|listener| listener.serving(PortContent::Metrics, metrics_tls.as_ref()));
         let peers = peer_listeners.into_iter();
+        let dialer = Dialer::new(peer_options).map_err(StartError::of)?;
+        let election_timeout = config.cluster.election_timeout;
         Ok(Self {
             urls,
             secure: SecurePorts {
@@ -78,7 +80,7 @@ impl Ports {
             clients: clients.chain(http).collect(),
             metrics: metrics.collect(),
             peers: peers.map(|peer| (peer_tls.clone().filter(|_| peer.secure), peer.socket)).collect(),
-            dialer: Dialer::new(peer_options).map_err(StartError::of)?.from_address(config.local_peer_address()),
+            dialer: dialer.from_address(config.local_peer_address()).with_election_timeout(election_timeout),
         })
     }
 }

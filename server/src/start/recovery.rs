@@ -10,7 +10,6 @@ use kvorum_base::ids::to_hex;
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, BootstrapPlan};
 use kvorum_cluster::forced::{self, Forced};
-use kvorum_cluster::rollback;
 use kvorum_cluster::survey::Resumption;
 use kvorum_config::{ClusterState, Config, memory};
 use kvorum_disk::directory::log_id;
@@ -20,27 +19,29 @@ use kvorum_disk::lmdb::{LmdbBackend, LmdbOptions};
 use kvorum_disk::reopen::{Repairs, Unopened};
 use kvorum_disk::snap::SnapDirectory;
 use kvorum_disk::wal::{Wal, WalMetadata};
-use kvorum_disk::{DiskError, FileSystem, RealFileSystem, create_durable_directories};
+use kvorum_disk::{DiskError, FileSystem, Marker, MemberFiles, create_durable_directories};
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{Consensus, ConsensusConfig, LeaseTimers, RecoveredLog, RequestIds, Start};
 use kvorum_replica::durable::{self, FileRetention};
 use kvorum_replica::{Machine, Raft, ReplicaConfig, SharedReplica};
+use kvorum_start::actions::Permit;
+use kvorum_start::changes::Change;
+use kvorum_start::log::JudgedLog;
+use kvorum_start::{notes, replay};
 use kvorum_store::{Backend, Member, Restored, StoreConfig};
 use kvorum_telemetry::progress::{TaskKind, Tasks};
 use tracing::info;
 
 use crate::member::background::SnapshotPolicy;
 use crate::member::core::ReplicaParts;
-use crate::member::data_loss;
 use crate::member::defragmentation;
 use crate::member::folder_lock::FolderLock;
 use crate::member::history::HistoryKeeper;
 use crate::member::misplaced_data::Inquiry;
-use crate::start::decision::{Allowed, create_and_lock, obtain_verdict};
-use crate::start::inquiry::{Network, find_cluster};
+use crate::start::decision::{Allowed, create_and_lock};
+use crate::start::inquiry::find_cluster;
 use crate::start::stored_data::{self, OwnData, StoredData, wal_options};
-use crate::start::stored_log::JudgedLog;
-use crate::start::{StartError, clamp, descriptors, known_cluster, repair, replay, take_over};
+use crate::start::{StartError, clamp, take_over, warnings};
 
 /// A member as recovered from its data directory, before any of its threads runs.
 pub struct Opened {
@@ -53,34 +54,40 @@ pub struct Opened {
     pub compaction_pending: bool,
     /// Whether the data directory already had a write-ahead log.
     pub is_restart: bool,
+    /// Whether the member has obeyed `--force-new-cluster`.
+    pub is_forced: bool,
     /// The members that a joining member contacts before its log contains the member list.
     pub initial_peers: Vec<Member>,
     pub inquiry: Inquiry,
-    /// The terms on which the member has last returned from an older copy of its disk.
+    /// The conditions on which the member has last returned from an older copy of its disk.
     pub resumption: Option<Resumption>,
 }
 
-/// Decides whether the member may start on its data directory. If so, opens or creates its files, and rebuilds the
-/// store and raft from them. No file changes before the decision.
-pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Result<Opened, StartError> {
-    descriptors::check_threads(config.requests.connection_threads).map_err(StartError::of)?;
-
-    // Lock the data directory, read the files, and ask other members if necessary. A refused start ends here.
-    let (lock, Allowed { stored, plan, inquiry }) = obtain_verdict(config, network, tasks)?;
-
-    // From here on, files change. Create the folders of a new member, or convert the database that etcd has left.
-    let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
+/// Opens or creates the files of a member that may run, and rebuilds the store and raft from them.
+pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<Opened, StartError> {
+    let Allowed { lock, stored, permit, settings, inquiry } = allowed;
+    let is_forced = permit == Permit::Force;
+    let plan = if let Permit::First { plan, .. } = permit { Some(plan) } else { None };
     let is_restart = plan.is_none();
-    let lock = prepare_folders(&*file_system, config, lock, is_restart)?;
+
+    // Create the folders of a new member, or convert the database that etcd has left.
+    let files = MemberFiles::real(config.member_paths());
+    let file_system = Arc::clone(&files.file_system);
+    let lock = lock.map_or_else(|| create_and_lock(&config.files.data_dir), Ok)?;
+    prepare_folders(&files, config, is_restart, is_forced).map_err(|error| StartError::new("data directory", error))?;
     if !is_restart || matches!(stored, StoredData::OfEtcd(_)) {
-        replay::forget(config).map_err(StartError::of)?;
+        // The log is new, or etcd has run on it.
+        files.remove(Marker::Replay).map_err(StartError::of)?;
     }
-    take_over::take_over_if_etcd(config, tasks)?;
+    take_over::take_over_if_etcd(config, &settings, tasks)?;
     let OwnData { backend, index, log } = match stored {
         StoredData::Own(own) => own,
         // The conversion has just written a new database, which nobody has read yet.
-        StoredData::OfEtcd(_) => stored_data::examine_own(config, tasks)?,
+        StoredData::OfEtcd(_) => stored_data::examine_own(config, &settings, tasks)?,
     };
+    if let Some((_, judged)) = &log {
+        warnings::log_for_restart(config, judged);
+    }
 
     // Open the database, and defragment it if `--bootstrap-defrag-threshold-megabytes` asks for that.
     let lmdb_options = LmdbOptions { unsafe_no_fsync: config.files.unsafe_no_fsync };
@@ -97,10 +104,10 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         .map_err(|error| StartError::new("snapshot files", error))?;
     let mut log = match (log, plan) {
         (Some((unopened, judged)), _) => reopen_log(unopened, judged, &snap)?,
-        (None, Some(plan)) => create_log(config, &file_system, plan)?,
+        (None, Some(plan)) => create_log(config, &files, plan)?,
         (None, None) => return Err(StartError::of("the write-ahead log has vanished during the start")),
     };
-    repair::finish(config)?;
+    notes::finish_repair(&files).map_err(StartError::of)?;
 
     // Open the store on the database, with the key index that was built while the database was checked.
     let store_config = StoreConfig {
@@ -117,7 +124,7 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
     let (writer, reader, restored) =
         kvorum_store::open_with(store_config, store_backend, index).map_err(StartError::of)?;
 
-    if let Err(error) = replay::record_rules(config, restored.consistent_index) {
+    if let Err(error) = replay::record_rules(&files, &settings, restored.consistent_index) {
         tracing::warn!(
             %error,
             "cannot write the file `replay` in the folder of the write-ahead log. No data are lost, and the member \
@@ -128,7 +135,7 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
 
     // Start raft from the log, at the position that the database has reached. A founder's log gets its first entries.
     let newest_snapshot = log.judged.as_ref().map_or(LogIndex(0), |judged| judged.newest_snapshot);
-    let start = log.into_start(&restored, config, &backend)?;
+    let start = log.into_start(&restored, config, &backend, is_forced)?;
     let consensus_config = ConsensusConfig {
         member_id: start.metadata.node_id,
         election_ticks: clamp(config.election_ticks()).max(2),
@@ -138,16 +145,13 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
     let mut consensus =
         Consensus::new(&consensus_config, start.start).map_err(|error| StartError::new("raft", error))?;
     consensus.limit_log_window(clamp(config.files.snapshot_catchup_entries));
-    if !replay::can_rebuild(config) {
+    if !replay::can_rebuild(&files, &settings) {
         consensus.send_database_to_empty_members();
     }
-    let resumption = match data_loss::read_rollback_note(&config.member_dir()).map_err(StartError::of)? {
-        Some(rollback::Note::Resumed(resumption)) if is_restart => Some(resumption),
-        _ => None,
-    };
+    let resumption = notes::resumption(&files).map_err(StartError::of)?.filter(|_| is_restart);
     consensus.resume_after_rollback(resumption.as_ref().map(Resumption::floor).unwrap_or_default());
     consensus.compare_logs_before_voting(voters_at_join);
-    let history = resume_history(config, &file_system, is_restart, &mut consensus, &reader)?;
+    let history = resume_history(config, &files, is_restart, is_forced, &mut consensus, &reader)?;
 
     // Give each stored lease a timer, and collect the settings of the replica.
     let ids = Arc::new(RequestIds::new(start.metadata.node_id, unix_milliseconds()));
@@ -172,7 +176,7 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         // A member on a full disk must start, so that data can be deleted.
         tracing::warn!(error = %error, "cannot write the number of the data format; the next start tries again");
     }
-    match log_id::write(&*file_system, &config.member_paths(), SystemTime::now()) {
+    match log_id::write(&files, since_epoch()) {
         Err(error) if error.is_full() => {
             tracing::warn!(
                 error = %error,
@@ -222,42 +226,34 @@ pub(super) fn open(config: &Config, network: &Network<'_>, tasks: &Tasks) -> Res
         history,
         compaction_pending: restored.compaction_pending,
         is_restart,
+        is_forced,
         initial_peers,
         inquiry,
         resumption,
     })
 }
 
-/// Locks the data directory, and creates the folders of a new member. With `--force-new-cluster`, also removes the
-/// notes of lost data, which would refuse later starts.
-fn prepare_folders(
-    file_system: &dyn FileSystem,
-    config: &Config,
-    lock: Option<FolderLock>,
-    is_restart: bool,
-) -> Result<FolderLock, StartError> {
-    let failed = |error: &dyn std::fmt::Display| StartError::new("data directory", error);
-    let lock = lock.map_or_else(|| create_and_lock(config), Ok)?;
+/// Creates the folders of a new member. For a forced new cluster, removes the notes of lost data, which would refuse
+/// later starts.
+fn prepare_folders(files: &MemberFiles, config: &Config, is_restart: bool, is_forced: bool) -> Result<(), DiskError> {
     if !is_restart {
-        create_folders(file_system, config).map_err(|error| failed(&error))?;
+        create_folders(&*files.file_system, config)?;
     }
-    if config.cluster.force_new_cluster {
-        data_loss::remove_notes(&config.member_dir()).map_err(|error| failed(&error))?;
-    }
-    Ok(lock)
+    if is_forced { notes::forget_loss(files) } else { Ok(()) }
 }
 
 /// Gives raft the contents of the file `member/history`, with which members detect lost or foreign data, and saves the
 /// result. `--force-new-cluster` begins a history with a new name instead.
 fn resume_history(
     config: &Config,
-    file_system: &Arc<dyn FileSystem>,
+    files: &MemberFiles,
     is_restart: bool,
+    is_forced: bool,
     consensus: &mut Consensus,
     reader: &kvorum_store::Reader,
 ) -> Result<HistoryKeeper, StartError> {
-    let file = HistoryFile::new(Arc::clone(file_system), &config.member_dir());
-    if config.cluster.force_new_cluster && is_restart {
+    let file = HistoryFile::of(files);
+    if is_forced {
         consensus.begin_history();
     } else {
         let stored = if is_restart { file.read().map_err(StartError::of)? } else { raftpb::History::default() };
@@ -269,20 +265,17 @@ fn resume_history(
     Ok(keeper)
 }
 
-impl From<kvorum_node::RecoveryError> for StartError {
-    fn from(error: kvorum_node::RecoveryError) -> Self {
-        Self::of(error)
-    }
-}
-
 /// The time between checkpoints of a lease; `None` if the feature gate `LeaseCheckpoint` is off.
 pub fn checkpoint_interval(config: &Config) -> Option<Duration> {
     config.feature_gates.lease_checkpoint.then_some(config.store.lease_checkpoint_interval)
 }
 
+fn since_epoch() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
 fn unix_milliseconds() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    u64::try_from(since_epoch().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Creates the directories for log and backend with private permissions, like etcd's, and makes their names durable.
@@ -316,21 +309,24 @@ struct StartedLog {
 }
 
 /// Creates the empty write-ahead log of a member that founds or joins a cluster.
-fn create_log(config: &Config, file_system: &Arc<dyn FileSystem>, plan: BootstrapPlan) -> Result<Log, StartError> {
+fn create_log(config: &Config, files: &MemberFiles, plan: BootstrapPlan) -> Result<Log, StartError> {
     let voters_at_join = plan.voters_at_join();
     let (metadata, bootstrap_members, initial_peers) = match plan {
         BootstrapPlan::New { cluster_id, member_id, members } => {
-            known_cluster::forget(config)?;
+            files.remove(Marker::ClusterExists).map_err(StartError::of)?;
             let founders = members.into_iter().map(bootstrap_member).collect();
             (WalMetadata { node_id: member_id, cluster_id }, founders, Vec::new())
         }
         BootstrapPlan::Join { cluster_id, member_id, members, remotes } => {
-            known_cluster::save(config)?;
+            // Until the log has entries, only this note tells the member from an interrupted founder.
+            if config.cluster.initial_cluster_state == ClusterState::New {
+                Change::NoteCluster.make(files).map_err(|error| StartError::new("data directory", error))?;
+            }
             (WalMetadata { node_id: member_id, cluster_id }, Vec::new(), members.into_iter().chain(remotes).collect())
         }
     };
 
-    let wal = Wal::create(Arc::clone(file_system), &config.effective_wal_dir(), metadata, wal_options(config))
+    let wal = Wal::create(Arc::clone(&files.file_system), &files.places.wal, metadata, wal_options(config))
         .map_err(|error| StartError::new("write-ahead log", error))?;
     Ok(Log { metadata, wal, judged: None, bootstrap_members, initial_peers, voters_at_join })
 }
@@ -383,8 +379,9 @@ impl Log {
         restored: &Restored,
         config: &Config,
         backend: &LmdbBackend,
+        is_forced: bool,
     ) -> Result<StartedLog, StartError> {
-        let Some(JudgedLog { mut log, before_received, warnings, .. }) = self.judged.take() else {
+        let Some(JudgedLog { mut log, before_received, .. }) = self.judged.take() else {
             let founders = || Ok::<_, StartError>(self.bootstrap_members);
             let start = kvorum_node::restart(RecoveredLog::default(), restored, founders)?;
             return Ok(StartedLog { metadata: self.metadata, wal: self.wal, start });
@@ -400,10 +397,7 @@ impl Log {
             backend.clear_received_mark().map_err(StartError::of)?;
         }
 
-        for warning in warnings {
-            tracing::warn!("{warning}");
-        }
-        if config.cluster.force_new_cluster {
+        if is_forced {
             log = self.force(log, restored)?;
         }
 
@@ -444,8 +438,10 @@ impl Log {
     /// The list is empty if the flags do not lead to the member id and cluster id in the log, or if the member has
     /// seen its cluster. It was then joining that cluster, and has not heard from the other members yet.
     fn founders_again(&self, config: &Config) -> Result<Vec<BootstrapMember>, StartError> {
+        let has_met_cluster = MemberFiles::real(config.member_paths()).has(Marker::ClusterExists);
+        let has_met_cluster = has_met_cluster.map_err(StartError::of)?;
         let configured = match config.cluster.initial_cluster_state {
-            ClusterState::New if !known_cluster::is_noted(config) => {
+            ClusterState::New if !has_met_cluster => {
                 bootstrap::configured_members(&find_cluster(config)?, &SystemResolver).ok()
             }
             _ => None,

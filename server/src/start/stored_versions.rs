@@ -2,15 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
+use kvorum_cluster::bootstrap;
 use kvorum_cluster::versions::{self, NewerCluster};
 use kvorum_config::Config;
+use kvorum_node::restart::read_position;
+use kvorum_start::reading::Fault;
 use kvorum_store::backend::Bucket;
 use kvorum_store::keyspace::cluster::CLUSTER_VERSION;
 use kvorum_store::keyspace::meta;
 use kvorum_store::version::CLUSTER_VERSION_MAX;
-use kvorum_store::{Backend, BackendError, Version};
-
-use crate::start::{DataFault, StartError};
+use kvorum_store::{Backend, BackendError, Restored, Version};
 
 const DOWNGRADE_FIRST: &str = "Start the newer release on it, and downgrade the cluster first";
 
@@ -29,15 +30,31 @@ pub enum StoredVersionError {
 }
 
 /// Checks that the data directory has a format that this release knows.
-pub fn check_format(config: &Config) -> Result<(), StartError> {
+pub fn check_format(config: &Config) -> Result<(), Fault> {
     let member = config.member_dir();
     kvorum_disk::directory::check_format(&member).map_err(|error| {
-        let fault = match kvorum_disk::format::is_known_by_file(&member) {
-            true => Some(DataFault::Database),
-            false => error.is_damage().then_some(DataFault::Other),
-        };
-        StartError::of(&error).caused_by(fault)
+        if kvorum_disk::format::is_known_by_file(&member) {
+            Fault::Database(error.to_string())
+        } else if error.is_damage() {
+            Fault::Loss(error.to_string())
+        } else {
+            Fault::refusal(error)
+        }
     })
+}
+
+/// Checks the cluster in a database, as etcd does: it must not have a newer version than this member, or more learners
+/// than allowed. Returns the database's position in the log, and its members.
+pub fn check_database(config: &Config, database: &dyn Backend, path: &Path) -> Result<Restored, Fault> {
+    check_stored_versions(database, path).map_err(Fault::refusal)?;
+    let restored = read_position(database).map_err(Fault::refusal)?;
+
+    let learners = restored.membership.learners();
+    bootstrap::check_learners(learners, config.cluster.max_learners)
+        .map_err(|error| Fault::Refusal(format!("{error}: set --max-learners to {learners}")))?;
+    let version = restored.membership.cluster_version.as_ref().and_then(|text| text.parse::<Version>().ok());
+    versions::check_cluster_version(version.as_ref()).map_err(Fault::refusal)?;
+    Ok(restored)
 }
 
 /// Checks that the database was written by this release or an older one, before anything in it is changed. Errors

@@ -7,27 +7,27 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use kvorum_api::raftpb::EntryType;
-use kvorum_api::{MemberId, raftpb};
+use kvorum_api::MemberId;
 use kvorum_disk::directory::{self, DirectoryContents, MemberPaths, Settled, TakeOver, TakeOverStep};
 use kvorum_disk::lmdb::LmdbOptions;
 use kvorum_disk::snap::is_snapshot_name;
 use kvorum_disk::wal::parse_segment_name;
 use kvorum_disk::{Generation, RealFileSystem};
 use kvorum_node::conf_state;
+use kvorum_start::Settings;
 use kvorum_store::{Received, StoreConfig};
 use kvorum_telemetry::progress::{Task, TaskKind, Tasks};
 
 use crate::service_manager;
 use crate::start::stored_versions::check_stored_versions;
-use crate::start::{StartError, stored_log};
+use crate::start::{StartError, etcd_data};
 use kvorum_config::Config;
 
 /// Time between two log lines about the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Converts the data directory if etcd wrote it. The caller holds the directory's lock.
-pub fn take_over_if_etcd(config: &Config, tasks: &Tasks) -> Result<(), StartError> {
+pub fn take_over_if_etcd(config: &Config, settings: &Settings, tasks: &Tasks) -> Result<(), StartError> {
     let places = config.member_paths();
 
     // The last stop may have been interrupted while it converted the data back for etcd. Complete or undo that first.
@@ -60,8 +60,8 @@ pub fn take_over_if_etcd(config: &Config, tasks: &Tasks) -> Result<(), StartErro
             directory::take_over(TakeOver {
                 places: &places,
                 options: LmdbOptions { unsafe_no_fsync: config.files.unsafe_no_fsync },
-                check_entry: &check_entry,
-                check_log: &|database| Ok(stored_log::check_etcd_log(config, database).map(drop)?),
+                check_entry: &etcd_data::check_entry,
+                check_log: &|database| Ok(etcd_data::check_log(config, settings, database).map(drop)?),
                 conf_state_json: &conf_state::to_json,
                 check_store: &|generation| {
                     check_stored_versions(generation, &places.database()).map_err(|error| error.to_string())?;
@@ -76,8 +76,8 @@ pub fn take_over_if_etcd(config: &Config, tasks: &Tasks) -> Result<(), StartErro
     }
 }
 
-pub fn failed(error: impl std::fmt::Display) -> StartError {
-    StartError::new("cannot take over the data of etcd", error)
+fn failed(error: impl std::fmt::Display) -> StartError {
+    etcd_data::refusal(error).into()
 }
 
 /// Logs the steps of a take-over, and extends systemd's start timeout while the take-over advances.
@@ -156,12 +156,4 @@ pub(super) fn check_store(config: &Config, generation: &Generation) -> Result<()
         learners_max: usize::MAX,
     };
     Received::read(&store, generation).map(drop)
-}
-
-/// Checks that Kvorum can apply this entry of etcd's log.
-pub(super) fn check_entry(entry: &raftpb::Entry) -> Result<(), String> {
-    match (entry.r#type(), &entry.data) {
-        (EntryType::EntryNormal, Some(data)) if !data.is_empty() => kvorum_store::check_entry_data(data),
-        _ => Ok(()),
-    }
 }

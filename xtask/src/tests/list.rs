@@ -19,7 +19,7 @@ const SIMULATIONS: &str = "simulations";
 
 /// The packages in which simulations spend their time. [`SIMULATIONS`] is built again with these optimized, which takes
 /// less time than it saves. The profile `simulate` would also build all libraries again.
-const SIMULATED_PACKAGES: [&str; 9] = [
+const SIMULATED_PACKAGES: [&str; 10] = [
     "kvorum-api",
     "kvorum-base",
     "kvorum-cluster",
@@ -28,6 +28,7 @@ const SIMULATED_PACKAGES: [&str; 9] = [
     "kvorum-node",
     "kvorum-replica",
     "kvorum-sim",
+    "kvorum-start",
     "kvorum-store",
 ];
 

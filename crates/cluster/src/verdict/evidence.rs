@@ -222,7 +222,7 @@ pub enum Disk {
 }
 
 /// The identity and membership read from an intact log and database.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Data {
     pub cluster_id: u64,
     pub member_id: MemberId,
@@ -234,15 +234,21 @@ pub struct Data {
 
 impl Data {
     /// This member's entry in the membership. `None` in a joining member until its log has reached its own addition.
-    pub(super) fn own(&self) -> Option<&Member> {
+    pub fn own(&self) -> Option<&Member> {
         self.members.get(&self.member_id)
+    }
+
+    /// The member list as a peer would get it.
+    pub fn to_list(&self) -> PeerMembers {
+        let members = self.members.values().cloned().collect();
+        PeerMembers { cluster_id: self.cluster_id, members, ..PeerMembers::default() }
     }
 
     pub(super) fn other_voters(&self) -> impl Iterator<Item = &Member> {
         self.members.values().filter(|member| member.id != self.member_id && !member.is_learner)
     }
 
-    pub(super) fn is_only_voter(&self) -> bool {
+    pub fn is_only_voter(&self) -> bool {
         self.own().is_some_and(|own| !own.is_learner) && self.other_voters().next().is_none()
     }
 

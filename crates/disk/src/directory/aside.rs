@@ -7,8 +7,8 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::{MemberPaths, log_id};
-use crate::{DiskError, FileSystem, create_durable_directories};
+use super::MemberPaths;
+use crate::{DiskError, FileSystem, Marker, MemberFiles, create_durable_directories};
 
 const PREFIX: &str = "before-repair-";
 
@@ -22,20 +22,21 @@ pub fn is_aside(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(PREFIX.as_bytes()))
 }
 
-/// The places to which earlier repairs have moved the files of a member with a separate `--wal-dir`. A place need not
-/// exist, because a repair leaves no folder on a disk that was empty.
-pub(super) fn earlier_places(places: &MemberPaths) -> impl Iterator<Item = MemberPaths> {
-    let children = [data_dir(places), &places.wal].into_iter().flat_map(std::fs::read_dir).flatten().flatten();
-    children.filter(|child| is_aside(&child.path())).map(|child| {
-        let name = child.file_name();
-        MemberPaths::new(&data_dir(places).join(&name), Some(&places.wal.join(&name)))
+/// What earlier repairs have moved aside, for a member with a separate `--wal-dir`. A folder need not exist, because a
+/// repair leaves none on a disk that was empty.
+pub(super) fn earlier_files(files: &MemberFiles) -> impl Iterator<Item = MemberFiles> {
+    let parents = [files.places.data_directory(), &files.places.wal];
+    let names = parents.into_iter().flat_map(|parent| files.file_system.list(parent)).flatten();
+    names.filter(|name| is_aside(name.as_ref())).map(move |name| {
+        let places = MemberPaths::new(&parents[0].join(&name), Some(&parents[1].join(&name)));
+        MemberFiles { places, ..files.clone() }
     })
 }
 
 /// Finds a link or a mount point among the member's folders. It either cannot be moved, or the member's new files would
 /// end up on another disk than the operator has chosen.
 pub fn find_unmovable(places: &MemberPaths) -> Option<PathBuf> {
-    let device = data_dir(places).metadata().ok()?.dev();
+    let device = places.data_directory().metadata().ok()?.dev();
     let children = std::fs::read_dir(&places.member).into_iter().flatten().flatten().map(|child| child.path());
     let is_unmovable = |path: &PathBuf| path.is_dir() && (path.is_symlink() || is_on_other_device(path, device));
     std::iter::once(places.member.clone()).chain(children).find(is_unmovable)
@@ -43,17 +44,18 @@ pub fn find_unmovable(places: &MemberPaths) -> Option<PathBuf> {
 
 /// Moves all files of the member aside.
 pub fn move_member(file_system: &dyn FileSystem, places: &MemberPaths, unix_seconds: u64) -> Result<(), DiskError> {
-    let data_dir = data_dir(places);
+    let data_dir = places.data_directory();
     let is_member = |name: &str| places.member.file_name() == Some(name.as_ref());
     move_children(file_system, data_dir, &folder(data_dir, unix_seconds), is_member)?;
 
-    let is_of_log = |name: &str| name.ends_with(".wal") || name == log_id::FILE || name == super::REPLAY_FILE;
+    let is_of_log =
+        |name: &str| name.ends_with(".wal") || [Marker::LogIdOfLog.name(), Marker::Replay.name()].contains(&name);
     move_children(file_system, &places.wal, &folder(&places.wal, unix_seconds), is_of_log)
 }
 
 /// Moves only the member's database aside, so that the next start rebuilds it from the log.
 pub fn move_database(file_system: &dyn FileSystem, places: &MemberPaths, unix_seconds: u64) -> Result<(), DiskError> {
-    let target = MemberPaths::new(&folder(data_dir(places), unix_seconds), None).member;
+    let target = MemberPaths::new(&folder(places.data_directory(), unix_seconds), None).member;
     let is_generation = |name: &str| crate::lmdb::is_generation(&places.backend(), &places.member.join(name));
     move_children(file_system, &places.member, &target, is_generation)
 }
@@ -85,10 +87,6 @@ fn move_children(
         file_system.sync_directory(target).map_err(DiskError::at("sync", target))?;
     }
     file_system.sync_directory(source).map_err(DiskError::at("sync", source))
-}
-
-fn data_dir(places: &MemberPaths) -> &Path {
-    places.member.parent().expect("the folder `member` is in a data directory")
 }
 
 fn is_on_other_device(path: &Path, device: u64) -> bool {

@@ -5,13 +5,12 @@
 //! So the folder `member` and the log's folder each have a file `log-id`, called the mark, with the same id and a count
 //! of the member's starts. Data that only etcd, an earlier release or a restore has written has no mark.
 
-use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::path::PathBuf;
+use std::time::Duration;
 
-use super::MemberPaths;
-use crate::{DiskError, FileSystem, OpenMode};
+use crate::{DiskError, Marker, MemberFiles};
 
-pub(super) const FILE: &str = "log-id";
+pub(super) const FILE: &str = Marker::LogId.name();
 
 const ID_DIGITS: usize = 39;
 
@@ -39,80 +38,77 @@ impl std::fmt::Display for LogId {
     .member.display()
 )]
 pub struct OtherLog {
-    log: PathBuf,
-    member: PathBuf,
+    pub(super) log: PathBuf,
+    pub(super) member: PathBuf,
 }
 
 /// Counts a start in the `log-id` files of the folder `member` and of the log's folder. If neither folder has an id
-/// yet, the time `start` becomes the id.
+/// yet, the start's time since the Unix epoch becomes the id.
 ///
-/// The writes are ordered so that `check` passes after a crash between any two of them.
-pub fn write(file_system: &dyn FileSystem, places: &MemberPaths, start: SystemTime) -> Result<(), DiskError> {
-    let mark = match read(&places.member) {
+/// The writes are ordered so that the marks [fit](Marks::fit) after a crash between any two of them.
+pub fn write(files: &MemberFiles, since_epoch: Duration) -> Result<(), DiskError> {
+    let write = |marker, mark: LogId| files.write(marker, format!("{mark}\n").as_bytes());
+    let Marks { data, log } = Marks::read(files)?;
+    let mark = match data {
         Some(mark) => mark,
         None => {
-            let time = start.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
-            let first = LogId { id: read(&places.wal).map_or(time, |log| log.id), starts: 0 };
-            write_mark(file_system, &places.member, first)?;
+            let first = LogId { id: log.map_or(since_epoch.as_nanos(), |log| log.id), starts: 0 };
+            write(Marker::LogId, first)?;
             first
         }
     };
-    let starts = read(&places.wal).map_or(0, |log| log.starts).max(mark.starts).saturating_add(1);
-    write_mark(file_system, &places.wal, LogId { starts, ..mark })?;
-    write_mark(file_system, &places.member, LogId { starts, ..mark })
+    let starts = log.map_or(0, |log| log.starts).max(mark.starts).saturating_add(1);
+    write(Marker::LogIdOfLog, LogId { starts, ..mark })?;
+    write(Marker::LogId, LogId { starts, ..mark })
 }
 
-/// Checks that the log has the data directory's id, and has seen at least as many starts. So the data directory may be
-/// an older copy, but the log may not. The check also passes if neither has a `log-id` file.
-pub fn check(places: &MemberPaths) -> Result<(), OtherLog> {
-    let fits = match (read(&places.member), read(&places.wal)) {
-        (Some(data), Some(log)) => data.id == log.id && data.starts <= log.starts,
-        (Some(data), None) => data.starts == 0,
-        (None, log) => log.is_none(),
-    };
-    if fits { Ok(()) } else { Err(OtherLog { log: places.wal.clone(), member: places.member.clone() }) }
+/// The marks of a data directory and of its log. A damaged mark counts as missing.
+pub struct Marks {
+    data: Option<LogId>,
+    log: Option<LogId>,
 }
 
-/// Whether the marks have different ids, and no fault of one disk explains that. `earlier` are the places to
-/// which repairs have moved the member's files.
-pub(super) fn is_log_of_other_member(places: &MemberPaths, mut earlier: impl Iterator<Item = MemberPaths>) -> bool {
-    let Some((data, log)) = read(&places.member).zip(read(&places.wal)) else { return false };
+impl Marks {
+    pub fn read(files: &MemberFiles) -> Result<Self, DiskError> {
+        let read = |marker| files.read(marker).map(|stored| stored.parsed(|bytes| parse(&bytes)).intact());
+        Ok(Self { data: read(Marker::LogId)?, log: read(Marker::LogIdOfLog)? })
+    }
 
-    // A flipped bit changes one digit, whereas the times of two first starts differ in many.
-    let (data_digits, log_digits) = (data.to_string().into_bytes(), log.to_string().into_bytes());
-    let differing = data_digits.iter().zip(&log_digits).take(ID_DIGITS).filter(|(data, log)| data != log).count();
+    /// Whether the log has the data directory's id, and has seen at least as many starts. So the data directory may be
+    /// an older copy, but the log may not. Also true if neither has a mark.
+    pub fn fit(&self) -> bool {
+        match (self.data, self.log) {
+            (Some(data), Some(log)) => data.id == log.id && data.starts <= log.starts,
+            (Some(data), None) => data.starts == 0,
+            (None, log) => log.is_none(),
+        }
+    }
 
-    // A repair gives the member a new id. If one disk then goes back to an earlier copy, the other disk still has the
-    // earlier id among the files that the repair has moved aside.
-    let has_id = |folder: &Path, id| read(folder).is_some_and(|mark| mark.id == id);
-    let is_from_before_repair = earlier.any(|earlier| has_id(&earlier.wal, data.id) || has_id(&earlier.member, log.id));
+    /// Whether a start has tied the data directory to a log.
+    pub(super) fn are_tied(&self) -> bool {
+        self.data.is_some_and(|data| data.starts > 0)
+    }
 
-    differing > 1 && !is_from_before_repair
+    /// Whether the marks have different ids, and no fault of one disk explains that. `earlier` are the marks among the
+    /// files that repairs have moved aside.
+    pub(super) fn are_of_different_members(&self, mut earlier: impl Iterator<Item = Self>) -> bool {
+        let Some((data, log)) = self.data.zip(self.log) else { return false };
+
+        // The files have no checksum. A flipped bit changes one digit, whereas the times of two first starts differ in
+        // many.
+        let (data_digits, log_digits) = (data.to_string().into_bytes(), log.to_string().into_bytes());
+        let differing = data_digits.iter().zip(&log_digits).take(ID_DIGITS).filter(|(data, log)| data != log).count();
+
+        // A repair gives the member a new id. If one disk then goes back to an earlier copy, the other disk still has
+        // the earlier id among the files that the repair has moved aside.
+        let has_id = |mark: Option<LogId>, id| mark.is_some_and(|mark| mark.id == id);
+        let is_from_before_repair = earlier.any(|earlier| has_id(earlier.log, data.id) || has_id(earlier.data, log.id));
+
+        differing > 1 && !is_from_before_repair
+    }
 }
 
-/// Whether `member/wal` exists although `--wal-dir` names another folder, and no start has tied the data directory to
-/// either log yet.
-pub(super) fn has_unused_log(places: &MemberPaths) -> bool {
-    let own = places.member.join("wal").canonicalize().ok();
-    own.is_some() && own != places.wal.canonicalize().ok() && read(&places.member).is_none_or(|data| data.starts == 0)
-}
-
-/// Writes the file `log-id` in `folder`. An existing file is overwritten in place, always with the same length, so that
-/// neither a crash nor a full disk destroys its previous contents.
-fn write_mark(file_system: &dyn FileSystem, folder: &Path, mark: LogId) -> Result<(), DiskError> {
-    let path = folder.join(FILE);
-    let write = || {
-        let mode = if file_system.exists(&path)? { OpenMode::ReadWrite } else { OpenMode::CreateEmpty };
-        let file = file_system.open(&path, mode)?;
-        file.write_at(0, format!("{mark}\n").as_bytes())?;
-        file.sync_all()?;
-        file_system.sync_directory(folder)
-    };
-    write().map_err(DiskError::at("write", &path))
-}
-
-fn read(folder: &Path) -> Option<LogId> {
-    let text = std::fs::read_to_string(folder.join(FILE)).ok()?;
-    let (id, starts) = text.trim_end().split_once(' ')?;
+fn parse(bytes: &[u8]) -> Option<LogId> {
+    let (id, starts) = std::str::from_utf8(bytes).ok()?.trim_end().split_once(' ')?;
     Some(LogId { id: id.parse().ok()?, starts: starts.parse().ok()? })
 }

@@ -1,14 +1,12 @@
 //! Checks that a log belongs to a data directory and has lost no entries, with the help of the files `log-id` and
 //! `history`. A start and the tools call this once they know that the log's entries continue the database.
 
-use std::sync::Arc;
-
 use kvorum_api::{LogIndex, MemberId};
 
-use super::log_id::{self, OtherLog};
+use super::log_id::{Marks, OtherLog};
 use super::{MemberPaths, aside};
-use crate::RealFileSystem;
-use crate::history::{self, HistoryFile};
+use crate::history::HistoryFile;
+use crate::{DiskError, Marker, MemberFiles};
 
 /// The facts about a database and a log that `DatabaseAndLog::check` needs.
 pub struct DatabaseAndLog {
@@ -32,6 +30,8 @@ pub struct DatabaseAndLog {
 #[derive(Debug, thiserror::Error)]
 pub enum UnfitLog {
     #[error(transparent)]
+    Disk(#[from] DiskError),
+    #[error(transparent)]
     OtherLog(#[from] OtherLog),
     #[error(
         "database and write-ahead log may not belong together: the database was restored, and the data directory has \
@@ -50,23 +50,24 @@ pub enum UnfitLog {
 impl DatabaseAndLog {
     /// Checks that the log may be replayed onto the database. [`UnfitLog::LostEntries`] is returned only if all other
     /// checks have passed, so a caller may choose to accept the loss.
-    pub fn check(&self, places: &MemberPaths) -> Result<(), UnfitLog> {
+    pub fn check(&self, files: &MemberFiles) -> Result<(), UnfitLog> {
         // An empty database can be rebuilt from any complete log, so the `log-id` files, which tie a log to its data
         // directory, do not matter then.
-        if self.applied > LogIndex(0) {
-            log_id::check(places)?;
+        let marks = Marks::read(files)?;
+        if self.applied > LogIndex(0) && !marks.fit() {
+            return Err(OtherLog { log: files.places.wal.clone(), member: files.places.member.clone() }.into());
         }
 
         if !self.has_run {
             return self.check_end(self.synced);
         }
-        if self.ends_in_bootstrap && log_id::has_unused_log(places) {
+        if self.ends_in_bootstrap && !marks.are_tied() && has_second_log(&files.places) {
             return Err(UnfitLog::TwoLogs);
         }
 
         // A sector that the disk has zeroed looks like a torn write, and cuts the log short. A lone member has no peer
         // to notice that, so compare the log's end with what the history file says this member had stored.
-        let history = HistoryFile::new(Arc::new(RealFileSystem), &places.member).read().unwrap_or_default();
+        let history = HistoryFile::of(files).read().unwrap_or_default();
         let own = history.confirmations.iter().find(|row| row.member_id() == self.owner.0);
         let committed = history.commit_index.filter(|_| self.commits_what_is_synced);
         let stored = own.and_then(|row| row.index).max(committed).unwrap_or(0);
@@ -78,20 +79,26 @@ impl DatabaseAndLog {
     }
 }
 
+/// Whether `member/wal` exists although `--wal-dir` names another folder.
+fn has_second_log(places: &MemberPaths) -> bool {
+    let own = places.member.join("wal");
+    own != places.wal && own.canonicalize().is_ok_and(|own| places.wal.canonicalize().ok() != Some(own))
+}
+
 /// Whether a member has started on this data directory. Every start writes these files after it has opened its log, so
 /// one of them remains if the disk loses another.
-pub fn has_traces_of_start(places: &MemberPaths) -> bool {
-    let member = &places.member;
-    let traces = [member.join(log_id::FILE), member.join("wal").join(log_id::FILE), member.join(history::FILE)];
-    traces.iter().any(|trace| trace.exists())
+pub fn has_traces_of_start(files: &MemberFiles) -> Result<bool, DiskError> {
+    let places = MemberPaths::new(files.places.data_directory(), None);
+    let files = MemberFiles { places, ..files.clone() };
+    Ok(files.has(Marker::LogId)? || files.has(Marker::LogIdOfLog)? || files.has(Marker::History)?)
 }
 
 /// Whether an operator may have put the member's files together: no start has run on the data directory yet, as after
 /// a restore, or `--wal-dir` has the log of another data directory.
-pub fn is_unproven_pair(places: &MemberPaths) -> bool {
-    let has_separate_log = !places.wal.starts_with(&places.member);
-    !has_traces_of_start(places)
-        || (has_separate_log && log_id::is_log_of_other_member(places, aside::earlier_places(places)))
+pub fn is_unproven_pair(files: &MemberFiles) -> Result<bool, DiskError> {
+    let has_separate_log = !files.places.wal.starts_with(&files.places.member);
+    let earlier = aside::earlier_files(files).filter_map(|earlier| Marks::read(&earlier).ok());
+    Ok(!has_traces_of_start(files)? || (has_separate_log && Marks::read(files)?.are_of_different_members(earlier)))
 }
 
 #[cfg(test)]
@@ -103,10 +110,10 @@ mod tests {
     #[test]
     fn only_the_log_of_the_only_voter_must_reach_the_saved_commit() {
         let folder = tempfile::tempdir().expect("a folder");
-        let places = MemberPaths::new(folder.path(), None);
-        std::fs::create_dir(&places.member).expect("a folder");
+        let files = MemberFiles::real(MemberPaths::new(folder.path(), None));
+        std::fs::create_dir(&files.places.member).expect("a folder");
         let history = History { commit_index: Some(7), ..History::default() };
-        HistoryFile::new(Arc::new(RealFileSystem), &places.member).write(history).expect("written");
+        HistoryFile::of(&files).write(history).expect("written");
 
         for (last, commits_what_is_synced, is_loss) in [(6, true, true), (7, true, false), (6, false, false)] {
             let pair = DatabaseAndLog {
@@ -118,7 +125,7 @@ mod tests {
                 has_run: true,
                 ends_in_bootstrap: false,
             };
-            assert_eq!(matches!(pair.check(&places), Err(UnfitLog::LostEntries { .. })), is_loss, "{last}");
+            assert_eq!(matches!(pair.check(&files), Err(UnfitLog::LostEntries { .. })), is_loss, "{last}");
         }
     }
 }

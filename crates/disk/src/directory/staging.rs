@@ -24,8 +24,9 @@ pub fn is_vacant(path: &Path, other: Option<&Path>) -> Result<bool, DiskError> {
 
     let way = other.and_then(|other| path_within(path, other)).unwrap_or_default();
     let next = way.iter().next().map(|next| next.to_string_lossy());
-    let is_ignored =
-        |name: &str| ["lost+found", super::KNOWN_CLUSTER_FILE].contains(&name) || name.ends_with(INCOMPLETE_SUFFIX);
+    let is_ignored = |name: &str| {
+        ["lost+found", crate::Marker::ClusterExists.name()].contains(&name) || name.ends_with(INCOMPLETE_SUFFIX)
+    };
     for name in names.iter().filter(|name| !is_ignored(name)) {
         if next.as_deref() != Some(name) || (way != Path::new(name) && !is_vacant(&path.join(name), other)?) {
             return Ok(false);

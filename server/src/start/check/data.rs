@@ -13,20 +13,27 @@ use std::time::Duration;
 use kvorum_api::kvorumpb::RoleAtRisk;
 use kvorum_base::units;
 use kvorum_cluster::addresses::SystemResolver;
+use kvorum_cluster::bootstrap::BootstrapPlan;
 use kvorum_cluster::verdict::{self, Disk, Evidence, Verdict};
 use kvorum_cluster::{bootstrap, versions};
 use kvorum_disk::bolt::{BoltError, BoltFile};
 use kvorum_disk::directory::{self, DirectoryContents, DirectoryError, MemberPaths};
-use kvorum_disk::{ExchangeError, LmdbBackend, REPLACE, RealFileSystem, ReopenError, WalOpenError};
+use kvorum_disk::{
+    ExchangeError, LmdbBackend, Marker, MemberFiles, REPLACE, RealFileSystem, ReopenError, WalOpenError,
+};
+use kvorum_start::log::{JudgedLog, Refusal};
+use kvorum_start::machine::evidence_of_plan;
+use kvorum_start::reading::check_data_loss;
 use kvorum_store::backend::Bucket;
 use kvorum_store::keyspace::{alarm, cluster, members};
 use kvorum_store::{Member, Version};
 
 use super::resources::Sizes;
 use super::{Findings, Severity, check_writable, roles};
-use crate::start::stored_log::{self, JudgedLog, Refusal, Warning};
-use crate::start::take_over::{check_entry, check_store};
-use crate::start::{StartError, folders, inquiry, is_first_start, replay, stored_data};
+use crate::start::decision::settings_of;
+use crate::start::take_over::check_store;
+use crate::start::warnings::{self, Warning};
+use crate::start::{StartError, etcd_data, folders, inquiry, is_first_start, stored_data};
 use kvorum_config::{ClusterState, Config};
 
 /// How many times a read of etcd's files is tried. A running etcd may change them during a read.
@@ -84,7 +91,7 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
         findings.refuse(error);
         return None;
     }
-    if let Err(note) = stored_data::check_data_loss_file(config) {
+    if let Err(note) = check_data_loss(&MemberFiles::real(places.clone()), &settings_of(config)) {
         findings.refuse(note);
     }
 
@@ -125,7 +132,9 @@ fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>)
     if let Some(live) = &backend.live {
         [&live.file, &live.lock_file].into_iter().try_for_each(|file| check_writable(file)).map_err(StartError::of)?;
     }
-    let Some(log) = stored_data::judge_own(config, &backend, |applied| kvorum_disk::inspect(places, applied))? else {
+    let files = MemberFiles::real(places.clone());
+    let read_log = |applied| kvorum_disk::inspect(&files, applied);
+    let Some(log) = stored_data::judge_own(config, &settings_of(config), &backend, read_log)? else {
         findings.warn(match config.cluster.initial_cluster_state {
             ClusterState::Existing => format!("{data_dir} holds no data: the member would join as a new one"),
             ClusterState::New => format!("{data_dir} holds no data: the member would start with an empty store"),
@@ -138,7 +147,7 @@ fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>)
         Some(database) => {
             check_store(config, &database).map_err(StartError::of)?;
             // Every start of 0.2 or later writes this file. Without it, the other members may be older too.
-            if !replay::path(config).exists() {
+            if !files.path(Marker::Replay).exists() {
                 let auth = kvorum_store::read_auth(&database).map_err(StartError::of)?;
                 roles::report(auth.roles_at_risk(), members, findings);
             }
@@ -148,7 +157,7 @@ fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>)
         }
     }
 
-    report(config, Disk::Data(log.data), log.warnings, findings);
+    report(config, &log, findings);
     if backend.live.is_some() {
         findings.confirm(format!("{data_dir} holds data of Kvorum (members: {members})"));
     }
@@ -161,12 +170,13 @@ fn check_first_start(config: &Config, findings: &mut Findings<'_>) {
     let cluster = config.initial_cluster();
     let plan = bootstrap::plan_new_cluster(&cluster, &SystemResolver).ok();
     let Some(plan) = plan.filter(|_| cluster.state == ClusterState::New) else { return };
-    let (mut evidence, others) = inquiry::evidence_of_plan(config, &plan);
+    let mut evidence = evidence_of_plan(&settings_of(config), &plan);
+    let is_alone = matches!(&plan, BootstrapPlan::New { members, .. } if members.len() == 1);
     evidence.archived = inquiry::data_in_archive_folder(config);
 
     let verdict = verdict::decide(&evidence);
     match verdict {
-        Verdict::StayOut(_) if others.is_empty() => findings.refuse(verdict.explain(&evidence)),
+        Verdict::StayOut(_) if is_alone => findings.refuse(verdict.explain(&evidence)),
         // Only a warning: the other founders may already run, and the data in the archive may be theirs.
         Verdict::StayOut(_) => findings.warn(verdict.explain(&evidence)),
         _ => {}
@@ -174,15 +184,15 @@ fn check_first_start(config: &Config, findings: &mut Findings<'_>) {
 }
 
 /// Reports the warnings that a start would log, and whether the files alone would make it refuse to start.
-fn report(config: &Config, disk: Disk, warnings: Vec<Warning>, findings: &mut Findings<'_>) {
-    for warning in warnings {
+fn report(config: &Config, log: &JudgedLog, findings: &mut Findings<'_>) {
+    for warning in warnings::of(config, log) {
         // A removed member would start and then stop again, so `--check` counts that as a refusal.
         findings.add(if matches!(warning, Warning::Removed) { Severity::Refused } else { Severity::Warning }, warning);
     }
 
     // A start may have to listen for other members before it decides. Assume that none would connect; a refusal that
     // depends on this assumption is only a warning.
-    let mut evidence = Evidence::of_files(config.verdict_flags(), disk);
+    let mut evidence = Evidence::of_files(config.verdict_flags(), Disk::Data(log.data.clone()));
     let is_certain = !matches!(verdict::decide(&evidence), Verdict::Wait(_));
     evidence.peer_port.listened = Duration::MAX;
     match verdict::decide(&evidence) {
@@ -220,7 +230,7 @@ fn check_etcd(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>
     roles::report(facts.roles_at_risk, facts.members.len(), findings);
 
     if let Some((release, log)) = examined {
-        report(config, log.evidence_of_etcd(), log.warnings, findings);
+        report(config, &log, findings);
         let size = units::size(sizes.map_or(0, |sizes| sizes.file_bytes));
         let members = facts.members.len();
         findings.confirm(format!("{} was written by etcd {release} ({size}, members: {members})", path.display()));
@@ -314,7 +324,7 @@ type Examined = Result<(&'static str, JudgedLog), StartError>;
 /// Checks etcd's database and log as the conversion would. The outer error is a failed read, which may succeed when
 /// retried; the inner error is a refusal.
 fn examine(config: &Config, places: &MemberPaths) -> Result<Examined, ReadError> {
-    let source = match directory::examine(places, &check_entry, 1) {
+    let source = match directory::examine(places, &etcd_data::check_entry, 1) {
         Ok(source) => source,
         // Unwrap the cause: `DirectoryError` adds advice for damaged files, but etcd may only be writing them.
         Err(DirectoryError::Database(error)) => return Err(error.into()),
@@ -322,7 +332,7 @@ fn examine(config: &Config, places: &MemberPaths) -> Result<Examined, ReadError>
         Err(refusal) => return Ok(Err(StartError::of(refusal))),
     };
 
-    match stored_log::check_etcd_log(config, &source.database) {
+    match etcd_data::check_log(config, &settings_of(config), &source.database) {
         Ok(log) => Ok(Ok((source.release, log))),
         Err(Refusal::Database(error)) => Err(ReadError::Position(error)),
         Err(Refusal::Log(ReopenError::Wal(error))) => Err(ReadError::Log(error)),

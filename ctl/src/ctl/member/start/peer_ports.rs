@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use kvorum_cluster::verdict::Answer;
 use kvorum_net::certs_dir::{CertsDir, Holder};
@@ -13,9 +12,6 @@ use kvorum_net::tls::TlsOptions;
 use kvorum_peer::{Dialer, questions};
 
 use crate::ctl::member::server_flags::ServerFlags;
-
-/// How long a peer port may take to answer. It may first look up all names in the certificate.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
 
 pub struct PeerPorts(TlsOptions);
 
@@ -39,6 +35,7 @@ impl PeerPorts {
     /// # Errors
     /// If the server's TLS files cannot be used.
     pub async fn ask(&self, urls: impl IntoIterator<Item = &str>) -> Result<BTreeMap<String, Answer>, String> {
-        Ok(questions::ask_for_evidence(&Dialer::new(self.0.clone())?, urls, ANSWER_TIME_MAX).await)
+        let dialer = Dialer::new(self.0.clone())?;
+        Ok(questions::ask_for_evidence(&dialer, urls, dialer.answer_time_max()).await)
     }
 }

@@ -1,0 +1,27 @@
+//! What a start needs to know of the member's configuration.
+
+use std::time::Duration;
+
+use kvorum_cluster::bootstrap::ClusterState;
+use kvorum_cluster::verdict::Flags;
+
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub flags: Flags,
+    /// `--initial-cluster-state`.
+    pub state: ClusterState,
+    /// `--wait-for-founders`.
+    pub waits_for_founders: bool,
+    /// The peer URLs of the other members in `--initial-cluster`.
+    pub configured_urls: Vec<String>,
+    /// The URLs at which clients will reach this member.
+    pub client_urls: Vec<String>,
+    pub learners_max: usize,
+    pub election_timeout: Duration,
+    /// False with `--unsafe-no-fsync`.
+    pub syncs_log: bool,
+    /// Names everything outside the log on which the effect of an entry depends; see [`crate::replay`].
+    pub replay_rules: String,
+    /// A random number that tells this start from all others.
+    pub nonce: u64,
+}
