@@ -80,7 +80,9 @@ impl Evidence {
             return is_peer || has_own_id;
         }
         let is_own = |member: &Member| self.flags.has_url_of(member) && (is_peer || member.name == self.flags.name);
-        (has_own_id || cluster.members.iter().any(is_own)) && (cluster.may_have_served() || cluster.is_restored())
+        // A member that does not repair itself never enters a cluster with another id than its flags give.
+        let may_enter = self.flags.repairs_itself || founding.is_none();
+        (has_own_id || (may_enter && cluster.members.iter().any(is_own))) && (cluster.may_have_served() || cluster.is_restored())
     }
 
     /// What this member answers to other members while its disk is empty.

@@ -77,9 +77,11 @@ impl Subject<'_> {
             (Loss::Everything { member, cluster_id }, Intent::Found(founding)) => {
                 let other_cluster = match *cluster_id == founding.cluster_id {
                     true => String::new(),
-                    false => {
-                        format!(". To found another cluster here, first remove it from cluster {}", to_hex(*cluster_id))
-                    }
+                    false => format!(
+                        ". To found another cluster here, start all members of cluster {} with empty data \
+                         directories, or stop them and restart this member",
+                        to_hex(*cluster_id)
+                    ),
                 };
                 format!(
                     "member {:x} has already been bootstrapped: the cluster knows {member} as started, but data \

@@ -115,7 +115,13 @@ fn a_founder_that_has_run_is_replaced_whichever_ids_its_cluster_has_now() {
 fn a_cluster_that_has_another_member_at_this_address_is_no_former_cluster() {
     let other = Member { id: MemberId(7), name: "other".to_owned(), ..started(1) };
     assert_eq!(decide(&founding(3, false, &[list(OTHER, &[other, started(2)])])), Verdict::Found);
-    assert_eq!(decide(&founding(3, false, &[list(OWN, &[])])), Verdict::Found);
+}
+
+#[test]
+fn a_peer_that_waits_for_the_data_of_its_cluster_shows_that_a_silent_founder_may_have_them() {
+    let verdict = |third| decide(&founding(3, false, &[list(OWN, &[]), third]));
+    assert_eq!(verdict(Answer::Silent), Verdict::Wait(Pending::Founders(vec![founder(3)])));
+    assert_eq!(verdict(Answer::Empty), Verdict::Found);
 }
 
 #[test]

@@ -104,23 +104,22 @@ fn awaited_without_quorum(evidence: &Evidence, cluster: &PeerMembers, member: &M
     if is_needed && !could_outvote_data { Vec::new() } else { others().cloned().collect() }
 }
 
-/// Makes a member with `--auto-repair` wait for the silent founders, instead of founding the cluster without them:
+/// Makes a member wait for the silent founders, instead of founding the cluster without them:
 ///
-/// - while the others are a minority. They could elect nobody, and the next answer may show that the cluster exists;
-/// - once this member or a peer has seen that the cluster exists. The silent founders may have its only data.
+/// - once this member or a peer has seen that the cluster exists. The silent founders may have its only data;
+/// - with `--auto-repair`, while the others are a minority. They could elect nobody, and the next answer may show that
+///   the cluster exists.
 pub(super) fn wait_for_silent_founders(evidence: &Evidence, founding: &Founding) -> Option<Verdict> {
+    let repairs_itself = evidence.flags.repairs_itself;
     let silent = silent_among(evidence, &founding.others);
-    if !evidence.flags.repairs_itself {
-        return None;
-    }
     if silent.is_empty() {
         // The only founder can have heard of its cluster only from members that were added later.
-        return (founding.others.is_empty() && evidence.has_met_cluster)
+        return (repairs_itself && founding.others.is_empty() && evidence.has_met_cluster)
             .then_some(Verdict::Wait(Pending::KnownCluster));
     }
 
     let founders = founding.others.len() + 1;
-    let is_minority = founders - silent.len() < majority(founders);
+    let is_minority = repairs_itself && founders - silent.len() < majority(founders);
     (is_minority || evidence.has_met_cluster).then_some(Verdict::Wait(Pending::Founders(silent)))
 }
 
