@@ -79,14 +79,16 @@ pub fn compare(flags: &InitialCluster, own_id: MemberId, membership: &Membership
 
 fn apply(members: &mut BTreeMap<MemberId, Member>, change: MemberChange) {
     match change {
-        MemberChange::Add { id, name, peer_urls, .. } => {
-            members.entry(id).or_insert(Member { id, name, peer_urls, ..Member::default() });
+        MemberChange::Add { id, name, peer_urls, learner, .. } => {
+            members.entry(id).or_insert(Member { id, name, peer_urls, is_learner: learner, ..Member::default() });
         }
         MemberChange::Update { id, peer_urls } => {
             members.entry(id).and_modify(|member| member.peer_urls = peer_urls);
         }
         MemberChange::Remove { id } => drop(members.remove(&id)),
-        MemberChange::Promote { .. } => {}
+        MemberChange::Promote { id } => {
+            members.entry(id).and_modify(|member| member.is_learner = false);
+        }
     }
 }
 
@@ -107,6 +109,20 @@ mod tests {
 
     fn add(id: MemberId, name: &str, host: &str) -> MemberChange {
         MemberChange::Add { id, name: name.to_owned(), peer_urls: vec![url(host)], learner: false, learners_max: None }
+    }
+
+    #[test]
+    fn changes_in_the_log_make_learners_and_voters() {
+        let id = MemberId(7);
+        let name = String::new();
+        let added =
+            || MemberChange::Add { id, name: name.clone(), peer_urls: vec![], learner: true, learners_max: None };
+
+        let with_learner = after_changes(&Membership::default(), [added()].into_iter());
+        assert!(with_learner.members[&id].is_learner);
+
+        let promoted = after_changes(&with_learner, [MemberChange::Promote { id }].into_iter());
+        assert!(!promoted.members[&id].is_learner);
     }
 
     /// Starts the data of m1, of a cluster that m1 and m2 founded at a and b, as the first member in `pairs`.
