@@ -103,6 +103,8 @@ pub enum Bug {
     DonorDoesNotVerify,
     /// A request for a removal names the peer URL instead of the id, so its repetition removes the new member.
     RemovalNamesPeerUrl,
+    /// A damaged member does not compare its last commit with the others' logs before it replaces itself.
+    NewerDataGivenUp,
     /// Members on older copies choose the newest among those that answer.
     SilentVoterIgnored,
     /// Members on older copies vote as if they had forgotten no entry.
@@ -112,7 +114,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 52] = [
+    pub const ALL: [Self; 53] = [
         Self::VoteNotPersisted,
         Self::AckBeforeSync,
         Self::LeaderCountsItself,
@@ -162,6 +164,7 @@ impl Bug {
         Self::FilesMovedBeforeRemoval,
         Self::DonorDoesNotVerify,
         Self::RemovalNamesPeerUrl,
+        Self::NewerDataGivenUp,
         Self::SilentVoterIgnored,
         Self::OlderCopiesVoteFreely,
         Self::LaggingWitnessBelieved,

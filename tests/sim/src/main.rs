@@ -20,7 +20,7 @@ Runs simulated clusters with fresh seeds, for 60 seconds unless a limit is given
   --archive     let the members archive, destroy them all, and restore
   --restores    restore members and clusters, and roll disks back
   --lost-disks  start members on empty or damaged disks
-  --repairs     let members replace themselves, or return from older copies of their disks
+  --repairs     empty, damage and roll back disks, and let their members return
   --bug NAME    plant a bug of tests/sim/src/bug.rs
   --trace       print every event";
 

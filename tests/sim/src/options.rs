@@ -49,6 +49,16 @@ pub struct Options {
     pub keeps_trace: bool,
 }
 
+/// What happens in a run with repairs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// Bad disks are among the faults of the whole run.
+    BadDisks,
+    OlderCopies,
+    OnlyGoodCopy,
+    UnpublishedVoter,
+}
+
 /// How fast disks and network are without a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hardware {
@@ -123,10 +133,34 @@ impl Options {
         }
     }
 
-    /// Lets members lose their data after the faults, and return by themselves. That takes at least two voters.
+    /// Lets members lose their data, and return by themselves. That takes at least two voters.
     pub fn with_repairs(self) -> Self {
         let voters = if self.voters == 1 { 3 } else { self.voters };
-        Self { repairs: true, voters, milliseconds: self.milliseconds / 2, scripted_calls: 0, ..self }
+        let options = Self { repairs: true, voters, scripted_calls: 0, ..self };
+        if options.has_bad_disks() {
+            // Without `--auto-repair`, only `--wait-for-founders` keeps an empty founder from founding alone.
+            Self { waits_for_founders: options.waits_for_founders || !options.repairs_itself(), ..options }
+        } else {
+            Self { milliseconds: options.milliseconds / 2, ..options }
+        }
+    }
+
+    pub fn ending(&self) -> Ending {
+        match mix(self.seed ^ 0x4e9a) % 100 {
+            0..50 => Ending::BadDisks,
+            50..78 => Ending::OlderCopies,
+            78..88 => Ending::OnlyGoodCopy,
+            _ => Ending::UnpublishedVoter,
+        }
+    }
+
+    pub(crate) fn has_bad_disks(&self) -> bool {
+        self.repairs && self.ending() == Ending::BadDisks
+    }
+
+    /// Whether the members have `--auto-repair` from their first start.
+    pub(crate) fn repairs_itself(&self) -> bool {
+        self.has_bad_disks() && !mix(self.seed ^ 0xa070).is_multiple_of(3)
     }
 
     /// Whether the run has only the ordinary faults, and none of the endings above.

@@ -6,6 +6,7 @@
 mod administration;
 mod applying;
 mod archives;
+mod bad_disks;
 mod clients;
 mod compaction;
 mod events;
@@ -21,9 +22,11 @@ mod membership;
 mod messages;
 mod network;
 mod older_copies;
+mod only_good_copy;
 mod persistence;
 mod planted;
 mod progress;
+mod questions;
 mod readers;
 mod recovery;
 mod refusals;
@@ -32,6 +35,7 @@ mod repairs;
 mod restores;
 mod rollbacks;
 mod snapshots;
+mod starts;
 mod state;
 mod strangers;
 mod surveys;
@@ -116,6 +120,8 @@ struct World {
     progress: Progress,
     archives: Option<Archives>,
     rollback: Option<rollbacks::Rollback>,
+    bad_disk: Option<bad_disks::BadDisk>,
+    repairs: repairs::Repairs,
     /// Its store did not begin empty, which the checkers of what clients saw assume.
     is_restored: bool,
     /// By the position of the machine in whose place each runs.
@@ -179,6 +185,8 @@ impl World {
             last_stamp: 0,
             is_calm: false,
             rollback: None,
+            bad_disk: None,
+            repairs: repairs::Repairs::default(),
             is_restored: false,
             strangers: BTreeMap::new(),
             blank_founder: None,
@@ -232,13 +240,16 @@ impl World {
 
     fn finish(&mut self) -> Result<(), Violation> {
         self.run_until_steady()?;
+        if self.is_repair_overtaken() {
+            return Ok(());
+        }
         self.run_for(watchers::PUMP_MILLISECONDS_MAX)?;
         self.check_end()
     }
 
     /// Runs through the faults, and until the cluster is steady and idle.
     fn run_until_steady(&mut self) -> Result<(), Violation> {
-        while !self.check_progress()? {
+        while !self.is_repair_overtaken() && !self.check_progress()? {
             self.run_for(PROGRESS_CHECK_MILLISECONDS)?;
             if !self.is_calm && self.now >= self.options.milliseconds {
                 self.calm_down();
@@ -314,31 +325,6 @@ impl World {
         self.machines[machine].running.as_mut().expect("the caller checked that it runs")
     }
 
-    /// Starts a process, which examines its disk and then waits for the verdict.
-    fn boot(&mut self, machine: usize) -> Result<(), Violation> {
-        let host = &self.machines[machine];
-        if host.inquiry.is_some() || host.is_removed || self.strangers.contains_key(&machine) {
-            return Ok(());
-        }
-        match host.examine(&self.options) {
-            Ok(disk) => self.begin_inquiry(machine, disk),
-            Err(reason) => self.handle_failed_start(machine, &reason),
-        }
-    }
-
-    fn handle_failed_start(&mut self, machine: usize, reason: &str) -> Result<(), Violation> {
-        if !reason.contains("simulated failure") {
-            return Err(Violation::new("members restart", format!("member {:x}: {reason}", self.machines[machine].id)));
-        }
-
-        // The disk failed again during the start; the operator retries later.
-        self.machines[machine].inquiry = None;
-        self.machines[machine].disk = self.machines[machine].disk.crash(self.random.number());
-        self.impair(machine, self.now + 500);
-        self.after(500, Event::Restart { machine });
-        Ok(())
-    }
-
     /// The verdict lets the process open its files, and run raft.
     fn start_member(&mut self, machine: usize) -> Result<(), Violation> {
         let seed = self.random.number();
@@ -346,6 +332,7 @@ impl World {
         if let Err(reason) = self.machines[machine].boot(self.now, seed, &self.options) {
             return self.handle_failed_start(machine, &reason);
         }
+        self.impair(machine, self.now);
         let start = self.machines[machine].start;
         self.trace("start", machine, start);
         let revision = self.running(machine).reader.revision();
@@ -384,6 +371,7 @@ impl World {
         self.machines[machine].save_history();
         self.watch_disk(machine)?;
         self.publish(machine)?;
+        self.ask_for_promotion(machine);
         // The clock rounds down, as in the server.
         let Some(running) = self.machines[machine].running.as_ref() else { return Ok(()) };
         let shared = Arc::clone(&running.shared);
@@ -453,7 +441,7 @@ impl World {
         let is_older_copy = self.runs_on_older_copy(id);
         if is_older_copy && matches!(output.data_loss, Some((_, DataLoss::Here { .. }))) {
             self.count("older copy stops");
-            self.swap_disks(machine);
+            self.leave_older_copy(machine);
             return Ok(());
         }
         let is_of_copy = |reason: &InvalidMessage| is_older_copy && *reason == InvalidMessage::OtherHistory;

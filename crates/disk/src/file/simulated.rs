@@ -254,6 +254,11 @@ impl DirectoryNode {
         change(&mut self.current);
         self.history.push(self.current.clone());
     }
+
+    fn sync(&mut self) {
+        self.durable = self.current.clone();
+        self.history.clear();
+    }
 }
 
 impl DiskState {
@@ -381,7 +386,12 @@ impl FileSystem for SimulatedFileSystem {
         let (source_parent, source_name) = state.parent(source)?;
         let (target_parent, target_name) = state.parent(target)?;
         if source_parent != target_parent {
-            return Err(ErrorKind::Unsupported.into());
+            // A crash treats each folder by itself, so only a move that is durable at once stays atomic.
+            state.directory(source_parent)?.change(|names| _ = names.remove(source_name));
+            state.directory(target_parent)?.change(|names| _ = names.insert(target_name.to_owned(), node));
+            state.directory(source_parent)?.sync();
+            state.directory(target_parent)?.sync();
+            return Ok(());
         }
         state.directory(source_parent)?.change(|names| {
             names.remove(source_name);
@@ -418,9 +428,7 @@ impl FileSystem for SimulatedFileSystem {
         let mut state = self.state.lock();
         state.count_call()?;
         let node = state.find(path)?;
-        let directory = state.directory(node)?;
-        directory.durable = directory.current.clone();
-        directory.history.clear();
+        state.directory(node)?.sync();
         Ok(())
     }
 }

@@ -7,8 +7,8 @@ use kvorum_replica::durable::{Commit, Purge, Record, SaveFile};
 
 use super::World;
 use super::faults::Fault;
-use super::inquiry::InquiryStep;
 use super::network::Envelope;
+use super::questions::InquiryStep;
 use kvorum_history::{Outcome, Violation};
 
 /// What waited for the end of a pause or a stall is handled within this time, in random order: each thread and each
@@ -34,6 +34,7 @@ pub(super) enum Event {
     NextFault,
     Fault { fault: Fault, machine: usize },
     RollBack,
+    OperatorSetsAutoRepair { machine: usize },
     FailoverDue { leader: usize },
     Restart { machine: usize },
     Inquiry { machine: usize, process: u64, step: InquiryStep },
@@ -141,6 +142,7 @@ impl World {
             Event::NextFault => self.next_fault()?,
             Event::Fault { .. } if self.rollback.is_some() => {}
             Event::Fault { fault, machine } => self.inject(fault, machine)?,
+            Event::OperatorSetsAutoRepair { machine } => self.set_auto_repair(machine),
             Event::RollBack => self.roll_back(),
             Event::FailoverDue { leader } => self.check_failover(leader)?,
             Event::Restart { machine } => self.boot(machine)?,

@@ -27,6 +27,8 @@ pub enum Fault {
     DiskError,
     /// The disk loses its last synced writes.
     Rollback,
+    /// The disk is emptied or damaged.
+    BadDisk,
     SlowDisk,
     /// All disks are slow, each to its own degree, as on shared storage.
     SlowDisks,
@@ -200,6 +202,7 @@ impl World {
 
         let machine = self.leader().filter(|_| self.random.chance(LEADER_CHANCE)).unwrap_or_else(|| self.any_machine());
         let fault = one_of(&mut self.random, self.options.theme.faults());
+        let fault = if self.options.has_bad_disks() { self.choose_fault_among_bad_disks(fault) } else { fault };
         let rests = self.random.chance(if fault == Fault::RemovalDuringIsolation { 500 } else { REST_CHANCE });
         let again = self.random.between(50, self.options.fault_interval_max);
         self.after(again + if rests { REST_MILLISECONDS } else { 0 }, Event::NextFault);
@@ -245,6 +248,7 @@ impl World {
                 }
             }
             Fault::Rollback => self.begin_rollback(machine),
+            Fault::BadDisk => self.break_disk(machine),
             Fault::PowerLoss => self.lose_power(machine),
             Fault::Blackout => (0..self.machines.len()).for_each(|machine| self.lose_power(machine)),
             Fault::DiskError => {

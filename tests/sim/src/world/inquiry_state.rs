@@ -1,18 +1,26 @@
-//! What a process keeps between the steps of its inquiry.
+//! What a process keeps between the steps of its start, and of its later checks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kvorum_api::MemberId;
-use kvorum_cluster::verdict::{Answer, Evidence};
+use kvorum_cluster::survey::Witness;
+use kvorum_cluster::verdict::Answer;
+use kvorum_start::Start;
+use kvorum_start::actions::Questions;
 
 /// What one process has learned about the others.
 pub struct Inquiry {
     /// Tells this process from the others of its machine.
     pub process: u64,
     pub began: u64,
-    pub evidence: Evidence,
-    /// The unknown members that have called, each with the time of its last call.
-    pub callers: BTreeMap<MemberId, u64>,
+    /// `None` once raft runs.
+    pub start: Option<Start>,
+    /// When the start's pause ends.
+    pub waits_until: u64,
+    /// The unknown members that have called, by the position of their machine, each with the time of its last call.
+    pub callers: BTreeMap<usize, u64>,
+    /// The cluster ids and member ids under which the process has reached itself.
+    pub reached_as: BTreeSet<(u64, MemberId)>,
     pub round: Option<Round>,
     pub is_polling: bool,
     /// The machines with data that this process could reach, and since when. Only the checks know this.
@@ -22,13 +30,16 @@ pub struct Inquiry {
 /// Questions that were asked together.
 pub struct Round {
     pub began: u64,
-    /// By machine; `None` while the answer is awaited.
-    pub answers: BTreeMap<usize, Option<Answer>>,
+    /// After this time, a missing answer counts as silence.
+    pub deadline: u64,
+    pub questions: Questions,
+    /// By the position of the machine; `None` while the answer is awaited.
+    pub answers: BTreeMap<usize, Option<PeerAnswer>>,
 }
 
-impl Inquiry {
-    /// Raft runs from here on. What the peers have answered before is not used again.
-    pub fn forget_answers(&mut self) {
-        self.evidence.answers.clear();
-    }
+/// What comes back from a peer port.
+pub struct PeerAnswer {
+    pub list: Answer,
+    /// `None` unless the peer takes part in surveys.
+    pub witness: Option<Witness>,
 }

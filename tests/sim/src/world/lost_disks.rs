@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use kvorum_base::random::{Random, mix};
-use kvorum_cluster::verdict::Verdict;
+use kvorum_cluster::bootstrap::BootstrapPlan;
 use kvorum_disk::file::{SimulatedFileSystem, read_whole};
 use kvorum_disk::{FileSystem, OpenMode};
 use kvorum_history::Violation;
 use kvorum_node::restart::read_position;
+use kvorum_start::reading::Contents;
 use kvorum_store::Member;
 
 use super::World;
@@ -23,9 +24,6 @@ use crate::options::one_of;
 
 /// How long members that lost their disks are started again and again.
 const STARTS_MILLISECONDS: u64 = 12_000;
-
-/// A disk loses this much at once.
-const SECTOR_BYTES: usize = 512;
 
 impl World {
     pub(super) fn run_with_lost_disks(&mut self) -> Result<(), Violation> {
@@ -57,29 +55,20 @@ impl World {
         }
     }
 
-    /// Carries out the verdict on a member that has run, and starts on an empty disk.
-    pub(super) fn carry_out_on_lost_disk(&mut self, machine: usize, verdict: &Verdict) -> Result<(), Violation> {
-        let id = self.machines[machine].id;
-        match verdict {
-            Verdict::Wait(_) => self.count("lost disk waits"),
-            Verdict::Replace(_) | Verdict::StayOut(_) | Verdict::Add => {
-                self.count("lost disk refused");
-                // Its supervisor starts it again.
-                self.kill(machine);
-            }
-            Verdict::Found => {
-                self.check_founding(machine)?;
-                self.count("lost disk founded");
-                let mut stranger = self.machines[machine].with_empty_disk(&mut self.random, &self.options);
-                stranger.inquiry = self.machines[machine].inquiry.take();
-                let booted = stranger.boot(self.now, self.random.number(), &self.options);
-                booted.map_err(|reason| Violation::new("members restart", reason))?;
-                self.add_stranger(stranger, false);
-            }
-            Verdict::Serve | Verdict::Join { .. } => {
-                return Err(Violation::new(GUARANTEE, format!("member {id:x} has lost its disk: {verdict:?}")));
-            }
+    /// The start of a member that has run, and has an empty disk, lets it run with this plan.
+    pub(super) fn run_on_lost_disk(&mut self, machine: usize, plan: Option<&BootstrapPlan>) -> Result<(), Violation> {
+        if !matches!(plan, Some(BootstrapPlan::New { .. })) {
+            let id = self.machines[machine].id;
+            return Err(Violation::new(GUARANTEE, format!("member {id:x} has lost its disk, and runs: {plan:?}")));
         }
+
+        self.check_founding(machine)?;
+        self.count("lost disk founded");
+        let mut stranger = self.machines[machine].with_empty_disk(&mut self.random, &self.options);
+        stranger.inquiry = self.machines[machine].inquiry.take();
+        let booted = stranger.boot(self.now, self.random.number(), &self.options);
+        booted.map_err(|reason| Violation::new("members restart", reason))?;
+        self.add_stranger(stranger, false);
         Ok(())
     }
 
@@ -107,7 +96,7 @@ impl World {
     }
 
     /// Whether a machine's database says that every member has run. Nothing reveals the loss of a disk before that.
-    fn has_stored_all_starts(&self, machine: usize) -> bool {
+    pub(super) fn has_stored_all_starts(&self, machine: usize) -> bool {
         let stored = read_position(&*self.machines[machine].backend).expect("the backend has no faults").membership;
         self.roster.ids().all(|id| stored.members.get(&id).is_some_and(Member::has_started))
     }
@@ -171,19 +160,17 @@ impl World {
     /// repair.
     fn damage_log(&mut self, machine: usize) -> Result<(), Violation> {
         self.kill(machine);
-        let disk = self.machines[machine].disk.clone();
-        let (last, _) = log_files(&disk).into_iter().rfind(|(name, _)| name.ends_with(".wal")).expect("it has a log");
-        disk.tamper(&Path::new(LOG_FOLDER).join(last), |bytes| {
-            let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
-            let sector = self.random.below((used / SECTOR_BYTES + 1) as u64) as usize;
-            bytes.chunks_mut(SECTOR_BYTES).nth(sector).expect("the file has this sector").fill(0);
-        });
+        self.zero_sector_of_log(machine);
 
+        let disk = self.machines[machine].disk.clone();
         let found = log_files(&disk);
-        let Err(reason) = self.machines[machine].examine(&self.options) else { return Ok(()) };
+        let Some(Contents::Damaged(damage)) = self.read_disk(machine, true).contents else { return Ok(()) };
         self.count("DamagedLog");
         if log_files(&disk) != found {
-            return Err(Violation::new("a refused start changes nothing", format!("the log has changed; {reason}")));
+            return Err(Violation::new(
+                "a refused start changes nothing",
+                format!("the log has changed; {}", damage.text),
+            ));
         }
         Ok(())
     }

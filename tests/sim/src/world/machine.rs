@@ -9,12 +9,14 @@ use std::time::Duration;
 use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::random::{Random, mix};
+use kvorum_cluster::bootstrap::ClusterState;
 use kvorum_cluster::survey::Resumption;
-use kvorum_cluster::verdict::{Data, Disk, Exposure, Flags, Founding, Intent};
+use kvorum_cluster::verdict::{Exposure, Flags};
+use kvorum_disk::directory::{MemberPaths, log_id};
 use kvorum_disk::history::HistoryFile;
 use kvorum_disk::wal::{EntryReader, Wal, WalMetadata, WalOptions};
 use kvorum_disk::{
-    FileSystem, Inspected, SnapDirectory, create_durable_directories, file::SimulatedFileSystem, incoming,
+    FileSystem, MemberFiles, SnapDirectory, create_durable_directories, file::SimulatedFileSystem, incoming,
 };
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{
@@ -24,9 +26,10 @@ use kvorum_node::{
 use kvorum_replica::auto_compaction::AutoCompactor;
 use kvorum_replica::durable::{Appended, FileRetention, record_received};
 use kvorum_replica::{Raft, ReplicaConfig, SharedReplica};
+use kvorum_start::{Settings, notes, replay};
 use kvorum_store::backend::{Backend, Bucket};
 use kvorum_store::memory::MemoryBackend;
-use kvorum_store::{Member, Membership, Position, Reader, Restored, StoreConfig, Writer};
+use kvorum_store::{Member, Position, Reader, Restored, StoreConfig, Writer};
 
 use super::faults::MachineFaults;
 use super::inquiry_state::Inquiry;
@@ -64,6 +67,8 @@ pub const DATABASE_FOLDER: &str = "/member/database";
 
 pub struct Machine {
     pub id: MemberId,
+    /// The id of the first member at its peer URL, from which that URL and its name are derived.
+    pub address: MemberId,
     /// Behaves like Go's etcd.
     pub is_go: bool,
     pub disk: SimulatedFileSystem,
@@ -84,7 +89,15 @@ pub struct Machine {
     /// Its database has damage that only a full copy meets, and whether it has met that damage.
     pub has_damage: bool,
     pub has_withdrawn: bool,
-    /// The terms on which it has returned from an older copy of its disk.
+    /// Its database has damage that its start meets.
+    pub has_bad_database: bool,
+    /// `--auto-repair`.
+    pub repairs_itself: bool,
+    /// How many starts in a row have ended without a run.
+    pub exits: u64,
+    /// What its start has last waited for, for the text of a violation.
+    pub last_obstacle: Option<String>,
+    /// The conditions on which it has returned from an older copy of its disk.
     pub resumption: Option<Resumption>,
     /// Joins the cluster instead of bootstrapping it.
     pub joins: bool,
@@ -171,6 +184,7 @@ impl Machine {
         let files_kept = random.between(1, 4) as usize;
         Self {
             id,
+            address: id,
             is_go: random.chance(400),
             disk: Default::default(),
             backend: Arc::default(),
@@ -183,6 +197,10 @@ impl Machine {
             has_lost_disk: false,
             has_damage: false,
             has_withdrawn: false,
+            has_bad_database: false,
+            repairs_itself: options.repairs_itself(),
+            exits: 0,
+            last_obstacle: None,
             resumption: None,
             joins: initial_members.is_empty(),
             voters_at_join: Vec::new(),
@@ -204,18 +222,36 @@ impl Machine {
         Self { start: self.start, ..Self::new(self.id, &self.initial_members, random, options) }
     }
 
+    pub fn peer_url(&self) -> String {
+        super::peer_url(self.address)
+    }
+
+    pub fn files(&self) -> MemberFiles {
+        let places = MemberPaths { member: MEMBER_FOLDER.into(), wal: LOG_FOLDER.into() };
+        MemberFiles { file_system: Arc::new(self.disk.clone()), places }
+    }
+
     /// What its flags say.
-    pub fn flags(&self, options: &Options) -> Flags {
-        let others = self.founders().into_iter().filter(|founder| founder.id != self.id).collect();
-        let founding =
-            Founding { cluster_id: CLUSTER_ID, member_id: self.id, others, waits_for_all: options.waits_for_founders };
-        let own = super::initial_member(self.id);
-        Flags {
-            name: own.name,
-            peer_urls: own.peer_urls,
-            exposure: Exposure::Network,
-            intent: if self.joins { Intent::JoinAs(self.id) } else { Intent::Found(founding) },
-            ..Flags::default()
+    pub fn flags(&self) -> Flags {
+        let BootstrapMember { name, peer_urls, .. } = super::initial_member(self.address);
+        Flags { name, peer_urls, exposure: Exposure::Network, repairs_itself: self.repairs_itself, ..Flags::default() }
+    }
+
+    pub fn settings(&self, options: &Options) -> Settings {
+        let flags = self.flags();
+        // The flags of a joining member name the members at the time of its addition, which had the lower ids.
+        let named = if self.joins { self.address.0.max(options.voters as u64) } else { options.voters as u64 };
+        Settings {
+            state: if self.joins { ClusterState::Existing } else { ClusterState::New },
+            waits_for_founders: options.waits_for_founders,
+            configured_urls: (1..=named).map(MemberId).filter(|id| *id != self.address).map(super::peer_url).collect(),
+            client_urls: vec![format!("http://{}:2379", flags.name)],
+            learners_max: LEARNERS_MAX,
+            election_timeout: ELECTION_TIMEOUT,
+            syncs_log: true,
+            replay_rules: String::new(),
+            nonce: 0,
+            flags,
         }
     }
 
@@ -235,7 +271,9 @@ impl Machine {
 
     /// The state of its raft, for the text of a violation.
     pub fn describe(&self) -> String {
-        let Some(running) = &self.running else { return format!("member {:x} is down", self.id) };
+        let Some(running) = &self.running else {
+            return format!("member {:x} is down, and has waited for {:?}", self.id, self.last_obstacle);
+        };
         let raft = running.raft.consensus();
         format!(
             "member {:x} is {:?} in term {} with voters {:?}, last entry {}, commit {}, applied {}",
@@ -257,32 +295,6 @@ impl Machine {
         MemberTime::from_millis(u64::try_from(drifted).expect("time never goes back"))
     }
 
-    /// Finds out what disk and backend hold, and changes nothing. The error says why they cannot be used.
-    pub fn examine(&self, options: &Options) -> Result<Disk, String> {
-        let file_system: Arc<dyn FileSystem> = Arc::new(self.disk.clone());
-        let (directory, snapshots) = (Path::new(LOG_FOLDER), Path::new(SNAPSHOT_FOLDER));
-        if !Wal::exists(&*file_system, directory).map_err(text)? {
-            return Ok(Disk::Empty);
-        }
-
-        let restored = restart::read_position(&*self.backend).map_err(text)?;
-        let applied = restored.consistent_index;
-        let examined = kvorum_disk::reopen::examine(&file_system, directory, snapshots, applied, self.wal_options());
-        let (unopened, Inspected { recovered, snapshot, conf_state }) = examined.map_err(text)?;
-        if options.bug == Some(Bug::LogOpenedBeforeVerdict) {
-            unopened.open(&SnapDirectory::open(Arc::clone(&file_system), snapshots).map_err(text)?).map_err(text)?;
-        }
-
-        let mut log =
-            RecoveredLog { hard_state: recovered.hard_state, snapshot, conf_state, entries: recovered.entries };
-        if self.has_received_mark {
-            log.reset_to_backend(&restored).map_err(text)?;
-        }
-        let read = || kvorum_disk::wal::read_since(&*file_system, directory, applied);
-        log.continue_backend(self.id, &restored, read).map_err(text)?;
-        Ok(sound_disk(self.id, &restored.membership))
-    }
-
     /// Starts the process from what disk and backend hold.
     pub fn boot(&mut self, now: u64, seed: u64, options: &Options) -> Result<(), String> {
         self.start += 1;
@@ -294,6 +306,7 @@ impl Machine {
         let mut found = self.open_log(&file_system, &snap, options.bug)?;
         self.staged.clear();
         let (writer, reader, restored) = self.open_store()?;
+        self.record_start(now, options, restored.consistent_index).map_err(text)?;
         if self.has_received_mark {
             if let Some(log) = &mut found.recovered {
                 record_received(&mut found.wal, log, &restored).map_err(text)?;
@@ -387,9 +400,21 @@ impl Machine {
             voters_term: None,
             planted: Planted::default(),
         });
-        self.inquiry.iter_mut().for_each(Inquiry::forget_answers);
+        if let Some(inquiry) = &mut self.inquiry {
+            inquiry.start = None;
+        }
+        (self.exits, self.last_obstacle) = (0, None);
         self.save_history();
         Ok(())
+    }
+
+    /// Reads and writes the marker files, as the server does when it opens its data.
+    fn record_start(&mut self, now: u64, options: &Options, applied: LogIndex) -> Result<(), kvorum_disk::DiskError> {
+        let files = self.files();
+        self.resumption = notes::resumption(&files)?;
+        notes::finish_repair(&files)?;
+        replay::record_rules(&files, &self.settings(options), applied)?;
+        log_id::write(&files, Duration::from_millis(CALENDAR_START + now))
     }
 
     /// As in the server, a member runs on if this fails.
@@ -399,7 +424,7 @@ impl Machine {
         }
     }
 
-    fn wal_options(&self) -> WalOptions {
+    pub fn wal_options(&self) -> WalOptions {
         WalOptions { segment_size_bytes: self.segment_bytes, ..WalOptions::default() }
     }
 
@@ -546,15 +571,4 @@ fn number(backend: &MemoryBackend, key: &[u8]) -> u64 {
 
 fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
-}
-
-/// The evidence of a log and a database that belong together.
-pub fn sound_disk(member_id: MemberId, membership: &Membership) -> Disk {
-    Disk::Data(Data {
-        cluster_id: CLUSTER_ID,
-        member_id,
-        members: membership.members.clone(),
-        removed: membership.removed.clone(),
-        needs_conversion: false,
-    })
 }

@@ -5,6 +5,7 @@ use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use kvorum_api::raftpb::{ConfChange, ConfState};
 use kvorum_cluster::reconfiguration;
+use kvorum_cluster::start_mark::has_published;
 use kvorum_replica::requests;
 use kvorum_store::{Caller, Member};
 
@@ -66,14 +67,14 @@ impl World {
 
     /// Proposes the member's name and client URLs until its list has them. They tell the others that it has run.
     pub(super) fn publish(&mut self, machine: usize) -> Result<(), Violation> {
-        let Machine { id, running: Some(running), .. } = &mut self.machines[machine] else { return Ok(()) };
+        let Machine { id, address, running: Some(running), .. } = &mut self.machines[machine] else { return Ok(()) };
         let is_due = running.publishes_from <= self.now && running.raft.consensus().leader().is_some();
-        if !is_due || running.reader.members().members.get(id).is_none_or(Member::has_started) {
+        if !is_due || running.reader.members().members.get(id).is_none_or(has_published) {
             return Ok(());
         }
         running.publishes_from = self.now + PUBLISH_INTERVAL_MILLISECONDS;
 
-        let name = super::initial_member(*id).name;
+        let name = super::initial_member(*address).name;
         let attributes = Attributes { client_urls: vec![format!("http://{name}:2379")], name };
         let set = ClusterMemberAttrSetRequest { member_id: id.0, member_attributes: Some(attributes) };
         let request = InternalRaftRequest { cluster_member_attr_set: Some(set), ..InternalRaftRequest::default() };
@@ -110,6 +111,7 @@ impl World {
         // A member may stop before it has answered the call that removes it.
         candidates.retain(|id| !matches!(purpose, Purpose::Script) || *id != self.machines[machine].id);
         let Some(&id) = self.random.pick(&candidates) else { return Ok(false) };
+        self.repairs.may_be_removed.insert(id);
         self.propose_change(machine, reconfiguration::remove_change(id), purpose)
     }
 
@@ -141,14 +143,16 @@ impl World {
         if state.voters.is_empty() {
             return Err(Violation::new("a voter remains", format!("the last of {:?} is removed", self.roster.voters)));
         }
+        self.check_removals(&state)?;
         if state.voters.len() == 1 && self.roster.voters.len() > 1 {
             self.count("shrunk to one voter");
         }
         self.roster.voters = state.voters.into_iter().map(MemberId).collect();
         self.roster.learners = state.learners.into_iter().map(MemberId).collect();
         let machine = self.machines.len();
-        if self.roster.ids().any(|id| id == id_of(machine)) {
-            self.machines.push(Machine::new(id_of(machine), &[], &mut self.random, &self.options));
+        let added = self.roster.ids().find(|id| self.machine_of(*id).is_none());
+        if let Some(id) = added {
+            self.machines.push(Machine::new(id, &[], &mut self.random, &self.options));
             let delay = self.random.between(20, 1_000);
             self.impair(machine, self.now + delay);
             self.after(delay, Event::Restart { machine });

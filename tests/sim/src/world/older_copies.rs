@@ -1,5 +1,5 @@
 //! So many disks go back to older copies that the other voters are no majority. The members on these copies have
-//! forgotten entries and votes, and return by the steps of [`rollback::next_step`].
+//! forgotten entries and votes, and their starts decide how they return.
 //!
 //! The leader keeps its disk, so every committed entry survives somewhere, and all invariants of the cluster must hold
 //! as if nothing had been forgotten. Each member is taken to know already that its disk is old; [`strangers`] checks
@@ -9,24 +9,20 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use kvorum_api::MemberId;
-use kvorum_cluster::PeerMembers;
-use kvorum_cluster::rollback::{self, Step};
-use kvorum_cluster::survey::{Standing, Survey, Ticket, Witness};
-use kvorum_cluster::verdict::PeerPort;
+use kvorum_cluster::survey::Resumption;
+use kvorum_disk::create_durable_directories;
 use kvorum_disk::file::SimulatedFileSystem;
 use kvorum_history::Violation;
 use kvorum_node::bootstrap::BOOTSTRAP_TERM;
+use kvorum_start::reading::Contents;
 use kvorum_store::memory::MemoryBackend;
 
 use super::faults::Fault;
-use super::machine::CLUSTER_ID;
 use super::repairs::{RETURN_MILLISECONDS_MAX, ROUND_MILLISECONDS, TROUBLED_MILLISECONDS};
 use super::restores::REST_MILLISECONDS;
 use super::{PROGRESS_CHECK_MILLISECONDS, World};
-use crate::bug::Bug;
 use crate::options::one_of;
 
 /// A machine's disk as a snapshot of its volume holds it.
@@ -55,11 +51,11 @@ impl World {
             copies.pop_last();
         }
         if 2 * copies.len() >= voters.len() {
-            let waiting = self.put_back(copies, leader)?;
-            if waiting.values().flat_map(|witness| &witness.standing).any(|own| own.last.term <= BOOTSTRAP_TERM) {
+            let waiting = self.put_back(copies)?;
+            if !waiting.iter().all(|machine| self.has_seen_election(*machine)) {
                 return Ok(());
             }
-            self.resume_all(waiting, leader)?;
+            self.resume_all(&waiting, leader)?;
         }
         self.finish()
     }
@@ -84,95 +80,67 @@ impl World {
         Ok(copies)
     }
 
-    /// Stops the members, and gives them the copies. Returns what each of them answers while it waits.
-    fn put_back(
-        &mut self,
-        copies: BTreeMap<usize, Copy>,
-        leader: usize,
-    ) -> Result<BTreeMap<usize, Witness>, Violation> {
-        let members = self.running(leader).reader.members().members.values().cloned().collect();
-        let cluster = PeerMembers { cluster_id: CLUSTER_ID, members, ..PeerMembers::default() };
+    /// Stops the members, and gives them the copies. Returns their machines.
+    fn put_back(&mut self, copies: BTreeMap<usize, Copy>) -> Result<Vec<usize>, Violation> {
+        let places: Vec<usize> = copies.keys().copied().collect();
         self.disturb(self.now);
-        copies.keys().for_each(|machine| self.take_out(*machine));
+        places.iter().for_each(|machine| self.take_out(*machine));
         // The leader syncs what the others had helped it to commit, and messages of the stopped members arrive.
         self.run_for(REST_MILLISECONDS)?;
 
-        let mut waiting = BTreeMap::new();
         for (place, Copy { disk, backend, has_received_mark, .. }) in copies {
             let machine = &mut self.machines[place];
             (machine.disk, machine.backend, machine.has_received_mark) = (disk, backend, has_received_mark);
             self.invariants.durable_first.forget(machine.id);
-
-            let booted = machine.boot(self.now, self.random.number(), &self.options);
-            booted.map_err(|reason| Violation::new("members restart", reason))?;
-            let running = machine.running.take().expect("it has started");
-            let standing =
-                Standing { ticket: Some(Ticket(machine.id.0)), ..Standing::of_consensus(running.raft.consensus()) };
-            waiting.insert(place, Witness { cluster: cluster.clone(), is_current: false, standing: Some(standing) });
+            create_durable_directories(&machine.disk, &machine.files().places.member).expect("the copy has no fault");
+            self.stop_on_older_copy(place);
         }
-        Ok(waiting)
+        self.repairs.committed_before_copies = self.invariants.committed_kept.last();
+        Ok(places)
     }
 
-    fn resume_all(&mut self, mut waiting: BTreeMap<usize, Witness>, keeper: usize) -> Result<(), Violation> {
-        let committed = self.invariants.committed_kept.last();
+    /// A log without an election looks like that of a member which has founded its cluster again.
+    fn has_seen_election(&self, machine: usize) -> bool {
+        let contents = self.read_disk(machine, true).contents;
+        matches!(contents, Some(Contents::OlderCopy(copy)) if copy.standing.last.term > BOOTSTRAP_TERM)
+    }
+
+    fn resume_all(&mut self, waiting: &[usize], keeper: usize) -> Result<(), Violation> {
         self.wake_clients();
         if self.random.chance(500) {
             self.inject(Fault::Isolation, keeper)?;
         }
+        for &machine in waiting {
+            self.machines[machine].is_removed = false;
+            self.boot(machine)?;
+        }
 
         let began = self.now;
         let fault_chance = one_of(&mut self.random, &[0, 100, 300]);
-        while !waiting.is_empty() {
+        while let Some(&machine) = waiting.iter().find(|machine| self.machines[**machine].resumption.is_none()) {
             if self.now > began + TROUBLED_MILLISECONDS + RETURN_MILLISECONDS_MAX {
-                return Err(Violation::new("older copies resume", format!("they still wait: {waiting:?}")));
+                return Err(Violation::new("older copies resume", self.machines[machine].describe()));
             }
             self.trouble_a_member(if self.now < began + TROUBLED_MILLISECONDS { fault_chance } else { 0 })?;
+            self.run_for(ROUND_MILLISECONDS)?;
+        }
 
-            let machine = one_of(&mut self.random, &waiting.keys().copied().collect::<Vec<_>>());
-            let mut survey = self.survey(machine, &waiting)?;
-            let Witness { mut cluster, standing, .. } = waiting[&machine].clone();
-            let own = standing.expect("it runs Kvorum");
-            if self.has(Bug::SilentVoterIgnored) {
-                forget_silent_members(own.member_id, &mut cluster, &mut survey);
-            }
-
-            let port = PeerPort { listened: Duration::from_millis(self.now - began), ..PeerPort::default() };
-            match rollback::next_step(&own, &cluster, &survey, &port) {
-                Step::Wait(_) => self.count("older copy waits"),
-                Step::Replace | Step::StayOut => {
-                    return Err(Violation::new("older copies resume", format!("not {own:?}")));
-                }
-                Step::Resume(resumption) if resumption.newest.index < committed => {
-                    let text = format!("{own:?} resumes with {resumption:?}, but entry {committed} was committed");
-                    return Err(Violation::new("the newest copy is chosen", text));
-                }
-                Step::Resume(resumption) => {
-                    waiting.remove(&machine);
-                    self.machines[machine].resumption = Some(resumption);
-                    self.machines[machine].is_removed = false;
-                    self.boot(machine)?;
-                    // The newest log is out of reach just when the older ones could elect one of their own.
-                    if waiting.is_empty() && self.random.chance(500) {
-                        self.inject(Fault::Isolation, keeper)?;
-                    }
-                }
-            }
-            let pause = self.random.below(ROUND_MILLISECONDS);
-            self.run_for(pause)?;
+        // The newest log is out of reach just when the older ones could elect one of their own.
+        if self.random.chance(500) {
+            self.inject(Fault::Isolation, keeper)?;
         }
         self.count("older copies resumed");
         self.disturb(self.now + ROUND_MILLISECONDS);
         Ok(())
     }
-}
 
-fn forget_silent_members(own: MemberId, cluster: &mut PeerMembers, survey: &mut Survey) {
-    let standings = survey.0.values().flat_map(|witness| &witness.standing);
-    let answering: Vec<MemberId> = standings.map(|standing| standing.member_id).chain([own]).collect();
-    // A member that hears nobody would take itself for the only voter, which never resumes.
-    if answering.len() > 1 {
-        for list in survey.0.values_mut().map(|witness| &mut witness.cluster).chain([cluster]) {
-            list.members.retain(|member| answering.contains(&member.id));
+    pub(super) fn check_resumption(&self, machine: usize, resumption: &Resumption) -> Result<(), Violation> {
+        let committed = self.repairs.committed_before_copies;
+        if resumption.newest.index < committed {
+            let id = self.machines[machine].id;
+            let text = format!("member {id:x} resumes with {resumption:?}, but entry {committed} was committed");
+            return Err(Violation::new("the newest copy is chosen", text));
         }
+        Ok(())
     }
 }

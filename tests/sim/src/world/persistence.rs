@@ -357,7 +357,7 @@ impl World {
 
     /// Cuts a machine's power; chance decides which unsynced writes survive.
     pub(super) fn lose_power(&mut self, machine: usize) {
-        if self.machines[machine].running.is_none() {
+        if self.machines[machine].inquiry.is_none() {
             return;
         }
         self.kill(machine);

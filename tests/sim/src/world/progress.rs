@@ -14,6 +14,9 @@ use kvorum_history::{Interval, Request, Violation};
 /// How long after the last fault the cluster must be steady. Elections with split votes take most of it.
 const RECOVERY_MILLISECONDS_MAX: u64 = 30_000;
 
+/// How long a connected majority without any fault may be unable to commit, whatever the other members do.
+const WRITES_RESUME_MILLISECONDS_MAX: u64 = 15_000;
+
 /// How long the cluster must look steady before it counts as steady: a snapshot may still be on its way.
 const SETTLE_MILLISECONDS: u64 = 750;
 
@@ -38,6 +41,8 @@ pub struct Progress {
     pub handover: Option<Handover>,
     /// When a killed leader must have been replaced, unless something else happens first.
     pub failover_due: Option<u64>,
+    /// When a leader was last seen to have a quorum, and a commit in its term.
+    worked_at: u64,
     steady: Option<Steady>,
     /// The leader's applied index that all members must reach to have caught up.
     catch_up_index: Option<LogIndex>,
@@ -87,6 +92,8 @@ impl World {
 
     /// Runs all checks of progress. Returns true if the run may end.
     pub(super) fn check_progress(&mut self) -> Result<bool, Violation> {
+        self.follow_bad_disk();
+        self.check_writes_resume()?;
         self.check_stalled_leader()?;
         self.check_health()?;
         let Some(steady) = self.update_steady()? else { return Ok(false) };
@@ -124,6 +131,20 @@ impl World {
             ));
         }
         Ok(steady.is_probed && is_idle)
+    }
+
+    fn check_writes_resume(&mut self) -> Result<(), Violation> {
+        let leader = self.leader().filter(|leader| self.has_read(*leader, LogIndex(0)));
+        if leader.is_some_and(|leader| self.running(leader).raft.consensus().has_committed_in_term()) {
+            self.progress.worked_at = self.now;
+        }
+
+        let since = self.now.saturating_sub(WRITES_RESUME_MILLISECONDS_MAX);
+        if self.progress.worked_at < since && self.has_healthy_majority_since(since) {
+            let states: Vec<String> = self.machines.iter().map(|machine| machine.describe()).collect();
+            return Err(Violation::new("a sound majority writes", states.join("; ")));
+        }
+        Ok(())
     }
 
     /// A request has failed or is overdue. That needs a fault.
@@ -189,7 +210,7 @@ impl World {
 
     /// The leader and its term, if all members follow it, it need not hand over, and no operator waits for anything.
     fn common_leadership(&self) -> Option<(usize, Term)> {
-        let leader = self.leader()?;
+        let leader = self.leader().filter(|_| self.bad_disk.is_none())?;
         let leading = self.machines[leader].running.as_ref()?.raft.consensus();
         let avoids = |machine: usize| self.machines[machine].avoids_leadership(&self.options);
         if avoids(leader) && !self.roster.voters.iter().filter_map(|voter| self.machine_of(*voter)).all(avoids) {

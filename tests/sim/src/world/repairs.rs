@@ -1,212 +1,203 @@
-//! A member that has lost its data replaces itself, by the steps of [`repair::next_step`]. Meanwhile clients write,
-//! faults hit the other members, the member crashes between two steps, and its proposals arrive late and twice.
-//!
-//! The simulated backend has no checksums. So the damage of the member is only a fact that its start has found, and
-//! that of a donor is a flipped bit in every database that it sends.
+//! What the start of a member changes on its disk, and proposes to its cluster, when it gets lost data back. The member
+//! may crash after each change, and its proposals arrive late and twice.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use kvorum_api::{MemberId, raftpb};
-use kvorum_base::random::{Random, mix};
+use kvorum_api::{LogIndex, MemberId, raftpb};
+use kvorum_cluster::StartupDisk;
 use kvorum_cluster::reconfiguration::remove_change;
-use kvorum_cluster::repair::{self, Local, Origin, Proposal, Remains, Room, Stage, Step};
+use kvorum_cluster::repair::{self, Note, Proposal, Replacement, Stage};
 use kvorum_cluster::successor::promotes_itself;
+use kvorum_cluster::survey::Survey;
 use kvorum_history::Violation;
 use kvorum_peer::Dialect;
+use kvorum_start::actions::{Delivery, Letter};
+use kvorum_start::changes::Change;
+use kvorum_start::notes;
 use kvorum_store::backend::Bucket;
 use kvorum_store::memory::MemoryBackend;
 
 use super::faults::Fault;
-use super::machine::{CLUSTER_ID, LEARNERS_MAX, Machine};
+use super::machine::{CALENDAR_START, CLUSTER_ID, Machine};
 use super::network::Envelope;
 use super::{Event, World};
 use crate::bug::Bug;
-use crate::options::one_of;
+use crate::options::Ending;
 
-/// For how long faults hit the other members during a repair, and how long the repair may take after that.
+/// For how long faults hit the other members during a scripted ending, and how long that ending may take after that.
 pub const TROUBLED_MILLISECONDS: u64 = 8_000;
 pub const RETURN_MILLISECONDS_MAX: u64 = 60_000;
 
 /// The pause between two rounds of questions, as in the server.
-pub const ROUND_MILLISECONDS: u64 = 250;
+pub const ROUND_MILLISECONDS: u64 = kvorum_start::machine::ROUND_INTERVAL.as_millis() as u64;
 
-/// One member's repair.
-struct Repair {
-    old: usize,
-    local: Local,
-    /// The machine of the new member, from the time when its id is chosen.
-    new: Option<usize>,
-    /// All proposals so far. Each may arrive again at any later time.
-    proposals: Vec<Proposal>,
-    /// The members that must stay in the cluster.
-    staying: Vec<MemberId>,
-    has_moved_files: bool,
+/// How often, in thousandths, a proposal arrives a second time, and how much later.
+const REPEAT_CHANCE: u64 = 500;
+const REPEAT_MILLISECONDS_MAX: u64 = 5_000;
+
+/// How often, in thousandths, the power fails just after a change.
+const CRASH_CHANCE: u64 = 100;
+
+/// What the checks of repairs remember.
+#[derive(Default)]
+pub struct Repairs {
+    /// The members whose removal an operator or their own repair has asked for.
+    pub may_be_removed: BTreeSet<MemberId>,
+    /// The calendar is this many days ahead, because a member repairs itself only once a day.
+    pub days_ahead: u64,
+    /// The last committed entry when several disks went back to older copies.
+    pub committed_before_copies: LogIndex,
+    /// The machine whose files may be the only copy of a committed entry.
+    pub only_good_copy: Option<usize>,
 }
 
 impl World {
     pub(super) fn run_with_repairs(&mut self) -> Result<(), Violation> {
-        match Random::new(mix(self.options.seed ^ 0x4e9a)).below(1_000) {
-            0..400 => self.run_with_older_copies(),
-            400..850 => self.run_with_replacement(),
-            _ => self.run_with_unpublished_voter(),
+        match self.options.ending() {
+            Ending::OlderCopies => self.run_with_older_copies(),
+            Ending::BadDisks => self.run_with_bad_disks(),
+            Ending::OnlyGoodCopy => self.run_with_only_good_copy(),
+            Ending::UnpublishedVoter => self.run_with_unpublished_voter(),
         }
     }
 
-    fn run_with_replacement(&mut self) -> Result<(), Violation> {
-        self.begin()?;
-        self.run_until_steady()?;
-        self.dismiss_holders()?;
-
-        let members = self.members();
-        let old = one_of(&mut self.random, &members);
-        let id = self.machines[old].id;
-        let other_learners = self.roster.learners.iter().filter(|learner| **learner != id).count();
-        if self.roster.voters.len() >= 3 && other_learners < LEARNERS_MAX {
-            self.repair(old)?;
-        }
-        self.finish()
+    pub(super) fn unix_seconds(&self) -> u64 {
+        (CALENDAR_START + self.now) / 1_000 + self.repairs.days_ahead * 24 * 3_600
     }
 
-    fn repair(&mut self, old: usize) -> Result<(), Violation> {
-        let id = self.machines[old].id;
-        let was_voter = self.roster.voters.contains(&id);
-        self.wake_clients();
-        self.take_out(old);
-        if let Some(donor) = self.leader().filter(|_| self.roster.voters.len() > 3 || !was_voter) {
-            self.machines[donor].has_damage = self.random.chance(600);
-        }
+    pub(super) fn count_wait(&mut self, machine: usize) {
+        let host = &self.machines[machine];
+        let start = host.inquiry.as_ref().and_then(|inquiry| inquiry.start.as_ref()).expect("it is starting");
+        self.count(match start.startup_disk() {
+            _ if host.has_lost_disk => "lost disk waits",
+            StartupDisk::OlderCopy { .. } => "older copy waits",
+            _ if start.loss().is_some() => "repair waits",
+            _ => "first start waits",
+        });
+    }
 
-        let remains = [Remains::Nothing, Remains::Files(Origin::default()), Remains::of(CLUSTER_ID, id)];
-        let local = Local {
-            flags: self.machines[old].flags(&self.options),
-            remains: self.random.pick(&remains).expect("there are three").clone(),
-            note: None,
-            unix_seconds: 0,
-            learners_max: LEARNERS_MAX,
-            room: Room::default(),
-            reached_as: [(CLUSTER_ID, id)].into(),
-        };
-        let staying = self.roster.ids().filter(|member| *member != id).collect();
-        let mut repair = Repair { old, local, new: None, proposals: Vec::new(), staying, has_moved_files: false };
-
-        let began = self.now;
-        let fault_chance = one_of(&mut self.random, &[0, 100, 300]);
-        while !self.has_returned(&repair, was_voter) {
-            if self.now > began + TROUBLED_MILLISECONDS + RETURN_MILLISECONDS_MAX {
-                let text = format!("member {id:x} has not returned; its note is {:?}", repair.local.note);
-                return Err(Violation::new("a repair ends", text));
+    /// Checks a change, and makes it. The process may be gone afterwards.
+    pub(super) fn make_change(&mut self, machine: usize, change: &Change) -> Result<(), Violation> {
+        self.trace("start changes files", machine, 0);
+        match change {
+            Change::NoteCluster => {}
+            _ if self.repairs.only_good_copy == Some(machine) => {
+                let text = format!("member {:x} gives up its files: {change:?}", self.machines[machine].id);
+                return Err(Violation::new("the only good copy stays", text));
             }
-            self.trouble_a_member(if self.now < began + TROUBLED_MILLISECONDS { fault_chance } else { 0 })?;
-            self.take_repair_step(&mut repair)?;
-            self.repeat_a_proposal(&repair);
-            self.run_for(ROUND_MILLISECONDS)?;
-            self.check_repair(&mut repair)?;
-        }
-
-        self.count(if was_voter { "voter repaired" } else { "learner repaired" });
-        self.machines.iter_mut().for_each(|machine| machine.has_damage = false);
-        self.disturb(self.now + ROUND_MILLISECONDS);
-        Ok(())
-    }
-
-    fn has_returned(&self, repair: &Repair, as_voter: bool) -> bool {
-        repair
-            .new
-            .is_some_and(|new| self.could_read(new) && self.roster.voters.contains(&self.machines[new].id) == as_voter)
-    }
-
-    fn take_repair_step(&mut self, repair: &mut Repair) -> Result<(), Violation> {
-        if let Some(new) = repair.new.filter(|new| !self.machines[*new].is_removed) {
-            let id = self.machines[new].id;
-            if promotes_itself(id) && self.could_read(new) {
-                let survey = self.survey(new, &BTreeMap::new())?;
-                repair::promotion(CLUSTER_ID, id, &survey).map(|proposal| self.send_proposal(repair, proposal)).ok();
-            }
-            return Ok(());
-        }
-
-        let survey = self.survey(repair.old, &BTreeMap::new())?;
-        match repair::next_step(&repair.local, &survey) {
-            Step::Wait(_) => self.count("repair waits"),
-            Step::StayOut(obstacle) => return Err(Violation::new("a repair ends", obstacle.to_string())),
-            Step::Save(_) if self.has(Bug::OldIdReused) => return self.join_under_old_id(repair.old),
-            Step::Save(note) => {
-                let replacement = note.pending.as_ref().expect("only the start of the new member ends a repair");
-                if replacement.stage == Stage::Removing {
-                    // The leader needs a machine to send to as soon as it has added the new member.
-                    let machine = Machine::new(replacement.new_id, &[], &mut self.random, &self.options);
-                    self.machines.push(Machine { is_removed: true, ..machine });
-                    repair.new = Some(self.machines.len() - 1);
-                    repair.has_moved_files = self.has(Bug::FilesMovedBeforeRemoval);
+            Change::SaveRepair(Note { pending: Some(replacement), .. }) if replacement.stage == Stage::Removing => {
+                if self.has(Bug::OldIdReused) {
+                    return self.join_under_old_id(machine);
                 }
-                repair.local.note = Some(note);
+                self.begin_replacement(machine, replacement)?;
             }
-            Step::Propose(proposal) => self.send_proposal(repair, proposal),
-            Step::MoveAside(note) => {
-                repair.has_moved_files = true;
-                repair.local.remains = Remains::Nothing;
-                // The member may crash before it has saved the note.
-                if self.random.chance(700) {
-                    repair.local.note = Some(note);
-                }
+            Change::SaveRepair(_) => {}
+            Change::MoveDatabase(_) => {
+                self.count("database rebuilt");
+                self.machines[machine].lose_database();
             }
-            Step::Join { member_id, .. } => {
-                let new = self.machine_of(member_id).expect("the new member has a machine");
-                self.machines[new].is_removed = false;
-                self.boot(new)?;
-            }
+            Change::MoveMember(note) => self.move_files(machine, note.pending.as_ref().expect("the repair goes on"))?,
+            Change::Resume(resumption) => self.check_resumption(machine, resumption)?,
+        }
+
+        if let Err(error) = change.make(&self.machines[machine].files()) {
+            return self.handle_failed_start(machine, &error.to_string());
+        }
+        if !self.is_calm && self.random.chance(CRASH_CHANCE) {
+            self.lose_power(machine);
         }
         Ok(())
     }
 
-    fn join_under_old_id(&mut self, old: usize) -> Result<(), Violation> {
-        let Machine { id, start, .. } = self.machines[old];
-        self.machines[old] = Machine { start, ..Machine::new(id, &[], &mut self.random, &self.options) };
-        self.start_member(old)
-    }
-
-    fn send_proposal(&mut self, repair: &mut Repair, proposal: Proposal) {
-        self.post_proposal(repair.old, &proposal);
-        repair.proposals.push(proposal);
-    }
-
-    fn repeat_a_proposal(&mut self, repair: &Repair) {
-        let Some(mut proposal) = self.random.pick(&repair.proposals).cloned() else { return };
-        let is_removal = proposal.change == remove_change(self.machines[repair.old].id);
-        if let Some(new) = repair.new.filter(|_| is_removal && self.has(Bug::RemovalNamesPeerUrl)) {
-            proposal.change = remove_change(self.machines[new].id);
+    fn begin_replacement(&mut self, machine: usize, replacement: &Replacement) -> Result<(), Violation> {
+        self.repairs.may_be_removed.insert(self.machines[machine].id);
+        // The leader needs a machine to send to as soon as it has added the new member.
+        if self.machine_of(replacement.new_id).is_none() {
+            let address = self.machines[machine].address;
+            let new = Machine::new(replacement.new_id, &[], &mut self.random, &self.options);
+            self.machines.push(Machine { address, is_removed: true, ..new });
         }
-        if self.random.chance(300) {
-            self.post_proposal(repair.old, &proposal);
-        }
+        if self.has(Bug::FilesMovedBeforeRemoval) { self.move_files(machine, replacement) } else { Ok(()) }
     }
 
-    fn post_proposal(&mut self, from: usize, proposal: &Proposal) {
-        let to = self.machine_of(proposal.recipient.id).expect("it has answered");
-        self.trace("repair proposes", to, proposal.change.node_id());
-        self.post_message(from, proposal.to_message());
-    }
-
-    /// Sends a raft message from a machine on which no raft runs, to a member that has answered its survey.
-    pub(super) fn post_message(&mut self, from: usize, message: raftpb::Message) {
-        let to = self.machine_of(message.recipient()).expect("it has answered");
-        let envelope = Envelope { message, sent: self.stamp(), dialect: Dialect::Kvorum };
-        self.post(from, to, envelope, 1, ROUND_MILLISECONDS);
-    }
-
-    fn check_repair(&self, repair: &mut Repair) -> Result<(), Violation> {
-        let is_member = |id: MemberId| self.roster.ids().any(|member| member == id);
-        let old_id = self.machines[repair.old].id;
-        if repair.has_moved_files && is_member(old_id) {
-            let text = format!("member {old_id:x} has moved its files aside, but is not removed");
+    fn move_files(&mut self, machine: usize, replacement: &Replacement) -> Result<(), Violation> {
+        if self.roster.ids().any(|id| id == replacement.old_id) {
+            let text = format!("member {:x} moves its files aside, but is not removed", replacement.old_id);
             return Err(Violation::new("files stay until the removal", text));
         }
+        self.machines[machine].lose_database();
+        Ok(())
+    }
 
-        let new_id = repair.new.map(|new| self.machines[new].id);
-        repair.staying.extend(new_id.filter(|id| is_member(*id) && !repair.staying.contains(id)));
-        match repair.staying.iter().find(|id| !is_member(**id)) {
+    fn join_under_old_id(&mut self, machine: usize) -> Result<(), Violation> {
+        let old = &mut self.machines[machine];
+        let (id, start, inquiry) = (old.id, old.start, old.inquiry.take());
+        self.machines[machine] = Machine { start, inquiry, ..Machine::new(id, &[], &mut self.random, &self.options) };
+        self.start_member(machine)
+    }
+
+    /// Checks that the members which are not among `members` any more were meant to go.
+    pub(super) fn check_removals(&self, members: &raftpb::ConfState) -> Result<(), Violation> {
+        let remains = |id: &MemberId| members.voters.contains(&id.0) || members.learners.contains(&id.0);
+        match self.roster.ids().find(|id| !remains(id) && !self.repairs.may_be_removed.contains(id)) {
             Some(id) => Err(Violation::new("a repair removes only its old id", format!("member {id:x} is removed"))),
             None => Ok(()),
+        }
+    }
+
+    pub(super) fn send_letter(&mut self, from: usize, letter: &Letter) -> Delivery {
+        let to = self.machine_of(letter.recipient.id).expect("it has answered");
+        if !self.is_awake(to) || self.network.is_blocked(self.now, from, to) {
+            return Delivery::Failed("no answer".to_owned());
+        }
+        if self.knows_as_removed(to, letter.message.sender()) {
+            return Delivery::SenderRemoved;
+        }
+
+        self.trace("start proposes", to, letter.message.from());
+        self.post_message(from, letter.message.clone(), ROUND_MILLISECONDS);
+        if !self.is_calm && self.random.chance(REPEAT_CHANCE) {
+            let repeated = self.plant_in_repetition(from, letter);
+            self.post_message(from, repeated, REPEAT_MILLISECONDS_MAX);
+            self.disturb(self.now + REPEAT_MILLISECONDS_MAX);
+        }
+        Delivery::Taken
+    }
+
+    fn plant_in_repetition(&self, from: usize, letter: &Letter) -> raftpb::Message {
+        let pending = notes::repair(&self.machines[from].files()).ok().flatten().and_then(|note| note.pending);
+        match pending.filter(|pending| pending.stage == Stage::Removing && self.has(Bug::RemovalNamesPeerUrl)) {
+            Some(Replacement { cluster_id, new_id, .. }) => {
+                Proposal { cluster_id, recipient: letter.recipient.clone(), change: remove_change(new_id) }.to_message()
+            }
+            None => letter.message.clone(),
+        }
+    }
+
+    /// Posts a raft message that does not come from raft, to a member that has answered a survey.
+    pub(super) fn post_message(&mut self, from: usize, message: raftpb::Message, delay_max: u64) {
+        let to = self.machine_of(message.recipient()).expect("it has answered");
+        let envelope = Envelope { message, sent: self.stamp(), dialect: Dialect::Kvorum };
+        self.post(from, to, envelope, 1, delay_max);
+    }
+
+    /// Lets a learner that a repair has added ask for its promotion, once it has caught up.
+    pub(super) fn ask_for_promotion(&mut self, machine: usize) {
+        let id = self.machines[machine].id;
+        if !promotes_itself(id) || !self.roster.learners.contains(&id) || self.machines[machine].running.is_none() {
+            return;
+        }
+        let index = self.running(machine).raft.consensus().commit_index();
+        if !self.has_read(machine, index) {
+            return;
+        }
+
+        let peers = (0..self.machines.len()).filter(|peer| !self.network.is_blocked(self.now, machine, *peer));
+        let answer =
+            |peer: usize| Some((self.machines[peer].peer_url(), self.witness_at(peer, self.has_read(peer, index))?));
+        if let Ok(proposal) = repair::promotion(CLUSTER_ID, id, &Survey(peers.filter_map(answer).collect())) {
+            self.post_message(machine, proposal.to_message(), ROUND_MILLISECONDS);
         }
     }
 
@@ -227,5 +218,12 @@ impl World {
         self.machines[machine].has_withdrawn = true;
         self.after(0, Event::Fault { fault: Fault::Transfer, machine });
         false
+    }
+}
+
+impl Machine {
+    /// Leaves the machine with an empty database. The simulated database is no file that a repair could move.
+    pub(super) fn lose_database(&mut self) {
+        (self.backend, self.has_bad_database, self.has_received_mark) = (Arc::default(), false, false);
     }
 }

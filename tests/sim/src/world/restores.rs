@@ -19,7 +19,7 @@ use kvorum_replica::restore::NewCluster;
 use kvorum_store::memory::MemoryBackend;
 
 use super::faults::Fault;
-use super::machine::{CLUSTER_ID, LOG_FOLDER, MEMBER_FOLDER, Machine, sound_disk};
+use super::machine::{CLUSTER_ID, LOG_FOLDER, MEMBER_FOLDER, Machine};
 use super::strangers::STRANGER_MILLISECONDS_MAX;
 use super::{PROGRESS_CHECK_MILLISECONDS, World};
 use crate::options::{Options, one_of};
@@ -212,9 +212,9 @@ impl World {
         {
             return Ok(false);
         }
-        let disk = sound_disk(machine.id, &own.reader.members());
         self.add_stranger(machine, has_newer_data);
-        self.begin_inquiry(place, disk)?;
+        self.begin_process(place, None);
+        self.poll_running(place)?;
         let chance = one_of(&mut self.random, &[0, 500, 1_000]);
         for other in self.members() {
             if self.random.chance(chance) {

@@ -1,7 +1,8 @@
 //! One voter's disk loses its last synced writes, which looks like an ordinary restart.
 //!
 //! The fault stays inside the fault model: one disk is bad at a time, and no other member is silent for long when the
-//! voter returns. So no guarantee may break. A voter that finds out stops, and its operator mounts the right disk.
+//! voter returns. So no guarantee may break. A voter that finds out stops. It repairs itself, or its operator
+//! mounts the right disk.
 
 use std::sync::Arc;
 
@@ -37,7 +38,8 @@ impl World {
         let voters = self.roster.voters.clone();
         let Some(consensus) = host.running.as_ref().map(|running| running.raft.consensus()) else { return };
         let has_data = consensus.term_of_entry(consensus.persisted_index()) > Some(BOOTSTRAP_TERM);
-        if !self.options.is_plain() || host.is_go || !has_data || voters.len() < 3 || !voters.contains(&host.id) {
+        let may_return = self.options.is_plain() || (self.options.has_bad_disks() && self.could_be_repaired(machine));
+        if !may_return || host.is_go || !has_data || voters.len() < 3 || !voters.contains(&host.id) {
             return;
         }
 
@@ -86,8 +88,18 @@ impl World {
         self.rollback.as_ref().is_some_and(|one| one.runs_on_copy && self.machines[one.machine].id == member_id)
     }
 
+    /// The voter has found out that it runs on the copy.
+    pub(super) fn leave_older_copy(&mut self, machine: usize) {
+        if !self.options.has_bad_disks() {
+            return self.swap_disks(machine);
+        }
+        self.rollback = None;
+        self.stop_on_older_copy(machine);
+        self.record_bad_disk(machine);
+    }
+
     /// Stops the voter, and gives it the disk that it does not use.
-    pub(super) fn swap_disks(&mut self, machine: usize) {
+    fn swap_disks(&mut self, machine: usize) {
         self.kill(machine);
         let (Some(rollback), host) = (&mut self.rollback, &mut self.machines[machine]) else { return };
         std::mem::swap(&mut rollback.disk, &mut host.disk);

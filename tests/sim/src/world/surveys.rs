@@ -1,8 +1,6 @@
-//! What a member that has lost data hears when it asks the others. The answers are taken one after the other while the
-//! cluster runs on, so they need not fit together.
+//! What running members answer to a survey, and the helpers of the scripted endings.
 
-use std::collections::BTreeMap;
-
+use kvorum_api::LogIndex;
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::survey::{Standing, Survey, Witness};
 use kvorum_history::Violation;
@@ -16,25 +14,25 @@ use crate::options::one_of;
 const ANSWER_MILLISECONDS_MAX: u64 = 60;
 
 impl World {
-    /// Asks all other machines from the place of `asker`. `waiting` has the answers of the members that stay out of
-    /// raft, by machine.
-    pub(super) fn survey(&mut self, asker: usize, waiting: &BTreeMap<usize, Witness>) -> Result<Survey, Violation> {
+    /// Asks all other machines from the place of `asker`. The answers are taken one after the other while the cluster
+    /// runs on, so they need not fit together.
+    pub(super) fn survey(&mut self, asker: usize) -> Result<Survey, Violation> {
         let mut survey = Survey::default();
         for peer in (0..self.machines.len()).filter(|peer| *peer != asker) {
             let delay = self.random.below(ANSWER_MILLISECONDS_MAX);
             self.run_for(delay)?;
-            let witness = waiting.get(&peer).cloned().or_else(|| self.witness_at(peer));
-            if let Some(witness) = witness.filter(|_| self.are_linked(asker, peer)) {
-                survey.0.insert(super::peer_url(self.machines[peer].id), witness);
+            if let Some(witness) = self.witness_at(peer, self.could_read(peer)).filter(|_| self.are_linked(asker, peer))
+            {
+                survey.0.insert(self.machines[peer].peer_url(), witness);
             }
         }
         self.disturb(self.now);
         Ok(survey)
     }
 
-    fn witness_at(&self, machine: usize) -> Option<Witness> {
-        let host = &self.machines[machine];
-        let running = host.running.as_ref().filter(|_| self.is_awake(machine))?;
+    pub(super) fn witness_at(&self, machine: usize, is_current: bool) -> Option<Witness> {
+        let host = self.host(machine);
+        let running = host.running.as_ref().filter(|_| host.faults.paused_until <= self.now)?;
         let consensus = running.raft.consensus();
         let connected = (0..self.machines.len()).filter(|peer| self.is_awake(*peer) && self.are_linked(machine, *peer));
         let standing = Standing {
@@ -51,11 +49,16 @@ impl World {
             first_election: consensus.first_election(),
             log_holders: consensus.log_holders(),
         };
-        Some(Witness { cluster, is_current: self.could_read(machine), standing: Some(standing) })
+        Some(Witness { cluster, is_current, standing: Some(standing) })
     }
 
     /// Whether a linearizable read at this member would succeed right now, and find what it has applied.
     pub(super) fn could_read(&self, machine: usize) -> bool {
+        self.has_read(machine, self.invariants.committed_kept.last())
+    }
+
+    /// Whether a linearizable read at this member, which began when `index` was committed, would succeed right now.
+    pub(super) fn has_read(&self, machine: usize, index: LogIndex) -> bool {
         let Some(leader) = self.leader() else { return false };
         let consensus =
             |machine: usize| self.machines[machine].running.as_ref().map(|running| running.raft.consensus());
@@ -68,7 +71,7 @@ impl World {
         let voters = self.roster.voters.iter().filter_map(|id| self.machine_of(*id));
         let has_quorum = voters.filter(|voter| follows(*voter)).count() > self.roster.voters.len() / 2;
         let applied = self.machines[machine].running.as_ref().map(|running| running.reader.applied_index());
-        has_quorum && follows(machine) && applied >= Some(self.invariants.committed_kept.last())
+        has_quorum && follows(machine) && applied >= Some(index)
     }
 
     fn are_linked(&self, one: usize, other: usize) -> bool {

@@ -4,8 +4,6 @@
 //! The run hides all traces of one voter from the answers that this voter gets. It checks when [`verdict::decide`] lets
 //! the voter take its id again.
 
-use std::collections::BTreeMap;
-
 use kvorum_api::{LogIndex, MemberId};
 use kvorum_cluster::survey::Survey;
 use kvorum_cluster::verdict::{self, Disk, Evidence, Flags, Intent, Pending, Verdict};
@@ -52,7 +50,7 @@ impl World {
     /// Lets the member with the empty disk query the other members until it may join the cluster.
     fn wait_for_verdict(&mut self, emptied: usize) -> Result<(), Violation> {
         let id = self.machines[emptied].id;
-        let flags = self.machines[emptied].flags(&self.options);
+        let flags = self.machines[emptied].flags();
         let flags = Flags { intent: Intent::JoinAs(id), repairs_itself: true, ..flags };
         let mut evidence = Evidence::of_files(flags, Disk::Empty);
 
@@ -60,7 +58,7 @@ impl World {
         let fault_chance = one_of(&mut self.random, &[0, 100, 300]);
         while self.now < began + TROUBLED_MILLISECONDS + RETURN_MILLISECONDS_MAX {
             self.trouble_a_member(if self.now < began + TROUBLED_MILLISECONDS { fault_chance } else { 0 })?;
-            let mut survey = self.survey(emptied, &BTreeMap::new())?;
+            let mut survey = self.survey(emptied)?;
             hide_run_of(id, &mut survey);
             if self.has(Bug::LaggingWitnessBelieved) {
                 survey.0.values_mut().for_each(|witness| witness.is_current = true);
@@ -70,7 +68,11 @@ impl World {
             match verdict::decide(&evidence) {
                 Verdict::Wait(Pending::Publication(_)) if self.has(Bug::LaggingWitnessBelieved) => return Ok(()),
                 Verdict::Wait(Pending::Publication(publication)) => {
-                    self.post_message(emptied, publication.to_message(&[NEW_CLIENT_URL.to_owned()]));
+                    self.post_message(
+                        emptied,
+                        publication.to_message(&[NEW_CLIENT_URL.to_owned()]),
+                        ROUND_MILLISECONDS,
+                    );
                 }
                 Verdict::Join { .. } => {
                     self.count("empty voter joins");

@@ -98,6 +98,7 @@ planted! {
     a_repair_that_moves_its_files_too_early => FilesMovedBeforeRemoval, "files stay until the removal";
     a_donor_that_does_not_verify => DonorDoesNotVerify, "same state";
     a_repeated_request_that_removes_a_second_member => RemovalNamesPeerUrl, "a repair removes only its old id";
+    a_repair_that_gives_up_the_only_good_copy => NewerDataGivenUp, "the only good copy stays";
     a_newest_copy_that_is_chosen_while_a_voter_is_silent => SilentVoterIgnored, "the newest copy is chosen";
     older_copies_that_elect_one_of_their_own => OlderCopiesVoteFreely, "committed entries are kept";
     an_empty_voter_that_believes_a_lagging_one => LaggingWitnessBelieved, "no write depends on a lost disk";

@@ -18,6 +18,14 @@ fn members_that_have_lost_data_return_and_break_no_guarantee() {
     }
 
     for what in [
+        "Wiped",
+        "DamagedDatabase",
+        "DamagedSector",
+        "DeletedLog",
+        "older copy stops",
+        "database rebuilt",
+        "operator sets --auto-repair",
+        "only good copy",
         "voter repaired",
         "repair waits",
         "donor finds damage",
