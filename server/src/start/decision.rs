@@ -1,6 +1,8 @@
 //! Carries out the actions of [`kvorum_start::Start`] with real files, sockets and time, until the member may run or
 //! must exit. Nothing is decided here.
 
+use std::hash::{BuildHasher as _, RandomState};
+use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Instant;
 
@@ -42,7 +44,6 @@ pub struct Allowed {
 
 /// What [`kvorum_start`] needs to know of the configuration.
 pub fn settings_of(config: &Config) -> Settings {
-    use std::hash::{BuildHasher as _, RandomState};
     let replay_rules = format!(
         "version={KVORUM_VERSION} shortest-lease={} max-learners={} lease-checkpoint-persist={}",
         config.lease_ttl_seconds_min(),
@@ -168,24 +169,37 @@ impl<'a> Host<'a> {
     }
 
     fn read(&mut self, start: &Start, with_contents: bool) -> Result<Event, StartError> {
-        self.follow_data_directory()?;
-        let read = reading::read(&self.files, start.settings(), &mut self.database, with_contents, unix_seconds());
-        Ok(Event::Read(Box::new(read.map_err(StartError::of)?)))
+        loop {
+            self.follow_data_directory()?;
+            let read = reading::read(&self.files, start.settings(), &mut self.database, with_contents, unix_seconds());
+            // A volume that was mounted during the reading would give a mix of two disks.
+            if self.holds_data_directory() {
+                return Ok(Event::Read(Box::new(read.map_err(StartError::of)?)));
+            }
+        }
     }
 
-    /// Locks the data directory if it exists, and again if another one has appeared at its path, as when a volume is
-    /// mounted there.
+    /// Locks the data directory if it exists, and again if another one has appeared at its path.
     fn follow_data_directory(&mut self) -> Result<(), StartError> {
         let data_dir = &self.config.files.data_dir;
-        if !self.lock.as_ref().is_some_and(|lock| lock.is_of(data_dir)) {
+        if !self.holds_data_directory() {
             self.lock = match std::fs::metadata(data_dir) {
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+                Err(error) if error.kind() == ErrorKind::NotFound => None,
                 Ok(metadata) if metadata.is_dir() => Some(FolderLock::take(data_dir).map_err(StartError::of)?),
                 // Creating the directory fails too, with an error that names the cause.
                 _ => Some(create_and_lock(data_dir)?),
             };
         }
         Ok(())
+    }
+
+    /// Whether the lock is that of the data directory, or neither exists.
+    fn holds_data_directory(&self) -> bool {
+        let data_dir = &self.config.files.data_dir;
+        match &self.lock {
+            Some(lock) => lock.is_of(data_dir),
+            None => std::fs::metadata(data_dir).is_err_and(|error| error.kind() == ErrorKind::NotFound),
+        }
     }
 
     fn change(&mut self, start: &Start, change: &Change) -> Result<Event, StartError> {

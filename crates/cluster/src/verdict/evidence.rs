@@ -80,14 +80,10 @@ impl Evidence {
             return is_peer || has_own_id;
         }
         let is_own = |member: &Member| self.flags.has_url_of(member) && (is_peer || member.name == self.flags.name);
-        // A member that does not repair itself never enters a cluster with another id than its flags give.
+        // Without `--auto-repair`, a founder may be meant to replace a cluster that has another id.
         let may_enter = self.flags.repairs_itself || founding.is_none();
-        (has_own_id || (may_enter && cluster.members.iter().any(is_own))) && (cluster.may_have_served() || cluster.is_restored())
-    }
-
-    /// What this member answers to other members while its disk is empty.
-    pub fn own_answer(&self) -> Answer {
-        if self.has_met_cluster { Answer::Joining } else { Answer::Empty }
+        (has_own_id || (may_enter && cluster.members.iter().any(is_own)))
+            && (cluster.may_have_served() || cluster.is_restored())
     }
 
     /// Records a survey that began after all other answers had arrived. It counts until the next answer is recorded.

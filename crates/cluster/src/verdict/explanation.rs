@@ -222,8 +222,8 @@ impl Subject<'_> {
     fn rejoin_or_force(&self, id: MemberId) -> String {
         format!(
             "If {} was emptied or replaced by an old copy, move it away and keep it, because writes that clients sent \
-             here are only there. Then {}. If it has the data that you want, as after a restore, start this member \
-             once with --force-new-cluster instead, and stop the other cluster",
+             here are only there. Then {}. If it has the data that you want, as after a restore, stop the other \
+             cluster instead, and start this member once with --force-new-cluster",
             self.member_dir(),
             replace_member(id)
         )

@@ -250,14 +250,17 @@ fn with_auto_repair_a_member_takes_no_id_that_only_an_outdated_list_has() {
 }
 
 #[test]
-fn with_auto_repair_a_cluster_that_was_seen_is_founded_again_only_when_all_founders_are_empty() {
+fn a_cluster_that_was_seen_is_founded_again_only_when_all_founders_are_empty() {
     for sign in [Answer::Joining, Answer::Repairing, list(OWN, &[]), list(OWN, &[founder(1), started(2), started(3)])] {
         let mut evidence = founding(3, false, &[sign, Answer::Silent]);
         evidence.record(url(2), Answer::Empty);
-        assert_eq!(evidence.own_answer(), Answer::Joining);
-        assert_eq!(after_reads(evidence.clone(), &[]), Verdict::Wait(Pending::Founders(vec![founder(3)])));
+        assert!(evidence.has_met_cluster);
+        for verdict in [decide(&evidence), after_reads(evidence.clone(), &[])] {
+            assert_eq!(verdict, Verdict::Wait(Pending::Founders(vec![founder(3)])));
+        }
 
         evidence.record(url(3), Answer::Joining);
+        assert_eq!(decide(&evidence), Verdict::Found);
         assert_eq!(after_reads(evidence, &[]), Verdict::Found);
     }
 }

@@ -69,7 +69,10 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
     check_outputs(config, findings);
 
     if config.cluster.force_new_cluster {
-        findings.warn("--force-new-cluster: the start would remove all other members from this member's cluster");
+        findings.warn(
+            "--force-new-cluster: the start would remove all other members from this member's cluster, unless they \
+             have a quorum",
+        );
     }
     if config.requests.enable_pprof {
         findings.warn("--enable-pprof: there are CPU profiles and a list of threads, but no profiles of Go's runtime");

@@ -3,6 +3,7 @@
 mod late_founder;
 mod two_faults;
 mod unpublished;
+mod waits;
 
 use std::path::PathBuf;
 use std::process::Command;
