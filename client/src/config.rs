@@ -24,6 +24,7 @@ use std::fmt;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use kvorum_net::diagnosis_mark::Mark;
 
 use crate::addresses::{IntoAddresses, without_passwords};
 use crate::error::Error;
@@ -82,7 +83,7 @@ pub struct Config {
     pub(crate) require_leader: bool,
     pub(crate) reject_old_cluster: bool,
     pub(crate) proxy_from_environment: bool,
-    pub(crate) is_for_diagnosis: bool,
+    pub(crate) mark: Option<Mark>,
     pub(crate) credentials: Credentials,
     #[cfg(feature = "tls-no-provider")]
     pub(crate) tls: Option<BuiltTls>,
@@ -136,7 +137,7 @@ impl Config {
             require_leader: true,
             reject_old_cluster: false,
             proxy_from_environment: false,
-            is_for_diagnosis: false,
+            mark: None,
             credentials: Credentials::None,
             #[cfg(feature = "tls-no-provider")]
             tls: None,
@@ -148,7 +149,16 @@ impl Config {
     #[doc(hidden)]
     #[must_use]
     pub fn for_diagnosis(mut self) -> Self {
-        self.is_for_diagnosis = true;
+        self.mark = Some(Mark::Diagnosis);
+        self
+    }
+
+    /// Marks the connections as meant for one particular member, which then answers them even while it turns other
+    /// clients away.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_inspection(mut self) -> Self {
+        self.mark = Some(Mark::Inspection);
         self
     }
 

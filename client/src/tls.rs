@@ -10,6 +10,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use kvorum_net::diagnosis_mark::Mark;
 use kvorum_net::provider;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
@@ -223,7 +224,7 @@ pub struct BuiltTls {
 }
 
 /// Performs the TLS handshake over a stream.
-pub async fn handshake<S>(tls: &BuiltTls, stream: S, host: &str, is_for_diagnosis: bool) -> io::Result<TlsStream<S>>
+pub async fn handshake<S>(tls: &BuiltTls, stream: S, host: &str, mark: Option<Mark>) -> io::Result<TlsStream<S>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -237,9 +238,9 @@ where
         None => tls.connector.clone(),
     };
 
-    if is_for_diagnosis {
+    if let Some(mark) = mark {
         let mut config = ClientConfig::clone(connector.config());
-        config.alpn_protocols.push(kvorum_net::diagnosis_mark::PROTOCOL.to_vec());
+        config.alpn_protocols.push(mark.protocol().to_vec());
         connector = TlsConnector::from(Arc::new(config));
     }
     connector.connect(name, stream).await.map_err(explain)

@@ -101,7 +101,7 @@ async fn open(endpoint: &Endpoint, may_use_proxy: bool) -> io::Result<Box<dyn Du
 #[cfg(feature = "tls-no-provider")]
 async fn secure(stream: Box<dyn Duplex>, host: &str, config: &Config) -> io::Result<Box<dyn Duplex>> {
     let tls = config.tls.as_ref().ok_or_else(|| io::Error::other("TLS is not configured"))?;
-    let secured = crate::tls::handshake(tls, stream, host, config.is_for_diagnosis).await;
+    let secured = crate::tls::handshake(tls, stream, host, config.mark).await;
     Ok(Box::new(secured.map_err(kvorum_net::failure::of_handshake)?))
 }
 

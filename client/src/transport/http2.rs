@@ -110,8 +110,8 @@ impl HttpConnection {
         let activity = Arc::new(Activity::new());
         let (socket, flusher) = gather(stream, Arc::clone(&activity));
         let mut builder = h2::client::Builder::new();
-        if config.is_for_diagnosis {
-            builder.max_header_list_size(kvorum_net::diagnosis_mark::HEADER_LIST_BYTES);
+        if let Some(mark) = config.mark {
+            builder.max_header_list_size(mark.header_list_bytes());
         }
         let (sender, h2_connection) = builder
             .enable_push(false)
@@ -555,17 +555,19 @@ fn dial_failure(error: &std::io::Error) -> ConnectionFailure {
 fn lost_before_answer(endpoint: &Endpoint, reason: Option<&ConnectionFailure>) -> ConnectionFailure {
     let detail = reason.map_or(String::new(), |reason| format!(" ({reason})"));
     let text = format!("the connection was lost before the server answered{detail}");
+    let outage = "A member that cannot serve also closes connections, and tells `kvorumctl why` the reason";
     match reason.map_or(FailureKind::Broken, |reason| reason.kind) {
         // The reason is a TLS alert, whose text already explains it. Check this first, because a Unix socket can use
         // TLS although its endpoint is not marked as secure.
         FailureKind::Tls => ConnectionFailure::new(FailureKind::Tls, text),
-        kind if endpoint.is_secure() => {
-            ConnectionFailure::new(kind, format!("{text}; if it refuses the client certificate, its log says why"))
-        }
+        kind if endpoint.is_secure() => ConnectionFailure::new(
+            kind,
+            format!("{text}; if it refuses the client certificate, its log says why. {outage}"),
+        ),
         _ => {
             let remedy =
                 "does the server want https? Then write https://; otherwise check that this is its client port";
-            ConnectionFailure::new(FailureKind::Protocol, format!("{text}; {remedy}"))
+            ConnectionFailure::new(FailureKind::Protocol, format!("{text}; {remedy}. {outage}"))
         }
     }
 }

@@ -2,7 +2,7 @@
 //! and parse input alike.
 //!
 //! In reading order: name lookups and TCP connections ([`lookup`]), Unix sockets (`local`), why they fail
-//! ([`failure`]), the mark of connections for a diagnosis ([`diagnosis_mark`]), write batching ([`gathering`]) and
+//! ([`failure`]), the marks of tools that examine a member ([`diagnosis_mark`]), write batching ([`gathering`]) and
 //! header compression ([`hpack`]). With the feature `tls`: files of certificates and keys (`pem`, `keys`,
 //! `certificate`, `identity`) and their verification (`trust`, `signatures`), all over calls to AWS-LC (`aws_lc`), and
 //! a byte stream with or without TLS (`stream`), whose alerts have Go's texts (`alerts`). With the feature `member`,

@@ -250,12 +250,14 @@ impl Settings {
         self.config_of(&self.endpoints, &self.credentials, &self.tls)
     }
 
-    /// The client configuration for other endpoints. Everything else comes from the flags.
+    /// The client configuration for other endpoints. Everything else comes from the flags. A single endpoint means that
+    /// very member, which then answers even if it turns other clients away.
     ///
     /// # Errors
     /// When there are no endpoints, or a TLS file cannot be used.
     pub fn config_at(&self, endpoints: &[String]) -> Result<Config, Failure> {
-        self.config_of(endpoints, &self.credentials, &self.tls)
+        let config = self.config_of(endpoints, &self.credentials, &self.tls)?;
+        Ok(if endpoints.len() == 1 { config.for_inspection() } else { config })
     }
 
     /// The client configuration for other endpoints, credentials and TLS settings. Timeouts and size limits come from

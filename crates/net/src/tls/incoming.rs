@@ -136,8 +136,13 @@ impl IncomingTls {
 
     /// Performs the handshake within [`HANDSHAKE_TIMEOUT`]. Logs the reason if the connection is rejected.
     pub async fn accept(&self, socket: TcpStream) -> Option<Accepted> {
+        self.accept_preferring(socket, None).await
+    }
+
+    /// Like [`Self::accept`], but chooses the protocol `preferred` if the client offers it.
+    pub async fn accept_preferring(&self, socket: TcpStream, preferred: Option<&[u8]>) -> Option<Accepted> {
         let address = remote_address(&socket).ok()?;
-        let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.handshake(socket, address)).await;
+        let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.handshake(socket, address, preferred)).await;
         let timed_out = || Rejection::new(io::Error::new(io::ErrorKind::TimedOut, "TLS handshake: i/o timeout"));
         match result.unwrap_or_else(|_| Err(timed_out())) {
             Ok(accepted) => Some(accepted),
@@ -148,8 +153,16 @@ impl IncomingTls {
         }
     }
 
-    async fn handshake(&self, socket: TcpStream, address: SocketAddr) -> Result<Accepted, Rejection> {
-        let config = self.current().map_err(|error| Rejection::new(io::Error::other(error)))?;
+    async fn handshake(
+        &self,
+        socket: TcpStream,
+        address: SocketAddr,
+        preferred: Option<&[u8]>,
+    ) -> Result<Accepted, Rejection> {
+        let mut config = self.current().map_err(|error| Rejection::new(io::Error::other(error)))?;
+        if let Some(preferred) = preferred {
+            Arc::make_mut(&mut config).alpn_protocols.insert(0, preferred.to_vec());
+        }
         let mut stream = TlsAcceptor::from(config).accept(ReadAhead::new(socket)).await.map_err(Rejection::new)?;
         let (socket, session) = stream.get_mut();
         if let Some(revocations) = &self.revocations {
