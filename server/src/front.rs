@@ -5,7 +5,7 @@
 //!    parts and services of one thread together, and drives them.
 //! 2. [`connection`] serves one client; [`http`] answers its requests that are not gRPC.
 //! 3. [`dispatch`] decides whether a call may be served, and gives its service what it needs, also of the member's
-//!    [`resources`].
+//!    [`resources`]. [`turning_away`] says what is served during an outage.
 //! 4. [`services`] answer the calls.
 //! 5. [`thread`] has the parts that they share: callers, batches of proposals and reads, replies, the watch hub.
 //! 6. [`transport`] reads messages and sends responses.
@@ -18,5 +18,6 @@ pub mod resources;
 pub mod services;
 pub mod thread;
 pub mod transport;
+pub mod turning_away;
 pub mod worker;
 pub mod worker_thread;

@@ -21,10 +21,10 @@ use kvorum_server::log::{self, Level, LogConfig, Value};
 use kvorum_server::member::core::lifecycle::Lifecycle;
 use kvorum_server::start::Running;
 use kvorum_server::start::last_error;
+use kvorum_server::start::progress::StartProgress;
 use rustix::process::Signal;
 
 use signals::StopRequests;
-use systemd::Starting;
 
 const MEMORY_RETURN_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -208,17 +208,22 @@ fn serve(config: &Config, config_file: Option<&str>, notices: &[Notice], stop_re
     announce(notices);
     let arguments: Vec<String> = std::env::args_os().map(|text| text.to_string_lossy().into_owned()).collect();
     log::emit(Level::Info, "Running: ", &[("args", Value::List(config::without_secrets(&arguments)))]);
-    let starting = systemd::keep_alive_while_starting(restart::is_restart());
+    let progress = StartProgress::default();
+    if restart::is_restart() {
+        progress.wait_reason.begin_repair();
+    }
+    let reporter = systemd::Reporter::begin(progress.clone(), restart::is_restart());
     greeting::show_start(config);
     // If that cannot be found out, the start reports why.
     announce(&config.start_lines(!kvorum_server::start::is_first_start(config).unwrap_or(true)));
-    match on_own_thread(|| kvorum_server::start::launch(config)) {
+    match on_own_thread(|| kvorum_server::start::launch_observed(config, &progress)) {
         Ok(running) => {
             greeting::show_when_ready(&running, config);
             let member = ("local-member-id", Value::Text(to_hex(running.core().config.member_id)));
             log::emit(Level::Info, "now serving peer/client/metrics", &[vec![member], config.url_fields()].concat());
             return_freed_memory();
-            run(running, config, stop_requests, starting)
+            reporter.follow(running.core());
+            run(running, config, stop_requests)
         }
         Err(error) => {
             let mut fields = with_hint(error.to_string(), error.mistake());
@@ -241,9 +246,8 @@ fn with_hint(error: String, mistake: Option<&Mistake>) -> Vec<(&'static str, Val
 }
 
 /// Runs until a signal, a failure or the member's request for a restart, then shuts down cleanly.
-fn run(mut running: Running, config: &Config, mut stop_requests: StopRequests, starting: Starting) -> ExitCode {
+fn run(mut running: Running, config: &Config, mut stop_requests: StopRequests) -> ExitCode {
     let lifecycle = Arc::clone(&running.core().lifecycle);
-    systemd::notify_when_ready(Arc::clone(&lifecycle), Arc::clone(&running.core().records.turns), starting);
     let signal = wait_for_stop_request(&lifecycle, &mut stop_requests);
 
     let others = last_error::others_of(&running);

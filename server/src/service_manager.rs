@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use kvorum_base::repeats::RepeatLimit;
 
-/// How long a step of a conversion may take without progress before systemd kills the process. The longest step is the
-/// sync of a whole database.
-const EXTENSION: Duration = Duration::from_secs(600);
+/// The longest time that a start or a stop may go without progress before systemd kills the process. The longest step
+/// is the sync of a whole database.
+pub const EXTENSION_MAX: Duration = Duration::from_secs(600);
 
 /// Sends a message, such as `READY=1`. Returns false if there is nobody to notify.
 pub fn notify(message: &str) -> io::Result<bool> {
@@ -27,10 +27,10 @@ pub fn watchdog_timeout() -> Option<Duration> {
     number("WATCHDOG_USEC").filter(|microseconds| *microseconds > 0).map(Duration::from_micros)
 }
 
-/// Asks systemd for more time for the current start or stop. To be called again whenever there was progress.
+/// Asks systemd for more time for the current stop. To be called again whenever there was progress.
 pub fn extend_timeout() {
     static FAILED: RepeatLimit = RepeatLimit::per_minute(1);
-    if let Err(error) = notify(&format!("EXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros())) {
+    if let Err(error) = notify(&format!("EXTEND_TIMEOUT_USEC={}", EXTENSION_MAX.as_micros())) {
         FAILED.report(|repeated| {
             tracing::warn!(error = %error, repeated, "failed to ask systemd for more time: it may kill this process");
         });

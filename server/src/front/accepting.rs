@@ -1,25 +1,25 @@
-//! Accepts client connections and distributes them over the threads. As in etcd, a connection gets no answer before the
-//! member is ready, nor beyond the limit of connections, so that its client uses another member. Only one that has the
-//! [mark of a diagnosis](diagnosis_mark) passes those that wait, and is served nothing else.
+//! Accepts client connections and distributes them over the threads. As in etcd, a connection gets no answer during an
+//! ordinary start, nor beyond the limit of connections, so that its client uses another member. Only one that has the
+//! [mark of a diagnosis](Mark::Diagnosis) passes those that wait, and is served nothing else.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::io;
 use std::net::TcpStream;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use kvorum_base::repeats::RepeatLimit;
-use kvorum_net::diagnosis_mark;
+use kvorum_net::diagnosis_mark::Mark;
 use kvorum_net::listener::{Acceptor, Listener};
-use rustix::net::RecvFlags;
-use tokio::io::Interest;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::front::transport::{Port, PortContent};
+use crate::front::turning_away::wait_for_first_bytes;
 use crate::limits::{CONNECTION_STANDSTILL, DIAGNOSIS_CONNECTIONS_MAX, WAITING_CONNECTIONS_MAX};
 use crate::member::core::Core;
+use crate::member::core::lifecycle::Lifecycle;
+use crate::member::core::outages::Refusal;
 
 pub type Listeners = Vec<OpenPort>;
 
@@ -33,11 +33,10 @@ pub struct OpenPort {
 /// An accepted connection for a thread, with its permit from the connection limit.
 pub type AcceptedConnection = (Arc<Port>, TcpStream, OwnedSemaphorePermit);
 
-/// Accepts on the current thread. Ports for metrics do not wait for `serving`.
+/// Accepts on the current thread. Ports for metrics do not wait for the start.
 pub fn start(
     core: &Arc<Core>,
     listeners: Listeners,
-    serving: &watch::Receiver<bool>,
     threads: &[mpsc::UnboundedSender<AcceptedConnection>],
     connections_max: usize,
 ) {
@@ -52,7 +51,7 @@ pub fn start(
             port,
             listener,
             accepted: accepted.into(),
-            serving: serving.clone(),
+            lifecycle: Arc::clone(&core.lifecycle),
             threads: threads.to_vec(),
             next_thread: 0.into(),
             permits: Arc::clone(&permits),
@@ -71,7 +70,7 @@ struct Entrance {
     port: Arc<Port>,
     listener: Acceptor,
     accepted: RefCell<Vec<TcpStream>>,
-    serving: watch::Receiver<bool>,
+    lifecycle: Arc<Lifecycle>,
     threads: Vec<mpsc::UnboundedSender<AcceptedConnection>>,
     next_thread: std::cell::Cell<usize>,
     permits: Arc<Semaphore>,
@@ -114,7 +113,7 @@ impl Entrance {
     }
 
     fn is_open(&self) -> bool {
-        self.port.serves == PortContent::Metrics || *self.serving.borrow()
+        self.port.serves == PortContent::Metrics || self.lifecycle.outages.refusal() != Some(Refusal::Queue)
     }
 
     async fn accept(&self) -> TcpStream {
@@ -154,7 +153,8 @@ impl Entrance {
         }
     }
 
-    /// Keeps a connection until it has a permit and the member is ready, or until it turns out to be for a diagnosis.
+    /// Keeps a connection until it has a permit and the member queues no clients, or until it turns out to be for a
+    /// diagnosis.
     async fn hold(
         self: Rc<Self>,
         stream: TcpStream,
@@ -164,12 +164,12 @@ impl Entrance {
         let (port, permit) = {
             let turn = pin!(async {
                 let permit = permit.await?;
-                self.serving.clone().wait_for(|serving| *serving).await.ok()?;
+                self.lifecycle.outages.until(|refusal| refusal != Some(Refusal::Queue)).await;
                 Some((Arc::clone(&self.port), permit))
             });
             let diagnosis = async {
                 wait_for_first_bytes(&stream, |first| {
-                    (self.port.has_calls() && diagnosis_mark::is_in(first)).then_some(())
+                    (self.port.has_calls() && Mark::find_in(first) == Some(Mark::Diagnosis)).then_some(())
                 })
                 .await
                 .ok()?;
@@ -190,28 +190,5 @@ impl Entrance {
         let next = self.next_thread.replace((self.next_thread.get() + 1) % self.threads.len());
         // A receiver is dropped only at shutdown.
         drop(self.threads[next].send((port, stream, permit)));
-    }
-}
-
-/// Waits until `recognize` finds something in the first bytes, and reads nothing. Fails when the client gives up, so
-/// that its attempts do not use up the connections.
-pub async fn wait_for_first_bytes<T>(
-    stream: &tokio::net::TcpStream,
-    recognize: impl Fn(&[u8]) -> Option<T>,
-) -> io::Result<T> {
-    loop {
-        let is_closed = stream.ready(Interest::READABLE).await?.is_read_closed();
-        let peeked = stream.try_io(Interest::READABLE, || {
-            let mut first = [0; diagnosis_mark::FIRST_BYTES];
-            let (count, _) = rustix::net::recv(stream, &mut first, RecvFlags::PEEK)?;
-            // After `WouldBlock`, only new bytes wake this task.
-            recognize(&first[..count]).ok_or_else(|| io::ErrorKind::WouldBlock.into())
-        });
-        if !peeked.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
-            return peeked;
-        }
-        if is_closed {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
     }
 }

@@ -23,7 +23,7 @@ use kvorum_net::stream::Stream;
 use kvorum_net::tls::Accepted;
 use tokio::net::TcpStream;
 
-use crate::front::dispatch::{Dispatcher, is_diagnosis};
+use crate::front::dispatch::Dispatcher;
 use crate::front::http::context::{HttpContext, count_failure};
 use crate::front::http::{http1, http2};
 use crate::front::services::watch::WatchStreams;
@@ -31,7 +31,11 @@ use crate::front::transport::{
     BufferedBytes, Call, CallRecord, ConnectionConfig, ConnectionInfo, Flusher, GatheringSocket, InflateTurns,
     MessageReader, Payload, Port, PortContent, Responder, Status, deadline_reached, gather,
 };
-use crate::limits::{CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, REQUEST_END_SECONDS_MAX, STREAM_WINDOW_BYTES};
+use crate::front::turning_away::{self, is_diagnosis};
+use crate::limits::{
+    CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, GO_AWAY_MILLISECONDS, REQUEST_END_SECONDS_MAX, STREAM_WINDOW_BYTES,
+};
+use crate::member::core::outages::Refusal;
 
 /// Requests accepted from one connection before other tasks of the thread run.
 const ACCEPTS_PER_TURN_MAX: usize = 512;
@@ -42,10 +46,13 @@ struct ConnectionContext {
     bodies: Bodies,
     inflating: InflateTurns,
     watches: WatchStreams,
+    /// Whether the connection is served even while the member looks dead.
+    outlasts_outage: bool,
 }
 
 /// The protocols offered to clients that speak TLS.
-pub const PROTOCOLS: &[&[u8]] = &[HTTP2, b"http/1.1"];
+pub const PROTOCOLS: &[&[u8]] = &[HTTP2, HTTP1];
+const HTTP1: &[u8] = b"http/1.1";
 const HTTP2: &[u8] = b"h2";
 
 /// Serves one connection until it closes.
@@ -60,6 +67,16 @@ pub async fn serve(
         return;
     }
     let remote = stream.peer_addr().ok().map(listener::canonical);
+
+    let outages = &dispatcher.context.core.lifecycle.outages;
+    let mut outlasts_outage = matches!(port.serves, PortContent::Metrics | PortContent::Diagnosis);
+    let mut refuses_http2 = false;
+    if !outlasts_outage && outages.is_silent() {
+        let time_max = config.limits.preface_time;
+        let Some(is_for_operator) = turning_away::is_for_operator(outages, &stream, time_max).await else { return };
+        (outlasts_outage, refuses_http2) = (is_for_operator, !is_for_operator);
+    }
+
     let preface = match &port.tls {
         Some(_) if !port.plain => Protocol::Tls,
         _ => match tokio::time::timeout(config.limits.preface_time, protocol::detect(&stream)).await {
@@ -80,7 +97,8 @@ pub async fn serve(
     };
     let (stream, is_http2) = match (&port.tls, preface) {
         (Some(tls), Protocol::Tls) => {
-            let Some(Accepted { stream, protocol, certificate }) = tls.accept(stream).await else { return };
+            let accepted = tls.accept_preferring(stream, refuses_http2.then_some(HTTP1)).await;
+            let Some(Accepted { stream, protocol, certificate }) = accepted else { return };
             info.has_certificate = certificate.is_some();
             let name = certificate.filter(|_| tls.names_users()).map(|certificate| certificate.common_name);
             info.is_secure = true;
@@ -92,15 +110,19 @@ pub async fn serve(
             (Stream::Plain(stream), preface == Protocol::Http2 && has_calls)
         }
     };
+    if is_http2 && refuses_http2 {
+        return;
+    }
+
     let http = HttpContext { dispatcher, config, info: info.into(), buffered, client: None };
     if is_http2 {
-        serve_http2(http, stream).await;
+        serve_http2(http, stream, outlasts_outage).await;
     } else if !matches!(serves, PortContent::Calls | PortContent::Diagnosis) {
         http1::serve(http, stream).await;
     }
 }
 
-async fn serve_http2(http: HttpContext, stream: Stream) {
+async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
     let HttpContext { dispatcher, config, info, .. } = &http;
     // etcd serves a TLS port that has pages with Go's HTTP server, which allows any number of pings.
     let limits_pings = !info.is_secure || info.serves == PortContent::Calls;
@@ -128,19 +150,27 @@ async fn serve_http2(http: HttpContext, stream: Stream) {
         drop(shutdown_signal.wait_for(|shutdown| *shutdown).await);
     });
     let mut stopping = false;
+    // Calls that are under way when the member begins to look dead get a moment to end.
+    let lifecycle = Arc::clone(&dispatcher.context.core.lifecycle);
+    let mut outage = pin!(lifecycle.outages.until(|refusal| refusal == Some(Refusal::LookDead) && !outlasts_outage));
+    let mut closes_at = None;
     // For h2 the handshake is done after the preface, and it would wait for the client's settings forever.
     let mut settings_due = Some(Box::pin(tokio::time::sleep(config.limits.preface_time)));
     let (bodies, inflating, watches) = Default::default();
-    let mut connection_context = ConnectionContext { http, bodies, inflating, watches };
+    let mut connection_context = ConnectionContext { http, bodies, inflating, watches, outlasts_outage };
     let end = poll_fn(|context| {
         if !stopping && shutdown.as_mut().poll(context).is_ready() {
             stopping = true;
             connection.graceful_shutdown();
         }
+        if closes_at.is_none() && outage.as_mut().poll(context).is_ready() {
+            closes_at = Some(Box::pin(tokio::time::sleep(Duration::from_millis(GO_AWAY_MILLISECONDS))));
+            connection.graceful_shutdown();
+        }
         if flusher.has_frames() {
             settings_due = None;
         }
-        if settings_due.as_mut().is_some_and(|due| due.as_mut().poll(context).is_ready()) {
+        if settings_due.iter_mut().chain(&mut closes_at).any(|due| due.as_mut().poll(context).is_ready()) {
             return Poll::Ready(CloseReason::Closed);
         }
         if keepalive.poll_unresponsive(context, || flusher.last_read()).is_ready() {
@@ -161,7 +191,7 @@ async fn serve_http2(http: HttpContext, stream: Stream) {
     if end == CloseReason::TooManyPings {
         count_failure(&connection_context.http, kvorum_telemetry::activity::failures::TOO_MANY_PINGS);
         flusher.send_go_away().await;
-    } else if stopping {
+    } else if stopping || closes_at.is_some() {
         flusher.wait_for_client().await;
     }
 }
@@ -204,7 +234,7 @@ fn begin_call(
     if bursts::is_canceled(&mut respond) {
         return;
     }
-    let ConnectionContext { http, bodies, inflating, watches } = connection_context;
+    let ConnectionContext { http, bodies, inflating, watches, outlasts_outage } = connection_context;
     let HttpContext { dispatcher, config, info, buffered, .. } = http;
     let (head, body) = request.into_parts();
     let headers = CallHeaders::of(&head.headers);
@@ -216,6 +246,10 @@ fn begin_call(
     };
     if is_page {
         return http2::begin(http.clone(), Request::from_parts(head, bodies.add(body)), respond);
+    }
+    // This call has crossed the GOAWAY. A refused stream was certainly not executed, so clients repeat even a write.
+    if !outlasts_outage && dispatcher.context.core.lifecycle.outages.is_silent() {
+        return respond.send_reset(h2::Reason::REFUSED_STREAM);
     }
     let mut respond = Responder::new(respond, answer_type, buffered, CallRecord::new(Some(Rc::clone(info))));
     let timeout = match headers.check(&head.method) {

@@ -26,7 +26,7 @@ use crate::front::services::watch::{Watch, WatchStreams};
 use crate::front::services::{auth, cluster, election, health, keys, lock, maintenance, range_stream, snapshot};
 use crate::front::thread::{CallContext, LeaderCheck};
 use crate::front::transport::{Call, MessageReader, Responder, Status, add_wait, deadline_reached};
-use crate::member::core::Core;
+use crate::front::turning_away::{is_diagnosis, refusal_during_outage, tells_state};
 use crate::member::hashes::HashLimiter;
 use crate::member::task_waits;
 
@@ -73,11 +73,11 @@ impl Dispatcher {
         if call.method == M::Authenticate && self.context.core.status.is_isolated() {
             call.require_leader = false;
         }
-        if let Some(status) = refusal_for_damage(&self.context.core, call.method) {
+        if let Some(status) = refusal_during_outage(&self.context.core.lifecycle.outages, &call) {
             return self.context.replies.fail(call.method, respond, status);
         }
-        if let Some(error) = refusal(&self.context.core, &call) {
-            return self.context.replies.fail(call.method, respond, error);
+        if self.context.core.status.is_learner() && !is_for_learner(call.method) {
+            return self.context.replies.fail(call.method, respond, EtcdError::NotSupportedForLearner);
         }
         match LeaderCheck::of(&self.context.core, &call) {
             LeaderCheck::Passed => self.identify(call, message, respond),
@@ -285,15 +285,15 @@ impl Dispatcher {
         mut respond: Responder,
         watches: &WatchStreams,
     ) {
-        if self.context.core.status.is_learner() && !matches!(call.method, M::Snapshot | M::HealthWatch) {
+        let core = &self.context.core;
+        if let Some(status) = refusal_during_outage(&core.lifecycle.outages, &call) {
+            return respond.fail(&status);
+        }
+        if core.status.is_learner() && !matches!(call.method, M::Snapshot | M::HealthWatch) {
             return respond.fail(&EtcdError::NotSupportedForLearner.into());
         }
         // A stream need not wait for an election: it ends by itself if no leader comes.
-        let core = &self.context.core;
-        if let Some(status) = refusal_for_damage(core, call.method) {
-            return respond.fail(&status);
-        }
-        if is_turned_away(core, &call) || LeaderCheck::of(core, &call) == LeaderCheck::Failed {
+        if LeaderCheck::of(core, &call) == LeaderCheck::Failed {
             return respond.fail(&EtcdError::NoLeader.into());
         }
 
@@ -376,54 +376,7 @@ fn status_of(method: GrpcMethod, status: Status) -> Status {
     }
 }
 
-/// Why this member cannot serve a unary call at the moment: it is a learner, or it refuses clients.
-/// A Range passes this check at a learner, because a learner serves serializable ranges; [`Kv`] refuses the others.
-fn refusal(core: &Core, call: &Call) -> Option<EtcdError> {
-    if core.status.is_learner() && !(tells_state(call.method) || call.method == M::Range) {
-        return Some(EtcdError::NotSupportedForLearner);
-    }
-    is_turned_away(core, call).then_some(EtcdError::NoLeader)
-}
-
-/// The status for a call at a member that has withdrawn because its database is damaged. Such a member serves only what
-/// an operator needs to see its state and to replace it.
-fn refusal_for_damage(core: &Core, method: GrpcMethod) -> Option<Status> {
-    let text = core.damage_text()?;
-    let is_for_operators = matches!(method, M::HealthWatch | M::Authenticate | M::MemberList | M::MoveLeader);
-    // Clients repeat an unavailable call until its timeout, which these calls hardly have.
-    let is_about_database = matches!(method, M::Snapshot | M::Defragment | M::Hash | M::HashKv);
-    let code = if is_about_database { Code::DataLoss } else { Code::Unavailable };
-    (!is_for_operators && !tells_state(method)).then(|| Status::new(code, text))
-}
-
-/// Whether a call fails because the member refuses clients: its cluster was replaced, or it has lost its files. Such a
-/// member serves only what an operator needs to see its state and to save its data.
-fn is_turned_away(core: &Core, call: &Call) -> bool {
-    let is_for_operators = || match call.method {
-        M::HealthWatch | M::Snapshot => true,
-        M::Authenticate => core.status.is_isolated(),
-        method => tells_state(method),
-    };
-    core.leader().is_none() && core.lifecycle.refuses_clients() && !is_for_operators()
-}
-
-/// Whether `kvorumctl why` uses this method. These methods work before the member is ready, and accept a password
-/// instead of a token.
-pub fn is_diagnosis(method: GrpcMethod) -> bool {
-    matches!(method, M::Report | M::Examine)
-}
-
-/// Whether a unary method only reports the member's status, health or diagnostics.
-fn tells_state(method: GrpcMethod) -> bool {
-    matches!(
-        method,
-        M::Status
-            | M::HealthCheck
-            | M::HealthList
-            | M::Activity
-            | M::SlowRequests
-            | M::Diagnose
-            | M::Examine
-            | M::Report
-    )
+/// Whether a learner serves this unary method. It serves serializable ranges; [`Kv`] refuses the others.
+fn is_for_learner(method: GrpcMethod) -> bool {
+    tells_state(method) || method == M::Range
 }

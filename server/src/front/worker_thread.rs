@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kvorum_base::scheduling;
 use kvorum_watch::WatchConfig;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::LocalSet;
 
 use crate::front::accepting::{self, AcceptedConnection, Listeners};
@@ -29,19 +29,17 @@ pub struct WorkerOptions {
     pub buffered: Arc<MemberTotal>,
 }
 
-/// Starts all connection threads. The first one accepts connections for all; those of clients wait until `serving` is
-/// true.
+/// Starts all connection threads. The first one accepts connections for all.
 pub fn start_all(
     core: &Arc<Core>,
     resources: &Arc<Resources>,
     listeners: Listeners,
-    serving: watch::Receiver<bool>,
     workers: usize,
     options: &WorkerOptions,
 ) -> io::Result<Vec<JoinHandle<()>>> {
     // Bounded by the process's file descriptors: each message is an open connection.
     let (senders, receivers): (Vec<_>, Vec<_>) = (0..workers).map(|_| mpsc::unbounded_channel()).unzip();
-    let mut acceptor = Some((listeners, serving, senders));
+    let mut acceptor = Some((listeners, senders));
     let mut threads = Vec::with_capacity(workers);
     for (index, receiver) in receivers.into_iter().enumerate() {
         let core = Arc::clone(core);
@@ -58,8 +56,8 @@ pub fn start_all(
             let _guard = guarded.guard();
             let local = LocalSet::new();
             local.block_on(&runtime, async move {
-                if let Some((listeners, serving, threads)) = acceptor {
-                    accepting::start(&core, listeners, &serving, &threads, options.connections_max);
+                if let Some((listeners, threads)) = acceptor {
+                    accepting::start(&core, listeners, &threads, options.connections_max);
                 }
                 run(core, resources, index, receiver, options).await;
             });

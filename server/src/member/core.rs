@@ -18,6 +18,7 @@ mod delivery;
 mod driving;
 pub mod lifecycle;
 mod locks;
+pub mod outages;
 pub mod raft_status;
 #[cfg(test)]
 mod tests;
@@ -145,9 +146,6 @@ pub struct CoreParts {
     pub audit: Option<Audit>,
     pub archive: Option<ArchiveTap>,
 }
-
-/// What clients, peers and health checks are told by a member that has withdrawn because of damage.
-pub const DAMAGE_TEXT: &str = "this member's database is damaged; use another member, and see `kvorumctl why`";
 
 /// The state that all threads of a member share: raft, the store and the log behind their locks, and the status that
 /// can be read without these locks.
@@ -408,7 +406,7 @@ impl Core {
     /// The message that this member has withdrawn because its database is damaged; `None` if it has not. The message
     /// names no path, so any client may see it.
     pub fn damage_text(&self) -> Option<&'static str> {
-        self.lifecycle.damage().map(|_| DAMAGE_TEXT)
+        self.lifecycle.damage().map(|_| outages::Outage::DamagedDatabase.text())
     }
 
     /// The message that this member's files were deleted or moved; `None` if they are intact. The message names no
@@ -444,6 +442,19 @@ impl Core {
     pub fn unreachable_members(&self) -> Option<String> {
         let is_reachable = |id| id == self.config.member_id || self.peer_up_milliseconds(id).is_some();
         unreachable_members(&self.reader.members(), is_reachable)
+    }
+
+    /// How this member refuses clients that it cannot serve. The only voter has nobody to send them to.
+    pub fn refusal_of_clients(&self) -> outages::Refusal {
+        if self.status.is_alone() { outages::Refusal::Error } else { outages::Refusal::LookDead }
+    }
+
+    /// Says what keeps this member from having a leader.
+    pub fn reason_for_no_leader(&self) -> String {
+        match self.unreachable_members() {
+            Some(members) => format!("waiting for a leader: no connection to {members}"),
+            None => "waiting for a leader: all members are connected, but none is elected yet".to_owned(),
+        }
     }
 
     pub fn peer_up_milliseconds(&self, member_id: MemberId) -> Option<u64> {
@@ -635,11 +646,10 @@ impl Core {
     }
 
     /// Begins or ends the isolation of a member that has lost its files. An isolated member sends and handles no raft
-    /// messages, refuses clients, and reports that it has no leader.
+    /// messages, and reports that it has no leader.
     pub fn isolate(&self, is_isolated: bool) {
         self.status.set_isolated(is_isolated);
         self.status.record_leader_change(self.now());
-        self.lifecycle.refuse_clients(is_isolated);
     }
 
     /// Stops the member because it cannot continue safely. Only the first reason is kept.

@@ -1,10 +1,10 @@
 //! What a member does when its database turns out to be damaged, and the scrub that looks for damage.
 //!
 //! Suppose that a bit of a stored value flips. Whichever read meets that value fails, be it for a client, a peer or a
-//! backup, and the backend records the damage. The member then *withdraws* until it is restarted: it refuses clients
-//! with `Unavailable`, gives no hash or copy of its data, and hands over leadership. Its log is still sound, so it
-//! keeps voting and storing entries, and the cluster keeps its quorum. It raises no CORRUPT alarm, which would stop the
-//! healthy members' writes too.
+//! backup, and the backend records the damage. The member then *withdraws* until it is restarted: it looks dead to
+//! clients, gives no hash or copy of its data, and hands over leadership. Its log is still sound, so it keeps voting
+//! and storing entries, and the cluster keeps its quorum. It raises no CORRUPT alarm, which would stop the healthy
+//! members' writes too.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -19,13 +19,10 @@ use kvorum_telemetry::findings::{Cause, catalog};
 
 use crate::limits::{SCRUB_BYTES_PER_SECOND, SCRUB_GROWTH_PERCENT, URGENT_SCRUB_BYTES_PER_SECOND};
 use crate::member::core::Core;
+use crate::member::core::outages::Outage;
 use crate::member::growth::Growth;
 use crate::member::membership_changes;
-
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-
-/// How often a withdrawn member repeats its error in the log.
-const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+use crate::member::own_files::{CHECK_INTERVAL, REMINDER_INTERVAL};
 
 /// The pause after a scrub that ended without a result, unless scrubs are more frequent anyway.
 const SCRUB_RETRY_TIME: Duration = Duration::from_secs(600);
@@ -47,13 +44,14 @@ pub fn watch(core: &Core, backend: &LmdbBackend) {
         }
     }
 
-    // Raft can elect this member again at any time.
+    // At any time, raft can elect this member again, and the other voters can be removed.
     let mut logged = Instant::now();
     loop {
         membership_changes::transfer_leadership_before_stop(core);
         if !core.lifecycle.sleep(CHECK_INTERVAL) {
             return;
         }
+        core.lifecycle.outages.begin(Outage::DamagedDatabase, core.refusal_of_clients());
         if logged.elapsed() >= REMINDER_INTERVAL {
             logged = Instant::now();
             log_damage(core);
@@ -64,8 +62,10 @@ pub fn watch(core: &Core, backend: &LmdbBackend) {
 /// Withdraws the member if the backend has found damage. Returns whether the member has withdrawn, now or earlier.
 fn withdraw_if_damaged(core: &Core) -> bool {
     if let Some(damage) = core.files.database().and_then(|database| database.damage().cloned())
-        && core.lifecycle.withdraw(damage.to_string())
+        && core.lifecycle.damage().is_none()
     {
+        core.lifecycle.record_damage(damage.to_string());
+        core.lifecycle.outages.begin(Outage::DamagedDatabase, core.refusal_of_clients());
         log_damage(core);
     }
     core.lifecycle.damage().is_some()

@@ -13,6 +13,7 @@ use kvorum_api::{EtcdError, MemberId};
 use kvorum_store::{Downgrade, Member, Version};
 
 use crate::member::core::Core;
+use crate::member::core::outages::{Outage, Refusal};
 use crate::member::corruption::{Checks, CoreView};
 use crate::member::diagnostics;
 use crate::member::misplaced_data::MisplacedDataCheck;
@@ -58,7 +59,8 @@ impl Housekeeping {
     /// Runs all tasks until the member stops.
     ///
     /// `serve` opens the client ports. It is called once the member has caught up with the cluster, the member list has
-    /// its name and URLs, and no other member contradicts its data. It is `None` if the member serves already.
+    /// its name and URLs, no other member contradicts its data, and its repair is complete. It is `None` if the member
+    /// serves already.
     pub fn run(self, serve: Option<Box<dyn FnOnce() + Send>>) {
         let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
@@ -77,17 +79,16 @@ impl Housekeeping {
 
     async fn work(&self, serve: Option<Box<dyn FnOnce() + Send>>) {
         let publish = async {
-            if let Some(serve) = serve {
-                self.publish().await;
-                if self.misplaced_data.wait_until_expected_here().await {
-                    if let Some(required_auth) = &self.required_auth {
-                        required_auth.enable(&self.core).await;
-                    }
-                    serve();
-                }
+            let Some(serve) = serve else { return self.keep_name_published().await };
+            let may_serve = tokio::select! {
+                may_serve = self.prepare_to_serve() => may_serve,
+                never = self.look_dead_when_late() => match never {},
+            };
+            if may_serve {
+                self.repair_files.forget_cluster();
+                serve();
+                self.keep_name_published().await;
             }
-            self.repair_files.forget_cluster();
-            tokio::join!(repair::become_voter(&self.core, &self.dialer), self.keep_name_published());
         };
 
         let versions = async { tokio::join!(self.watch_versions(), self.watch_downgrades()) };
@@ -106,6 +107,36 @@ impl Housekeeping {
             repair::restart_when_damaged(&self.core, &self.dialer, &self.repair_files),
             diagnostics::watch_condition(&self.core)
         );
+    }
+
+    /// Does all that must precede the first client. Returns false if the member's data are wrong, so that it stops.
+    async fn prepare_to_serve(&self) -> bool {
+        self.publish().await;
+        if !self.misplaced_data.wait_until_expected_here().await {
+            return false;
+        }
+
+        // As a learner, a repaired member would fail most calls of the clients that knew it as a voter.
+        tokio::select! {
+            () = repair::become_voter(&self.core, &self.dialer) => {}
+            () = self.keep_name_published() => {}
+        }
+        if let Some(required_auth) = &self.required_auth {
+            required_auth.enable(&self.core).await;
+        }
+        true
+    }
+
+    /// Stops queueing the clients of a starting member if other members serve while this one needs long: it is being
+    /// repaired, or has known a leader for as long as a call may take.
+    async fn look_dead_when_late(&self) -> Infallible {
+        if !repair::awaits_promotion(&self.core) {
+            // The sender lives as long as the member.
+            drop(self.core.status.watch_leader().wait_for(Option::is_some).await);
+            tokio::time::sleep(self.core.config.request_timeout).await;
+        }
+        self.core.lifecycle.outages.begin(Outage::Starting, Refusal::LookDead);
+        std::future::pending().await
     }
 
     /// Shortens the first election timeout, unless a leader appears first. With `--initial-election-tick-advance`, that
@@ -154,13 +185,8 @@ impl Housekeeping {
                 Err(EtcdError::Stopped) => return,
                 Err(error) => {
                     failures.report(|repeated| {
-                        let error = match self.core.unreachable_members() {
-                            _ if self.core.leader().is_some() => error.to_string(),
-                            Some(members) => format!("waiting for a leader: no connection to {members}"),
-                            None => {
-                                "waiting for a leader: all members are connected, but none is elected yet".to_owned()
-                            }
-                        };
+                        let has_leader = self.core.leader().is_some();
+                        let error = if has_leader { error.to_string() } else { self.core.reason_for_no_leader() };
                         tracing::warn!(
                             for_why = false,
                             error,

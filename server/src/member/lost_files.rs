@@ -6,8 +6,10 @@
 //! needs to save a snapshot. The pause ends in one of two ways:
 //!
 //! - The same files are back at their paths, as when a rename is undone. Nothing was lost, so the member continues.
-//! - The other members keep a leader without this member, so they have all data. The member stops, because clients that
-//!   balance their calls over all members would otherwise keep failing here.
+//! - The other members keep a leader without this member, so they have all data. The member stops, as etcd does.
+//!
+//! The member looks dead to clients until it knows whether the others have a leader. If they have none, it accepts
+//! clients again and answers with errors, so that any tool can save the snapshot.
 
 use std::time::{Duration, Instant};
 
@@ -15,17 +17,13 @@ use kvorum_base::repeats::NEVER_OMITTED;
 use kvorum_telemetry::findings::{Cause, catalog};
 
 use crate::member::core::Core;
+use crate::member::core::outages::{Outage, Refusal};
 use crate::member::membership_changes;
-use crate::member::own_files::{LostPath, Paths};
-
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-
-/// How often a paused member repeats its error in the log.
-const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+use crate::member::own_files::{CHECK_INTERVAL, LostPath, Paths, REMINDER_INTERVAL};
 
 /// Extra time before a paused member trusts the leader's heartbeats. Other members may have lost their files at the
 /// same moment, and need this time to notice it.
-const NOTICING_TIME: Duration = Duration::from_secs(2);
+const NOTICING_TIME: Duration = CHECK_INTERVAL.saturating_mul(4);
 
 /// Checks the member's files periodically, and pauses, resumes or stops the member. Runs until the member stops.
 pub fn watch(core: &Core) {
@@ -50,6 +48,10 @@ pub fn watch(core: &Core) {
                 if pause.others_have_leader(core) {
                     return leave(core, &loss);
                 }
+                // A leader would have sent a heartbeat during the third election timeout.
+                if pause.has_lasted(core, 3) {
+                    core.lifecycle.outages.begin(Outage::LostFiles, Refusal::Error);
+                }
                 pause.remind(&loss);
             }
         }
@@ -71,6 +73,7 @@ struct Pause {
 
 impl Pause {
     fn begin(core: &Core, loss: &LostPath) -> Self {
+        core.lifecycle.outages.begin(Outage::LostFiles, core.refusal_of_clients());
         log_loss(loss);
         membership_changes::transfer_leadership_before_stop(core);
         core.isolate(true);
@@ -81,8 +84,12 @@ impl Pause {
     /// timeouts, so a heartbeat after that time proves a quorum.
     fn others_have_leader(&mut self, core: &Core) -> bool {
         let count = core.files.leader_messages();
-        self.began.elapsed() >= 2 * core.config.cluster.election_timeout + NOTICING_TIME
-            && count > *self.leader_messages.get_or_insert(count)
+        self.has_lasted(core, 2) && count > *self.leader_messages.get_or_insert(count)
+    }
+
+    /// Whether so many election timeouts have passed since all members that lost their files have noticed it.
+    fn has_lasted(&self, core: &Core, election_timeouts: u32) -> bool {
+        self.began.elapsed() >= election_timeouts * core.config.cluster.election_timeout + NOTICING_TIME
     }
 
     fn remind(&mut self, loss: &LostPath) {
@@ -116,5 +123,6 @@ fn leave(core: &Core, loss: &LostPath) {
 fn resume(core: &Core) {
     core.files.forget_loss();
     core.isolate(false);
+    core.lifecycle.outages.end(Outage::LostFiles);
     tracing::info!("the files of this member are back in its data directory; it serves again");
 }

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use crate::member::archived_data::ArchiveLookup;
 use crate::member::core::Core;
+use crate::member::core::outages::{Outage, Refusal};
 use crate::member::data_loss;
 use crate::member::peer_bridge::PeerBridge;
 
@@ -121,20 +122,20 @@ impl MisplacedDataCheck {
                 warned = taken_addresses;
             }
 
-            let lifecycle = &self.core.lifecycle;
+            let outages = &self.core.lifecycle.outages;
             let verdict = verdict::decide(&evidence);
             match &verdict {
                 // Serve again only with a leader. The verdict also becomes `Serve` if the other cluster merely falls
                 // silent, which does not make this member's data current.
-                Verdict::Serve if has_leader && lifecycle.refuses_clients() => {
+                Verdict::Serve if has_leader && outages.has(Outage::ReplacedCluster) => {
                     tracing::info!("this member's cluster has a leader; clients are no longer refused");
-                    lifecycle.refuse_clients(false);
+                    outages.end(Outage::ReplacedCluster);
                 }
                 Verdict::Serve | Verdict::Wait(Pending::Callers) => {}
-                Verdict::Wait(_) if is_suspected && !lifecycle.refuses_clients() => {
+                Verdict::Wait(_) if is_suspected && !outages.has(Outage::ReplacedCluster) => {
                     let error = verdict.explain(&evidence);
                     tracing::error!(error, "refusing clients until this member's cluster has a leader");
-                    lifecycle.refuse_clients(true);
+                    outages.begin(Outage::ReplacedCluster, Refusal::LookDead);
                 }
                 Verdict::Wait(_) => {}
                 _ if is_suspected => return data_loss::stop(&self.core, &verdict, &evidence),

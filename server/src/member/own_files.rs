@@ -7,11 +7,18 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use kvorum_disk::Generation;
 use kvorum_disk::file::{FileId, PathState};
 use kvorum_disk::{LmdbBackend, Wal};
 use parking_lot::Mutex;
+
+/// How often a member checks its files for a loss or for damage.
+pub const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How often a member that serves no clients because of its data repeats that error in the log.
+pub const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 
 /// An open file or folder that is no longer at its path.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -24,6 +24,7 @@ use kvorum_start::notes;
 use kvorum_store::Member;
 
 use crate::member::core::Core;
+use crate::member::core::outages::Outage;
 
 /// What a running member needs to find out whether a start could repair it.
 #[derive(Clone)]
@@ -87,7 +88,7 @@ pub async fn restart_when_damaged(core: &Core, dialer: &Dialer, files: &RepairFi
     if !core.config.cluster.auto_repair || core.config.cluster.force_new_cluster {
         return;
     }
-    core.lifecycle.withdrawal().await;
+    core.lifecycle.outages.until_begun(|outage| outage == Outage::DamagedDatabase).await;
 
     let lines = RepeatLimit::per_minute(1);
     while let Err(reason) = check_stop(core, dialer, files).await {
@@ -107,21 +108,26 @@ async fn check_stop(core: &Core, dialer: &Dialer, files: &RepairFiles) -> anyhow
     Ok(repair::check_stop(&local, member_id, &cluster, &survey)?)
 }
 
+/// Whether a repair has added this member in the place of a voter, and it does not vote yet.
+pub fn awaits_promotion(core: &Core) -> bool {
+    let own = core.config.member_id;
+    // The cached flag decides what clients get, and is updated a moment after the member list.
+    promotes_itself(own) && (core.status.is_learner() || core.reader.members().voters().all(|voter| voter.id != own))
+}
+
 /// If a repair has added this member as a learner, proposes its promotion once it has caught up, until it votes.
 pub async fn become_voter(core: &Core, dialer: &Dialer) {
-    let own = core.config.member_id;
-    let is_voter = || core.reader.members().voters().any(|voter| voter.id == own);
-    if !promotes_itself(own) || is_voter() {
+    if !awaits_promotion(core) {
         return;
     }
 
     let lines = RepeatLimit::per_minute(1);
     let mut pauses = Pauses::default();
-    while !is_voter() {
+    while awaits_promotion(core) {
         // After a linearizable read, this member has applied everything that was committed a moment ago.
-        let is_fit = core.lifecycle.is_ready() && core.linearize().await.is_ok() && core.lifecycle.damage().is_none();
+        let is_fit = core.linearize().await.is_ok() && core.lifecycle.damage().is_none();
         if is_fit
-            && !is_voter()
+            && awaits_promotion(core)
             && let Err(reason) = propose_promotion(core, dialer).await
         {
             lines.report(|_| tracing::warn!(%reason, "this repaired member waits for its promotion to a voter"));

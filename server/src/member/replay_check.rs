@@ -9,7 +9,7 @@
 //! vote at any time: another voter may fail, and an operator may promote a learner.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
@@ -21,6 +21,7 @@ use kvorum_store::Member;
 use crate::member::core::Core;
 use crate::member::corruption::{Comparison, CoreView, compare_with_peers};
 use crate::member::membership_changes;
+use crate::member::own_files::{CHECK_INTERVAL, REMINDER_INTERVAL};
 use crate::member::repair::Pauses;
 
 const REPLAYED_DIFFERENTLY: &str = "this new member got other data from the leader's log than the other members have. \
@@ -36,11 +37,6 @@ const DIFFERING_TEXT: &str = "this member serves no clients, because its keys di
 pub const UNCONFIRMED_TEXT: &str = "no other member has confirmed the data of this new member yet";
 
 const CONFIRMATION_CHECK: Duration = Duration::from_millis(50);
-
-/// A member whose data differ checks this often whether it has become the leader, and compares again after this many
-/// checks.
-const LEADERSHIP_CHECK: Duration = Duration::from_secs(1);
-const CHECKS_PER_COMPARISON: usize = 60;
 
 /// Whether this member has joined by replaying the log, and has not published its name yet. Founders have their names
 /// from the start. A member with an empty `--name` has only its client URLs to publish.
@@ -110,9 +106,10 @@ pub async fn publish_client_urls(core: &Core, attributes: &InternalRaftRequest) 
 
 /// Hands over the leadership whenever this member has it, until the next comparison is due.
 async fn keep_handing_over(core: &Arc<Core>) {
-    for _ in (0..CHECKS_PER_COMPARISON).take_while(|_| is_unconfirmed(core)) {
+    let began = Instant::now();
+    while began.elapsed() < REMINDER_INTERVAL && is_unconfirmed(core) {
         let core = Arc::clone(core);
         drop(tokio::task::spawn_blocking(move || membership_changes::transfer_leadership_before_stop(&core)).await);
-        tokio::time::sleep(LEADERSHIP_CHECK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }

@@ -25,6 +25,7 @@ use kvorum_telemetry::limits::MISCONFIGURATIONS_MAX;
 use prost::Message as _;
 
 use crate::member::core::Core;
+use crate::member::core::outages::Outage;
 use crate::member::diagnostics::{self, ANSWER_TIME_MAX, NoAnswer};
 use crate::member::role_risks;
 
@@ -105,7 +106,7 @@ pub async fn own(core: &Core) -> MemberReport {
         has_auto_compaction: core.config.store.has_auto_compaction(),
         recent_sync_microseconds: u64::try_from(core.sync_time().as_micros()).unwrap_or(u64::MAX),
         auth_revision: auth_revision(core),
-        is_not_serving: !core.lifecycle.is_ready() || core.lifecycle.refuses_clients(),
+        is_not_serving: core.lifecycle.outages.first().is_some_and(|outage| outage != Outage::DamagedDatabase),
         is_forced: core.config.cluster.force_new_cluster,
         history_name: core.history_name().map_or(0, |name| name.0),
         database_commits,

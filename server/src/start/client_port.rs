@@ -5,22 +5,21 @@ use std::sync::Arc;
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_net::pings::KeepaliveConfig;
 use kvorum_watch::{FRAGMENT_OVERHEAD_BYTES, WatchConfig, WatchLimits};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tracing::info;
 
 use crate::front::transport::{Access, ConnectionConfig, MemberTotal};
 use crate::front::worker_thread::WorkerOptions;
 use crate::limits::GRPC_OVERHEAD_BYTES;
 use crate::member::core::Core;
+use crate::member::core::outages::Outage;
 use crate::start::descriptors;
 use crate::start::ports::PortUrls;
 use kvorum_config::Config;
 
-/// Client ports that are bound, but whose connections wait until `start_serving` is called.
+/// Client ports that are bound, but whose clients are not served until `start_serving` is called.
 pub struct PendingClientPort {
     pub core: Arc<Core>,
-    /// Sending `true` lets the thread that accepts connections begin to serve the client ports.
-    pub open: watch::Sender<bool>,
     pub urls: PortUrls,
 }
 
@@ -32,9 +31,10 @@ impl PendingClientPort {
 
         // A member that is stopping has no thread that would accept connections, so it must not report that it is
         // ready.
-        if self.core.lifecycle.is_stopping() || self.open.send(true).is_err() {
+        if self.core.lifecycle.is_stopping() {
             return;
         }
+        self.core.lifecycle.outages.end(Outage::Starting);
 
         info!("ready to serve client requests");
         let endpoints = self.urls.clients.iter().map(Url::to_string).collect::<Vec<_>>().join(",");

@@ -8,7 +8,6 @@ use std::thread::JoinHandle;
 use kvorum_base::scheduling;
 use kvorum_base::urls::Url;
 use kvorum_disk::LmdbBackend;
-use tokio::sync::watch;
 use tracing::info;
 
 use crate::front::accepting::Listeners;
@@ -143,23 +142,22 @@ impl Running {
         }
     }
 
-    /// Starts the connection threads. They serve the metrics ports at once, and the client ports when `true` is sent
-    /// through the returned channel.
+    /// Starts the connection threads. They serve the metrics ports at once, and the client ports once the start is
+    /// complete.
     pub(super) fn start_workers(
         &mut self,
         options: &WorkerOptions,
         count: usize,
         listeners: Listeners,
-    ) -> Result<watch::Sender<bool>, StartError> {
-        let (open, serving) = watch::channel(false);
-        let workers = worker_thread::start_all(&self.core, &self.resources, listeners, serving, count, options)
+    ) -> Result<(), StartError> {
+        let workers = worker_thread::start_all(&self.core, &self.resources, listeners, count, options)
             .map_err(|error| StartError::new("cannot start the connection threads", error))?;
         self.threads.extend(workers);
 
         for url in &self.urls.metrics {
             info!(address = %url, "serving metrics");
         }
-        Ok(open)
+        Ok(())
     }
 
     /// Starts the housekeeping thread, which opens `client_port` once the member has caught up and may serve.

@@ -1,14 +1,14 @@
 //! A temporary listener on the client and metrics ports, for a start that takes long and has no connection threads yet.
 //!
-//! It answers three kinds of request:
+//! It tells `kvorumctl why` how far the start has come. On a metrics port without TLS, `/livez` succeeds, so that a
+//! liveness probe does not restart the member. Every other connection waits, as it would in the kernel's accept queue,
+//! and is later handed to the connection threads.
 //!
-//! - `kvorumctl why` learns how far the start has come, on a client port.
-//! - `/livez` on a metrics port without TLS succeeds, so that a liveness probe does not restart the member.
-//! - `/readyz` on a port without TLS fails with the reason, if the member waits for other members.
-//!
-//! Every other connection waits, as it would in the kernel's accept queue, and is later handed to the connection
-//! threads.
+//! While the member waits for other members or repairs itself, it looks dead instead: it closes the connections of
+//! clients, so that they try the next member. On ports without TLS, `/livez` then succeeds, and `/readyz` fails with the
+//! reason.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -20,51 +20,38 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use kvorum_api::Code;
 use kvorum_api::status::Status;
+use kvorum_net::diagnosis_mark::{self, Mark};
+use kvorum_net::grpc;
 use kvorum_net::listener::Listener;
 use kvorum_net::protocol::{self, Protocol};
 use kvorum_net::stream::Stream;
-use kvorum_net::{diagnosis_mark, grpc};
-use kvorum_telemetry::progress::{self, Tasks};
-use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 
-use crate::front::accepting::{Listeners, wait_for_first_bytes};
+use crate::front::accepting::Listeners;
 use crate::front::transport::{Port, PortContent};
+use crate::front::turning_away::wait_for_first_bytes;
 use crate::limits::{DIAGNOSIS_CONNECTION_TIME_MAX, STARTING_CONNECTIONS_MAX};
+use crate::start::progress::StartProgress;
 
 /// The listener begins to accept connections after this time. During a shorter start they stay in the kernel's queue.
 const LONG_START_TIME: Duration = Duration::from_secs(1);
 
-/// The text that tells the operator why a starting member waits for other members; `None` while it does not wait.
-#[derive(Clone, Default)]
-pub struct WaitReason(Arc<Mutex<Option<String>>>);
-
-impl WaitReason {
-    pub fn set(&self, reason: Option<String>) {
-        *self.0.lock() = reason;
-    }
-
-    fn text(&self) -> Option<String> {
-        self.0.lock().clone()
-    }
-}
-
-/// A kind of request that the listener answers during a start.
+/// What a connection asks for, as far as its first bytes show. Pages are recognized only without TLS.
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum StartupRequest {
-    /// A liveness probe of `/livez`. Answered only on a metrics port without TLS.
+    /// A probe of `/livez`.
     Liveness,
-    /// A readiness probe of `/readyz`, with the reason why the member waits. Answered only on a port without TLS, and
-    /// only while the member waits for other members.
-    Readiness(String),
-    /// A gRPC connection of `kvorumctl why`. Answered only on a client port.
+    /// A probe of `/readyz`.
+    Readiness,
+    /// A gRPC connection of `kvorumctl why`, on a client port.
     Diagnosis,
+    Other,
 }
 
 /// Owns the client and metrics ports while the member starts, and answers probes on them. Dropping it closes the ports.
 pub struct StartupListener {
     listeners: Listeners,
-    wait_reason: WaitReason,
     ended: watch::Sender<bool>,
     /// The thread's result has, for each port, the connections that it accepted and did not answer.
     thread: Option<JoinHandle<Vec<Vec<TcpStream>>>>,
@@ -73,25 +60,22 @@ pub struct StartupListener {
 /// Listens on one port during the start. All ports share the thread of the [`StartupListener`].
 struct PortListener {
     port: Arc<Port>,
-    tasks: Arc<Tasks>,
-    wait_reason: WaitReason,
+    progress: StartProgress,
     ended: watch::Receiver<bool>,
     connections_max: usize,
 }
 
 impl StartupListener {
     /// Starts the listener's thread, which holds at most `connections_max` connections over all ports.
-    pub fn open(listeners: Listeners, tasks: &Arc<Tasks>, connections_max: usize) -> io::Result<Self> {
+    pub fn open(listeners: Listeners, progress: &StartProgress, connections_max: usize) -> io::Result<Self> {
         let (sender, ended) = watch::channel(false);
         let connections_max = STARTING_CONNECTIONS_MAX.min(connections_max / listeners.len().max(1));
-        let wait_reason = WaitReason::default();
 
         let mut port_listeners = Vec::new();
         for open in &listeners {
             let port_listener = PortListener {
                 port: Arc::clone(&open.port),
-                tasks: Arc::clone(tasks),
-                wait_reason: wait_reason.clone(),
+                progress: progress.clone(),
                 ended: ended.clone(),
                 connections_max,
             };
@@ -101,11 +85,7 @@ impl StartupListener {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new().name("reception".to_owned());
         let thread = thread.spawn(move || runtime.block_on(join_all(port_listeners)))?;
-        Ok(Self { listeners, wait_reason, ended: sender, thread: Some(thread) })
-    }
-
-    pub fn wait_reason(&self) -> &WaitReason {
-        &self.wait_reason
+        Ok(Self { listeners, ended: sender, thread: Some(thread) })
     }
 
     /// Stops the listener's thread. Returns the ports, each with the accepted connections that still wait for an
@@ -163,21 +143,22 @@ impl PortListener {
         drop(self.ended.clone().wait_for(|ended| *ended).await);
     }
 
-    /// Answers the connection if it is a probe or `kvorumctl why`. Keeps any other connection until the start ends, and
-    /// then returns it. `None` if the connection was answered or closed.
+    /// Answers or closes the connection if its request and the state of the start call for that. Otherwise keeps it
+    /// until the start ends, and then returns it.
     async fn hold(&self, stream: TcpStream) -> Option<TcpStream> {
         let stream = tokio::net::TcpStream::from_std(stream).ok()?;
-        let request = tokio::select! {
+        let (request, reason) = tokio::select! {
             biased;
             () = self.end() => return stream.into_std().ok(),
-            request = wait_for_first_bytes(&stream, |first| self.request_in(first)) => request.ok()?,
+            due = self.until_due(&stream) => due.ok()?,
         };
 
         let answer = async {
             match request {
                 StartupRequest::Liveness => send_page(stream, "200 OK", "ok").await,
-                StartupRequest::Readiness(reason) => send_page(stream, "503 Service Unavailable", &reason).await,
+                StartupRequest::Readiness => send_page(stream, "503 Service Unavailable", &reason).await,
                 StartupRequest::Diagnosis => self.tell_progress(stream).await,
+                StartupRequest::Other => None,
             }
         };
         tokio::select! {
@@ -187,17 +168,37 @@ impl PortListener {
         }
     }
 
-    /// Recognizes a request by the first bytes of its connection. `None` if the connection must wait for the start's
-    /// end.
-    fn request_in(&self, first: &[u8]) -> Option<StartupRequest> {
+    /// Waits until this listener must deal with a connection. Returns its request, and why clients must leave, if they
+    /// must. Fails when the client gives up.
+    async fn until_due(&self, stream: &tokio::net::TcpStream) -> io::Result<(StartupRequest, String)> {
+        let request = wait_for_first_bytes(stream, |first| self.request_in(first)).await?;
         let is_metrics = self.port.serves == PortContent::Metrics;
-        if self.port.plain && is_metrics && is_request_for("/livez", first) {
-            Some(StartupRequest::Liveness)
-        } else if self.port.plain && is_request_for("/readyz", first) {
-            self.wait_reason.text().map(StartupRequest::Readiness)
-        } else {
-            (!is_metrics && self.port.has_calls() && diagnosis_mark::is_in(first)).then_some(StartupRequest::Diagnosis)
+        if request == StartupRequest::Diagnosis || (request == StartupRequest::Liveness && is_metrics) {
+            return Ok((request, String::new()));
         }
+
+        let is_turned_away = !is_metrics || request == StartupRequest::Readiness;
+        tokio::select! {
+            biased;
+            reason = self.progress.wait_reason.until_clients_must_leave(), if is_turned_away => Ok((request, reason)),
+            gone = wait_for_first_bytes(stream, |_| None::<Infallible>) => gone.map(|never| match never {}),
+        }
+    }
+
+    /// Recognizes a request by the first bytes of its connection. `None` until enough of them have arrived.
+    fn request_in(&self, first: &[u8]) -> Option<StartupRequest> {
+        let is_page = |path| self.port.plain && is_request_for(path, first);
+        diagnosis_mark::is_complete(first).then(|| {
+            if is_page("/livez") {
+                StartupRequest::Liveness
+            } else if is_page("/readyz") {
+                StartupRequest::Readiness
+            } else if self.port.has_calls() && Mark::find_in(first) == Some(Mark::Diagnosis) {
+                StartupRequest::Diagnosis
+            } else {
+                StartupRequest::Other
+            }
+        })
     }
 
     /// Tells `kvorumctl why` how far the start has come.
@@ -215,11 +216,7 @@ impl PortListener {
             h2::server::Builder::new().max_concurrent_streams(1).handshake::<_, &[u8]>(stream).await.ok()?;
         loop {
             let (_, mut responder) = connection.accept().await?.ok()?;
-            let text = match (self.wait_reason.text(), self.tasks.report().last()) {
-                (Some(reason), _) => format!("it is starting, and waits: {reason}"),
-                (None, Some(task)) => format!("it is starting, and has been {}", progress::describe(task)),
-                (None, None) => "it is starting; its log says what it does".to_owned(),
-            };
+            let text = self.progress.activity().text;
             let mut response = grpc::head_of(grpc::CONTENT_TYPE);
             grpc::append_status(response.headers_mut(), &Status::new(Code::OutOfRange, text));
             responder.send_response(response, true).ok()?;

@@ -244,11 +244,17 @@ fn systemd_is_notified() {
     let watchdog = ("WATCHDOG_USEC".to_owned(), "100000".into());
     member.set_environment(vec![("NOTIFY_SOCKET".to_owned(), path.into_os_string()), watchdog]);
     member.restart().expect("the member starts");
+    assert_eq!(notifications(&socket).take(3).collect::<Vec<_>>(), ["READY=1", "WATCHDOG=1", "WATCHDOG=1"]);
+}
+
+/// The messages to systemd, without the reports that only a slow start sends.
+fn notifications(socket: &UnixDatagram) -> impl Iterator<Item = String> {
     let mut message = [0; 64];
-    for expected in [&b"READY=1"[..], b"WATCHDOG=1", b"WATCHDOG=1"] {
-        let length = socket.recv(&mut message).expect("a message");
-        assert_eq!(&message[..length], expected);
-    }
+    let receive = move || {
+        let length = socket.recv(&mut message).ok()?;
+        Some(String::from_utf8_lossy(&message[..length]).into_owned())
+    };
+    std::iter::from_fn(receive).filter(|message| !message.starts_with("STATUS="))
 }
 
 /// etcd can be started on the data afterwards (`tests/interop/tests/suite/downgrade.rs`), and so can Kvorum. systemd is
@@ -271,12 +277,7 @@ async fn a_stop_during_a_downgrade_leaves_the_data_to_etcd() {
     .await;
     assert_eq!(member.stop(), None, "it ends by the signal");
     socket.set_nonblocking(true).expect("a socket");
-    let mut message = [0; 64];
-    let mut receive = || {
-        let length = socket.recv(&mut message).ok()?;
-        Some(String::from_utf8_lossy(&message[..length]).into_owned())
-    };
-    let messages: Vec<String> = std::iter::from_fn(&mut receive).collect();
+    let messages: Vec<String> = notifications(&socket).collect();
     assert_eq!(messages[0], "READY=1");
     assert!(messages[1].starts_with("EXTEND_TIMEOUT_USEC="), "{messages:?}");
     let data = member.folder().join("data/member");

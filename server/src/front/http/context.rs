@@ -17,6 +17,7 @@ use crate::front::dispatch::Dispatcher;
 use crate::front::transport::{
     Admission, BufferedBytes, ConnectionConfig, ConnectionInfo, NOT_LISTED, NOT_LOGGED_IN, PortContent, Status,
 };
+use crate::front::turning_away::ignores_request;
 
 /// What the requests of one connection share.
 #[derive(Clone)]
@@ -32,6 +33,13 @@ pub struct HttpContext {
 impl HttpContext {
     pub fn admission<'a>(&self, head: &'a Parts) -> Admission<'a> {
         self.config.access.admission(head, self.info.is_secure, self.info.has_certificate)
+    }
+
+    /// Whether a request gets no response, because it is a call of the gateway and the member looks dead.
+    pub fn ignores(&self, head: &Parts) -> bool {
+        let outages = &self.dispatcher.context.core.lifecycle.outages;
+        let method = || gateway_method(head.uri.path()).filter(|_| self.info.serves != PortContent::Metrics);
+        outages.is_silent() && method().is_some_and(|method| ignores_request(outages, method, head))
     }
 
     /// The credentials with which a call may begin, or the status that refuses its web page.
@@ -88,6 +96,11 @@ pub fn refuse(context: &HttpContext, head: &Parts, admission: Admission<'_>) -> 
         failure(StatusCode::BAD_REQUEST, text)
     };
     Some(refused.map(|text| ResponseBody::whole(text, &context.buffered)))
+}
+
+/// The method that the gateway serves at this path, if any.
+pub fn gateway_method(path: &str) -> Option<GrpcMethod> {
+    routes::find(&gateway_route(path)?).and_then(GrpcMethod::from_path)
 }
 
 /// The path that the gateway serves for this one, if any.

@@ -1,7 +1,7 @@
 //! Serves plain HTTP requests over HTTP/1.1, on the client and metrics ports.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
+use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -33,12 +33,16 @@ pub async fn serve(context: HttpContext, stream: Stream) {
         let open = stream.begin_request();
         async move {
             let (head, body) = request.into_parts();
+            if context.ignores(&head) {
+                // After an error, hyper closes the connection without a response.
+                return Err(io::Error::from(io::ErrorKind::ConnectionRefused));
+            }
             if websocket::is_requested(&context, &head) {
                 let response = websocket::accept(&context, &head);
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     *upgraded.borrow_mut() = Some((head, open));
                 }
-                return Ok::<_, Infallible>(response);
+                return Ok(response);
             }
             // The body may continue after the response has begun, as for the requests of a watch.
             let _until_response = Rc::clone(&open);
@@ -78,7 +82,7 @@ async fn close(mut stream: SharedStream) {
     let closing = async {
         stream.shutdown().await?;
         while stream.read(&mut ignored).await? > 0 {}
-        Ok::<_, std::io::Error>(())
+        Ok::<_, io::Error>(())
     };
     drop(tokio::time::timeout(Duration::from_millis(CLOSE_MILLISECONDS_MAX), closing).await);
 }

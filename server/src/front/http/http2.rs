@@ -22,6 +22,9 @@ use crate::front::transport::{BufferedBytes, Payload};
 pub fn begin(context: HttpContext, request: Request<Body>, mut respond: SendResponse<Payload>) {
     tokio::task::spawn_local(async move {
         let (head, body) = request.into_parts();
+        if context.ignores(&head) {
+            return respond.send_reset(h2::Reason::REFUSED_STREAM);
+        }
         let response = tokio::select! {
             response = answer(&context, &head, received(body)) => response,
             _ = poll_fn(|context| respond.poll_reset(context)) => return,

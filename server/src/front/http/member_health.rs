@@ -8,6 +8,7 @@ use super::pages::{HealthSource, Unhealthy, metrics_page};
 use super::variables;
 use crate::front::thread::linearize;
 use crate::member::core::Core;
+use crate::member::core::outages::Refusal;
 use kvorum_telemetry::unix_now;
 
 impl Core {
@@ -38,6 +39,10 @@ impl HealthSource for Core {
         // Reads need no disk, so by themselves they say nothing about writes.
         if let Some(reason) = self.stuck() {
             return Err(Unhealthy::Stuck(reason));
+        }
+        let outages = &self.lifecycle.outages;
+        if let Some(outage) = outages.first().filter(|_| outages.refusal() == Some(Refusal::LookDead)) {
+            return Err(Unhealthy::ReadFailed(outage.text().into()));
         }
         linearize(self).await.map_err(|status| Unhealthy::ReadFailed(status.message))
     }

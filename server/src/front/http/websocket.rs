@@ -15,9 +15,7 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use http_body_util::BodyDataStream;
-use kvorum_api::GrpcMethod;
 use kvorum_auth::Credentials;
-use kvorum_gateway::routes;
 use kvorum_net::pages::failure;
 use sha1::{Digest, Sha1};
 use tokio::sync::mpsc;
@@ -27,7 +25,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 
 use super::body::ResponseBody;
-use super::context::{HttpContext, gateway_route, refuse};
+use super::context::{HttpContext, gateway_method, gateway_route, refuse};
 use super::gateway;
 use super::shared_stream::SharedStream;
 use crate::front::transport::PortContent;
@@ -59,7 +57,7 @@ pub fn accept(context: &HttpContext, head: &Parts) -> Response<ResponseBody> {
     if let Some(refused) = refuse(context, head, admission) {
         return refused;
     }
-    let method = gateway_route(head.uri.path()).and_then(|path| routes::find(&path).and_then(GrpcMethod::from_path));
+    let method = gateway_method(head.uri.path());
     let token = Credentials::of_call(&credentials(&head.headers), None);
     if let Some(Err(status)) = method.map(|method| context.admit_call(admission, method, token)) {
         return failure(StatusCode::FORBIDDEN, &status.message)

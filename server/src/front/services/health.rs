@@ -1,5 +1,5 @@
 //! The standard gRPC health service. It knows only the server as a whole, which is SERVING as long as it answers,
-//! except during a defragmentation with the feature gate StopGRPCServiceOnDefrag.
+//! except during an outage, or a defragmentation with the feature gate StopGRPCServiceOnDefrag.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -21,8 +21,7 @@ fn status(sends_clients_away: bool) -> ServingStatus {
 }
 
 fn current(lifecycle: &Lifecycle) -> HealthCheckResponse {
-    let sends_clients_away = *lifecycle.watch_sends_clients_away().borrow();
-    response(status(sends_clients_away))
+    response(status(lifecycle.sends_clients_away()))
 }
 
 /// Answers for the empty service name, which means the whole server; others are unknown.
@@ -45,10 +44,9 @@ pub async fn watch(lifecycle: &Lifecycle, call: &Call, mut messages: MessageRead
         Err(status) => return respond.fail(&status),
     };
     let Some(mut stream) = respond.stream() else { return };
-    let mut changes = lifecycle.watch_sends_clients_away();
     let mut stop = lifecycle.watch_stop();
     loop {
-        let sends_clients_away = *changes.borrow_and_update();
+        let sends_clients_away = lifecycle.sends_clients_away();
         let next = if is_known { status(sends_clients_away) } else { ServingStatus::ServiceUnknown };
         if !stream.send(frame_of(&response(next))).await {
             return;
@@ -62,11 +60,7 @@ pub async fn watch(lifecycle: &Lifecycle, call: &Call, mut messages: MessageRead
             }
             () = deadline_reached(call.deadline) => return stream.finish(Err(Status::deadline_exceeded())),
             () = poll_fn(|context| stream.poll_reset(context)) => return,
-            changed = changes.changed(), if is_known => {
-                if changed.is_err() {
-                    return;
-                }
-            }
+            () = lifecycle.until_health_changes(sends_clients_away), if is_known => {}
         }
     }
 }

@@ -9,8 +9,8 @@ use kvorum_telemetry::activity::Load;
 
 use super::replies::Replies;
 use crate::front::transport::{Call, Responder, Status, StreamResponder, deadline_reached};
+use crate::member::core::Core;
 use crate::member::core::lifecycle::Lifecycle;
-use crate::member::core::{Core, DAMAGE_TEXT};
 
 /// How long a member that is left behind waits before it refuses a new watch stream. Go's client pauses for at most
 /// 100 ms before it opens the next stream, so it would spin if it has no other endpoint.
@@ -74,9 +74,8 @@ impl<'a> ServerStream<'a> {
 pub async fn interruption(core: &Core, call: &Call) -> Status {
     tokio::select! {
         status = deadline_or_stop(&core.lifecycle, call) => status,
-        () = leader_lost(core, call) => EtcdError::NoLeader.into(),
-        () = isolation(core) => EtcdError::NoLeader.into(),
-        () = core.lifecycle.withdrawal() => Status::new(Code::Unavailable, DAMAGE_TEXT),
+        () = leader_lost(core), if call.require_leader => EtcdError::NoLeader.into(),
+        outage = core.lifecycle.outages.until_begun(|_| true) => Status::new(Code::Unavailable, outage.text()),
     }
 }
 
@@ -107,13 +106,6 @@ fn left_behind_status() -> Status {
     Status::new(Code::Unavailable, "the member's disk is stalled, so it gets no events; use another member")
 }
 
-/// Completes when the member is cut off from raft, because it has lost its files.
-async fn isolation(core: &Core) {
-    // The sender lives as long as the member.
-    let mut refuses = core.lifecycle.watch_refuses_clients();
-    drop(refuses.wait_for(|_| core.status.is_isolated()).await);
-}
-
 async fn deadline_or_stop(lifecycle: &Lifecycle, call: &Call) -> Status {
     let mut stop = lifecycle.watch_stop();
     tokio::select! {
@@ -123,13 +115,8 @@ async fn deadline_or_stop(lifecycle: &Lifecycle, call: &Call) -> Status {
 }
 
 /// Completes when a stream that requires a leader must end: there was no leader for three election timeouts, as in
-/// etcd. Other streams end when the member refuses clients.
-async fn leader_lost(core: &Core, call: &Call) {
-    if !call.require_leader {
-        // The sender lives as long as the member.
-        let mut refuses = core.lifecycle.watch_refuses_clients();
-        return drop(refuses.wait_for(|refuses| *refuses && core.leader().is_none()).await);
-    }
+/// etcd.
+async fn leader_lost(core: &Core) {
     let mut seen = core.status.watch_leader();
     let timeout = 3 * core.config.cluster.election_timeout;
     loop {

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
+use super::outages::Outages;
+
 /// How long a stop waits for the calls that have asked for time with `delay_stop`.
 const CLEANUP_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -19,14 +21,12 @@ pub struct Lifecycle {
     draining: watch::Sender<bool>,
     /// Each clone of this `Arc` stands for a call that must still delete its keys before the member stops.
     cleanups: Arc<()>,
-    /// True while the gRPC health service tells clients to use other members. This member may still answer them.
+    /// Why the member serves no data, if it does not.
+    pub outages: Outages,
+    /// True while a defragmentation wants the gRPC health service to send clients away. This member still answers them.
     sends_clients_away: watch::Sender<bool>,
-    /// True while the member answers no requests for data: another cluster has replaced its own, or its files are lost.
-    refuses_clients: watch::Sender<bool>,
     /// The damage in the database because of which the member has withdrawn. See `member::damage`.
     damage: OnceLock<String>,
-    /// Becomes true when `damage` is set, for async tasks that wait for that.
-    has_withdrawn: watch::Sender<bool>,
     /// True once the member needs a new start, which can bring back its lost or damaged data.
     wants_restart: watch::Sender<bool>,
     stopping: AtomicBool,
@@ -56,6 +56,13 @@ impl Lifecycle {
         *ready
     }
 
+    /// Like [`Self::wait_until_ready`], but also returns false after `time`.
+    pub fn wait_until_ready_for(&self, time: Duration) -> bool {
+        let mut ready = self.ready.lock();
+        self.became_ready.wait_while_for(&mut ready, |ready| !*ready && !self.is_stopping(), time);
+        *ready
+    }
+
     /// Returns a receiver that becomes true when connections should accept no further requests. In a requested stop,
     /// that is some time before the member's threads end.
     pub fn watch_leaving(&self) -> watch::Receiver<bool> {
@@ -81,48 +88,35 @@ impl Lifecycle {
         }
     }
 
-    /// Sets whether the gRPC health service reports `NOT_SERVING`. A member that refuses clients always reports it.
+    /// Sets whether the gRPC health service reports `NOT_SERVING`. During an outage it always does.
     pub fn send_clients_away(&self, sends_away: bool) {
-        self.sends_clients_away.send_replace(sends_away || self.refuses_clients() || self.damage().is_some());
+        self.sends_clients_away.send_replace(sends_away);
     }
 
-    pub fn watch_sends_clients_away(&self) -> watch::Receiver<bool> {
-        self.sends_clients_away.subscribe()
+    pub fn sends_clients_away(&self) -> bool {
+        *self.sends_clients_away.borrow() || self.outages.first().is_some()
     }
 
-    /// Sets whether calls for data fail and their streams end. The gRPC health service follows this setting.
-    pub fn refuse_clients(&self, refuses: bool) {
-        self.refuses_clients.send_replace(refuses);
-        self.send_clients_away(refuses);
-    }
-
-    pub fn refuses_clients(&self) -> bool {
-        *self.refuses_clients.borrow()
-    }
-
-    pub fn watch_refuses_clients(&self) -> watch::Receiver<bool> {
-        self.refuses_clients.subscribe()
-    }
-
-    /// Withdraws the member for the rest of its run, because of `damage`. Returns false if it had withdrawn already.
-    pub fn withdraw(&self, damage: String) -> bool {
-        let is_first = self.damage.set(damage).is_ok();
-        if is_first {
-            self.has_withdrawn.send_replace(true);
-            self.send_clients_away(true);
+    /// Completes once [`Self::sends_clients_away`] may have another result than `known`.
+    pub async fn until_health_changes(&self, known: bool) {
+        let mut flag = self.sends_clients_away.subscribe();
+        let had_outage = self.outages.first().is_some();
+        if self.sends_clients_away() == known {
+            tokio::select! {
+                _ = flag.changed() => {}
+                () = self.outages.until(|refusal| refusal.is_some() != had_outage) => {}
+            }
         }
-        is_first
+    }
+
+    /// Records the damage because of which the member withdraws. Only the first damage is kept.
+    pub fn record_damage(&self, damage: String) {
+        self.damage.get_or_init(|| damage);
     }
 
     /// The damage because of which the member has withdrawn, with the path of its database.
     pub fn damage(&self) -> Option<&str> {
         self.damage.get().map(String::as_str)
-    }
-
-    /// Completes when the member has withdrawn because its database is damaged.
-    pub async fn withdrawal(&self) {
-        // The sender lives as long as `self`.
-        drop(self.has_withdrawn.subscribe().wait_for(|has_withdrawn| *has_withdrawn).await);
     }
 
     /// Asks the program to stop the member and to start it again. The binary `kvorum` does; `embed` leaves that to its

@@ -1,5 +1,7 @@
 //! Members of two clusters whose data directories were swapped.
 
+use kvorum_server::member::core::outages::Outage;
+
 use super::*;
 
 /// Two stopped clusters of three; each has its name under the key `cluster`.
@@ -70,7 +72,9 @@ fn two_swapped_members_never_serve_although_they_are_a_majority() {
         // The members with each cluster's data: one at its own address, and two at addresses of the other cluster.
         let without_majority = |places: [usize; 3]| {
             let stopped = places.map(|place| members[place].core().lifecycle.failure().is_some());
-            stopped[0] || members[places[0]].core().lifecycle.refuses_clients() || (stopped[1] && stopped[2])
+            stopped[0]
+                || members[places[0]].core().lifecycle.outages.has(Outage::ReplacedCluster)
+                || (stopped[1] && stopped[2])
         };
         until_value(
             "neither cluster has a majority",

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kvorum_api::etcdserverpb::SnapshotRequest;
 use kvorum_testkit::client::put;
 use kvorum_testkit::command::{self, Outcome};
 use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS};
@@ -176,4 +177,8 @@ async fn a_leader_leaves_to_the_others_and_the_last_members_keep_the_data() {
     until_value("the third member has no leader", has_leader, |has| *has == Some(0.0)).await;
     assert!(cluster.client(2).try_put(put("key", "2")).await.is_err());
     assert_eq!(rescue(&cluster.members[1], ""), written);
+
+    // Tools that do not mark their connections, such as etcdctl, can save the data too.
+    let paused = cluster.client(1);
+    until("any client gets a snapshot", async || paused.maintenance().snapshot(SnapshotRequest {}).await).await;
 }

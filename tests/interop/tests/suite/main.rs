@@ -48,6 +48,7 @@ mod causes;
 mod diagnosis;
 mod durability;
 mod leadership;
+mod outages;
 mod stalls;
 mod tokens;
 mod wrong_disks;

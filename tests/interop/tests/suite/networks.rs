@@ -324,11 +324,12 @@ fn members_that_are_restored_in_place_one_by_one_keep_running() {
         refuses(&mut members[0]).await;
         restore(&mut members[1]);
         refuses(&mut members[2]).await;
-        assert_eq!(watch.end().await.message(), "etcdserver: no leader");
+        assert!(watch.end().await.message().contains("cluster was replaced"));
         let old = members[2].client();
         let read = old.kv().range(RangeRequest { serializable: true, ..key_range("a") }).await;
-        assert_eq!(read.expect_err("its data is not the cluster's").message(), "etcdserver: no leader");
-        assert_eq!(old.status().await.leader, 0);
+        read.expect_err("its data is not the cluster's");
+        let status = tools::run(kvorumctl().args(["--endpoints", members[2].url(), "endpoint", "status"]));
+        assert!(status.expect("an operator gets the status").contains("etcdserver: no leader"));
         restore(&mut members[2]);
         for member in &mut members {
             member.wait_until_ready(LONG).expect("the member serves");
