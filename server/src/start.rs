@@ -37,6 +37,8 @@ pub mod last_error;
 mod outlook;
 mod ports;
 #[doc(hidden)]
+pub mod progress;
+#[doc(hidden)]
 pub mod recovery;
 mod running;
 mod srv_records;
@@ -69,6 +71,7 @@ use crate::front::services::shared_answers::SharedAnswers;
 use crate::member::archive_tap::ArchiveTap;
 use crate::member::background::BackendThread;
 use crate::member::commits::run_until_applied;
+use crate::member::core::outages::{Outage, Refusal};
 use crate::member::core::{Core, CoreConfig, CoreParts, ReplicaParts, Waiter};
 use crate::member::corruption::{self, CoreView};
 use crate::member::database_copies::Databases;
@@ -87,6 +90,7 @@ use crate::member::values;
 use crate::start::client_port::{PendingClientPort, worker_count, worker_options};
 use crate::start::inquiry::Network;
 use crate::start::ports::Ports;
+use crate::start::progress::StartProgress;
 use crate::start::recovery::{checkpoint_interval, open};
 use crate::start::startup_listener::StartupListener;
 use kvorum_auth::Authenticator;
@@ -98,7 +102,6 @@ use kvorum_peer::{Dialer, PeerAnswers, PeerConfig, PeerEvents, PeerTransport};
 use kvorum_start::reading::Fault;
 use kvorum_telemetry::audit::{Audit, RecoveredLog};
 use kvorum_telemetry::metrics::Metrics;
-use kvorum_telemetry::progress::Tasks;
 use kvorum_telemetry::traces::{MemberNames, Traces};
 use kvorum_watch::WatchPublisher;
 
@@ -129,6 +132,12 @@ pub fn begin(config: &crate::config::Config) -> Result<Running, StartError> {
 /// Returns when all threads run; the member may not serve clients yet.
 #[doc(hidden)]
 pub fn launch(config: &Config) -> Result<Running, StartError> {
+    launch_observed(config, &StartProgress::default())
+}
+
+/// Like [`launch`], but shows in `progress` what the start does or waits for.
+#[doc(hidden)]
+pub fn launch_observed(config: &Config, progress: &StartProgress) -> Result<Running, StartError> {
     // Check the settings that need no data. A first start also finds its members in SRV records, if so configured.
     let shares = descriptors::shares().map_err(StartError::of)?;
     let archive = archive_settings::destination(config).map_err(|error| StartError::of(format_args!("{error:#}")))?;
@@ -149,14 +158,13 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         checked => checked?,
     }
 
-    // Bind all ports. Until the connection threads run, the startup listener answers `kvorumctl why` on client ports,
-    // `/livez` on metrics ports without TLS, and `/readyz` on ports without TLS while the member waits for other
-    // members. The listener keeps all other connections to the client and metrics ports waiting.
+    // Bind all ports. Until the connection threads run, the startup listener answers `kvorumctl why` and probes.
+    // Clients wait, unless the member waits for other members or repairs itself.
     let Ports { urls, clients, metrics, peers, dialer, secure } = Ports::open(config)?;
     let ports_opened = tokio::time::Instant::now();
-    let tasks = Arc::new(Tasks::default());
-    let startup_listener = StartupListener::open(metrics.into_iter().chain(clients).collect(), &tasks, shares.clients)
-        .map_err(|error| StartError::new("cannot listen on the client ports", error))?;
+    let startup_listener =
+        StartupListener::open(metrics.into_iter().chain(clients).collect(), progress, shares.clients)
+            .map_err(|error| StartError::new("cannot listen on the client ports", error))?;
 
     let authenticator =
         Authenticator::new(&config.auth.auth_token, config.auth.auth_token_ttl_seconds, config.auth.bcrypt_cost)
@@ -174,7 +182,7 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         dialer: &dialer,
         peer_ports: &peers,
         opened: ports_opened,
-        wait_reason: startup_listener.wait_reason(),
+        wait_reason: &progress.wait_reason,
         client_urls: client_urls.iter().map(Url::to_string).collect(),
     };
     if let Some(url) = config.unheard_peer_url().filter(|_| config.cluster.is_initial_cluster_given) {
@@ -186,8 +194,8 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
         );
     }
     descriptors::check_threads(config.requests.connection_threads).map_err(StartError::of)?;
-    let allowed = decision::decide(config, &network, &tasks)?;
-    let opened = open(config, allowed, &tasks)?;
+    let allowed = decision::decide(config, &network, &progress.tasks)?;
+    let opened = open(config, allowed, &progress.tasks)?;
     // Lock memory after the database is open, so that a limit too low for the database is reported here.
     if config.store.memory_mlock {
         lock_memory()?;
@@ -283,8 +291,11 @@ pub fn launch(config: &Config) -> Result<Running, StartError> {
 
     // Hand the ports, with the connections that have waited, to the connection threads. These serve the metrics ports
     // at once, and the client ports after `start_serving`.
-    let open = running.start_workers(&workers, worker_count(config), startup_listener.close())?;
-    let client_port = PendingClientPort { core: Arc::clone(&core), open, urls: urls.clone() };
+    if progress.wait_reason.is_repair() {
+        core.lifecycle.outages.begin(Outage::Starting, Refusal::LookDead);
+    }
+    running.start_workers(&workers, worker_count(config), startup_listener.close())?;
+    let client_port = PendingClientPort { core: Arc::clone(&core), urls: urls.clone() };
 
     let housekeeping = Housekeeping {
         core: Arc::clone(&core),

@@ -147,9 +147,13 @@ impl<'a> Host<'a> {
     async fn run(&mut self, start: &mut Start, mut action: Action, port: &StartupPort) -> Result<Permit, StartError> {
         loop {
             port.describe(start.startup_disk());
+            if start.loss().is_some() {
+                self.network.wait_reason.begin_repair();
+            }
+
             let event = match action {
                 Action::Read { with_contents } => self.read(start, with_contents)?,
-                Action::Plan => Event::Planned(self.planner.plan(self.config, self.network.dialer).await?),
+                Action::Plan => Event::Planned(self.planner.plan(self.config, self.network).await?),
                 Action::Ask(questions) => {
                     Event::Heard(inquiry::ask(self.network.dialer, port, &questions).await.into())
                 }

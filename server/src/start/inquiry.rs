@@ -19,8 +19,8 @@ use tokio::time::Instant;
 
 use crate::member::archived_data::ArchiveLookup;
 use crate::start::blocking::wait_for;
+use crate::start::progress::WaitReason;
 use crate::start::srv_records::find_members;
-use crate::start::startup_listener::WaitReason;
 use crate::start::{StartError, archive, discovery_service};
 
 /// How long a founder waits for the archive to say whether it holds data. After that, it decides without the archive.
@@ -60,9 +60,14 @@ pub struct Planner {
 type Planned = Result<(BootstrapPlan, Option<Archived>), BootstrapError>;
 
 impl Planner {
-    pub async fn plan(&mut self, config: &Config, dialer: &Dialer) -> Result<Planned, StartError> {
+    pub async fn plan(&mut self, config: &Config, network: &Network<'_>) -> Result<Planned, StartError> {
+        if !config.discovery.service.endpoints.is_empty() {
+            network.wait_reason.set(Some("the discovery service does not list all members yet".to_owned()));
+        }
         let cluster = find_cluster(config)?;
-        let plan = match bootstrap::plan(&cluster, &HttpPeers(dialer.clone()), &SystemResolver).await {
+        network.wait_reason.set(None);
+
+        let plan = match bootstrap::plan(&cluster, &HttpPeers(network.dialer.clone()), &SystemResolver).await {
             Ok(plan) => plan,
             Err(error) => return Ok(Err(error)),
         };

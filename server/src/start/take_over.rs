@@ -18,7 +18,6 @@ use kvorum_start::Settings;
 use kvorum_store::{Received, StoreConfig};
 use kvorum_telemetry::progress::{Task, TaskKind, Tasks};
 
-use crate::service_manager;
 use crate::start::stored_versions::check_stored_versions;
 use crate::start::{StartError, etcd_data};
 use kvorum_config::Config;
@@ -80,7 +79,7 @@ fn failed(error: impl std::fmt::Display) -> StartError {
     etcd_data::refusal(error).into()
 }
 
-/// Logs the steps of a take-over, and extends systemd's start timeout while the take-over advances.
+/// Logs the steps of a take-over.
 struct Progress {
     task: Task,
     began: Instant,
@@ -93,14 +92,12 @@ impl Progress {
         match step {
             TakeOverStep::Begun { database, bytes } => {
                 self.total_bytes = bytes;
-                service_manager::extend_timeout();
                 tracing::info!(path = %database.display(), bytes, "taking over the data of etcd");
             }
             TakeOverStep::Copied { bytes } => {
                 self.task.record(bytes, self.total_bytes);
                 if self.last_report.elapsed() >= PROGRESS_INTERVAL {
                     self.last_report = Instant::now();
-                    service_manager::extend_timeout();
                     tracing::info!(bytes, of = self.total_bytes, "taking over: copying");
                 }
             }
