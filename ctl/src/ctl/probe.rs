@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use kvorum_base::golang::printable;
 use kvorum_base::units::count;
 use kvorum_client::response::{AlarmMember, AlarmType, Member, StatusResponse};
-use kvorum_client::{Client, Error, EtcdError, Header as _, MemberId};
+use kvorum_client::{Client, Code, Error, EtcdError, Header as _, MemberId};
 
 use super::advertised::{is_same, is_worth_asking};
 use super::endpoint::check_clusters;
@@ -68,6 +68,8 @@ pub enum Trouble {
     NoLeader,
     #[error("lags behind, or is cut off ({})", session::error_text(.0))]
     Unconfirmed(Error),
+    #[error("cannot serve: {}", .0.text())]
+    Damaged(Error),
     #[error("lacks {} log entries", count(*.0))]
     Behind(u64),
     #[error("has the alarm CORRUPT")]
@@ -159,7 +161,10 @@ impl Seen {
 
     /// The request for the alarms passes through the log, and changes nothing.
     async fn confirm(&self) -> Result<(), Trouble> {
-        let answer = self.client.maintenance().alarms().await.map_err(Trouble::Unconfirmed)?;
+        let answer = self.client.maintenance().alarms().await.map_err(|error| match error.code() {
+            Code::DataLoss => Trouble::Damaged(error),
+            _ => Trouble::Unconfirmed(error),
+        })?;
         let is_own_or_none = |id: u64| id == 0 || self.id() == Some(MemberId(id));
         // etcd 3.4 leaves this header empty.
         if !is_own_or_none(answer.header().member_id) {

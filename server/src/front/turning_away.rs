@@ -69,8 +69,9 @@ pub fn ignores_request(outages: &Outages, method: GrpcMethod, head: &Parts) -> b
 pub fn refusal_during_outage(outages: &Outages, call: &Call) -> Option<Status> {
     let outage = outages.first().filter(|outage| !is_served_during(*outage, call.method))?;
     Some(match (outage, call.method) {
-        // Clients repeat an unavailable call until its timeout, which these calls hardly have.
-        (Outage::DamagedDatabase, M::Snapshot | M::Defragment | M::Hash | M::HashKv) => {
+        // Clients repeat an unavailable call until its timeout, but no other member can take these calls: they are
+        // about this member's database, or, as the list of alarms, are how tools test its health.
+        (Outage::DamagedDatabase, M::Snapshot | M::Defragment | M::Hash | M::HashKv | M::Alarm) => {
             Status::new(Code::DataLoss, outage.text())
         }
         // After "no leader", Go's client would close a watch that requires none, instead of resuming it.

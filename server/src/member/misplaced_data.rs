@@ -104,7 +104,20 @@ impl MisplacedDataCheck {
     /// Checks that the member has the right data directory, every second and whenever an unknown member connects, until
     /// the member stops.
     pub async fn watch(&self) {
-        tokio::join!(self.check_periodically(), self.check_new_callers());
+        tokio::join!(self.check_periodically(), self.check_new_callers(), self.serve_again_when_led());
+    }
+
+    /// Ends each refusal of clients once the member has a leader. The verdict cannot decide that: it also becomes
+    /// `Serve` if the other cluster merely falls silent, which does not make this member's data current.
+    async fn serve_again_when_led(&self) {
+        let outages = &self.core.lifecycle.outages;
+        loop {
+            outages.until_begun(|outage| outage == Outage::ReplacedCluster).await;
+            // The sender lives as long as the member.
+            drop(self.core.status.watch_leader().wait_for(Option::is_some).await);
+            outages.end(Outage::ReplacedCluster);
+            tracing::info!("this member's cluster has a leader; clients are no longer refused");
+        }
     }
 
     /// Checks every second that the member has the right data directory. The member stops or refuses clients only if
@@ -116,7 +129,7 @@ impl MisplacedDataCheck {
             tokio::time::sleep(INTERVAL).await;
             self.learn_from_archive().await;
             let evidence = self.gather().await;
-            let Running { has_leader, taken_addresses, .. } = evidence.running.clone().unwrap_or_default();
+            let Running { taken_addresses, .. } = evidence.running.clone().unwrap_or_default();
             if taken_addresses != warned {
                 self.warn_of(&taken_addresses);
                 warned = taken_addresses;
@@ -125,14 +138,10 @@ impl MisplacedDataCheck {
             let outages = &self.core.lifecycle.outages;
             let verdict = verdict::decide(&evidence);
             match &verdict {
-                // Serve again only with a leader. The verdict also becomes `Serve` if the other cluster merely falls
-                // silent, which does not make this member's data current.
-                Verdict::Serve if has_leader && outages.has(Outage::ReplacedCluster) => {
-                    tracing::info!("this member's cluster has a leader; clients are no longer refused");
-                    outages.end(Outage::ReplacedCluster);
-                }
                 Verdict::Serve | Verdict::Wait(Pending::Callers) => {}
-                Verdict::Wait(_) if is_suspected && !outages.has(Outage::ReplacedCluster) => {
+                Verdict::Wait(_)
+                    if is_suspected && self.core.leader().is_none() && !outages.has(Outage::ReplacedCluster) =>
+                {
                     let error = verdict.explain(&evidence);
                     tracing::error!(error, "refusing clients until this member's cluster has a leader");
                     outages.begin(Outage::ReplacedCluster, Refusal::LookDead);

@@ -5,8 +5,8 @@
 //! and is later handed to the connection threads.
 //!
 //! While the member waits for other members or repairs itself, it looks dead instead: it closes the connections of
-//! clients, so that they try the next member. On ports without TLS, `/livez` then succeeds, and `/readyz` fails with the
-//! reason.
+//! clients, so that they try the next member. On ports without TLS, `/livez` then succeeds, and `/readyz` fails with
+//! the reason.
 
 use std::convert::Infallible;
 use std::io;

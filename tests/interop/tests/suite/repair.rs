@@ -682,6 +682,11 @@ fn a_new_voter_with_other_data_keeps_the_quorum_and_serves_nothing() {
         founder.set_flags(vec![QUICK_ELECTIONS.to_owned(), "--feature-gates=InitialCorruptCheck=true".to_owned()]);
         founder.restart().expect("it starts");
         assert!(joiner.is_running() && !joiner.log().contains("ready to serve client requests"));
+
+        // Neither a probe nor a client waits for it for ever.
+        let (code, page) = http::get(joiner.url(), "/readyz");
+        assert!(code == 503 && page.contains("serves no clients yet"), "{page}");
+        Client::new(joiner.url()).try_status().await.expect_err("the connection is closed");
     });
 }
 
