@@ -96,9 +96,9 @@ impl Session {
     /// deletes that key. To regain locks, use [`Self::from_lease`].
     ///
     /// A call that waits for such a key would keep it alive forever. So it fails with
-    /// [`ErrorKind::AbandonedKey`](crate::ErrorKind::AbandonedKey) once nobody else has renewed the lease for about three
-    /// TTLs. A keep-alive or another session of your own counts as somebody else. With a TTL of three seconds or less,
-    /// the call keeps waiting.
+    /// [`ErrorKind::AbandonedKey`](crate::ErrorKind::AbandonedKey) once nobody else has renewed the lease for about
+    /// three TTLs. A keep-alive or another session of your own counts as somebody else. With a TTL of three seconds or
+    /// less, the call keeps waiting.
     ///
     /// # Keeping a lock
     /// A lock or leadership ends with its guard. To keep it after the guard and the session, detach it:

@@ -152,7 +152,10 @@ fn a_session_on_the_callers_lease_gives_up_behind_a_dead_process_and_deletes_non
     for_each_seed(async || {
         let (crash, recipe) = (Crash::new(), Recipe::any());
         let blocking = if matches!(recipe, Recipe::Read) { "name/write/" } else { recipe.prefix() };
-        let left = (0..=below(3)).map(|_| crash.leave(blocking)).count();
+        let left = 1 + below(3);
+        for _ in 0..left {
+            crash.leave(blocking);
+        }
         let session = crash.on_lease().await;
         let mut pass = pin!(recipe.pass(&session));
 

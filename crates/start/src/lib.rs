@@ -9,7 +9,8 @@
 //!
 //! - [`settings`] has what the operator has configured.
 //! - [`reading`] reads the disk into one value, in which damage is a fact and no error. [`log`] checks that the log
-//!   fits the database, [`replay`] whether it can rebuild the database, and [`notes`] gives the marker files their types.
+//!   fits the database, [`replay`] whether it can rebuild the database, and [`notes`] gives the marker files their
+//!   types.
 //! - [`actions`] lists what the machine asks of its host, and what the host answers.
 //! - [`machine`] chooses the next action. The rules that it connects are in `kvorum_cluster`.
 //! - [`changes`] has all that a start writes before the member may run.
