@@ -74,6 +74,7 @@ impl StartProgress {
         match (reason, self.tasks.report().last()) {
             (Some(reason), _) => Activity::waiting(&reason),
             (None, Some(task)) => Activity::working(&progress::describe(task), Pace::Unknown),
+            (None, None) if self.wait_reason.is_repair() => Activity::working("repairing itself", Pace::Unknown),
             (None, None) => Activity { text: "it is starting; its log says what it does".into(), pace: Pace::Unknown },
         }
     }
