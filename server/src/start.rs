@@ -313,6 +313,7 @@ pub fn launch_observed(config: &Config, progress: &StartProgress) -> Result<Runn
     // opens the client ports, after the member has caught up with the cluster, the member list has its name and URLs,
     // and no other member contradicts its data. With `--require-auth`, that thread first enables authentication.
     let pending_port = if is_alone && !config.auth.is_required && housekeeping.misplaced_data.may_serve_at_once() {
+        housekeeping.repair_files.forget_cluster();
         client_port.start_serving();
         None
     } else {

@@ -214,11 +214,14 @@ impl Start {
         Action::Read { with_contents: is_due || self.contents == Contents::Empty }
     }
 
-    /// Returns the correction of an outdated note, if there is one.
+    /// Returns what must precede a decision: the reading of new files, or the correction of an outdated note.
     fn record_reading(&mut self, now: MemberTime, reading: Reading) -> Option<Action> {
         let Reading { notes, contents, log_owner } = reading;
+        let has_other_files = notes.file_names != self.notes.file_names;
         self.notes = notes;
-        let contents = contents?;
+        let Some(contents) = contents else {
+            return (has_other_files && self.pending().is_none()).then_some(Action::Read { with_contents: true });
+        };
 
         self.next_reading = now + ROUND_INTERVAL.max(READING_PAUSE_FACTOR * (now - self.current.1));
         if contents != self.contents {

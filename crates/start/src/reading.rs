@@ -1,6 +1,7 @@
 //! Reads a member's disk into one value, and changes no byte of it. Damage is a fact in that value, together with all
 //! that the remaining files still prove. What to do about it is decided in [`crate::machine`].
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use kvorum_api::{HistoryName, LogIndex, MemberId, Position};
@@ -67,8 +68,10 @@ pub enum Rebuild {
 #[derive(Clone, Debug, Default)]
 pub struct Notes {
     pub repair: Option<repair::Note>,
-    /// The file `cluster-exists`.
+    /// The file `cluster-exists`, which counts only with `--auto-repair`.
     pub has_met_cluster: bool,
+    /// The names in the folders of the member and of its log. They change when a volume is mounted there.
+    pub file_names: BTreeSet<String>,
     pub room: Room,
     pub unix_seconds: u64,
 }
@@ -136,7 +139,9 @@ pub fn read(
     unix_seconds: u64,
 ) -> Result<Reading, DiskError> {
     let repair = notes::repair(files)?;
-    let has_met_cluster = files.has(Marker::ClusterExists)?;
+    let has_met_cluster = settings.flags.repairs_itself && files.has(Marker::ClusterExists)?;
+    let names_in = |folder| files.file_system.list(folder).unwrap_or_default();
+    let file_names = names_in(&files.places.member).into_iter().chain(names_in(&files.places.wal)).collect();
 
     // `--force-new-cluster` wants these data, even if a repair has begun to give them up.
     let pending = repair.as_ref().and_then(|note| note.pending.as_ref());
@@ -152,7 +157,8 @@ pub fn read(
     } else {
         None
     };
-    Ok(Reading { notes: Notes { repair, has_met_cluster, room: database.room(), unix_seconds }, contents, log_owner })
+    let notes = Notes { repair, has_met_cluster, file_names, room: database.room(), unix_seconds };
+    Ok(Reading { notes, contents, log_owner })
 }
 
 /// What is wrong with the files of a member whose repair has not ended.

@@ -74,7 +74,8 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<O
     let files = MemberFiles::real(config.member_paths());
     let file_system = Arc::clone(&files.file_system);
     let lock = lock.map_or_else(|| create_and_lock(&config.files.data_dir), Ok)?;
-    prepare_folders(&files, config, is_restart, is_forced).map_err(|error| StartError::new("data directory", error))?;
+    prepare_folders(&files, config, is_restart, settings.flags.is_forced)
+        .map_err(|error| StartError::new("data directory", error))?;
     if !is_restart || matches!(stored, StoredData::OfEtcd(_)) {
         // The log is new, or etcd has run on it.
         files.remove(Marker::Replay).map_err(StartError::of)?;

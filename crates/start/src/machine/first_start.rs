@@ -63,6 +63,20 @@ impl FirstStart {
         }
     }
 
+    /// Two kinds of lists would keep this member waiting for ever: the plan's, which may name a voter that was removed
+    /// since, and that of a founder's former cluster, whose members may have been stopped for good.
+    fn forget_lists_that_cannot_change(&mut self) {
+        self.evidence.answers.remove(SOURCE_OF_PLAN);
+        if let BootstrapPlan::New { cluster_id: own, .. } = self.plan
+            && let Verdict::Replace(Loss::Everything { cluster_id: former, .. }) = verdict::decide(&self.evidence)
+            && former != own
+            && !self.evidence.flags.repairs_itself
+        {
+            let is_former = |answer: &Answer| matches!(answer, Answer::Cluster(list) if list.cluster_id == former);
+            self.evidence.answers.retain(|_, answer| !is_former(answer));
+        }
+    }
+
     /// The plan after a verdict that lets the member start. The answers may turn a founder into a joining member, for
     /// example if the other founders were restored from a backup.
     fn final_plan(&self, verdict: Verdict) -> BootstrapPlan {
@@ -114,9 +128,8 @@ impl Start {
         }
         let action = self.follow_verdict(now);
 
-        // No answer updates the plan's list, so it would keep this member waiting for a voter that was removed since.
         if let (Action::Wait { .. } | Action::Send(_), Some(first)) = (&action, &mut self.attempt.first_start) {
-            first.evidence.answers.remove(SOURCE_OF_PLAN);
+            first.forget_lists_that_cannot_change();
         }
         action
     }

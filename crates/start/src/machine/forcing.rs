@@ -90,18 +90,13 @@ fn others_in(heard: &Heard, data: Option<&Data>) -> Option<Others> {
 }
 
 fn others_of(list: &PeerMembers, own: &Member, survey: &Survey) -> Others {
-    let needed = majority(list.voters().count());
-    let is_other = |voter: &&Member| voter.id != own.id;
-    let can_vote = |witness: &Witness| {
-        witness.standing.as_ref().is_none_or(|standing| !standing.is_damaged && standing.ticket.is_none())
-    };
-    let running = list.voters().filter(|voter| survey.witness(list.cluster_id, voter).is_some_and(can_vote));
-
-    if survey.healthy_voters(list).filter(is_other).count() >= needed {
-        Others::HaveQuorum
-    } else if running.filter(is_other).count() >= needed {
-        Others::CouldElectLeader
-    } else {
-        Others::TooFew
+    // This member takes no part in raft now, so a linearizable read at any other one shows a quorum without it.
+    if survey.current_list(list.cluster_id).is_some() {
+        return Others::HaveQuorum;
     }
+
+    let can_vote = |witness: &Witness| witness.standing.as_ref().is_none_or(|standing| standing.ticket.is_none());
+    let others = list.voters().filter(|voter| voter.id != own.id);
+    let running = others.filter(|voter| survey.witness(list.cluster_id, voter).is_some_and(can_vote));
+    if running.count() >= majority(list.voters().count()) { Others::CouldElectLeader } else { Others::TooFew }
 }

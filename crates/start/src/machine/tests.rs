@@ -44,6 +44,12 @@ struct Scene {
     /// The other members that answer, and from which millisecond on they have a quorum.
     running: Vec<u64>,
     quorum_from: u64,
+    /// The other member whose database is damaged. It still votes.
+    damaged_peer: Option<u64>,
+    /// The damage is that the log's volume is not mounted yet.
+    has_late_log: bool,
+    /// How long a reading of the contents takes.
+    reading_time: Duration,
     /// The peer URL of m1 leads to this process.
     is_in_place: bool,
 }
@@ -52,7 +58,17 @@ impl Scene {
     fn new(contents: Contents) -> Self {
         let Member { name, peer_urls, .. } = member(1);
         let flags = Flags { name, peer_urls, ..Flags::default() };
-        Self { flags, disk: vec![(0, contents)], note: None, running: vec![2, 3], quorum_from: 0, is_in_place: true }
+        Self {
+            flags,
+            disk: vec![(0, contents)],
+            note: None,
+            running: vec![2, 3],
+            quorum_from: 0,
+            damaged_peer: None,
+            has_late_log: false,
+            reading_time: Duration::ZERO,
+            is_in_place: true,
+        }
     }
 
     fn with_auto_repair(mut self) -> Self {
@@ -83,7 +99,11 @@ impl Scene {
         let (mut start, mut action) = Start::new(settings, now);
         while now.as_millis() < 60_000 {
             let event = match action {
-                Action::Read { with_contents } => Event::Read(Box::new(self.read(now, with_contents))),
+                Action::Read { with_contents } => {
+                    let reading = self.read(now, with_contents);
+                    now += self.reading_time * u32::from(with_contents);
+                    Event::Read(Box::new(reading))
+                }
                 Action::Ask(questions) => Event::Heard(Box::new(self.answer(now, &questions))),
                 Action::Wait { pause, .. } => {
                     now += pause;
@@ -101,9 +121,11 @@ impl Scene {
     }
 
     fn read(&self, now: MemberTime, with_contents: bool) -> Reading {
-        let contents = self.disk.iter().rfind(|(from, _)| *from <= now.as_millis() && with_contents);
-        let notes = Notes { repair: self.note.clone(), ..Notes::default() };
-        Reading { notes, contents: contents.map(|(_, contents)| contents.clone()), log_owner: None }
+        let (_, contents) = self.disk.iter().rfind(|(from, _)| *from <= now.as_millis()).expect("one is from 0");
+        let has_log = self.has_late_log && matches!(contents, Contents::Sound(_));
+        let file_names = has_log.then(|| "0.wal".to_owned()).into_iter().collect();
+        let notes = Notes { repair: self.note.clone(), file_names, ..Notes::default() };
+        Reading { notes, contents: with_contents.then(|| contents.clone()), log_owner: None }
     }
 
     fn answer(&self, now: MemberTime, questions: &Questions) -> Heard {
@@ -111,7 +133,8 @@ impl Scene {
         let cluster: PeerMembers = data().to_list();
         let is_current = self.running.len() > 1 && now.as_millis() >= self.quorum_from;
         for peer in self.running.iter().map(|number| member(*number)) {
-            let standing = Some(Standing { member_id: peer.id, ..Standing::default() });
+            let is_damaged = self.damaged_peer == Some(peer.id.0);
+            let standing = Some(Standing { member_id: peer.id, is_damaged, ..Standing::default() });
             let witness = Witness { cluster: cluster.clone(), is_current, standing };
             let asked = peer.peer_urls.into_iter().filter(|url| questions.survey.contains(url));
             heard.survey.0.extend(asked.map(|url| (url, witness.clone())));
@@ -156,10 +179,22 @@ fn a_repair_that_waits_ends_when_a_read_error_has_passed() {
 }
 
 #[test]
+fn a_log_that_appears_during_or_after_a_long_reading_is_used_at_once() {
+    for (mounted, running) in [(1_000, vec![2, 3]), (6_000, vec![2])] {
+        let mut scene = Scene::new(damaged(Rebuild::Impossible)).with_auto_repair();
+        scene.disk.push((mounted, Contents::Sound(data())));
+        let scene = Scene { running, has_late_log: true, reading_time: Duration::from_secs(5), ..scene };
+        let outcome = scene.outcome();
+        assert!(matches!(outcome, Some((Action::Run(Permit::Restart), ..12_000))), "{outcome:?}");
+    }
+}
+
+#[test]
 fn the_force_flag_is_ignored_only_in_place_and_beside_a_quorum() {
     let scene = || Scene::new(Contents::Sound(data())).forced();
     assert_eq!(scene().action(), Action::Run(Permit::Restart));
     assert_eq!(Scene { quorum_from: 3_000, ..scene() }.action(), Action::Run(Permit::Restart));
+    assert_eq!(Scene { damaged_peer: Some(2), quorum_from: 3_000, ..scene() }.action(), Action::Run(Permit::Restart));
 
     let at_once = Some((Action::Run(Permit::Force), 0));
     assert_eq!(Scene { running: vec![2], ..scene() }.outcome(), at_once);
