@@ -454,9 +454,7 @@ impl PeerEvents for PeerBridge {
     }
 
     fn gone(&self, member_id: MemberId) {
-        if let Some(core) = self.core.upgrade()
-            && core.leader() == Some(member_id)
-        {
+        if let Some(core) = self.core.upgrade() {
             core.with_raft(|raft, _, _| raft.consensus_mut().report_gone(member_id));
         }
     }

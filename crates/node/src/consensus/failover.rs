@@ -8,7 +8,8 @@
 //!
 //! A refusal may be false, for example while a proxy restarts. So a member acts on what the others have sent only at
 //! its own next refusal, and forgets everything at the next message of the leader. A living leader is replaced only if
-//! a majority cannot reach it while they reach each other.
+//! a majority cannot reach it while they reach each other. If a voter's port has refused connections too, the network
+//! may be at fault, so that voter's support does not count.
 //!
 //! Raft's election timer keeps running, and takes over if this fails. Raft is safe with any timing of campaigns.
 
@@ -39,6 +40,8 @@ pub(super) struct Failover {
     requests: BTreeMap<MemberId, Message>,
     /// The voters that have given up the leader too.
     supporters: BTreeSet<MemberId>,
+    /// The other members whose ports have refused connections.
+    also_gone: BTreeSet<MemberId>,
     /// This member is the candidate of a failover, and has heard of no candidate that comes before it.
     is_first_candidate: bool,
 }
@@ -78,9 +81,14 @@ impl Consensus {
     /// If the peer is the leader, this member has no [live leader](Self::has_live_leader) until it hears one, and takes
     /// the next step of the failover.
     pub fn report_gone(&mut self, member_id: MemberId) {
-        if self.raw.raft.state != StateRole::Follower || self.leader() != Some(member_id) {
+        if self.raw.raft.state != StateRole::Follower || self.leader().is_none() {
             return;
         }
+        if self.leader() != Some(member_id) {
+            self.failover.also_gone.insert(member_id);
+            return;
+        }
+
         self.follow_leader_in_log_comparison();
         self.failover.refusals += 1;
         if !self.may_campaign_at_once() {
@@ -192,8 +200,8 @@ impl Consensus {
 
     /// Whether a majority has given up the leader, and the rest of the voters `others` has had time to announce.
     fn is_supported(&self, others: &[MemberId]) -> bool {
-        let Failover { refusals, supporters, .. } = &self.failover;
-        let votes = supporters.iter().copied().chain([self.id()]).map(|voter| voter.0);
+        let Failover { refusals, supporters, also_gone, .. } = &self.failover;
+        let votes = supporters.difference(also_gone).copied().chain([self.id()]).map(|voter| voter.0);
         self.raw.raft.prs().has_quorum(&votes.collect())
             && (*refusals >= REFUSALS_FOR_LATE_VOTERS || others.iter().all(|voter| supporters.contains(voter)))
     }

@@ -101,6 +101,22 @@ fn refusals_while_the_followers_cannot_reach_each_other_depose_no_leader() {
     assert_eq!([2, 3].map(|id| cluster.leadership(id)), [(1, 2); 2]);
 }
 
+/// Each member has a proxy, and all restart. The leader's is back last.
+#[test]
+fn voters_whose_ports_were_closed_together_with_the_leaders_depose_no_leader() {
+    let mut cluster = without_leader(3);
+    cluster.member(2).report_gone(MemberId(3));
+    cluster.member(3).report_gone(MemberId(2));
+    cluster.refuse(&[2, 3], 50);
+    assert_eq!([2, 3].map(|id| cluster.leadership(id)), [(1, 2); 2]);
+
+    cluster.isolated.clear();
+    cluster.tick_all();
+    cluster.isolated = vec![1];
+    cluster.refuse(&[2, 3], 2);
+    assert_eq!(cluster.leadership(3), (2, 3), "the leader's next message ends the doubt");
+}
+
 /// Release 0.2 announces nothing. After a refusal it grants pre-votes, and campaigns by its timer.
 #[test]
 fn a_survivor_of_an_earlier_release_elects_and_is_elected() {
