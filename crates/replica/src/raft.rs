@@ -106,7 +106,7 @@ pub struct Raft<W> {
     restored_index: LogIndex,
     /// The state machine has more than `UNAPPLIED_BYTES_MAX` of committed entries to apply.
     is_machine_full: bool,
-    /// This member has asked for any successor, because it stops or cannot serve. It does not want to lead again.
+    /// This member has asked for any successor, because it stops or cannot serve. It does not want to lead.
     is_retiring: bool,
     is_stopped: bool,
     config: ReplicaConfig,

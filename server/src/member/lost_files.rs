@@ -121,6 +121,7 @@ fn leave(core: &Core, loss: &LostPath) {
 }
 
 fn resume(core: &Core) {
+    core.raft().end_retirement();
     core.files.forget_loss();
     core.isolate(false);
     core.lifecycle.outages.end(Outage::LostFiles);

@@ -54,7 +54,7 @@ pub async fn compare_until_confirmed(core: &Arc<Core>, dialer: &Dialer) {
     let mut pauses = Pauses::default();
     while is_unconfirmed(core) {
         match compare_with_peers(&view).await {
-            Comparison::Equal => return,
+            Comparison::Equal => break,
             Comparison::Different => {
                 tracing::error!(error = REPLAYED_DIFFERENTLY, "{DIFFERING_TEXT}");
                 keep_handing_over(core).await;
@@ -65,6 +65,7 @@ pub async fn compare_until_confirmed(core: &Arc<Core>, dialer: &Dialer) {
             }
         }
     }
+    core.raft().end_retirement();
 }
 
 /// Returns once [`compare_until_confirmed`] has succeeded, or was not needed.

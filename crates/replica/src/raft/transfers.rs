@@ -21,7 +21,7 @@ pub(super) struct Transfer<W> {
 impl<W> Raft<W> {
     /// Requests a leadership transfer to `target`, or to any voter if `target` is `None`. `waiter` is returned in
     /// [`RaftOutput::transfers`] once that member leads, or with an error if this member does not lead or the transfer
-    /// fails. After a request without a target, this member is the last choice for later transfers.
+    /// fails. After a request without a target, this member is the last choice until [`Self::end_retirement`].
     pub fn move_leader(&mut self, now: MemberTime, target: Option<MemberId>, waiter: W, output: &mut RaftOutput<W>) {
         self.is_retiring |= target.is_none();
         self.update_avoidance();
@@ -30,6 +30,11 @@ impl<W> Raft<W> {
         } else {
             output.transfers.push((waiter, Err(EtcdError::NotLeader)));
         }
+    }
+
+    /// Records that this member can serve again, after it had asked for any successor.
+    pub fn end_retirement(&mut self) {
+        self.is_retiring = false;
     }
 
     pub(super) fn begin_transfer(&mut self, target: Option<MemberId>, deadline: MemberTime, waiter: Option<W>) {

@@ -156,4 +156,7 @@ fn a_member_that_avoids_leadership_is_the_last_choice_of_a_leader_that_stalls_or
     cluster.holds = isolates::<2>;
     cluster.ask_to_move(1, None);
     assert_eq!(leader_and_elections(&mut cluster, 20_000), (3, 1));
+
+    cluster.members.get_mut(&1).expect("it runs").raft.end_retirement();
+    assert_eq!(leader_and_elections(&mut cluster, 20_000), (1, 1), "it can serve again");
 }
