@@ -37,8 +37,10 @@ impl OtherRenewers {
     /// that cannot be seen, and this never completes.
     pub async fn until_absent(&self) {
         let is_absent = |quiet: &Quiet| quiet.seconds > 0 && quiet.seconds >= QUIET_TTLS * quiet.ttl_seconds;
-        // An absence before this call says nothing about the time since.
-        self.0.send_replace(Quiet::default());
+        // Without another caller no samples were taken, so an earlier absence says nothing about the time since.
+        if self.0.receiver_count() == 0 {
+            self.0.send_replace(Quiet::default());
+        }
         // This fails only without a sender, and `self` is one.
         drop(self.0.subscribe().wait_for(is_absent).await);
     }

@@ -49,12 +49,14 @@ impl<'a> Entry<'a> {
     }
 
     /// Waits until all older keys with the prefix `competitors` are gone (`concurrency/key.go`), and takes the turn.
-    pub async fn wait_for_turn(&mut self, competitors: &str) -> Result<()> {
+    /// The keys with the prefix `own_kind` may keep these competitors waiting.
+    pub async fn wait_for_turn(&mut self, competitors: &str, own_kind: &str) -> Result<()> {
         if !self.created.is_first {
             self.created.header = tokio::select! {
                 biased;
                 header = self.until_first(competitors) => header?,
                 Some(error) = self.abandoned_key(competitors) => return Err(error),
+                Some(error) = self.abandoned_key(own_kind), if !own_kind.starts_with(competitors) => return Err(error),
             };
         }
         self.take_turn();
@@ -76,11 +78,11 @@ impl<'a> Entry<'a> {
     }
 
     /// The error for an entry that waits for an [abandoned] key. Other errors are left to the wait for the turn.
-    async fn abandoned_key(&self, competitors: &str) -> Option<Error> {
+    async fn abandoned_key(&self, prefix: &str) -> Option<Error> {
         if self.session.keepers().lease_owner() != LeaseOwner::Caller {
             return None;
         }
-        self.persist(|| abandoned::find(&self.client, competitors, self.session.guard())).await.ok()?
+        self.persist(|| abandoned::find(&self.client, prefix, self.session.guard())).await.ok()?
     }
 
     /// Marks the entry as the holder. From then on, ending the entry deletes the key even if other calls share it.

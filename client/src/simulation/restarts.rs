@@ -171,6 +171,21 @@ fn a_session_on_the_callers_lease_gives_up_behind_a_dead_process_and_deletes_non
     });
 }
 
+#[test]
+fn a_reader_gives_up_behind_a_writer_that_waits_for_its_dead_predecessor() {
+    for_each_seed(async || {
+        let crash = Crash::new();
+        crash.leave("name/read/");
+        let other = Session::new(&crash.cluster.client(), 120).await.unwrap();
+        let mut write = pin!(Recipe::Write.pass(&other));
+        assert_waits(&mut write).await;
+
+        let session = crash.on_lease().await;
+        let read = timeout(4 * TTL, Recipe::Read.pass(&session)).await;
+        assert_eq!(read.expect("the two wait for each other").unwrap_err().kind(), ErrorKind::AbandonedKey);
+    });
+}
+
 /// One call has given up. A process that then starts to renew the lease must be seen by the next call.
 #[test]
 fn an_earlier_absence_of_other_renewers_is_forgotten() {
