@@ -135,7 +135,9 @@ impl Housekeeping {
             drop(self.core.status.watch_leader().wait_for(Option::is_some).await);
             tokio::time::sleep(self.core.config.request_timeout).await;
         }
-        self.core.lifecycle.outages.begin(Outage::Starting, Refusal::LookDead);
+        if !self.core.status.is_alone() {
+            self.core.lifecycle.outages.begin(Outage::Starting, Refusal::LookDead);
+        }
         std::future::pending().await
     }
 

@@ -71,7 +71,11 @@ pub async fn add_learner(roster: &Roster, peer_urls: &[String]) -> Result<Member
 
 /// The cluster promotes a learner whose log has nine tenths of the entries, even if it is down or has applied none.
 pub async fn promote(roster: &Roster, id: MemberId) -> Result<(), Hold> {
-    if require_healthy(roster, id)?.is_learner {
+    let member = require_healthy(roster, id)?;
+    if member.is_learner {
+        if member.name.is_empty() {
+            return Err(Hold::Wait(format!("the member list does not have the name of {id} yet")));
+        }
         let others = healthy_voters_for_promotion(roster.voters().count());
         if roster.healthy_voters().count() < others {
             let needed = others + 1;
