@@ -265,6 +265,10 @@ impl KeepAlive {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 
+    fn renew_now(&self) {
+        drop(self.handle.commands.send(Command::Renew(self.id.0)));
+    }
+
     async fn next_renewal(&mut self) -> Option<Result<Renewal, LeaseEnd>> {
         std::future::poll_fn(|context| self.buffer.poll_take(context)).await.map(|taken| taken.item)
     }

@@ -137,8 +137,8 @@ impl RenewalTracker {
                 true = &mut check => Err(LeaseEnd::HistoryChanged),
                 Some(renewal) = self.keep_alive.next_renewal() => renewal,
                 () = &mut sample => {
-                    // A new keep-alive renews at once, and so begins the next sample.
-                    self.keep_alive = self.lease.keep_alive_from(id, until);
+                    // The renewal begins the next sample.
+                    self.keep_alive.renew_now();
                     continue;
                 }
             };

@@ -21,6 +21,9 @@ const QUIET_TTLS: i64 = 2;
 /// The server rounds the remaining time down to whole seconds, so a shorter sample shows nothing.
 const SAMPLE_MIN: Duration = Duration::from_secs(1);
 
+/// A sample lasts about this much longer than whole seconds. For as long after its beginning, renewals go unseen.
+const SAMPLE_EXCESS: Duration = Duration::from_millis(20);
+
 /// How many seconds of samples in a row have shown no other renewer, and the lease's TTL. A lease's guard shares this
 /// value with the task that tracks the renewals.
 #[derive(Clone, Default)]
@@ -48,7 +51,10 @@ impl OtherRenewers {
     /// The length of the sample that begins with a confirmed renewal; `None` if nobody asks, or the TTL is too short.
     pub(super) fn next_sample(&self, ttl_seconds: i64) -> Option<Duration> {
         let room = (Duration::from_secs(ttl_seconds.unsigned_abs()) / 3).saturating_sub(SAMPLE_MIN);
-        (self.0.receiver_count() > 0 && !room.is_zero()).then(|| SAMPLE_MIN + jittered_by(room / 4, 1.0))
+        (self.0.receiver_count() > 0 && !room.is_zero()).then(|| {
+            let more_seconds = jittered_by(room / 4, 1.0).as_secs();
+            SAMPLE_MIN + Duration::from_secs(more_seconds) + jittered_by(SAMPLE_EXCESS, 0.5)
+        })
     }
 
     /// Lets a sample pass, and records whether anybody else has renewed the lease.

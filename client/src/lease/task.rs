@@ -40,6 +40,8 @@ pub struct Renewal {
 pub enum Command {
     /// Keep a lease alive that counts as lost if no renewal is confirmed by `until`.
     Keep { number: u64, id: i64, buffer: Answers, until: Instant },
+    /// Renew this lease now, although it is not due.
+    Renew(i64),
     /// Stop the keep-alive with this number.
     Drop(u64),
 }
@@ -136,6 +138,7 @@ impl StreamProtocol for KeepAliveProtocol {
                 entry.readers.insert(number, buffer);
                 self.times.push(Reverse((entry.due.max(now), id)));
             }
+            Command::Renew(id) => self.renew(id),
             Command::Drop(number) => {
                 let Some(id) = self.numbers.remove(&number) else { return };
                 let Some(entry) = self.entries.get_mut(&id) else { return };
