@@ -35,6 +35,7 @@ pub use self::fences::{DataLoss, InvalidMessage, Refusal};
 use self::history::KnownHistory;
 pub use self::history::{lacks_committed_entry, lacks_confirmed_entries};
 use self::marks::Mark;
+pub use self::marks::is_vote_of_transfer;
 use self::pending_changes::PendingChanges;
 pub use self::pending_changes::removed_member;
 use self::persistence::{BOOTSTRAP_NUMBER, Unpersisted};
@@ -162,6 +163,8 @@ pub struct Consensus {
     skipped_to: Option<Term>,
     leaders_claim: stale_tail::LeadersClaim,
     failover: failover::Failover,
+    /// This member campaigns because its leader's process has ended. Unlike `failover`, this outlasts a skip of terms.
+    succeeds_gone_leader: bool,
     avoids_leadership: bool,
     /// On the leader: the flow control of appends, by follower id.
     flows: BTreeMap<u64, Flow>,
@@ -243,6 +246,7 @@ impl Consensus {
             skipped_to: None,
             leaders_claim: stale_tail::LeadersClaim::default(),
             failover: failover::Failover::default(),
+            succeeds_gone_leader: false,
             avoids_leadership: false,
             flows: BTreeMap::new(),
             transfers: BTreeMap::new(),
@@ -832,6 +836,8 @@ impl Consensus {
     /// Raft also picks a random election timeout at each such change. This replaces that timeout by one drawn from the
     /// member's seed.
     fn follow_term_and_role(&mut self) {
+        self.succeeds_gone_leader &= self.leader().is_none();
+
         let reset = (self.raw.raft.term, self.raw.raft.state);
         if reset.0 != self.last_reset.0 {
             // A `MsgReadIndex` tells its leader that the sender has not voted in a later term, so the queued ones must

@@ -111,6 +111,7 @@ impl Consensus {
         } else if self.is_supported(&others) {
             self.campaign_at_once();
             self.failover.is_first_candidate = true;
+            self.succeeds_gone_leader = true;
         }
     }
 
@@ -152,7 +153,7 @@ impl Consensus {
                 self.failover.requests.insert(sender, message.clone());
             }
             MessageType::MsgRequestVote if message.term == raft.term => {
-                let own = Rank::new(raft.id, self.last_position(), false, false);
+                let own = Rank::new(raft.id, self.last_position(), true, false);
                 self.failover.is_first_candidate &= own > Rank::of_sender(message);
             }
             MessageType::MsgRequestPreVoteResponse if !message.reject && is_for_next_term() => {

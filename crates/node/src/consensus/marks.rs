@@ -12,7 +12,7 @@ pub(super) enum Mark {
     SkipsOnRequest = 1,
     /// On a refusal of a vote: the voter may have lost a vote of this term, and would vote after a skip of terms.
     VoteInDoubt = 2,
-    /// On a request for a pre-vote: the sender has just found that its leader's process has ended.
+    /// On a request for a vote or pre-vote: the sender has just found that its leader's process has ended.
     LeaderGone = 4,
     /// On a request for a pre-vote, or a response to a heartbeat: the sender should lead only if nobody else can.
     AvoidsLeadership = 8,
@@ -24,15 +24,21 @@ impl Mark {
     }
 }
 
+/// Whether a request for a vote belongs to a transfer of the leadership. That of a failover has the same context.
+pub fn is_vote_of_transfer(request: &raftpb::Message) -> bool {
+    request.context() == raft::CAMPAIGN_TRANSFER && request.reject_hint() & Mark::LeaderGone as u64 == 0
+}
+
 impl Consensus {
     /// Adds the marks that describe this member to an outgoing message.
     pub(super) fn add_marks(&self, message: &mut raftpb::Message) {
         use raftpb::MessageType::{MsgHeartbeatResp, MsgPreVote, MsgVote};
-        let mark = match message.r#type() {
-            MsgVote => Mark::SkipsOnRequest,
-            MsgPreVote | MsgHeartbeatResp if self.avoids_leadership => Mark::AvoidsLeadership,
+        let marks = match message.r#type() {
+            MsgVote if self.succeeds_gone_leader => Mark::SkipsOnRequest as u64 | Mark::LeaderGone as u64,
+            MsgVote => Mark::SkipsOnRequest as u64,
+            MsgPreVote | MsgHeartbeatResp if self.avoids_leadership => Mark::AvoidsLeadership as u64,
             _ => return,
         };
-        message.reject_hint = Some(message.reject_hint() | mark as u64);
+        message.reject_hint = Some(message.reject_hint() | marks);
     }
 }

@@ -6,6 +6,7 @@ use kvorum_api::raftpb::{Message, MessageType};
 use kvorum_api::{LogIndex, MemberId, Term};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Consensus;
+use kvorum_node::consensus::is_vote_of_transfer;
 use kvorum_peer::metrics::RecentEvents;
 use kvorum_replica::failover::LeaderContact;
 use tokio::sync::watch;
@@ -164,11 +165,11 @@ impl RaftStatus {
     }
 
     /// Records a leadership transfer if `message` belongs to one. The successor receives `MsgTimeoutNow`, and the other
-    /// voters receive its vote request with the context `CampaignTransfer`.
+    /// voters receive its vote request.
     pub fn record_message(&self, message: &Message) {
         let term = match message.r#type() {
             MessageType::MsgTimeoutNow => message.term().saturating_add(1),
-            MessageType::MsgVote if message.context() == b"CampaignTransfer" => message.term(),
+            MessageType::MsgVote if is_vote_of_transfer(message) => message.term(),
             _ => return,
         };
         self.transfers.record();
