@@ -90,7 +90,8 @@ impl World {
 
     /// The voter has found out that it runs on the copy.
     pub(super) fn leave_older_copy(&mut self, machine: usize) {
-        if !self.options.has_bad_disks() {
+        // Learners may have been added since the copy, and leave no room for a repair.
+        if !self.options.has_bad_disks() || !self.could_be_repaired(machine) {
             return self.swap_disks(machine);
         }
         self.rollback = None;
