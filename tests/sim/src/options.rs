@@ -139,7 +139,10 @@ impl Options {
         let options = Self { repairs: true, voters, scripted_calls: 0, ..self };
         if options.has_bad_disks() {
             // Without `--auto-repair`, only `--wait-for-founders` keeps an empty founder from founding alone.
-            Self { waits_for_founders: options.waits_for_founders || !options.repairs_itself(), ..options }
+            let waits_for_founders = options.waits_for_founders || !options.repairs_itself();
+            // Two voters survive no bad disk, and only more than three survive a damaged donor beside it.
+            let voters = if self.voters < 3 { 5 } else { voters };
+            Self { waits_for_founders, voters, ..options }
         } else {
             Self { milliseconds: options.milliseconds / 2, ..options }
         }

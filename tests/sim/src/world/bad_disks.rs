@@ -30,6 +30,8 @@ pub struct BadDisk {
     was_voter: bool,
     /// The other members when the disk went bad, as voters and learners.
     others: (Vec<MemberId>, Vec<MemberId>),
+    /// The next member that sends its database finds damage in it. This needs enough voters.
+    pub damages_donor: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -140,13 +142,10 @@ impl World {
     pub(super) fn record_bad_disk(&mut self, machine: usize) {
         let (id, address) = (self.machines[machine].id, self.machines[machine].address);
         let was_voter = self.roster.voters.contains(&id);
-        self.bad_disk = Some(BadDisk { address, was_voter, others: self.members_apart_from(address) });
+        let damages_donor = (self.roster.voters.len() > 3 || !was_voter) && self.random.chance(600);
+        self.bad_disk = Some(BadDisk { address, was_voter, others: self.members_apart_from(address), damages_donor });
         self.repairs.days_ahead += 1;
 
-        // With enough voters, the leader's database may have damage too, which it meets when it sends that database.
-        if let Some(donor) = self.leader().filter(|_| self.roster.voters.len() > 3 || !was_voter) {
-            self.machines[donor].has_damage = self.random.chance(600);
-        }
         if !self.machines[machine].repairs_itself {
             let delay = self.random.below(OPERATOR_MILLISECONDS_MAX);
             self.disturb(self.now + delay);

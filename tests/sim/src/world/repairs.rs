@@ -203,6 +203,8 @@ impl World {
 
     /// Verifies a database that a member is about to send. A member that finds damage withdraws, and hands over.
     pub(super) fn verify_database(&mut self, machine: usize, contents: &MemoryBackend) -> bool {
+        let is_damaged_now = self.bad_disk.as_mut().is_some_and(|bad| std::mem::take(&mut bad.damages_donor));
+        self.machines[machine].has_damage |= is_damaged_now;
         if !self.machines[machine].has_damage {
             return true;
         }

@@ -34,6 +34,6 @@ fn members_that_have_lost_data_return_and_break_no_guarantee() {
         "empty voter waits",
         "empty voter joins",
     ] {
-        assert!(seen.contains(what), "too rare: {what}");
+        assert!(seen.contains(what), "too rare: {what}; the runs had {seen:?}");
     }
 }
