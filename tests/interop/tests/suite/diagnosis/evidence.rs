@@ -49,8 +49,8 @@ async fn a_cloned_member_is_named() {
     cluster.members[2].restart().expect("the original starts");
 
     // Without a quorum nothing is written. Otherwise one of the two processes would soon miss an entry that the other
-    // has confirmed, and stop.
-    [1, 3, 4].into_iter().for_each(|index| cluster.members[index].kill());
+    // has confirmed, and stop. The leader goes last, because a successor would write an entry at once.
+    [3, 4, 1].into_iter().for_each(|index| cluster.members[index].kill());
     clone.launch().expect("the clone starts");
     expect(&[cluster.members[0].url()], "duplicate-member", &["Two processes run as m-3"]).await;
 }
