@@ -57,7 +57,7 @@ use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
 use kvorum_disk::wal::Wal;
-use kvorum_disk::{LmdbBackend, RealFileSystem, SnapDirectory};
+use kvorum_disk::{LmdbBackend, MemberFiles, RealFileSystem, SnapDirectory};
 use kvorum_node::bootstrap::BOOTSTRAP_TERM;
 use kvorum_store::Backend;
 use parking_lot::Mutex;
@@ -295,7 +295,8 @@ pub fn launch_observed(config: &Config, progress: &StartProgress) -> Result<Runn
         core.lifecycle.outages.begin(Outage::Starting, Refusal::LookDead);
     }
     running.start_workers(&workers, worker_count(config), startup_listener.close())?;
-    let client_port = PendingClientPort { core: Arc::clone(&core), urls: urls.clone() };
+    let files = MemberFiles::real(config.member_paths());
+    let client_port = PendingClientPort { core: Arc::clone(&core), urls: urls.clone(), files };
 
     let housekeeping = Housekeeping {
         core: Arc::clone(&core),
@@ -313,7 +314,6 @@ pub fn launch_observed(config: &Config, progress: &StartProgress) -> Result<Runn
     // opens the client ports, after the member has caught up with the cluster, the member list has its name and URLs,
     // and no other member contradicts its data. With `--require-auth`, that thread first enables authentication.
     let pending_port = if is_alone && !config.auth.is_required && housekeeping.misplaced_data.may_serve_at_once() {
-        housekeeping.repair_files.forget_cluster();
         client_port.start_serving();
         None
     } else {

@@ -85,7 +85,6 @@ impl Housekeeping {
                 never = self.look_dead_when_late() => match never {},
             };
             if may_serve {
-                self.repair_files.forget_cluster();
                 serve();
                 self.keep_name_published().await;
             }

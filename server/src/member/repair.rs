@@ -17,7 +17,7 @@ use kvorum_config::Config;
 use kvorum_config::machine::nearest_existing;
 use kvorum_disk::directory::{MemberPaths, aside};
 use kvorum_disk::file::available_bytes;
-use kvorum_disk::{DiskError, LmdbBackend, Marker, MemberFiles};
+use kvorum_disk::{DiskError, LmdbBackend, MemberFiles};
 use kvorum_peer::{Dialer, PeerTransport, survey};
 pub use kvorum_start::machine::{Pauses, ROUND_INTERVAL};
 use kvorum_start::notes;
@@ -44,14 +44,6 @@ impl RepairFiles {
     pub fn last_began(&self) -> i64 {
         let note = notes::repair(&self.files).ok().flatten();
         note.and_then(|note| note.began_unix_seconds.try_into().ok()).unwrap_or(0)
-    }
-
-    /// Removes the file `cluster-exists`. The log of a member that serves shows its cluster, and etcd's tools refuse to
-    /// restore into a data directory that has other files.
-    pub fn forget_cluster(&self) {
-        if let Err(error) = self.files.remove(Marker::ClusterExists) {
-            tracing::warn!(%error, "cannot remove a file that this member no longer needs");
-        }
     }
 
     /// What the disk says about a repair right now. An operator may make room or delete the note at any time.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kvorum_base::urls::{Scheme, Url};
+use kvorum_disk::{Marker, MemberFiles};
 use kvorum_net::pings::KeepaliveConfig;
 use kvorum_watch::{FRAGMENT_OVERHEAD_BYTES, WatchConfig, WatchLimits};
 use tokio::sync::Semaphore;
@@ -21,11 +22,21 @@ use kvorum_config::Config;
 pub struct PendingClientPort {
     pub core: Arc<Core>,
     pub urls: PortUrls,
+    pub files: MemberFiles,
 }
 
 impl PendingClientPort {
     /// Starts to serve client connections.
     pub fn start_serving(self) {
+        // The log now shows the member's cluster, and etcd's tools restore only into an empty data directory.
+        if let Err(error) = self.files.remove(Marker::ClusterExists) {
+            tracing::warn!(
+                %error,
+                "cannot remove the file cluster-exists from the data directory; delete it before you restore a \
+                 snapshot there"
+            );
+        }
+
         self.core.quota_alarm.set_serving();
         self.core.authenticator.record_serving(&self.core.reader);
 
