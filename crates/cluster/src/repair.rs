@@ -332,7 +332,7 @@ fn replaced_id(origin: &Origin, cluster: &PeerMembers, listed: &Member) -> Resul
         return Err(Obstacle::OtherHistory);
     }
 
-    let is_listed = |id: &MemberId| cluster.members.iter().any(|member| member.id == *id);
+    let is_listed = |id: &MemberId| cluster.member(*id).is_some();
     match origin.owner {
         None if origin.members.is_empty() || origin.members.iter().any(is_listed) => Ok(listed.id),
         Some((cluster_id, owner)) if cluster_id == cluster.cluster_id => {
@@ -365,7 +365,7 @@ fn list_for<'a>(replacement: &Replacement, survey: &'a Survey) -> Result<&'a Pee
 
 fn remove(local: &Local, note: &Note, replacement: &Replacement, survey: &Survey) -> Result<Step, Obstacle> {
     let cluster = list_for(replacement, survey)?;
-    let Some(old) = cluster.members.iter().find(|member| member.id == replacement.old_id) else {
+    let Some(old) = cluster.member(replacement.old_id) else {
         return Ok(Step::Save(note.at(Stage::Moving)));
     };
 
@@ -454,7 +454,7 @@ fn check_room<'a>(local: &Local, donors: impl Iterator<Item = &'a Witness> + Clo
 /// Finds the running cluster that expects this member, and the member's entry in its list.
 fn find_own_entry<'a>(flags: &Flags, survey: &'a Survey) -> Result<(&'a PeerMembers, &'a Member), Obstacle> {
     let current = survey.0.values().filter(|witness| witness.is_current).map(|witness| &witness.cluster);
-    let is_own = |member: &&Member| flags.has_url_of(member) && (member.name.is_empty() || member.name == flags.name);
+    let is_own = |member: &&Member| flags.describes(member);
     let mut entries = current.clone().filter_map(|cluster| Some((cluster, cluster.members.iter().find(is_own)?)));
 
     let missing = if current.count() == 0 { Obstacle::NoQuorum } else { Obstacle::NotListed };

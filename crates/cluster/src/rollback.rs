@@ -111,7 +111,7 @@ pub fn next_step(own: &Standing, cluster: &PeerMembers, survey: &Survey, port: &
 ///
 /// The report that revealed the loss does not count, because its sender may have gone back to an older copy since.
 fn is_superseded(own: &Standing, list: &PeerMembers, survey: &Survey, port: &PeerPort) -> bool {
-    let is_removed = list.members.iter().all(|member| member.id != own.member_id);
+    let is_removed = list.member(own.member_id).is_none();
     let is_reported = port.report.is_some_and(|report| {
         report.confirmed > own.committed.index && survey.current_witness(list.cluster_id, report.sender).is_some()
     });
@@ -134,8 +134,7 @@ fn is_superseded(own: &Standing, list: &PeerMembers, survey: &Survey, port: &Pee
 /// true report over its stream.
 pub fn confirmed_loss(own: &Standing, cluster: &PeerMembers, report: Report, survey: &Survey) -> Option<LogIndex> {
     let witness = survey.current_witness(cluster.cluster_id, report.sender)?;
-    let urls_in =
-        |list: &PeerMembers| Some(list.members.iter().find(|member| member.id == report.sender)?.peer_urls.clone());
+    let urls_in = |list: &PeerMembers| Some(list.member(report.sender)?.peer_urls.clone());
     if urls_in(cluster) == urls_in(&witness.cluster) {
         return None;
     }
@@ -168,7 +167,7 @@ fn resume(
     for voter in running() {
         let mut accusers = running().filter(|other| voter.standing.loss_known_to(other.standing).is_some());
         sound += usize::from(accusers.clone().next().is_none());
-        if accusers.any(|other| voter.list.members.iter().any(|known| known.id == other.member.id)) {
+        if accusers.any(|other| voter.list.member(other.member.id).is_some()) {
             return Err(Obstacle::Unaware(voter.member.clone()));
         }
     }

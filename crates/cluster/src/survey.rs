@@ -169,7 +169,7 @@ impl Survey {
 
     /// The answers of the member with this id, if it belongs to the working quorum of the cluster with this id.
     pub fn current_witness(&self, cluster_id: u64, id: MemberId) -> Option<&Witness> {
-        let listed = self.current_list(cluster_id)?.members.iter().find(|member| member.id == id)?;
+        let listed = self.current_list(cluster_id)?.member(id)?;
         self.witness(cluster_id, listed).filter(|witness| witness.is_current)
     }
 

@@ -22,6 +22,7 @@ use kvorum_api::{HistoryName, LogIndex, MemberId};
 use kvorum_node::DataLoss;
 use kvorum_store::Member;
 
+use crate::reconfiguration::majority;
 use crate::start_mark::StartMark;
 use crate::{PeerMembers, successor};
 pub use evidence::{
@@ -224,10 +225,9 @@ fn before_founding(evidence: &Evidence, founding: &Founding) -> Verdict {
 fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Verdict> {
     let flags = &evidence.flags;
     let is_own = |cluster: &PeerMembers, member: &Member| {
-        let was_added_here = member.name.is_empty() && flags.has_url_of(member);
         // Until a restored cluster has served, the rule for restored clusters applies instead.
         let is_running = if cluster.is_restored() { cluster.has_served() } else { cluster.may_have_served() };
-        is_running && (was_added_here || is_same_member(flags, founding.ids(), cluster, member))
+        is_running && (flags.describes(member) || is_same_member(flags, founding.ids(), cluster, member))
     };
     let entries = entries(evidence, is_own);
 
@@ -299,11 +299,9 @@ fn before_restart(evidence: &Evidence, data: &Data) -> Verdict {
     }
 
     // Refuse the data of another member. That member may be running, and a second process with its id would make it, or
-    // the others, stop. A member that was added has no name until its first start.
-    let is_configured =
-        |member: &&Member| (member.name.is_empty() || member.name == flags.name) && flags.has_url_of(member);
+    // the others, stop.
     let is_misplaced = !flags.is_forced && data.own().is_some_and(|own| !flags.has_url_of(own));
-    if let Some(configured) = data.members.values().find(is_configured).filter(|_| is_misplaced) {
+    if is_misplaced && let Some(configured) = data.members.values().find(|member| flags.describes(member)) {
         return Verdict::StayOut(Objection::DataOfOtherMember(configured.clone()));
     }
 
@@ -431,7 +429,7 @@ fn is_ahead(cluster: &PeerMembers, flags: &Flags, data: &Data, running: &Running
 fn without_leader(data: &Data, running: &Running) -> Verdict {
     let voters = data.members.values().filter(|member| !member.is_learner).count();
     let taken = data.other_voters().filter(|voter| running.taken_addresses.contains_key(&voter.id)).count();
-    if taken == 0 || voters - taken > voters / 2 {
+    if taken == 0 || voters - taken >= majority(voters) {
         return Verdict::Serve;
     }
 

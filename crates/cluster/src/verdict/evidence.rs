@@ -167,6 +167,12 @@ impl Flags {
     pub fn has_url_of(&self, member: &Member) -> bool {
         member.peer_urls.iter().any(|url| self.peer_urls.contains(url))
     }
+
+    /// Whether `member` has this name and one of these peer URLs. A member that was added has no name until its first
+    /// start.
+    pub fn describes(&self, member: &Member) -> bool {
+        self.has_url_of(member) && (member.name.is_empty() || member.name == self.name)
+    }
 }
 
 /// From where other members could connect to this member's peer port.

@@ -146,5 +146,5 @@ pub(super) fn missing_witnesses(
     let missing: Vec<Member> = founding.others.iter().filter(is_missing).cloned().collect();
 
     let votes = missing.len() + usize::from(!member.is_learner);
-    if votes > voters.len() / 2 { missing } else { Vec::new() }
+    if votes >= majority(voters.len()) { missing } else { Vec::new() }
 }
