@@ -37,7 +37,7 @@ pub enum Note {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Wait(Obstacle),
-    /// The member takes part again under its id, on these terms.
+    /// The member takes part again under its id, on these conditions.
     Resume(Resumption),
     /// The member can only return under a new id.
     Replace,
@@ -84,7 +84,7 @@ pub fn next_step(own: &Standing, cluster: &PeerMembers, survey: &Survey, port: &
         return Step::Replace;
     }
 
-    // Another member may have made terms for this one too, and may have a leader by now.
+    // Another member may have made conditions for this one too, and may have a leader by now.
     let witnesses = survey.of_cluster(cluster.cluster_id);
     let mut resumptions = witnesses.clone().filter_map(|witness| witness.standing.as_ref()?.resumption.as_ref());
     let invitation = resumptions.find(|made| own.ticket.is_some_and(|own| made.tickets.contains(&own)));
@@ -147,8 +147,8 @@ pub fn confirmed_loss(own: &Standing, cluster: &PeerMembers, report: Report, sur
     own.loss_known_to(standing).filter(|_| !is_other_history)
 }
 
-/// Makes the terms for all waiting members, while no quorum works. `is_invited` says that other members have resumed
-/// already. They then count as running, but may be unable to elect a leader without this member.
+/// Makes the conditions for all waiting members, while no quorum works. `is_invited` says that other members have
+/// resumed already. They then count as running, but may be unable to elect a leader without this member.
 fn resume(
     own: &Standing,
     cluster: &PeerMembers,
@@ -160,8 +160,8 @@ fn resume(
     let voters = all_voters(own, cluster, survey)?;
     let standings = || voters.iter().map(|voter| voter.standing);
 
-    // A running member that another one is about to contradict would miss these terms, and need a repair. It believes
-    // only the members in its own list.
+    // A running member that another one is about to contradict would miss these conditions, and need a repair. It
+    // believes only the members in its own list.
     let running = || voters.iter().filter(|voter| voter.standing.ticket.is_none());
     let mut sound = 0;
     for voter in running() {

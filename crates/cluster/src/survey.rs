@@ -54,7 +54,7 @@ pub struct Standing {
     pub removed: BTreeSet<MemberId>,
     /// Set while the member stays out of raft because its disk is an older copy.
     pub ticket: Option<Ticket>,
-    /// The terms on which the member has last returned from an older copy.
+    /// The conditions on which the member has last returned from an older copy.
     pub resumption: Option<Resumption>,
 }
 
@@ -63,10 +63,10 @@ pub struct Standing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ticket(pub u64);
 
-/// The terms on which the members with older copies take part again.
+/// The conditions on which the members with older copies take part again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resumption {
-    /// The tickets of the members for which these terms were made.
+    /// The tickets of the members for which these conditions were made.
     pub tickets: BTreeSet<Ticket>,
     pub term: Term,
     pub newest: Position,

@@ -22,6 +22,6 @@ pub struct Settings {
     pub syncs_log: bool,
     /// Names everything outside the log on which the effect of an entry depends; see [`crate::replay`].
     pub replay_rules: String,
-    /// A random number that tells this start from all others.
+    /// Drawn at random for each start. The member recognizes its own start mark and rollback ticket by it.
     pub nonce: u64,
 }

@@ -131,7 +131,7 @@ impl Consensus {
         }
     }
 
-    /// Records what a message that is about to reach raft means for a failover.
+    /// Ends the failover if the message is from a leader, and otherwise records its sender as a supporter or a rival.
     pub(super) fn record_for_failover(&mut self, message: &Message) {
         let raft = &self.raw.raft;
         let sender = MemberId(message.from);
