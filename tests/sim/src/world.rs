@@ -41,6 +41,7 @@ mod strangers;
 mod surveys;
 mod timing;
 mod unpublished_voters;
+mod volume;
 mod waiters;
 mod watchers;
 mod wire;

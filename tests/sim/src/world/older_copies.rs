@@ -8,28 +8,24 @@
 //! [`strangers`]: super::strangers
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use kvorum_api::MemberId;
 use kvorum_cluster::survey::Resumption;
 use kvorum_disk::create_durable_directories;
-use kvorum_disk::file::SimulatedFileSystem;
 use kvorum_history::Violation;
 use kvorum_node::bootstrap::BOOTSTRAP_TERM;
 use kvorum_start::reading::Contents;
-use kvorum_store::memory::MemoryBackend;
 
 use super::faults::Fault;
 use super::repairs::{RETURN_MILLISECONDS_MAX, ROUND_MILLISECONDS, TROUBLED_MILLISECONDS};
 use super::restores::REST_MILLISECONDS;
+use super::volume::Volume;
 use super::{PROGRESS_CHECK_MILLISECONDS, World};
 use crate::options::one_of;
 
 /// A machine's disk as a snapshot of its volume holds it.
 struct Copy {
-    disk: SimulatedFileSystem,
-    backend: Arc<MemoryBackend>,
-    has_received_mark: bool,
+    volume: Volume,
     /// The voters at that time.
     voters: Vec<MemberId>,
 }
@@ -67,13 +63,8 @@ impl World {
             self.run_for(PROGRESS_CHECK_MILLISECONDS)?;
             for (place, machine) in self.machines.iter().enumerate().filter(|_| self.now > 2_500) {
                 if !copies.contains_key(&place) || self.random.chance(50) {
-                    let copy = Copy {
-                        disk: machine.disk.crash(self.random.number()),
-                        backend: Arc::new(machine.backend.snapshot()),
-                        has_received_mark: machine.has_received_mark,
-                        voters: self.roster.voters.clone(),
-                    };
-                    copies.insert(place, copy);
+                    let volume = machine.copy_volume(self.random.number());
+                    copies.insert(place, Copy { volume, voters: self.roster.voters.clone() });
                 }
             }
         }
@@ -88,9 +79,9 @@ impl World {
         // The leader syncs what the others had helped it to commit, and messages of the stopped members arrive.
         self.run_for(REST_MILLISECONDS)?;
 
-        for (place, Copy { disk, backend, has_received_mark, .. }) in copies {
+        for (place, copy) in copies {
             let machine = &mut self.machines[place];
-            (machine.disk, machine.backend, machine.has_received_mark) = (disk, backend, has_received_mark);
+            machine.mount(copy.volume);
             self.invariants.durable_first.forget(machine.id);
             create_durable_directories(&machine.disk, &machine.files().places.member).expect("the copy has no fault");
             self.stop_on_older_copy(place);

@@ -4,14 +4,11 @@
 //! voter returns. So no guarantee may break. A voter that finds out stops. It repairs itself, or its operator
 //! mounts the right disk.
 
-use std::sync::Arc;
-
 use kvorum_api::MemberId;
-use kvorum_disk::file::SimulatedFileSystem;
 use kvorum_node::bootstrap::BOOTSTRAP_TERM;
-use kvorum_store::memory::MemoryBackend;
 
 use super::timing::ELECTION_MILLISECONDS;
+use super::volume::Volume;
 use super::{Event, World};
 
 /// How long the disk works between the copy and the failure.
@@ -25,9 +22,7 @@ pub struct Rollback {
     machine: usize,
     voters: Vec<MemberId>,
     /// The disk that the machine does not use: first the older copy, and then the right one.
-    disk: SimulatedFileSystem,
-    backend: Arc<MemoryBackend>,
-    has_received_mark: bool,
+    volume: Volume,
     runs_on_copy: bool,
 }
 
@@ -43,8 +38,7 @@ impl World {
             return;
         }
 
-        let (disk, backend) = (host.disk.crash(self.random.number()), Arc::new(host.backend.snapshot()));
-        let has_received_mark = host.has_received_mark;
+        let volume = host.copy_volume(self.random.number());
         let length = self.random.between(100, LOST_MILLISECONDS_MAX);
         let mut others: Vec<usize> = voters.iter().filter_map(|voter| self.machine_of(*voter)).collect();
         others.retain(|other| *other != machine && Some(*other) != self.leader());
@@ -52,7 +46,7 @@ impl World {
             self.isolate(other, self.now + length);
         }
 
-        self.rollback = Some(Rollback { machine, voters, disk, backend, has_received_mark, runs_on_copy: false });
+        self.rollback = Some(Rollback { machine, voters, volume, runs_on_copy: false });
         self.after(length, Event::RollBack);
     }
 
@@ -103,9 +97,7 @@ impl World {
     fn swap_disks(&mut self, machine: usize) {
         self.kill(machine);
         let (Some(rollback), host) = (&mut self.rollback, &mut self.machines[machine]) else { return };
-        std::mem::swap(&mut rollback.disk, &mut host.disk);
-        std::mem::swap(&mut rollback.backend, &mut host.backend);
-        std::mem::swap(&mut rollback.has_received_mark, &mut host.has_received_mark);
+        rollback.volume = host.mount(std::mem::take(&mut rollback.volume));
         rollback.runs_on_copy = !rollback.runs_on_copy;
         host.disk.forget_faults();
         self.invariants.durable_first.forget_promises(host.id);
