@@ -57,7 +57,7 @@ pub const COMMAND: Command = Command {
 fn run(parsed: &Parsed) -> Result<(), Failure> {
     let address = loopback_address(parsed.value(&LISTEN))?;
     let settings = Settings::read(parsed)?;
-    let config = settings.config()?;
+    let config = settings.config_at(&settings.endpoints)?;
     session::block_on(LocalSet::new().run_until(async {
         let cannot_listen = |error| {
             let text = format!("cannot listen on {address}: {error}");

@@ -262,7 +262,7 @@ fn promote(parsed: &Parsed) -> Result<(), Failure> {
 
 fn list(parsed: &Parsed) -> Result<(), Failure> {
     let is_serializable = is_serializable(parsed.value(&CONSISTENCY))?;
-    session::run(parsed, async |session| {
+    session::inspect(parsed, async |session| {
         let list = session.client.cluster().members();
         let answer = if is_serializable { list.serializable().await } else { list.await };
         session.printer.print(&answer?)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum_client::{Client, Code, Error, ErrorKind, EtcdError};
+use kvorum_client::{Client, Code, Config, Error, ErrorKind, EtcdError};
 
 use super::global::{self, Settings};
 use super::hints;
@@ -25,7 +25,23 @@ pub struct Session {
 /// When flags or environment are invalid, the login fails, or the command fails.
 pub fn run(parsed: &Parsed, work: impl AsyncFnOnce(Session) -> Result<(), Failure>) -> Result<(), Failure> {
     let settings = Settings::read(parsed)?;
-    let config = settings.config()?;
+    run_with(settings.config()?, settings, work)
+}
+
+/// Like [`run`], for a command that a member answers even while it turns clients away, if it is the only endpoint.
+///
+/// # Errors
+/// As for [`run`].
+pub fn inspect(parsed: &Parsed, work: impl AsyncFnOnce(Session) -> Result<(), Failure>) -> Result<(), Failure> {
+    let settings = Settings::read(parsed)?;
+    run_with(settings.config_at(&settings.endpoints)?, settings, work)
+}
+
+fn run_with(
+    config: Config,
+    settings: Settings,
+    work: impl AsyncFnOnce(Session) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     block_on(async {
         let client = Client::lazy(config).map_err(|error| failure(EXIT_BAD_ARGUMENTS, &error))?;
         if settings.logs_in() {

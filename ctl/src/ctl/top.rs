@@ -49,7 +49,7 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
         .ok_or_else(|| Failure::usage(format!("--{}: time, calls or bytes", SORT.name)))?;
     let view = View { period: if parsed.is_set(&HOUR) { Period::Hour } else { Period::Minute }, order };
     let is_live = !parsed.is_set(&ONCE) && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-    session::run(parsed, async |session| {
+    session::inspect(parsed, async |session| {
         if is_live {
             return watch(&session, view).await;
         }

@@ -79,6 +79,8 @@ fn clients_leave_a_damaged_member_and_operators_reach_it() {
         let console = ["Host: localhost", "Origin: http://localhost"];
         assert_eq!(http::send(victim.url(), "POST /v3/kv/put", &console, PUT).expect("a response").0, 503);
         control(&["--endpoints", victim.url(), "endpoint", "status"]).check(0, &["is damaged"]);
+        control(&["--endpoints", victim.url(), "member", "list"]).check(0, &[cluster.members[1].url()]);
+        control(&["--endpoints", victim.url(), "top", "--once"]).check(0, &[]);
         let why = control(&["--endpoints", victim.url(), "why", "-w", "json"]).json();
         assert!(why["findings"].to_string().contains("damaged-database"), "{why}");
     });
