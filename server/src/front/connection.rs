@@ -1,6 +1,7 @@
 //! Serves one client connection: gRPC over HTTP/2, health and metrics pages over HTTP/1.1. The first bytes tell the
 //! protocols apart; with TLS, the negotiated protocol does.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
@@ -48,6 +49,8 @@ struct ConnectionContext {
     watches: WatchStreams,
     /// Whether the connection is served even while the member looks dead.
     outlasts_outage: bool,
+    /// Whether the client has asked for a snapshot. That may save the last copy of the data, so an outage lets it end.
+    has_snapshot: Cell<bool>,
 }
 
 /// The protocols offered to clients that speak TLS.
@@ -156,8 +159,8 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
     let mut closes_at = None;
     // For h2 the handshake is done after the preface, and it would wait for the client's settings forever.
     let mut settings_due = Some(Box::pin(tokio::time::sleep(config.limits.preface_time)));
-    let (bodies, inflating, watches) = Default::default();
-    let mut connection_context = ConnectionContext { http, bodies, inflating, watches, outlasts_outage };
+    let (bodies, inflating, watches, has_snapshot) = Default::default();
+    let mut connection_context = ConnectionContext { http, bodies, inflating, watches, outlasts_outage, has_snapshot };
     let end = poll_fn(|context| {
         if !stopping && shutdown.as_mut().poll(context).is_ready() {
             stopping = true;
@@ -170,7 +173,8 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
         if flusher.has_frames() {
             settings_due = None;
         }
-        if settings_due.iter_mut().chain(&mut closes_at).any(|due| due.as_mut().poll(context).is_ready()) {
+        let closing = closes_at.as_mut().filter(|_| !connection_context.has_snapshot.get());
+        if settings_due.iter_mut().chain(closing).any(|due| due.as_mut().poll(context).is_ready()) {
             return Poll::Ready(CloseReason::Closed);
         }
         if keepalive.poll_unresponsive(context, || flusher.last_read()).is_ready() {
@@ -234,7 +238,7 @@ fn begin_call(
     if bursts::is_canceled(&mut respond) {
         return;
     }
-    let ConnectionContext { http, bodies, inflating, watches, outlasts_outage } = connection_context;
+    let ConnectionContext { http, bodies, inflating, watches, outlasts_outage, has_snapshot } = connection_context;
     let HttpContext { dispatcher, config, info, buffered, .. } = http;
     let (head, body) = request.into_parts();
     let headers = CallHeaders::of(&head.headers);
@@ -301,6 +305,9 @@ fn begin_call(
         };
     }
     let call = Call { method, deadline, credentials, identity: None, require_leader, client: info.remote };
+    if method == GrpcMethod::Snapshot {
+        has_snapshot.set(true);
+    }
     if streaming {
         return dispatcher.begin_stream(call, messages, respond, watches);
     }

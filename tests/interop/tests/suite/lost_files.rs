@@ -9,7 +9,7 @@ use kvorum_testkit::client::put;
 use kvorum_testkit::command::{self, Outcome};
 use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS};
 use kvorum_testkit::wait::{until, until_value};
-use kvorum_testkit::{Folder, http, tools};
+use kvorum_testkit::{Client, Folder, http, tools};
 
 const LOSS: &str = "no longer in its data directory";
 
@@ -181,4 +181,28 @@ async fn a_leader_leaves_to_the_others_and_the_last_members_keep_the_data() {
     // Tools that do not mark their connections, such as etcdctl, can save the data too.
     let paused = cluster.client(1);
     until("any client gets a snapshot", async || paused.maintenance().snapshot(SnapshotRequest {}).await).await;
+}
+
+#[tokio::test]
+async fn a_snapshot_that_is_under_way_outlasts_the_loss() {
+    let mut cluster = three_members().await;
+    // More than the connection's window and buffers hold.
+    for number in 0..16 {
+        cluster.client(0).put(&number.to_string(), vec![b'.'; 1_000_000]).await;
+    }
+    let client = cluster.client(0);
+    let mut stream = client.maintenance().snapshot(SnapshotRequest {}).await.expect("it begins").into_inner();
+    let first = stream.message().await.expect("no error").expect("a part");
+
+    cluster.members[1..].iter_mut().for_each(Member::kill);
+    let member = &cluster.members[0];
+    delete(&member.folder().join("data"));
+    member.until_logged(LOSS).await;
+    until("the member accepts clients again", async || Client::new(member.url()).try_status().await).await;
+
+    let mut received = 0;
+    while let Some(part) = stream.message().await.expect("the snapshot is not cut off") {
+        received += part.blob.len() as u64;
+    }
+    assert_eq!(received, first.remaining_bytes + 32, "the rest, and its SHA-256");
 }
