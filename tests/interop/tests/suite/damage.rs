@@ -11,6 +11,8 @@ use kvorum_testkit::wait::{until, until_value};
 use kvorum_testkit::{Folder, damage, http, tools};
 use tonic::Code;
 
+use crate::outages::{ask_as_console, assert_looks_dead};
+
 const VALUE: &[u8] = b"balance=1000";
 const DAMAGED: &str = "kvorum_database_damaged";
 
@@ -95,7 +97,9 @@ async fn a_damaged_leader_withdraws_and_keeps_the_quorum() {
     assert_eq!(read.expect_err("the value is damaged").code(), Code::Unavailable);
     wait_until_withdrawn(victim).await;
     assert_eq!(watch.end().await.code(), Code::Unavailable);
-    victim.client().try_put(put("other", "")).await.expect_err("the member has withdrawn");
+    assert_looks_dead(victim);
+    let (code, refusal) = ask_as_console(victim, "/v3/kv/put", r#"{"key":"YQ=="}"#);
+    assert!(code == 503 && refusal.contains("is damaged"), "{code}: {refusal}");
     let mut backup = command::kvorumctl();
     backup.args(["--endpoints", victim.url(), "snapshot", "save"]).arg(victim.folder().join("backup.db"));
     command::finish(backup, "").check(5, &["is damaged"]);

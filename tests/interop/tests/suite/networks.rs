@@ -289,9 +289,10 @@ fn calls_are_counted_by_the_version_of_their_client() {
 /// majority.
 #[test]
 fn members_that_are_restored_in_place_one_by_one_keep_running() {
-    use kvorum_api::etcdserverpb::RangeRequest;
     use kvorum_testkit::client::{key_range, watch_all};
     use kvorum_testkit::process::{Cluster, Program, initial_cluster};
+
+    use crate::outages::{ask_as_console, assert_looks_dead, inspector_of};
 
     let server = tools::server_under_test();
     run(async {
@@ -324,10 +325,12 @@ fn members_that_are_restored_in_place_one_by_one_keep_running() {
         refuses(&mut members[0]).await;
         restore(&mut members[1]);
         refuses(&mut members[2]).await;
-        assert!(watch.end().await.message().contains("cluster was replaced"));
-        let old = members[2].client();
-        let read = old.kv().range(RangeRequest { serializable: true, ..key_range("a") }).await;
-        read.expect_err("its data is not the cluster's");
+        let replaced = "this member's cluster was replaced; use another member, and see `kvorumctl why`";
+        assert_eq!(watch.end().await.message(), replaced);
+        assert_looks_dead(&members[2]);
+        let (code, refusal) = ask_as_console(&members[2], "/v3/kv/range", r#"{"key":"YQ==","serializable":true}"#);
+        assert!(code == 503 && refusal.contains(r#""etcdserver: no leader""#), "{code}: {refusal}");
+        assert_eq!(inspector_of(&members[2]).maintenance().status().await.expect("a status").leader, 0);
         let status = tools::run(kvorumctl().args(["--endpoints", members[2].url(), "endpoint", "status"]));
         assert!(status.expect("an operator gets the status").contains("etcdserver: no leader"));
         restore(&mut members[2]);

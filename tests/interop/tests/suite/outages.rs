@@ -34,7 +34,7 @@ async fn withdraw(member: &Member) {
 }
 
 /// Checks that the member closes the connections of gRPC and of the gateway, without a byte of an answer.
-fn assert_looks_dead(member: &Member) {
+pub fn assert_looks_dead(member: &Member) {
     let call = format!("POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{PUT}", PUT.len());
     let socket = "GET /v3/watch HTTP/1.1\r\nHost: localhost\r\nOrigin: http://localhost\r\nConnection: upgrade\r\n\
                   Upgrade: websocket\r\n\r\n";
@@ -46,6 +46,19 @@ fn assert_looks_dead(member: &Member) {
         let is_closed = matches!(answer, Ok(0) | Err(std::io::ErrorKind::ConnectionReset));
         assert!(is_closed, "{answer:?} after {}", String::from_utf8_lossy(&first));
     }
+}
+
+/// A client that a member answers even while it looks dead.
+pub fn inspector_of(member: &Member) -> kvorum_client::Client {
+    let config = kvorum_client::Config::new(member.url()).request_timeout(LONG).for_inspection();
+    kvorum_client::Client::lazy(config).expect("a valid URL")
+}
+
+/// The status code and the rest of the response that the gateway gives the member's own console.
+pub fn ask_as_console(member: &Member, path: &str, body: &str) -> (u16, String) {
+    let headers = ["Host: localhost", "Origin: http://localhost"];
+    let (code, mut rest) = http::send(member.url(), &format!("POST {path}"), &headers, body).expect("a response");
+    (code, http::read_body(&mut rest))
 }
 
 fn control(arguments: &[&str]) -> command::Outcome {
@@ -76,8 +89,7 @@ fn clients_leave_a_damaged_member_and_operators_reach_it() {
 
         assert_eq!(["/livez", "/metrics", "/readyz"].map(|page| http::get(victim.url(), page).0), [200, 200, 503]);
         assert!(http::post(victim.url(), "/v3/maintenance/status", "{}").1.contains("is damaged"));
-        let console = ["Host: localhost", "Origin: http://localhost"];
-        assert_eq!(http::send(victim.url(), "POST /v3/kv/put", &console, PUT).expect("a response").0, 503);
+        assert_eq!(ask_as_console(victim, "/v3/kv/put", PUT).0, 503);
         control(&["--endpoints", victim.url(), "endpoint", "status"]).check(0, &["is damaged"]);
         control(&["--endpoints", victim.url(), "member", "list"]).check(0, &[cluster.members[1].url()]);
         control(&["--endpoints", victim.url(), "top", "--once"]).check(0, &[]);
