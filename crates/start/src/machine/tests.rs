@@ -1,5 +1,7 @@
 //! The choices of the machine itself, beside a scripted disk and cluster. The simulator tests whole starts.
 
+mod empty_disk;
+mod replacement;
 mod scene;
 
 use kvorum_cluster::repair::Note;

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use kvorum_api::MemberId;
 use kvorum_cluster::PeerMembers;
-use kvorum_cluster::bootstrap::ClusterState;
+use kvorum_cluster::bootstrap::{BootstrapError, BootstrapPlan, ClusterState};
+use kvorum_cluster::reconfiguration::majority;
 use kvorum_cluster::repair::{Note, Origin};
 use kvorum_cluster::survey::{Standing, Witness};
-use kvorum_cluster::verdict::Flags;
+use kvorum_cluster::verdict::{Answer, Flags};
 use kvorum_store::Member;
 
 use crate::machine::*;
@@ -52,6 +53,23 @@ pub struct Scene {
     pub reading_time: Duration,
     /// The peer URL of m1 leads to this process.
     pub is_in_place: bool,
+    /// The member list that the running members give.
+    pub list: PeerMembers,
+    /// What members that do not run raft answer, each from this millisecond on.
+    pub starting: Vec<(u64, u64, Answer)>,
+    pub plan: Result<BootstrapPlan, BootstrapError>,
+    pub configured_urls: Vec<String>,
+    pub waits_for_founders: bool,
+    /// The file `cluster-exists`.
+    pub has_met_cluster: bool,
+    pub delivery: Delivery,
+}
+
+/// A start that is under way, and its next action.
+pub struct Process {
+    pub start: Start,
+    action: Action,
+    pub now: MemberTime,
 }
 
 impl Scene {
@@ -68,6 +86,17 @@ impl Scene {
             has_late_log: false,
             reading_time: Duration::ZERO,
             is_in_place: true,
+            list: data().to_list(),
+            starting: Vec::new(),
+            plan: Ok(BootstrapPlan::New {
+                cluster_id: CLUSTER,
+                member_id: MemberId(1),
+                members: data().to_list().members,
+            }),
+            configured_urls: member(2).peer_urls,
+            waits_for_founders: false,
+            has_met_cluster: false,
+            delivery: Delivery::Taken,
         }
     }
 
@@ -81,13 +110,12 @@ impl Scene {
         self
     }
 
-    /// The first action that changes a file or ends the start, and its millisecond. `None` if a minute passes.
-    pub fn outcome(&self) -> Option<(Action, u64)> {
+    pub fn begin(&self) -> Process {
         let settings = Settings {
             flags: self.flags.clone(),
             state: ClusterState::New,
-            waits_for_founders: false,
-            configured_urls: member(2).peer_urls,
+            waits_for_founders: self.waits_for_founders,
+            configured_urls: self.configured_urls.clone(),
             client_urls: Vec::new(),
             learners_max: 1,
             election_timeout: Duration::from_secs(1),
@@ -95,23 +123,56 @@ impl Scene {
             replay_rules: String::new(),
             nonce: 0,
         };
-        let mut now = MemberTime::START;
-        let (mut start, mut action) = Start::new(settings, now);
-        while now.as_millis() < 60_000 {
-            let event = match action {
+        let (start, action) = Start::new(settings, MemberTime::START);
+        Process { start, action, now: MemberTime::START }
+    }
+
+    /// The first action that changes a file, proposes something or ends the start, and its millisecond. `None` if a
+    /// minute passes.
+    pub fn outcome(&self) -> Option<(Action, u64)> {
+        let mut process = self.begin();
+        self.run(&mut process).map(|action| (action, process.now.as_millis()))
+    }
+
+    /// Like [`Self::outcome`], but continues a start, and carries the action out. No proposal is committed.
+    pub fn step(&mut self, process: &mut Process) -> Option<Action> {
+        let action = self.run(process)?;
+        match &action {
+            Action::Change(Change::NoteCluster) => self.has_met_cluster = true,
+            Action::Change(Change::SaveRepair(note)) => self.note = Some(note.clone()),
+            Action::Change(Change::MoveMember(note)) => self.mount(Contents::Empty, Some(note.clone())),
+            Action::Change(Change::MoveDatabase(note)) => self.mount(Contents::Sound(data()), Some(note.clone())),
+            Action::Change(Change::Resume(_)) | Action::Send(_) => {}
+            _ => return Some(action),
+        }
+        let event = if matches!(action, Action::Send(_)) { Event::Sent(self.delivery.clone()) } else { Event::Done };
+        process.action = process.start.handle(process.now, event);
+        Some(action)
+    }
+
+    pub fn mount(&mut self, contents: Contents, note: Option<Note>) {
+        (self.disk, self.note) = (vec![(0, contents)], note);
+    }
+
+    fn run(&self, process: &mut Process) -> Option<Action> {
+        let Process { start, action, now } = process;
+        let end = *now + Duration::from_secs(60);
+        while *now < end {
+            let event = match &*action {
                 Action::Read { with_contents } => {
-                    let reading = self.read(now, with_contents);
-                    now += self.reading_time * u32::from(with_contents);
+                    let reading = self.read(*now, *with_contents);
+                    *now += self.reading_time * u32::from(*with_contents);
                     Event::Read(Box::new(reading))
                 }
-                Action::Ask(questions) => Event::Heard(Box::new(self.answer(now, &questions))),
+                Action::Plan => Event::Planned(self.plan.clone().map(|plan| (plan, None))),
+                Action::Ask(questions) => Event::Heard(Box::new(self.answer(*now, questions))),
                 Action::Wait { pause, .. } => {
-                    now += pause;
+                    *now += *pause;
                     Event::Done
                 }
-                action => return Some((action, now.as_millis())),
+                action => return Some(action.clone()),
             };
-            action = start.handle(now, event);
+            *action = start.handle(*now, event);
         }
         None
     }
@@ -124,18 +185,21 @@ impl Scene {
         let (_, contents) = self.disk.iter().rfind(|(from, _)| *from <= now.as_millis()).expect("one is from 0");
         let has_log = self.has_late_log && matches!(contents, Contents::Sound(_));
         let file_names = has_log.then(|| "0.wal".to_owned()).into_iter().collect();
-        let notes = Notes { repair: self.note.clone(), file_names, ..Notes::default() };
-        Reading { notes, contents: with_contents.then(|| contents.clone()), log_owner: None }
+        let notes =
+            Notes { repair: self.note.clone(), has_met_cluster: self.has_met_cluster, file_names, ..Notes::default() };
+        let log_owner = if let Contents::Sound(data) = contents { Some(data.member_id) } else { None };
+        Reading { notes, contents: with_contents.then(|| contents.clone()), log_owner }
     }
 
     fn answer(&self, now: MemberTime, questions: &Questions) -> Heard {
-        let mut heard = Heard::default();
-        let cluster: PeerMembers = data().to_list();
-        let is_current = self.running.len() > 1 && now.as_millis() >= self.quorum_from;
+        let lists = questions.lists.iter().map(|url| (url.clone(), self.list_at(now, url))).collect();
+        let mut heard = Heard { lists, ..Heard::default() };
+        let is_current =
+            self.running.len() >= majority(self.list.voters().count()) && now.as_millis() >= self.quorum_from;
         for peer in self.running.iter().map(|number| member(*number)) {
             let is_damaged = self.damaged_peer == Some(peer.id.0);
             let standing = Some(Standing { member_id: peer.id, is_damaged, ..Standing::default() });
-            let witness = Witness { cluster: cluster.clone(), is_current, standing };
+            let witness = Witness { cluster: self.list.clone(), is_current, standing };
             let asked = peer.peer_urls.into_iter().filter(|url| questions.survey.contains(url));
             heard.survey.0.extend(asked.map(|url| (url, witness.clone())));
         }
@@ -143,5 +207,14 @@ impl Scene {
             heard.reached_as = BTreeSet::from([(CLUSTER, MemberId(1))]);
         }
         heard
+    }
+
+    fn list_at(&self, now: MemberTime, url: &String) -> Answer {
+        let is_asked = |number: &u64| member(*number).peer_urls.contains(url);
+        if self.running.iter().any(is_asked) {
+            return Answer::Cluster(self.list.clone());
+        }
+        let starting = self.starting.iter().find(|(number, from, _)| is_asked(number) && *from <= now.as_millis());
+        starting.map_or(Answer::Silent, |(.., answer)| answer.clone())
     }
 }
